@@ -321,8 +321,12 @@ mod tests {
             disk.create_dir_all(Path::new(SNAP)).unwrap();
             disk.sync_dir(Path::new("/")).unwrap();
             disk.sync_dir(Path::new("/m")).unwrap();
-            let options =
-                WalOptions { segment_bytes: 8192, zero_ahead_bytes: 0, prepare_ahead: false };
+            let options = WalOptions {
+                segment_bytes: 8192,
+                zero_ahead_bytes: 0,
+                prepare_ahead: false,
+                cached: false,
+            };
             let shared = Arc::new(disk.clone());
             let metadata = walpb::Metadata { node_id: Some(1), cluster_id: Some(7) };
             let log = WalLog::create_with(shared.clone(), Path::new(WAL), &metadata, options);

@@ -244,7 +244,8 @@ fn ground(config: &Config, disk: SharedDisk, lock: &mut DataDirLock) -> Result<G
         disk,
         snapshots,
         installer,
-        wal: WalOptions::default(),
+        // Without syncs, nothing is to wait for the disk.
+        wal: WalOptions { cached: config.storage.unsafe_no_fsync, ..WalOptions::default() },
         now: shared::system_time(),
     })
 }

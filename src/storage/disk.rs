@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 mod mem;
 mod os;
+mod uncached;
 
 pub use mem::{Fault, MemDisk};
 pub use os::OsDisk;
@@ -99,6 +100,17 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The system's.
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()>;
 
+    /// Writes `bytes` at `at`, and then `zeros` zeros, to a file that is not read again soon. The file has no gap before
+    /// `at`, and only zeros behind it. It may get up to 4 KiB of further zeros.
+    ///
+    /// This may wait for the disk. Only a sync makes the bytes durable all the same.
+    ///
+    /// # Errors
+    /// As [`DiskFile::write_at`].
+    fn append_at(&self, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
+        append_cached(self, bytes, at, zeros)
+    }
+
     /// Cuts the file, or lengthens it with zeros that take no space.
     ///
     /// # Errors
@@ -145,6 +157,31 @@ pub enum LockKind {
 
 /// A disk that several parts of a member share.
 pub type SharedDisk = Arc<dyn Disk>;
+
+/// [`DiskFile::append_at`] through the system's cache, which does not wait for the disk.
+///
+/// # Errors
+/// The disk's.
+pub fn append_cached(
+    file: &(impl DiskFile + ?Sized),
+    bytes: &[u8],
+    at: u64,
+    zeros: u64,
+) -> io::Result<()> {
+    // Linux keeps the pages of a single write together, and each later write into them looks at all of them.
+    static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
+    if !bytes.is_empty() {
+        file.write_at(bytes, at)?;
+    }
+    let mut from = at + bytes.len() as u64;
+    let end = from + zeros;
+    while from < end {
+        let to = (from + 1).next_multiple_of(ZEROS.len() as u64).min(end);
+        file.write_at(&ZEROS[..(to - from) as usize], from)?;
+        from = to;
+    }
+    Ok(())
+}
 
 /// Reads a whole file.
 ///

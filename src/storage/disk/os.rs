@@ -9,15 +9,20 @@ use engine_shared::{last, write_back};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
+use parking_lot::Mutex;
 
-use super::{Disk, DiskFile, LockKind, Open};
+use super::uncached::Uncached;
+use super::{Disk, DiskFile, LockKind, Open, append_cached};
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct OsDisk;
 
 #[derive(Debug)]
-struct OsFile(File);
+struct OsFile {
+    file: File,
+    uncached: Mutex<Uncached>,
+}
 
 impl Disk for OsDisk {
     fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>> {
@@ -29,7 +34,7 @@ impl Disk for OsDisk {
             Open::WriteOrCreate => options.write(true).create(true),
             Open::Truncate => options.write(true).create(true).truncate(true),
         };
-        Ok(Box::new(OsFile(options.open(path)?)))
+        Ok(Box::new(OsFile { file: options.open(path)?, uncached: Mutex::default() }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -71,13 +76,14 @@ impl Disk for OsDisk {
 
 impl DiskFile for OsFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
+        Ok(self.file.metadata()?.len())
     }
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
+        self.uncached.lock().leave(&self.file)?;
         let mut done = 0;
         while done < buffer.len() {
-            match self.0.read_at(&mut buffer[done..], at + done as u64) {
+            match self.file.read_at(&mut buffer[done..], at + done as u64) {
                 Ok(0) => break,
                 Ok(n) => done += n,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -88,11 +94,18 @@ impl DiskFile for OsFile {
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, at)
+        self.uncached.lock().leave(&self.file)?;
+        self.file.write_all_at(bytes, at)
+    }
+
+    fn append_at(&self, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
+        let is_written = self.uncached.lock().append(&self.file, bytes, at, zeros)?;
+        if is_written { Ok(()) } else { append_cached(self, bytes, at, zeros) }
     }
 
     fn set_size(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
+        self.uncached.lock().leave(&self.file)?;
+        self.file.set_len(bytes)
     }
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
@@ -101,7 +114,7 @@ impl DiskFile for OsFile {
             return Ok(());
         }
         loop {
-            match fallocate(&self.0, FallocateFlags::empty(), 0, length) {
+            match fallocate(&self.file, FallocateFlags::empty(), 0, length) {
                 Ok(()) => return Ok(()),
                 Err(Errno::EINTR) => {}
                 Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {
@@ -114,20 +127,20 @@ impl DiskFile for OsFile {
 
     // After a failure, the next start must not take for durable what only the system's memory holds.
     fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data().inspect_err(|_| write_back::forget(&self.0))
+        self.file.sync_data().inspect_err(|_| write_back::forget(&self.file))
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.0.sync_all().inspect_err(|_| write_back::forget(&self.0))
+        self.file.sync_all().inspect_err(|_| write_back::forget(&self.file))
     }
 
     fn forget(&self) {
-        write_back::forget(&self.0);
+        write_back::forget(&self.file);
     }
 
     fn try_lock(&self, kind: LockKind) -> io::Result<bool> {
         match kind {
-            LockKind::Whole => match self.0.try_lock() {
+            LockKind::Whole => match self.file.try_lock() {
                 Ok(()) => Ok(true),
                 Err(TryLockError::WouldBlock) => Ok(false),
                 Err(TryLockError::Error(error)) => Err(error),
@@ -142,7 +155,7 @@ impl DiskFile for OsFile {
                     l_len: 0,
                     l_pid: 0,
                 };
-                match fcntl(&self.0, FcntlArg::F_OFD_SETLK(&lock)) {
+                match fcntl(&self.file, FcntlArg::F_OFD_SETLK(&lock)) {
                     Ok(_) => Ok(true),
                     Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
                     // A file system without them: etcd falls back in the same way.

@@ -33,21 +33,15 @@ pub use self::read::{Record, Recovered, Torn, dump, has_log, read};
 use self::read::{clear_tail, open_segments, read_segments, repair};
 use super::FileError;
 use crate::core::wal::{Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, must_sync};
-use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk};
+use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk, append_cached};
 
-/// The buffer is written without waiting for a sync when it has grown to this. The processor's cache still holds it
-/// then.
-const BUFFER_BYTES: usize = 256 << 10;
+/// The buffer is written without waiting for a sync when it has grown to this. Each write waits for the disk, so there
+/// are few of them.
+const BUFFER_BYTES: usize = 1 << 20;
 /// Memory that the buffer keeps.
 const BUFFER_KEPT: usize = 2 << 20;
-
-/// Bytes in a sync from which zeros cost more than they save. So a buffer that is written before the sync makes it a
-/// long sync.
-const LONG_SYNC_BYTES: u64 = BUFFER_BYTES as u64;
-
-/// Zeros are written in pieces of this size. Linux keeps the pages of a single write together, and each later write into
-/// them looks at all of them.
-const ZEROS_BYTES: u64 = 32 << 10;
+/// Bytes in a sync from which zeros cost more than they save. A buffer that is written before the sync has more.
+const LONG_SYNC_BYTES: u64 = 256 << 10;
 
 /// Why the log cannot be used. Each of these errors concerns this member alone, which stops serving.
 #[derive(thiserror::Error, Clone, Debug)]
@@ -85,6 +79,18 @@ pub struct WalOptions {
     /// Whether a thread makes the next segment ahead of time. Otherwise the segment is made when it is needed,
     /// without zeros.
     pub prepare_ahead: bool,
+    /// Whether writes go through the system's cache. That costs more, but only a sync waits for the disk then.
+    pub cached: bool,
+}
+
+impl WalOptions {
+    /// Writes `bytes`, and zeros behind them, at the end of the data in a segment.
+    fn append(&self, file: &dyn DiskFile, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
+        match self.cached {
+            true => append_cached(file, bytes, at, zeros),
+            false => file.append_at(bytes, at, zeros),
+        }
+    }
 }
 
 impl Default for WalOptions {
@@ -93,6 +99,7 @@ impl Default for WalOptions {
             segment_bytes: SEGMENT_BYTES,
             zero_ahead_bytes: 512 << 10,
             prepare_ahead: true,
+            cached: false,
         }
     }
 }
@@ -470,7 +477,7 @@ impl WalLog {
         }
     }
 
-    /// Hands the appended records to the operating system, without waiting for the disk.
+    /// Writes the appended records without a sync. They then survive the end of this process, but no loss of power.
     ///
     /// # Errors
     /// `Io`, as [`WalLog::append`].
@@ -482,13 +489,14 @@ impl WalLog {
         let end = self.tail_at + data_bytes;
         let unsynced = self.unsynced + data_bytes;
         let is_long = unsynced >= LONG_SYNC_BYTES;
+        let mut zeros = 0;
         if !is_long && end > self.tail_zeroed && self.options.zero_ahead_bytes > 0 {
             let ahead = (end + self.options.zero_ahead_bytes).next_multiple_of(4096);
             self.tail_zeroed = ahead.min(self.options.segment_bytes).max(end);
-            self.buffer.resize((self.tail_zeroed - self.tail_at) as usize, 0);
+            zeros = self.tail_zeroed - end;
         }
         let tail = self.segments.back().expect("a log has a tail");
-        let outcome = write(&*tail.file, &self.buffer, data_bytes, self.tail_at);
+        let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
         outcome.map_err(FileError::at("write", &tail.path))?;
         self.buffer.clear();
         // A huge entry must not hold its memory for ever.
@@ -540,7 +548,7 @@ impl WalLog {
         debug_assert!(self.buffer.is_empty());
         self.header();
         let header_bytes = self.buffer.len() as u64;
-        let write = prepared.file.write_at(&self.buffer, 0);
+        let write = self.options.append(&*prepared.file, &self.buffer, 0, 0);
         write.map_err(FileError::at("write", &prepared.path))?;
         self.buffer.clear();
         prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;
@@ -556,18 +564,6 @@ impl WalLog {
         }
         Ok(())
     }
-}
-
-/// Writes `bytes` at `at`. All behind the first `data_bytes` are zeros.
-fn write(file: &dyn DiskFile, bytes: &[u8], data_bytes: u64, at: u64) -> io::Result<()> {
-    let (mut from, end) = (at, at + bytes.len() as u64);
-    let mut to = at + data_bytes;
-    while from < end {
-        to = (to + 1).next_multiple_of(ZEROS_BYTES).min(end);
-        file.write_at(&bytes[(from - at) as usize..(to - at) as usize], from)?;
-        from = to;
-    }
-    Ok(())
 }
 
 /// The place where the log in `dir` is built.

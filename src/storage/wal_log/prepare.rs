@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-use super::{WalError, WalOptions, write};
+use super::{WalError, WalOptions};
 use crate::storage::FileError;
 use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk};
 
@@ -79,7 +79,7 @@ impl Preparer {
         let worker = Worker {
             disk: Arc::clone(disk),
             dir: dir.to_path_buf(),
-            segment_bytes: options.segment_bytes,
+            options: *options,
             shared: Arc::clone(&shared),
         };
         let thread = std::thread::Builder::new()
@@ -151,7 +151,7 @@ impl Drop for Preparer {
 struct Worker {
     disk: SharedDisk,
     dir: PathBuf,
-    segment_bytes: u64,
+    options: WalOptions,
     shared: Arc<PreparerShared>,
 }
 
@@ -176,9 +176,8 @@ impl Worker {
     }
 
     fn make(&self, path: &Path, count: u64) -> Result<Prepared, FileError> {
-        let mut prepared = prepare(&*self.disk, path, self.segment_bytes)?;
-        let zeros = vec![0; SLICE_BYTES as usize];
-        while prepared.zeroed < self.segment_bytes
+        let mut prepared = prepare(&*self.disk, path, self.options.segment_bytes)?;
+        while prepared.zeroed < self.options.segment_bytes
             && self.shared.wanted.load(Ordering::Relaxed) <= count
             && !self.shared.stop.load(Ordering::Relaxed)
         {
@@ -187,8 +186,8 @@ impl Worker {
                 std::thread::park();
                 continue;
             }
-            let slice = SLICE_BYTES.min(self.segment_bytes - prepared.zeroed);
-            let written = write(&*prepared.file, &zeros[..slice as usize], 0, prepared.zeroed);
+            let slice = SLICE_BYTES.min(self.options.segment_bytes - prepared.zeroed);
+            let written = self.options.append(&*prepared.file, &[], prepared.zeroed, slice);
             written.map_err(FileError::at("write", path))?;
             prepared.file.sync_data().map_err(FileError::at("sync", path))?;
             prepared.zeroed += slice;

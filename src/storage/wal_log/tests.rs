@@ -5,7 +5,7 @@ use super::*;
 use crate::storage::disk::{Fault, MemDisk, OsDisk};
 
 const SMALL: WalOptions =
-    WalOptions { segment_bytes: 4096, zero_ahead_bytes: 1024, prepare_ahead: false };
+    WalOptions { segment_bytes: 4096, zero_ahead_bytes: 1024, prepare_ahead: false, cached: false };
 
 fn metadata() -> walpb::Metadata {
     walpb::Metadata { node_id: Some(0x1234), cluster_id: Some(u64::MAX) }
@@ -598,8 +598,12 @@ fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
 fn the_real_disk_with_segments_prepared_ahead() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("wal");
-    let options =
-        WalOptions { segment_bytes: 3 << 20, zero_ahead_bytes: 64 << 10, prepare_ahead: true };
+    let options = WalOptions {
+        segment_bytes: 3 << 20,
+        zero_ahead_bytes: 64 << 10,
+        prepare_ahead: true,
+        cached: false,
+    };
     let disk: SharedDisk = Arc::new(OsDisk);
     let mut log = WalLog::create_with(Arc::clone(&disk), &dir, &metadata(), options).unwrap();
     for index in 1..=200 {

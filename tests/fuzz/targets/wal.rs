@@ -17,7 +17,7 @@ use super::input::Input;
 
 const DIR: &str = "/wal";
 const OPTIONS: WalOptions =
-    WalOptions { segment_bytes: 4096, zero_ahead_bytes: 0, prepare_ahead: false };
+    WalOptions { segment_bytes: 4096, zero_ahead_bytes: 0, prepare_ahead: false, cached: false };
 
 /// The only segment of a log.
 pub fn wal(data: &[u8]) {

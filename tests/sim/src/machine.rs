@@ -299,8 +299,12 @@ impl Machine {
         let open: OpenEngine = Arc::new(move |dir| shelf.open(&files, dir));
         let installer =
             Installer::new(disk.clone(), snapshots.clone(), Some(home), open, server_version());
-        let wal =
-            WalOptions { segment_bytes: 16 << 10, zero_ahead_bytes: 1 << 10, prepare_ahead: false };
+        let wal = WalOptions {
+            segment_bytes: 16 << 10,
+            zero_ahead_bytes: 1 << 10,
+            prepare_ahead: false,
+            cached: false,
+        };
         let now = Moment(self.calendar.unix_ms() as i64 * 1_000_000);
         Ok(Ground { disk, snapshots, installer, wal, now })
     }
