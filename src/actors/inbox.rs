@@ -3,6 +3,7 @@
 //! To wake another thread costs more than a put. So an actor that has answers for many callers sends each thread a
 //! single message with all of its answers, and the thread hands them out.
 
+use crate::actors::spawn::task;
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
@@ -23,7 +24,7 @@ impl Inboxes {
     pub fn open(&self) -> Inbox {
         // Unbounded as a type: there are never more answers than callers.
         let (sender, mut deliveries) = mpsc::unbounded_channel::<Delivery>();
-        actix::spawn(async move {
+        task(async move {
             while let Some(deliver) = deliveries.recv().await {
                 deliver();
             }

@@ -22,6 +22,7 @@ use crate::actors::answer;
 use crate::actors::raft::{AsLeader, RaftActor};
 use crate::actors::request::{Answer, Proposal};
 use crate::actors::shared::Shared;
+use crate::actors::spawn::task;
 use crate::core::apply::LeaseChange;
 use crate::core::auth::access::Caller;
 use crate::core::command::{Command, Logged};
@@ -31,6 +32,7 @@ use crate::core::lease::{
 };
 use crate::core::types::{LeaseId, Term};
 use crate::metrics::{Metrics, RequestKind};
+use futures_util::FutureExt as _;
 
 /// Leases that came, went or changed, in the order of the log.
 #[derive(Message)]
@@ -201,7 +203,7 @@ impl LeaseManager {
         if !due.is_empty() {
             // A lost checkpoint is made again at the next interval. But raft drops proposals without a caller, so a task
             // waits.
-            actix::spawn(self.checkpoint(due));
+            task(self.checkpoint(due).map(drop));
         }
     }
 

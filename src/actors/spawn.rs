@@ -6,12 +6,15 @@
 //! Actors that send to each other need addresses before they exist. A [`Seat`] is an address without an actor, so no
 //! actor needs a link that is set after its construction.
 
+use std::any::Any;
 use std::cell::Cell;
+use std::pin::Pin;
 use std::sync::mpsc::sync_channel;
 
 use actix::dev::channel::{AddressReceiver, channel};
 use actix::prelude::*;
-use tokio::task::JoinHandle;
+use futures_util::TryFutureExt;
+use tokio::task::{JoinError, JoinHandle};
 
 use engine_shared::priority;
 
@@ -41,7 +44,7 @@ impl<A: Actor<Context = Context<A>>> Seat<A> {
         let Seat { addr, receiver } = self;
         thread.run(Box::new(move || {
             let actor = build();
-            actix::spawn(Context::with_receiver(receiver).into_future(actor));
+            task(Context::with_receiver(receiver).into_future(actor));
             drop(addr);
         }));
     }
@@ -102,13 +105,29 @@ pub fn blocks_here() -> bool {
     BLOCKS_HERE.get()
 }
 
-/// Does `work`, which may take long or wait for a disk, on a thread for such work. The thread gives way to others.
-pub fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    // Boxed, so that the runtime's code for such tasks is compiled once for each result and not for each caller.
-    blocking_boxed(Box::new(work))
+/// Runs `work` in a task of its own on this thread. It is boxed, so that the runtime's code for tasks is compiled once and
+/// not for each caller.
+pub fn task(work: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+    task_boxed(Box::pin(work))
 }
 
-fn blocking_boxed<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>) -> JoinHandle<T> {
+fn task_boxed(work: Pin<Box<dyn Future<Output = ()>>>) -> JoinHandle<()> {
+    actix::spawn(work)
+}
+
+/// Does `work`, which may take long or wait for a disk, on a thread for such work. The thread gives way to others. The
+/// work begins at once, and goes on if its result is dropped.
+pub fn blocking<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
+    work: W,
+) -> impl Future<Output = Result<T, JoinError>> + Unpin + use<T, W> {
+    // Boxed, as in `task`.
+    let done = blocking_boxed(Box::new(|| Box::new(work())));
+    done.map_ok(|result| *result.downcast().expect("a result keeps its type"))
+}
+
+type Done = Box<dyn Any + Send>;
+
+fn blocking_boxed(work: Box<dyn FnOnce() -> Done + Send>) -> JoinHandle<Done> {
     match BLOCKS_HERE.get() {
         true => tokio::task::spawn_local(async move { work() }),
         false => tokio::task::spawn_blocking(move || {

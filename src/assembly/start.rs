@@ -16,6 +16,7 @@ use crate::actors::raft::{self, RaftActor, Waits};
 use crate::actors::read_ahead::read_ahead;
 use crate::actors::shared::Shared;
 use crate::actors::snapshot::{self, Snapshotter};
+use crate::actors::spawn::task;
 use crate::actors::spawn::{self, Seat, Thread, Threads};
 use crate::actors::wal::{self, WalWriter};
 use crate::actors::watch::WatchHub;
@@ -106,7 +107,7 @@ pub fn start(
     seats.compactor.start_in(&*cold, build.compactor(unfinished));
     seats.snapshotter.start_in(&*cold, build.snapshotter(disk, snapshots));
     if let Some(read_ahead) = read_ahead {
-        cold.run(Box::new(|| drop(actix::spawn(read_ahead))));
+        cold.run(Box::new(|| drop(task(read_ahead))));
     }
     started
 }

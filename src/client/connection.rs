@@ -30,6 +30,7 @@ use super::frame::decoded;
 use super::login::Credentials;
 use super::methods;
 use super::security::{Security, Tls};
+use crate::task::spawn;
 
 /// The bytes that a server may send before somebody takes them.
 #[derive(Clone, Copy)]
@@ -228,7 +229,7 @@ where
     let own = Arc::new(());
     let streams = Arc::downgrade(&own);
     let pings = keep_alive.and_then(|every| Some((every, connection.ping_pong()?)));
-    let driver = tokio::spawn(async move {
+    let driver = spawn(async move {
         let _own = own;
         // The end of the connection, and the reason, reach all its streams.
         if !has_ended {
@@ -238,7 +239,7 @@ where
     let open = Open { sender, streams, driver: driver.abort_handle() };
     if let Some((keep_alive, pings)) = pings {
         // Not in the driver's task, which each call wakes.
-        tokio::spawn(ping(keep_alive, pings, open.streams.clone(), driver));
+        spawn(ping(keep_alive, pings, open.streams.clone(), driver));
     }
     Ok(open)
 }

@@ -33,6 +33,7 @@ mod login;
 pub mod methods;
 mod security;
 mod stream;
+mod task;
 pub mod v2;
 
 #[cfg(test)]
@@ -49,6 +50,7 @@ pub use methods::Method;
 pub use quorate_tls::TlsError;
 pub use security::Security;
 pub use stream::Stream;
+pub use task::spawn;
 
 /// A future whose code is compiled with the function that boxes it. The code of an `async fn` is compiled in each crate
 /// that awaits it, with all that it calls: here that is the whole HTTP library.

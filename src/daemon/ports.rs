@@ -220,8 +220,6 @@ pub(super) struct Offer<'a> {
     pub(super) door: Arc<Door>,
     /// The agreement of all members about the v2 API, if this port serves it.
     pub(super) agreement: Option<Arc<Agreement>>,
-    /// The greatest message that a client may send, in bytes.
-    pub(super) receive_max: usize,
 }
 
 impl Offer<'_> {
@@ -276,9 +274,7 @@ impl Offer<'_> {
         }
         router = router.merge(v2);
         if listen.grpc_gateway {
-            let maintenance = self.services.maintenance().clone();
-            let gateway = Gateway::new(self.access, maintenance, self.receive_max);
-            router = router.merge(gateway.router());
+            router = router.merge(Gateway::new(self.services.all().clone()).router());
         }
         if self.agreement.is_some() {
             router = router.fallback(v2::elsewhere);

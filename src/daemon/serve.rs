@@ -20,6 +20,7 @@ use crate::actors::monitor::{AlarmOptions, Monitor};
 use crate::actors::raft::Abandon;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::Arbiters;
+use crate::actors::spawn::task;
 use crate::actors::wal::{Close, WalWriter};
 use crate::assembly;
 use crate::config::{Config, Gate};
@@ -88,7 +89,7 @@ impl Daemon {
         // A member publishes itself through a leader, and a leader needs the other members.
         self.accept(|port| port == Port::Peer, &accepting);
         self.accept(|port| port == Port::Metrics, &accepting);
-        actix::spawn(advance_ticks(
+        task(advance_ticks(
             self.member.clone(),
             self.actors.raft.clone(),
             self.config.raft.clone(),
@@ -144,7 +145,7 @@ impl Daemon {
             }
             let accepted = listener::accept(bound, served, security, workers, options, stop);
             let failures = accepting.failures.clone();
-            actix::spawn(async move {
+            task(async move {
                 if let Err(error) = accepted.await {
                     drop(failures.send(error));
                 }

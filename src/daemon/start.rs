@@ -31,6 +31,7 @@ use crate::storage::lock::DataDirLock;
 use crate::storage::snap_dir::SnapDir;
 use crate::storage::wal_log::{self, WalOptions};
 use crate::transport::access::Access;
+use crate::transport::grpc;
 use crate::transport::grpc::maintenance::Maintenance;
 use crate::transport::listener::{Services, Workers};
 use crate::transport::member::Actors;
@@ -122,7 +123,6 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         services: services(&config, &access, options.receive_max),
         door,
         agreement: config.listen.v2.then(|| Arc::new(agreement)),
-        receive_max: options.receive_max,
     };
     let listeners = sockets
         .into_iter()
@@ -405,7 +405,7 @@ fn connect_peers(
 fn services(config: &Config, access: &Arc<Access>, receive_max: usize) -> Arc<Services> {
     let maintenance = Maintenance::new(access.clone(), config.member.snap_dir());
     let stops_on_defrag = config.gates.enabled(Gate::StopGRPCServiceOnDefrag);
-    Arc::new(Services::new(access, maintenance, stops_on_defrag, receive_max))
+    Arc::new(Services::new(grpc::All::new(access, maintenance, stops_on_defrag, receive_max)))
 }
 
 fn transport_threads(arbiters: &mut Arbiters) -> Vec<ArbiterHandle> {

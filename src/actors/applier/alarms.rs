@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 use super::Applier;
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, RequestError};
+use crate::actors::spawn::task;
 use crate::core::command::Logged;
 use crate::core::quota::Limit;
 
@@ -19,7 +20,7 @@ impl Applier {
         let (reply, raised) = oneshot::channel();
         let proposals = vec![Proposal { id: alarm, data, reply: reply.into() }];
         self.links.raft.do_send(Requests { proposals, reads: Vec::new() });
-        actix::spawn(async move {
+        task(async move {
             tokio::select! {
                 biased;
                 // The request has exceeded the quota, even if the alarm could not be raised.

@@ -22,6 +22,7 @@ use super::request::Request;
 use crate::connection::reach;
 use crate::frame::REPLY_BYTES_MAX;
 use crate::security::Tls;
+use crate::task::spawn;
 use crate::{Boxed, ConnectError, Credentials, Endpoint, Security};
 
 const REDIRECTS_MAX: usize = 10;
@@ -87,7 +88,7 @@ trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 
 /// Drives a connection until it is dropped.
-struct Driver(JoinHandle<hyper::Result<()>>);
+struct Driver(JoinHandle<()>);
 
 impl Drop for Driver {
     fn drop(&mut self) {
@@ -181,7 +182,7 @@ impl Exchange {
         let io = self.dial(&target.endpoint).await?;
         let shaken = http1::handshake(TokioIo::new(io)).await;
         let (mut sender, connection) = shaken.map_err(|error| broken(words(&error)))?;
-        let _driver = Driver(tokio::spawn(connection));
+        let _driver = Driver(spawn(async { drop(connection.await) }));
 
         // A proxy that makes the request itself has to know the server.
         let asked_proxy =

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::methods;
+use quorate_client::spawn;
 use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -34,8 +35,7 @@ impl Owner {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = session.call(methods::LEASE_GRANT, &request).await?.id;
         let mut renewal = Renewal::new(session.clone(), lease);
-        let renewing =
-            tokio::spawn(async move { while matches!(renewal.next().await, Ok(Some(_))) {} });
+        let renewing = spawn(async move { while matches!(renewal.next().await, Ok(Some(_))) {} });
         Ok(Owner { session, lease, renewing })
     }
 

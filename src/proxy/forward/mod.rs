@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quorate_client::spawn;
 use quorate_client::{Dialer, KeepAlive};
 use quorate_tls::TlsError;
 use tokio::net::TcpListener;
@@ -132,7 +133,7 @@ impl Settings {
         };
         // Clients that come first already find endpoints.
         follower.refresh().await;
-        tokio::spawn(follower.follow(self.refresh_interval));
+        spawn(follower.follow(self.refresh_interval));
         let members = proxy.0.endpoints.lock().available(Instant::now()).count();
         // A member that cannot answer keeps idle connections, while clients use others.
         let reserve = links(threads.count(), members) + (threads.count() * IDLE_MAX) as u64;

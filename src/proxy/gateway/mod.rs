@@ -19,6 +19,7 @@ use crate::discovery::{self, Record, Srv, SrvError};
 use crate::room::Room;
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
+use quorate_client::spawn;
 
 /// A server that does not answer for so long is left out.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -143,7 +144,7 @@ impl Gateway {
     /// Accepts connections for ever.
     async fn serve(self, listener: TcpListener, threads: Threads, room: Room) -> Infallible {
         if !self.retry_delay.is_zero() {
-            tokio::spawn(self.clone().reactivate());
+            spawn(self.clone().reactivate());
         }
         loop {
             let place = room.place().await;

@@ -14,6 +14,7 @@ use http::{HeaderMap, Response, header};
 use hyper::body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_client::spawn;
 use quorate_client::{CallError, frame, methods};
 use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
 use rustc_hash::FxHashMap;
@@ -62,7 +63,7 @@ impl Renewals {
         drop(under_way);
         let (renewals, links) = (self.clone(), links.clone());
         // The client that began it may go, and others wait for it.
-        tokio::spawn(async move {
+        spawn(async move {
             let request = frame::encoded(&LeaseKeepAliveRequest { id: lease });
             let method = methods::LEASE_KEEP_ALIVE.into();
             let headers = lock.0.headers();

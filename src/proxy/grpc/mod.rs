@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use http::{HeaderMap, Request, Response};
+use quorate_client::spawn;
 use quorate_client::{Client, Dialer, Endpoint, EndpointError, Route};
 
 use self::cache::Cache;
@@ -229,11 +230,11 @@ impl Options {
         }
         if !self.endpoints_auto_sync_interval.is_zero() {
             let all = std::iter::once(own.clone()).chain(links).collect();
-            tokio::spawn(links::follow(all, dialer, endpoints, self.endpoints_auto_sync_interval));
+            spawn(links::follow(all, dialer, endpoints, self.endpoints_auto_sync_interval));
         }
         if !self.resolver_prefix.is_empty() {
             let (proxy, ttl) = (proxy.clone(), self.resolver_ttl);
-            tokio::spawn(async move { proxy.0.proxies.register(&own, ttl).await });
+            spawn(async move { proxy.0.proxies.register(&own, ttl).await });
         }
         Ok(())
     }

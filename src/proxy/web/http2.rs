@@ -28,6 +28,7 @@ use super::is_grpc;
 use super::server::{HEADER_TIMEOUT, HEADERS_MAX, Manners, Origin, STREAMS_MAX, Service, WINDOW};
 use super::turns::Turns;
 use crate::room::Place;
+use quorate_client::spawn;
 
 /// Memory for the frames of a client that wait until a call reads them, without their content. The library's own limit ends
 /// the connection of a client that keeps some thousand leases alive: it sends a short frame for each.
@@ -60,9 +61,9 @@ pub(super) async fn talk(
     let heard = Arc::<AtomicBool>::default();
     // In a task of its own, because this one keeps the memory for a handshake of TLS as long as it runs.
     let serving = serve(connection, outlet, service, origin, heard.clone(), place);
-    let serving = tokio::spawn(serving);
+    let serving = spawn(serving);
     if let Some((interval, pings)) = pings {
-        tokio::spawn(ping(pings, interval, manners.ping_timeout, heard, serving));
+        spawn(ping(pings, interval, manners.ping_timeout, heard, serving));
     }
 }
 

@@ -10,6 +10,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use quorate_client::Security;
+use quorate_client::spawn;
 use quorate_tls::{
     Allowed, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
 };
@@ -165,6 +166,6 @@ async fn begin(
     let begun = http1::handshake(TokioIo::new(stream)).await;
     let (sender, connection) = begun.map_err(PlainError::NotSent)?;
     // Its end reaches the request that is under way.
-    tokio::spawn(connection);
+    spawn(async { drop(connection.await) });
     Ok(sender)
 }

@@ -17,6 +17,7 @@ use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Status, Streaming};
 
 use super::too_large;
+use crate::actors::spawn::task;
 use crate::transport::budget::Account;
 use crate::transport::held::Unfinished;
 use crate::transport::status;
@@ -95,11 +96,19 @@ impl Values {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
+    /// As [`Values::next`], for a message that is not read yet: see [`decoded`].
+    ///
+    /// # Errors
+    /// If the body has no JSON value, or one that is too long.
+    pub async fn next_text(&mut self) -> Result<Option<Bytes>, Status> {
+        poll_fn(|cx| self.poll_text(cx)).await
+    }
+
     /// Reads and drops the rest of the body, to notice when the client leaves.
     pub fn discard(mut self) -> Gone {
         let gone = self.watch();
         if gone.0.is_some() {
-            actix::spawn(self.read_out());
+            task(self.read_out());
         }
         gone
     }
@@ -138,19 +147,20 @@ impl Values {
     }
 
     fn poll_next<T: Json>(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, Status>> {
-        loop {
-            if self.ended {
-                return Poll::Ready(Ok(None));
-            }
-            let step = match ready!(self.poll_step(cx)) {
-                Ok(Some(value)) => json::decode_scanned(&value).map(Some).map_err(refused),
-                Ok(None) if self.ended => Ok(None),
-                Ok(None) => continue,
-                Err(status) => Err(status),
-            };
+        let message = ready!(self.poll_text(cx))?.map(|text| decoded(&text)).transpose();
+        self.ended |= message.is_err();
+        Poll::Ready(message)
+    }
+
+    fn poll_text(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        while !self.ended {
+            let step = ready!(self.poll_step(cx));
             self.ended |= step.is_err();
-            return Poll::Ready(step);
+            if !matches!(step, Ok(None)) {
+                return Poll::Ready(step);
+            }
         }
+        Poll::Ready(Ok(None))
     }
 
     /// Reads on in the body; answers the bytes of a value if the value ends in the current part.
@@ -211,6 +221,11 @@ impl Values {
     }
 }
 
+/// The message in a value of a body.
+pub fn decoded<T: Json>(text: &[u8]) -> Result<T, Status> {
+    json::decode_scanned(text).map_err(refused)
+}
+
 fn refused(error: json::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
@@ -252,7 +267,7 @@ impl<T: Json + Message> HttpBody for Framed<T> {
                     }
                     if let Some(values) = self.values.take().filter(|values| values.gone.is_some())
                     {
-                        actix::spawn(values.read_out());
+                        task(values.read_out());
                     }
                     return Poll::Ready(None);
                 }

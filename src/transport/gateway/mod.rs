@@ -17,6 +17,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::any;
+use bytes::Bytes;
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 use prost::Message;
@@ -26,26 +27,18 @@ use tonic::{Extensions, Status, Streaming};
 
 use self::body::{Framed, Gone, Values};
 use self::routes::Route;
-use crate::transport::access::Access;
 use crate::transport::budget::Account;
 use crate::transport::grpc;
 
 /// The services behind the paths below `/v3/`.
 pub struct Gateway {
-    access: Arc<Access>,
-    maintenance: grpc::maintenance::Maintenance,
-    /// The greatest message that a client may send, in bytes of its gRPC form.
-    receive_max: usize,
+    services: grpc::All,
 }
 
 impl Gateway {
-    /// The gateway to the services behind `access`.
-    pub fn new(
-        access: &Arc<Access>,
-        maintenance: grpc::maintenance::Maintenance,
-        receive_max: usize,
-    ) -> Self {
-        Gateway { access: access.clone(), maintenance, receive_max }
+    /// The gateway to these services.
+    pub fn new(services: grpc::All) -> Self {
+        Gateway { services }
     }
 
     /// Answers everything below `/v3/`.
@@ -69,15 +62,15 @@ impl Gateway {
         match metadata::of(&head.headers) {
             Ok(metadata) => {
                 let account = head.extensions.get::<Arc<Account>>();
-                let body = Values::new(body, self.receive_max, account.cloned());
+                let receive_max = self.services.receive_max;
+                let body = Values::new(body, receive_max, account.cloned());
                 // Only the account is passed on. The other extensions hold the client's certificate, which gives a
                 // JSON call no permissions.
                 let mut extensions = Extensions::default();
                 if let Some(account) = account {
                     extensions.insert(account.clone());
                 }
-                let receive_max = self.receive_max;
-                route.run(self, Call { metadata, extensions, body, receive_max }).await
+                route.run(&self.services, Call { metadata, extensions, body, receive_max }).await
             }
             Err(status) => reply::refused(&status),
         }
@@ -108,15 +101,11 @@ struct Call {
 }
 
 impl Call {
-    /// The request of a method with a single request. An empty body is the empty message.
-    async fn single<T: Json + Message>(mut self) -> Result<(tonic::Request<T>, Gone), Status> {
-        let message: T = self.body.next().await?.unwrap_or_default();
-        let bytes = message.encoded_len();
-        if bytes > self.receive_max {
-            return Err(too_large(bytes, self.receive_max));
-        }
-        let request = tonic::Request::from_parts(self.metadata, self.extensions, message);
-        Ok((request, self.body.discard()))
+    /// The request of a method with a single request, and the body that it was in.
+    async fn single(self) -> Result<(Unread, Values), Status> {
+        let Call { metadata, extensions, mut body, receive_max } = self;
+        let text = body.next_text().await?;
+        Ok((Unread { metadata, extensions, text, receive_max }, body))
     }
 
     /// The requests of a method with a stream of requests. This waits for the first, so that a client whose first request
@@ -129,6 +118,29 @@ impl Call {
         let messages = Framed::stream(first, self.body, self.receive_max);
         let request = tonic::Request::from_parts(self.metadata, self.extensions, messages);
         Ok((request, gone))
+    }
+}
+
+/// The only request of a call, as JSON.
+struct Unread {
+    metadata: MetadataMap,
+    extensions: Extensions,
+    /// `None` for an empty body, which is the empty message.
+    text: Option<Bytes>,
+    receive_max: usize,
+}
+
+impl Unread {
+    fn read<T: Json + Message>(self) -> Result<tonic::Request<T>, Status> {
+        let message: T = match &self.text {
+            Some(text) => body::decoded(text)?,
+            None => T::default(),
+        };
+        let bytes = message.encoded_len();
+        if bytes > self.receive_max {
+            return Err(too_large(bytes, self.receive_max));
+        }
+        Ok(tonic::Request::from_parts(self.metadata, self.extensions, message))
     }
 }
 

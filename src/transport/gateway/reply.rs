@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderName, HeaderValue, StatusCode};
 use hyper::body::{Body as HttpBody, Frame};
@@ -106,21 +107,23 @@ pub fn refused(status: &Status) -> Response {
     failure(status, body)
 }
 
-/// The response of a method with a single reply.
-pub fn single<T: Json + Message>(result: Result<tonic::Response<T>, Status>) -> Response {
-    let message = match result {
-        Ok(reply) => reply.into_inner(),
-        Err(status) => return refused(&status),
-    };
-    let mut body = Vec::with_capacity(capacity(&message));
-    match json::encode(&message, &mut body) {
-        Ok(()) => {
-            let mut response = response(StatusCode::OK, body.into());
-            response.headers_mut().insert(GRPC_CONTENT_TYPE, GRPC);
-            response
-        }
-        Err(error) => refused(&damaged(&error)),
-    }
+/// The reply of a method with a single reply, as JSON.
+pub fn text<'s, T: Json + Message + 'static>(
+    call: BoxFuture<'s, Result<tonic::Response<T>, Status>>,
+) -> BoxFuture<'s, Result<Vec<u8>, Status>> {
+    Box::pin(async {
+        let message = call.await?.into_inner();
+        let mut body = Vec::with_capacity(capacity(&message));
+        json::encode(&message, &mut body).map_err(|error| damaged(&error))?;
+        Ok(body)
+    })
+}
+
+/// The response with this reply.
+pub fn single(text: Vec<u8>) -> Response {
+    let mut response = response(StatusCode::OK, text.into());
+    response.headers_mut().insert(GRPC_CONTENT_TYPE, GRPC);
+    response
 }
 
 /// An estimate of the JSON's length, with base64 of all values and the names of fields.

@@ -1,6 +1,7 @@
 //! The paths of the JSON gateway, and the gRPC method of each path.
 
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use quorate_proto::etcdserverpb::auth_server::Auth;
 use quorate_proto::etcdserverpb::cluster_server::Cluster;
 use quorate_proto::etcdserverpb::kv_server::Kv;
@@ -9,71 +10,55 @@ use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::etcdserverpb::watch_server::Watch;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
+use tonic::Status;
 
-use super::{Call, Gateway, reply};
+use super::{Call, Unread, reply};
 #[cfg(test)]
 use crate::metrics::Method;
 use crate::transport::grpc;
 
-impl Gateway {
-    fn kv(&self) -> grpc::kv::Kv {
-        grpc::kv::Kv(self.access.clone())
-    }
+/// How a method is called. Only these functions know the types of its messages, so the steps around them are compiled
+/// once.
+enum Calling {
+    /// Reads the request, and begins a call whose result is its reply.
+    Single(fn(&grpc::All, Unread) -> Result<BoxFuture<'_, Result<Vec<u8>, Status>>, Status>),
+    /// Runs a call with a stream of replies.
+    Stream(fn(&grpc::All, Call) -> BoxFuture<'_, Result<Response, Status>>),
+}
 
-    fn watch(&self) -> grpc::watch::Watch {
-        grpc::watch::Watch(self.access.clone())
-    }
-
-    fn lease(&self) -> grpc::lease::Lease {
-        grpc::lease::Lease(self.access.clone())
-    }
-
-    fn cluster(&self) -> grpc::cluster::Cluster {
-        grpc::cluster::Cluster(self.access.clone())
-    }
-
-    fn maintenance(&self) -> grpc::maintenance::Maintenance {
-        self.maintenance.clone()
-    }
-
-    fn auth(&self) -> grpc::auth::Auth {
-        grpc::auth::Auth(self.access.clone())
-    }
-
-    fn lock(&self) -> grpc::lock::Lock {
-        grpc::lock::Lock(self.access.clone())
-    }
-
-    fn election(&self) -> grpc::election::Election {
-        grpc::election::Election(self.access.clone())
+impl Calling {
+    async fn run(self, services: &grpc::All, call: Call) -> Result<Response, Status> {
+        match self {
+            Calling::Single(begin) => {
+                let (request, body) = call.single().await?;
+                let running = begin(services, request)?;
+                body.discard().unless(running).await.map(reply::single)
+            }
+            Calling::Stream(run) => run(services, call).await,
+        }
     }
 }
 
 /// `single`: a request and a reply. `replies`: a request and many replies. `both`: many requests and many replies.
-macro_rules! run {
-    (single $gateway:ident $call:ident $service:ident $method:path) => {
-        match $call.single().await {
-            Ok((request, mut gone)) => {
-                reply::single(gone.unless($method(&$gateway.$service(), request)).await)
-            }
-            Err(status) => reply::refused(&status),
-        }
+macro_rules! calling {
+    (single $service:ident $method:path) => {
+        Calling::Single(|all, request| Ok(reply::text($method(&all.$service, request.read()?))))
     };
-    (replies $gateway:ident $call:ident $service:ident $method:path) => {
-        match $call.single().await {
-            Ok((request, gone)) => {
-                reply::stream($method(&$gateway.$service(), request), gone).await
-            }
-            Err(status) => reply::refused(&status),
-        }
+    (replies $service:ident $method:path) => {
+        Calling::Stream(|all, call| {
+            Box::pin(async move {
+                let (request, body) = call.single().await?;
+                Ok(reply::stream($method(&all.$service, request.read()?), body.discard()).await)
+            })
+        })
     };
-    (both $gateway:ident $call:ident $service:ident $method:path) => {
-        match $call.stream().await {
-            Ok((requests, gone)) => {
-                reply::stream($method(&$gateway.$service(), requests), gone).await
-            }
-            Err(status) => reply::refused(&status),
-        }
+    (both $service:ident $method:path) => {
+        Calling::Stream(|all, call| {
+            Box::pin(async move {
+                let (requests, gone) = call.stream().await?;
+                Ok(reply::stream($method(&all.$service, requests), gone).await)
+            })
+        })
     };
 }
 
@@ -99,10 +84,11 @@ macro_rules! routes {
             }
 
             /// Reads the request, calls the service, and answers with the service's response.
-            pub(super) async fn run(self, gateway: &Gateway, call: Call) -> Response {
-                match self {
-                    $(Route::$route => run!($kind gateway call $service $method),)*
-                }
+            pub(super) async fn run(self, services: &grpc::All, call: Call) -> Response {
+                let calling = match self {
+                    $(Route::$route => calling!($kind $service $method),)*
+                };
+                calling.run(services, call).await.unwrap_or_else(|status| reply::refused(&status))
             }
         }
     };

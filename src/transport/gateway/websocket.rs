@@ -32,6 +32,7 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
 use super::Gateway;
+use crate::actors::spawn::task;
 use crate::transport::budget::{Account, Call, Charge};
 use crate::transport::held::Unfinished;
 use crate::transport::http::response::text_error;
@@ -109,7 +110,7 @@ pub fn upgrade(gateway: Arc<Gateway>, mut request: Request) -> Response {
         },
     };
     let connection = hyper::upgrade::on(&mut request);
-    actix::spawn(converse(gateway, request, connection, account, counted));
+    task(converse(gateway, request, connection, account, counted));
     response
 }
 
@@ -149,7 +150,7 @@ async fn converse(
     };
     let inflow = Rc::new(RefCell::new(Inflow::new(account.clone())));
     let io = Metered { io, inflow: inflow.clone() };
-    let bytes_max = gateway.receive_max.saturating_mul(2);
+    let bytes_max = gateway.services.receive_max.saturating_mul(2);
     let config = WebSocketConfig::default()
         .max_message_size(Some(bytes_max))
         .max_frame_size(Some(bytes_max));
@@ -194,7 +195,7 @@ async fn converse(
         drop(sink.send(Message::Close(None)).await);
     };
     let stopped = async {
-        gateway.access.member.stopped().await;
+        gateway.services.kv.0.member.stopped().await;
         tokio::time::sleep(STOPPING).await;
     };
     // The HTTP server no longer watches this connection.

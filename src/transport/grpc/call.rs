@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::BoxFuture;
 use http::HeaderName;
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -16,7 +17,7 @@ use super::deadline::{self, within};
 use super::{slow, traced};
 use crate::metrics::{GrpcCall, Method, Metrics};
 use crate::spans::{self, Trace};
-use crate::transport::access::{Access, Checked};
+use crate::transport::access::{Access, Checked, CheckedAt};
 use crate::transport::budget::Account;
 use crate::transport::held;
 use crate::transport::identity::{Credentials, Who};
@@ -121,24 +122,104 @@ pub fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.as_ref().get(&HAS_LEADER).is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// Runs a unary call of the gRPC library, as [`answer`] does.
-pub async fn unary<Q: Message + Checked + 'static, R: Message + 'static, F>(
-    access: &Access,
+/// A request or a response, as the steps of a call see it.
+pub trait Carried: Send + Sync {
+    /// The length of the message.
+    fn length(&self) -> usize;
+
+    /// The message, for the steps that know some types.
+    fn message(&self) -> &dyn Any;
+}
+
+impl<M: Message + 'static> Carried for M {
+    fn length(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn message(&self) -> &dyn Any {
+        self
+    }
+}
+
+/// A request of any type.
+trait Asking: Any + Carried + Checked {}
+
+impl<Q: Any + Carried + Checked> Asking for Q {}
+
+/// A response of any type.
+trait Answering: Any + Carried {}
+
+impl<R: Any + Carried> Answering for R {}
+
+/// A message whose type only its service knows.
+struct Boxed<M: ?Sized>(Box<M>);
+
+impl<M: Carried + ?Sized> Carried for Boxed<M> {
+    fn length(&self) -> usize {
+        self.0.length()
+    }
+
+    fn message(&self) -> &dyn Any {
+        self.0.message()
+    }
+}
+
+impl Checked for Boxed<dyn Asking> {
+    fn checked_at(&self) -> CheckedAt<'_> {
+        self.0.checked_at()
+    }
+
+    fn check(&self, ops_max: usize) -> Result<(), Status> {
+        self.0.check(ops_max)
+    }
+}
+
+fn unboxed<M: 'static>(message: Box<dyn Any>) -> M {
+    *message.downcast().expect("a message keeps its type")
+}
+
+/// The method of a service, for boxed messages.
+type Run<'c> = Box<dyn FnOnce(Boxed<dyn Asking>, Who) -> Running<'c> + Send + 'c>;
+type Running<'c> = BoxFuture<'c, Result<Boxed<dyn Answering>, Status>>;
+
+/// Runs a unary call of the gRPC library, as [`answer`] does. These calls are rare. So their messages are boxed, and the
+/// steps are compiled once for all of them.
+pub fn unary<'c, Q: Message + Checked + 'static, R: Message + 'static, F>(
+    access: &'c Access,
     method: Method,
-    on_learner: impl FnOnce(&Q) -> bool,
+    on_learner: fn(&Q) -> bool,
     request: Request<Q>,
-    run: impl FnOnce(Q, Who) -> F,
-) -> Result<Response<R>, Status>
+    run: impl FnOnce(Q, Who) -> F + Send + 'c,
+) -> impl Future<Output = Result<Response<R>, Status>> + Send + 'c
 where
-    F: Future<Output = Result<R, Status>>,
+    F: Future<Output = Result<R, Status>> + Send + 'c,
 {
-    let (metadata, extensions, body) = request.into_parts();
-    let origin = Origin { metadata: &metadata, extensions: &extensions };
-    answer(access, method, on_learner, origin, body, run).await.map(response)
+    let run: Run<'c> = Box::new(|request, who| {
+        let running = run(unboxed(request.0), who);
+        Box::pin(async { Ok(Boxed(Box::new(running.await?) as Box<dyn Answering>)) })
+    });
+    let on_learner = on_learner(request.get_ref());
+    let request = request.map(|request| Boxed(Box::new(request) as Box<dyn Asking>));
+    let running = unary_boxed(access, method, on_learner, request, run);
+    async { Ok(running.await?.map(|reply| unboxed(reply.0))) }
+}
+
+fn unary_boxed<'c>(
+    access: &'c Access,
+    method: Method,
+    on_learner: bool,
+    request: Request<Boxed<dyn Asking>>,
+    run: Run<'c>,
+) -> BoxFuture<'c, Result<Response<Boxed<dyn Answering>>, Status>> {
+    Box::pin(async move {
+        let (metadata, extensions, body) = request.into_parts();
+        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        answer(access, method, |_| on_learner, origin, body, run).await.map(response)
+    })
 }
 
 /// Runs a unary call. `on_learner` says whether a learner serves the request; `run` is the service's method.
-pub async fn answer<Q: Message + Checked + 'static, R: Message + 'static, F>(
+pub async fn answer<Q: Carried + Checked, R: Carried, F>(
     access: &Access,
     method: Method,
     on_learner: impl FnOnce(&Q) -> bool,
@@ -154,7 +235,7 @@ where
     let mut call = account(method, extensions, member.metrics());
     let started = Instant::now();
     let trace = traced::begin(member.tracer(), &mut call, metadata);
-    let (asked, request_bytes) = (slow::Excerpt::of(&body), body.encoded_len());
+    let (asked, request_bytes) = (slow::Excerpt::of(body.message()), body.length());
     call.received(request_bytes);
     let credentials = origin.credentials();
     let result = match admit(member, metadata, on_learner(&body), false, call.is_counted()) {
@@ -163,7 +244,7 @@ where
             let running = pin!(async {
                 let who = access.let_in(credentials, &body).await?;
                 if let Some(trace) = &trace {
-                    trace.ask(traced::request(method, &body));
+                    trace.ask(traced::request(method, body.message()));
                 }
                 run(body, who).await
             });
@@ -181,14 +262,14 @@ where
             asked: &asked,
             request_bytes,
             code: result.as_ref().map_or_else(Status::code, |_| Code::Ok),
-            reply: reply.map(|reply| reply as &dyn Any),
-            reply_bytes: reply.map_or(0, Message::encoded_len),
+            reply: reply.map(Carried::message),
+            reply_bytes: reply.map_or(0, Carried::length),
         };
         call.warn();
     }
     match result {
         Ok(reply) => {
-            let bytes = reply.encoded_len();
+            let bytes = reply.length();
             call.sent(bytes);
             call.finish(Code::Ok);
             let account = origin.account().filter(|_| bytes >= REPLY_HELD_MIN);

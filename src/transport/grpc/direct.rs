@@ -27,7 +27,7 @@ use crate::metrics::Method;
 use crate::transport::held::{self, PREFIX};
 
 /// The length of the longest response, as for all other calls.
-const RESPONSE_MAX: usize = i32::MAX as usize;
+pub(super) const RESPONSE_MAX: usize = i32::MAX as usize;
 
 /// A longer message comes in several frames, which are gathered in memory of its own. The log entry of a put takes this
 /// memory.
@@ -149,9 +149,13 @@ where
     F: Future<Output = Result<Replied<R>, Status>>,
 {
     message.advance(PREFIX);
-    let request = Q::decode(message).map_err(|error| Status::internal(error.to_string()))?;
-    let (response, charge) = serve(request).await?;
+    let (response, charge) = serve(decoded(message)?).await?;
     Ok((framed(&response)?, charge))
+}
+
+/// The request in a message without its prefix.
+pub(super) fn decoded<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
+    Q::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// A response's message with its prefix.

@@ -18,6 +18,7 @@ use super::reply::propose;
 use super::snapshot::Snapshots;
 use super::stream::{Counted, Ending, Responses, leaderless};
 use crate::actors::spawn::blocking;
+use crate::actors::spawn::task;
 use crate::core::command::Command;
 use crate::core::downgrade;
 use crate::core::membership::Version;
@@ -283,7 +284,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         };
         let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
         let sending = self.snapshots.clone().send(self.access.member.clone(), sender.clone());
-        actix::spawn(async move {
+        task(async move {
             let _wanted = wanted;
             if let Err(status) = sending.await {
                 // This fails if the client is gone.

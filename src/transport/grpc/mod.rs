@@ -2,7 +2,7 @@
 //!
 //! `call.rs` has the steps that all calls share, `stream.rs` the same for streams of responses, `reply.rs` the
 //! responses that the state machine makes. `direct.rs` answers the most frequent calls without the gRPC library's streams.
-//! `requests.rs` and `feed.rs` do the same for watches and keep-alives.
+//! `requests.rs` and `feed.rs` do the same for watches and keep-alives. `library.rs` has all other calls.
 
 pub mod auth;
 mod call;
@@ -15,6 +15,7 @@ mod feed;
 pub mod health;
 pub mod kv;
 pub mod lease;
+mod library;
 pub mod lock;
 pub mod maintenance;
 mod reply;
@@ -26,4 +27,5 @@ mod traced;
 pub mod watch;
 
 pub use self::call::{Origin, Replied, Step};
+pub use self::library::All;
 pub use self::stream::Responses;

@@ -22,6 +22,7 @@ use super::feed::Feed;
 use super::requests::Requests;
 use super::stream::{Counted, Outgoing, Responses, stopped_or_unchanging};
 use super::traced;
+use crate::actors::spawn::task;
 use crate::core::watch::{self, CancelReason};
 use crate::metrics::{Method, Metrics};
 use crate::transport::access::Access;
@@ -247,7 +248,7 @@ impl Watch {
 
         let (received, asking) = (call.receiver(), stream.clone());
         let mut requests = request.into_inner();
-        let reader = actix::spawn(async move {
+        let reader = task(async move {
             // A client that closes its side goes on receiving; a client that is gone drops `Deliveries`.
             while let Some(request) = requests.next().await {
                 let request = match request {

@@ -23,6 +23,7 @@ use tokio::task::coop::unconstrained;
 use tower::Service as _;
 
 use super::{HANDSHAKE_TIMEOUT, Options, Served, Services, services};
+use crate::actors::spawn::task;
 use crate::transport::aside::{Aside, Bell};
 use crate::transport::budget::{Account, Charge, End};
 use crate::transport::grpc::direct::Answer;
@@ -169,7 +170,7 @@ struct ThisThread;
 
 impl<F: Future + 'static> hyper::rt::Executor<F> for ThisThread {
     fn execute(&self, future: F) {
-        actix::spawn(async move {
+        task(async move {
             future.await;
         });
     }

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 
 pub use self::bind::{BindError, Bound, bind};
 pub use self::services::Services;
+use crate::actors::spawn::task;
 use crate::metrics::Metrics;
 use crate::transport::budget::{self, Account, Budget};
 use crate::transport::http::v2::Direct;
@@ -114,7 +115,7 @@ impl Workers {
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
         self.threads[thread].spawn(async move {
             // A local task may hold values that cannot change threads.
-            actix::spawn(async move {
+            task(async move {
                 match socket.attach() {
                     Ok((socket, remote)) => {
                         // The handshake runs here, so that no other connection waits for it. It is boxed, because it

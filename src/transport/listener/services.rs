@@ -1,21 +1,11 @@
 //! The gRPC services of the client port, and which of them answers a request.
 
-use std::convert::Infallible;
-use std::sync::Arc;
-
 use axum::Router;
 use bytes::Bytes;
 use http::{Extensions, HeaderMap, Request, Response};
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::health::health_server::HealthServer;
-use quorate_proto::v3electionpb::election_server::ElectionServer;
-use quorate_proto::v3lockpb::lock_server::LockServer;
-use tonic::codec::CompressionEncoding;
-use tonic::server::NamedService;
 use tower::Service as _;
 
 use crate::metrics::Method;
-use crate::transport::access::Access;
 use crate::transport::grpc::direct::{Answer, Direct, is_plain};
 use crate::transport::grpc::{Origin, Replied};
 use crate::transport::{grpc, held, shortcut, status};
@@ -24,70 +14,20 @@ use crate::transport::{grpc, held, shortcut, status};
 #[derive(Clone)]
 pub struct Services {
     direct: Direct,
-    kv: pb::kv_server::KvServer<grpc::kv::Kv>,
-    watch: pb::watch_server::WatchServer<grpc::watch::Watch>,
-    /// The same service for calls that the gRPC library does not see.
-    plain_watch: grpc::watch::Watch,
-    lease: pb::lease_server::LeaseServer<grpc::lease::Lease>,
-    cluster: pb::cluster_server::ClusterServer<grpc::cluster::Cluster>,
-    maintenance: pb::maintenance_server::MaintenanceServer<grpc::maintenance::Maintenance>,
-    /// The same maintenance service for the JSON gateway, so that its limits hold for both ways together.
-    plain_maintenance: grpc::maintenance::Maintenance,
-    auth: pb::auth_server::AuthServer<grpc::auth::Auth>,
-    lock: LockServer<grpc::lock::Lock>,
-    election: ElectionServer<grpc::election::Election>,
-    health: HealthServer<grpc::health::Health>,
+    all: grpc::All,
     reflection: Option<Router>,
 }
 
 impl Services {
-    /// All services behind `access`.
-    pub fn new(
-        access: &Arc<Access>,
-        maintenance: grpc::maintenance::Maintenance,
-        stops_on_defrag: bool,
-        receive_max: usize,
-    ) -> Self {
-        macro_rules! server {
-            ($server:expr) => {
-                $server
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .max_decoding_message_size(receive_max)
-                    .max_encoding_message_size(i32::MAX as usize)
-            };
-        }
-        Services {
-            direct: Direct {
-                kv: grpc::kv::Kv(access.clone()),
-                lease: grpc::lease::Lease(access.clone()),
-                lock: grpc::lock::Lock(access.clone()),
-                receive_max,
-            },
-            kv: server!(pb::kv_server::KvServer::new(grpc::kv::Kv(access.clone()))),
-            watch: server!(pb::watch_server::WatchServer::new(grpc::watch::Watch(access.clone()))),
-            plain_watch: grpc::watch::Watch(access.clone()),
-            lease: server!(pb::lease_server::LeaseServer::new(grpc::lease::Lease(access.clone()))),
-            cluster: server!(pb::cluster_server::ClusterServer::new(grpc::cluster::Cluster(
-                access.clone()
-            ))),
-            maintenance: server!(pb::maintenance_server::MaintenanceServer::new(
-                maintenance.clone()
-            )),
-            plain_maintenance: maintenance,
-            auth: server!(pb::auth_server::AuthServer::new(grpc::auth::Auth(access.clone()))),
-            lock: server!(LockServer::new(grpc::lock::Lock(access.clone()))),
-            election: server!(ElectionServer::new(grpc::election::Election(access.clone()))),
-            health: server!(HealthServer::new(grpc::health::Health {
-                access: access.clone(),
-                stops_on_defrag
-            })),
-            reflection: reflection(),
-        }
+    /// The services in `all`, and reflection.
+    pub fn new(all: grpc::All) -> Self {
+        let grpc::All { kv, lease, lock, receive_max, .. } = all.clone();
+        Services { direct: Direct { kv, lease, lock, receive_max }, all, reflection: reflection() }
     }
 
-    /// The service for calls that come as JSON.
-    pub fn maintenance(&self) -> &grpc::maintenance::Maintenance {
-        &self.plain_maintenance
+    /// The same services for calls that come as JSON, so that their limits hold for both ways together.
+    pub fn all(&self) -> &grpc::All {
+        &self.all
     }
 
     /// Answers a gRPC request.
@@ -102,7 +42,7 @@ impl Services {
                 answered.map(|response| response.map(Answer::Direct))
             }
             Some(Method::Watch) if is_plain(request.headers()) => {
-                let answered = self.plain_watch.call_http(request, self.receive_max());
+                let answered = self.all.watch.call_http(request, self.receive_max());
                 answered.map(|response| response.map(|feed| Answer::Feed(Box::pin(feed))))
             }
             Some(Method::LeaseKeepAlive) if is_plain(request.headers()) => {
@@ -140,41 +80,13 @@ impl Services {
     ) -> Response<tonic::body::Body> {
         let path = request.uri().path();
         let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-        // As in etcd, a compressed request gets a compressed response, whatever else the client accepts.
-        let mirrored = request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip");
-        macro_rules! dispatch {
-            ($($field:ident: $server:ty),* $(,)?) => {
-                match service {
-                    $(
-                        Some((<$server>::NAME, _)) if method.is_some() => {
-                            let mut server = self.$field.clone();
-                            if mirrored {
-                                server = server.send_compressed(CompressionEncoding::Gzip);
-                            }
-                            server.call(request).await
-                        }
-                    )*
-                    Some((name, _)) if name.starts_with("grpc.reflection.") => {
-                        return self.reflect(request).await;
-                    }
-                    _ => return unknown(path),
-                }
-            };
-        }
-        let result: Result<_, Infallible> = dispatch!(
-            kv: pb::kv_server::KvServer<grpc::kv::Kv>,
-            watch: pb::watch_server::WatchServer<grpc::watch::Watch>,
-            lease: pb::lease_server::LeaseServer<grpc::lease::Lease>,
-            cluster: pb::cluster_server::ClusterServer<grpc::cluster::Cluster>,
-            maintenance: pb::maintenance_server::MaintenanceServer<grpc::maintenance::Maintenance>,
-            auth: pb::auth_server::AuthServer<grpc::auth::Auth>,
-            lock: LockServer<grpc::lock::Lock>,
-            election: ElectionServer<grpc::election::Election>,
-            health: HealthServer<grpc::health::Health>,
-        );
-        match result {
-            Ok(response) => in_etcds_words(response),
-            Err(never) => match never {},
+        match (method, service) {
+            // Boxed, because all calls have as much room as the largest of them needs.
+            (Some(method), _) => in_etcds_words(Box::pin(self.all.call(method, request)).await),
+            (None, Some((name, _))) if name.starts_with("grpc.reflection.") => {
+                self.reflect(request).await
+            }
+            (None, _) => unknown(path),
         }
     }
 

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use super::Member;
 use crate::actors::shared::Defragmented;
+use crate::actors::spawn::task;
 use crate::config::duration::GoDuration;
 use crate::transport::status;
 
@@ -58,7 +59,7 @@ fn running(member: &Arc<Member>) -> watch::Receiver<Defragmented> {
     }
     let (end, running) = watch::channel(None);
     *last = Some(running.clone());
-    actix::spawn(begin(member.clone(), end));
+    task(begin(member.clone(), end));
     running
 }
 

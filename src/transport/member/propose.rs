@@ -27,6 +27,7 @@ use crate::actors::inbox::{Inbox, Waiter};
 use crate::actors::lease::{Renewals, Renewed, renew_now};
 use crate::actors::raft::{AwaitApplied, Requests};
 use crate::actors::request::{Answer, Answered, NoReadIndex, Proposal, RequestError};
+use crate::actors::spawn::task;
 use crate::core::auth::access::Caller;
 use crate::core::command::{Command, Logged};
 use crate::core::quota;
@@ -177,7 +178,7 @@ async fn answer(proposed: Result<Proposed<'_>, RequestError>) -> Result<Answered
 fn start_flushes() -> mpsc::UnboundedSender<Arc<Member>> {
     // Unbounded as a type: the member is in it once at most.
     let (sender, mut due) = mpsc::unbounded_channel::<Arc<Member>>();
-    actix::spawn(async move {
+    task(async move {
         while let Some(member) = due.recv().await {
             // All other tasks that are ready in this turn add to the batch first.
             tokio::task::yield_now().await;
@@ -235,7 +236,7 @@ impl Member {
     /// It also spares reads a system call, which the runtime makes for a timeout that ends before all others.
     fn keep_timer(&self) {
         let (number, period) = (self.number, self.limits.request_timeout / 2);
-        actix::spawn(async move {
+        task(async move {
             let mut goes_on = true;
             while goes_on {
                 tokio::time::sleep(period).await;
@@ -270,7 +271,7 @@ impl Member {
             let (waiter, known) = oneshot::channel();
             reads.push(waiter);
             let member = self.clone();
-            actix::spawn(async move { member.tell(readers, known).await });
+            task(async move { member.tell(readers, known).await });
         }
         let wakes = !proposals.is_empty() && self.shared.raft.proposals.push(proposals);
         if wakes || !reads.is_empty() {
@@ -287,7 +288,7 @@ impl Member {
             Err(SendError::Closed(_)) => return self.shared.raft.proposals.close(),
         };
         let raft = raft.clone();
-        actix::spawn(async move {
+        task(async move {
             loop {
                 tokio::time::sleep(RETRY_FULL).await;
                 match raft.try_send(requests) {

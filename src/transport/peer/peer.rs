@@ -22,6 +22,7 @@ use super::stream::{Outlet, Reader, StreamError};
 use super::urls::SharedUrls;
 use super::v2;
 use crate::actors::raft::{SnapshotDone, Unreachable};
+use crate::actors::spawn::task;
 use crate::config::Url;
 use crate::core::raft::{MSG_APP, MSG_SNAP};
 use crate::core::types::MemberId;
@@ -100,7 +101,7 @@ pub struct Task(tokio::task::JoinHandle<()>);
 impl Task {
     /// Runs `future` on this thread.
     pub fn spawn(future: impl Future<Output = ()> + 'static) -> Self {
-        Task(actix::spawn(future))
+        Task(task(future))
     }
 }
 

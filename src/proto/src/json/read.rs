@@ -150,6 +150,14 @@ impl<'a> Input<'a> {
     /// # Errors
     /// If the object is wrong. The error names the place.
     pub fn object<T: Json>(&mut self, message: &mut T) -> Result<(), Error> {
+        self.fields(&mut |name, seen, input| message.field(name, seen, input))
+    }
+
+    /// Reads an object, of which `field` reads each field as [`Json::field`] does. It is compiled once for all messages.
+    fn fields(
+        &mut self,
+        field: &mut dyn FnMut(&str, &mut u64, &mut Input<'_>) -> Result<bool, Error>,
+    ) -> Result<(), Error> {
         self.space();
         if self.token() != Token::Object {
             return Err(self.unexpected());
@@ -171,10 +179,7 @@ impl<'a> Input<'a> {
                 self.take(b':')?;
                 self.space();
                 // A null and its name are as good as absent, but not a second time.
-                if !message
-                    .field(&name, &mut seen, self)
-                    .map_err(|error| self.named(error, start))?
-                {
+                if !field(&name, &mut seen, self).map_err(|error| self.named(error, start))? {
                     self.skip();
                 }
                 if !self.takes(b',') {

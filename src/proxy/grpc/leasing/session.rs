@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
+use quorate_client::spawn;
 use quorate_client::{CallError, ClientError, Stream, methods};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -87,7 +88,7 @@ impl Chores {
     pub(crate) fn start(mut self, links: Links) -> io::Result<()> {
         let mut interrupts = signal(SignalKind::interrupt())?;
         let mut terminations = signal(SignalKind::terminate())?;
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::select! {
                 never = self.sessions(&links) => match never {},
                 _ = interrupts.recv() => {}

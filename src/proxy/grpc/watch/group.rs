@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_client::spawn;
 use quorate_client::{CallError, ClientError, Stream, methods};
 use quorate_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -90,7 +91,7 @@ impl Watches {
                 sharing: Sharing::default(),
                 counted: (0, 0),
             };
-            tokio::spawn(group.run());
+            spawn(group.run());
             inputs
         });
         // The group leaves the map under its lock, so it receives this.

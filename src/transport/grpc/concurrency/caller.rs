@@ -17,6 +17,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 
 use super::contender::{Contender, Entry, Lease};
 use super::queue::{Queue, created_at, op};
+use crate::actors::spawn::task;
 use crate::transport::access::Access;
 use crate::transport::grpc::{Origin, Responses, Step, kv, lease, watch};
 use crate::transport::status;
@@ -266,7 +267,7 @@ impl Caller {
             return;
         }
         let caller = self.clone();
-        actix::spawn(async move {
+        task(async move {
             while let Err(status) = undo(caller.clone()).await {
                 if !passes(&status) {
                     let key = key.escape_ascii();
@@ -299,7 +300,7 @@ impl Future for Entering {
 impl Drop for Entering {
     fn drop(&mut self) {
         if let Some(work) = self.0.take() {
-            actix::spawn(work);
+            task(async { drop(work.await) });
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use memchr::{memchr, memchr2};
 use smallvec::SmallVec;
 
 type Text<'a> = Cow<'a, [u8]>;
@@ -48,7 +49,7 @@ impl<'a> Form<'a> {
             if pair.is_empty() {
                 continue;
             }
-            if pair.contains(&b';') {
+            if memchr(b';', pair).is_some() {
                 // Go forgets the error before it.
                 error = Some("invalid semicolon separator in query".to_owned());
                 continue;
@@ -65,12 +66,7 @@ impl<'a> Form<'a> {
 
 /// The parts before and behind the first `separator`. Without one, nothing is behind it.
 fn cut(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
-    // `contains` looks at many bytes at a time, and a long value has none as a rule.
-    if !text.contains(&separator) {
-        return (text, &[]);
-    }
-    let at = text.iter().position(|byte| *byte == separator).expect("it is there");
-    (&text[..at], &text[at + 1..])
+    memchr(separator, text).map_or((text, &[]), |at| (&text[..at], &text[at + 1..]))
 }
 
 /// Decodes percent codes, and `+` as a space if `plus` says so.
@@ -78,7 +74,7 @@ fn cut(text: &[u8], separator: u8) -> (&[u8], &[u8]) {
 /// # Errors
 /// Go's text for a code that is none.
 pub fn unescape(text: &[u8], plus: bool) -> Result<Cow<'_, [u8]>, String> {
-    if !(text.contains(&b'%') || plus && text.contains(&b'+')) {
+    if memchr2(b'%', if plus { b'+' } else { b'%' }, text).is_none() {
         return Ok(text.into());
     }
     let mut out = Vec::with_capacity(text.len());
