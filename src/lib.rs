@@ -18,23 +18,18 @@
 //! release. A module imports only from lower layers: `core` (pure) ← `actors` ← `transport` ← the daemon.
 //! ARCHITECTURE.md has the layers, and a map of the code.
 
-pub mod actors;
-pub mod assembly;
-pub mod bootstrap;
 pub mod cli;
-pub mod config;
 pub mod daemon;
 pub mod local;
-pub mod logging;
-pub mod metrics;
 pub mod signals;
-pub mod spans;
-pub mod storage;
-pub mod transport;
-pub mod utl;
 
 pub use engine_built_in as engines;
 pub use quorate_bench as bench;
+pub use quorate_config as config;
 pub use quorate_core as core;
 pub use quorate_ctl as ctl;
 pub use quorate_proxy as proxy;
+pub use quorate_server::{
+    actors, assembly, bootstrap, fatal, logging, metrics, spans, storage, transport,
+};
+pub use quorate_utl as utl;

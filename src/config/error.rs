@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use super::duration::GoDuration;
 use super::notice;
 use super::yaml::YamlError;
-use crate::engines;
+use engine_built_in as engines;
 
 /// An error in flags, variables or the configuration file. If etcd has a text for a rule, the error has this text.
 #[derive(thiserror::Error, Debug)]

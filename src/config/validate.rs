@@ -18,7 +18,7 @@ use super::types::{
     ProxyMode, Retention, Rotation,
 };
 use super::url::{self, Scheme, Url, UrlError};
-use crate::engines;
+use engine_built_in as engines;
 
 use super::{
     Config, DEFAULT_CLIENT_URL, DEFAULT_NAME, DEFAULT_PEER_URL, DEFAULT_QUOTA_BYTES, PhysicalQuota,

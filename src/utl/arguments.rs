@@ -10,8 +10,8 @@ use std::time::Duration;
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, Args, Command, Parser, Subcommand};
 
-use crate::config::duration;
-use crate::config::slot::parse_bool;
+use quorate_server::config::duration;
+use quorate_server::config::slot::parse_bool;
 
 use super::db::DbCommand;
 use super::logs::LogsArgs;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use quorate_proto::{raftpb, walpb};
 use serde::Serialize;
 
-use crate::core::mvcc::Store;
-use crate::core::snap::{SnapName, decode};
-use crate::storage::FileError;
-use crate::storage::disk::OsDisk;
-use crate::storage::wal_log;
+use quorate_core::mvcc::Store;
+use quorate_core::snap::{SnapName, decode};
+use quorate_server::storage::FileError;
+use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::wal_log;
 
 use super::directory::agreement::{Agreement, Place, agree};
 use super::error::UtlError;

@@ -5,14 +5,14 @@ use std::path::PathBuf;
 
 use engine_api::EngineError;
 
-use crate::core::bbolt::{BboltError, DigestError};
-use crate::core::logged_members::FromLogError;
-use crate::core::mvcc::ReadError;
-use crate::core::storage_version::MigrationError;
-use crate::storage::FileError;
-use crate::storage::lock::LockError;
-use crate::storage::snap_dir::SnapError;
-use crate::storage::wal_log::WalError;
+use quorate_core::bbolt::{BboltError, DigestError};
+use quorate_core::logged_members::FromLogError;
+use quorate_core::mvcc::ReadError;
+use quorate_core::storage_version::MigrationError;
+use quorate_server::storage::FileError;
+use quorate_server::storage::lock::LockError;
+use quorate_server::storage::snap_dir::SnapError;
+use quorate_server::storage::wal_log::WalError;
 
 use super::verify::Difference;
 

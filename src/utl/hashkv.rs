@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::core::mvcc::hash::KvHash;
-use crate::core::mvcc::{ReadError, Store};
+use quorate_core::mvcc::hash::KvHash;
+use quorate_core::mvcc::{ReadError, Store};
 
 use super::error::UtlError;
 use super::opened::Subject;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use engine_api::{Batch, Durability};
 use quorate_proto::walpb;
 
-use crate::core::membership::Version;
-use crate::core::storage_version::{Migration, detect, migrate, needed_by, store};
-use crate::storage::disk::OsDisk;
-use crate::storage::wal_log;
+use quorate_core::membership::Version;
+use quorate_core::storage_version::{Migration, detect, migrate, needed_by, store};
+use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::wal_log;
 
 use super::error::UtlError;
 use super::opened::InPlace;

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use engine_api::{Batch, Durability, Engine, EngineError, Options, Table, View};
 
-use crate::core::bbolt::{LONG_KEYS, ReadAt, Reader};
-use crate::core::mvcc::ReadError;
-use crate::engines::{self, BuiltIn};
-use crate::storage::FileError;
-use crate::storage::disk::OsDisk;
-use crate::storage::fill::{Visit, fill};
-use crate::storage::lock::{DataDirLock, LockError};
+use engine_built_in::{self as engines, BuiltIn};
+use quorate_core::bbolt::{LONG_KEYS, ReadAt, Reader};
+use quorate_core::mvcc::ReadError;
+use quorate_server::storage::FileError;
+use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::fill::{Visit, fill};
+use quorate_server::storage::lock::{DataDirLock, LockError};
 
 use super::error::UtlError;
 use super::progress::Run;
@@ -212,7 +212,7 @@ impl Database {
         }
     }
 
-    pub fn damaged(&self, source: crate::core::bbolt::BboltError) -> UtlError {
+    pub fn damaged(&self, source: quorate_core::bbolt::BboltError) -> UtlError {
         UtlError::Database { path: self.path.clone(), source }
     }
 }
@@ -309,7 +309,7 @@ mod tests {
     use engine_memory::Memory;
 
     use super::*;
-    use crate::utl::progress::Progress;
+    use crate::progress::Progress;
 
     #[test]
     fn the_first_error_of_either_thread_ends_a_fill() {

@@ -5,8 +5,8 @@ use std::ops::{Bound, ControlFlow};
 
 use engine_api::{EngineError, Table, View};
 
-use crate::core::mvcc::hash::KvHash;
-use crate::core::mvcc::{ReadError, Store};
+use quorate_core::mvcc::hash::KvHash;
+use quorate_core::mvcc::{ReadError, Store};
 
 /// Rows, and bytes of rows, that are held from the source while the copy is read.
 const CHUNK_ROWS: usize = 8192;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `src/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
+/// The modules of `src/server/lib.rs` and `src/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
 const LAYERS: [&str; 16] = [
     "core",
     "engines",
@@ -144,7 +144,8 @@ fn no_import_points_upward() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let layer = |module: &str| LAYERS.iter().position(|layer| *layer == module);
     let mut faults = Vec::new();
-    let imports = imports(root, &root.join("src"));
+    let imports = ["src", "src/server"].map(|src| imports(root, &root.join(src)));
+    let imports: Vec<Import> = imports.into_iter().flatten().collect();
     assert!(imports.len() > 1000, "only {} imports", imports.len());
     for Import { module, path, place } in &imports {
         let (Some(own), Some(target)) = (module.first(), path.first()) else { continue };

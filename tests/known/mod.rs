@@ -110,6 +110,7 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
             files(dir.clone()).chain([dir.with_extension("rs")]).collect()
         }
         ["test", "-p", "quorate-core", "--lib", path] => module("src/core", path),
+        ["test", "-p", "quorate-server", "--lib", path] => module("src/server", path),
         ["test", "-p", package, "--lib", _] => {
             let engine = package.strip_prefix("engine-").expect("an engine's package");
             let dirs = [engine, "conformance"].map(|dir| root().join("engines").join(dir));
@@ -119,7 +120,6 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
                 .flatten()
                 .collect()
         }
-        ["test", "--lib", path] => module("src", path),
         other => panic!("cargo {other:?} is none of the ways to run one test"),
     }
 }

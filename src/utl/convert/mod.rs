@@ -24,14 +24,14 @@ use std::time::{Duration, Instant};
 use engine_api::{Durability, Options, Table, View};
 use serde::Serialize;
 
-use crate::core::bbolt::Reader;
-use crate::core::mvcc::saved::MARKS;
-use crate::engines::BuiltIn;
-use crate::engines::Home;
-use crate::storage::FileError;
-use crate::storage::disk::{Disk, Open, OsDisk};
-use crate::storage::fill::foreign_buckets;
-use crate::storage::snap_dir::SnapDir;
+use engine_built_in::BuiltIn;
+use engine_built_in::Home;
+use quorate_core::bbolt::Reader;
+use quorate_core::mvcc::saved::MARKS;
+use quorate_server::storage::FileError;
+use quorate_server::storage::disk::{Disk, Open, OsDisk};
+use quorate_server::storage::fill::foreign_buckets;
+use quorate_server::storage::snap_dir::SnapDir;
 
 use super::directory::agreement::{Place, agree};
 use super::directory::files::{give, has_room, remove, sync_below};

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use engine_api::Table;
 
-use crate::core::mvcc::hash::hash_all;
+use quorate_core::mvcc::hash::hash_all;
 
 use super::error::UtlError;
 use super::opened::Subject;

@@ -7,12 +7,12 @@ use engine_bbolt::format::{
     HEADER_BYTES, IS_BUCKET, LEAF, META_BYTES, Meta, PAGE_BYTES, Page, u16_at, u32_at, u64_at,
 };
 
-use crate::core::bbolt::ReadAt;
-use crate::core::mvcc::keyspace::parse_revision_key;
-use crate::storage::FileError;
-use crate::utl::error::UtlError;
-use crate::utl::opened::{Still, open_still};
-use crate::utl::output::{print, tell};
+use crate::error::UtlError;
+use crate::opened::{Still, open_still};
+use crate::output::{print, tell};
+use quorate_core::bbolt::ReadAt;
+use quorate_core::mvcc::keyspace::parse_revision_key;
+use quorate_server::storage::FileError;
 
 use super::row;
 

@@ -3,8 +3,8 @@
 use prost::Message;
 use quorate_proto::{authpb, leasepb, mvccpb};
 
-use crate::core::mvcc::keyspace::parse_revision_key;
-use crate::utl::quote::{Escapes, quoted};
+use crate::quote::{Escapes, quoted};
+use quorate_core::mvcc::keyspace::parse_revision_key;
 
 fn go(bytes: &[u8]) -> String {
     quoted(bytes, Escapes::Go)

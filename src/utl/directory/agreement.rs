@@ -5,15 +5,15 @@ use std::path::Path;
 use engine_api::{Batch, Table, View};
 use quorate_proto::{raftpb, walpb};
 
-use crate::core::apply::Stored;
-use crate::core::logged_members::{self, Votes};
-use crate::core::membership::Membership;
-use crate::core::snap::db_name;
-use crate::core::storage_version::STORAGE_VERSION;
-use crate::core::types::{ClusterId, MemberId};
-use crate::storage::disk::OsDisk;
-use crate::storage::wal_log;
-use crate::utl::error::UtlError;
+use crate::error::UtlError;
+use quorate_core::apply::Stored;
+use quorate_core::logged_members::{self, Votes};
+use quorate_core::membership::Membership;
+use quorate_core::snap::db_name;
+use quorate_core::storage_version::STORAGE_VERSION;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::wal_log;
 
 /// A data directory, and its names in messages.
 pub struct Place<'a> {

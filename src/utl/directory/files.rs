@@ -15,10 +15,10 @@ use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{Whence, lseek};
 
-use crate::storage::FileError;
+use quorate_server::storage::FileError;
 
-use crate::utl::error::UtlError;
-use crate::utl::progress::Run;
+use crate::error::UtlError;
+use crate::progress::Run;
 
 /// Bytes that are read and written at once; between two of them an interrupt is noticed.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -321,7 +321,7 @@ pub fn give(path: &Path, uid: u32, gid: u32) -> Result<(), FileError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::utl::progress::Progress;
+    use crate::progress::Progress;
 
     #[test]
     fn a_copy_is_equal_and_its_holes_are_holes() {

@@ -9,16 +9,16 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 
-use crate::engines::{self, BuiltIn};
-use crate::storage::FileError;
-use crate::storage::disk::OsDisk;
-use crate::storage::lock::LockError;
-use crate::storage::wal_log;
+use engine_built_in::{self as engines, BuiltIn};
+use quorate_server::storage::FileError;
+use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::lock::LockError;
+use quorate_server::storage::wal_log;
 
 use super::files::Tree;
 use super::target::CONVERTING;
-use crate::utl::error::UtlError;
-use crate::utl::opened::wait;
+use crate::error::UtlError;
+use crate::opened::wait;
 
 /// A data directory that no member uses as long as this lives.
 pub struct Source {
@@ -212,7 +212,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::storage::lock::DataDirLock;
+    use quorate_server::storage::lock::DataDirLock;
 
     const PATIENCE: Duration = Duration::from_millis(200);
 

@@ -8,11 +8,11 @@ use std::path::{Component, Path, PathBuf};
 
 use serde_json::json;
 
-use crate::storage::FileError;
-use crate::storage::disk::{Disk, DiskFile, LockKind, Open, OsDisk};
+use quorate_server::storage::FileError;
+use quorate_server::storage::disk::{Disk, DiskFile, LockKind, Open, OsDisk};
 
 use super::files::{create_dir, remove, sync_dir};
-use crate::utl::error::UtlError;
+use crate::error::UtlError;
 
 /// The name of a member's directory while a conversion fills it.
 pub const CONVERTING: &str = "member.converting";

@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use crate::utl::error::UtlError;
+use crate::error::UtlError;
 
 pub struct Decoder {
     child: Child,

@@ -5,9 +5,9 @@ use std::path::Path;
 use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
-use crate::core::wal::RecordKind;
-use crate::storage::disk::OsDisk;
-use crate::storage::wal_log::{self, Torn, WalError};
+use quorate_core::wal::RecordKind;
+use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::wal_log::{self, Torn, WalError};
 
 /// The content of a log, up to its end or to the first damage.
 #[derive(Default, Debug)]

@@ -3,9 +3,9 @@
 use quorate_proto::raftpb;
 use serde_json::{Value, json};
 
-use crate::core::command::V2Request;
-use crate::core::raft::confchange;
-use crate::utl::quote::{Escapes, quoted};
+use crate::quote::{Escapes, quoted};
+use quorate_core::command::V2Request;
+use quorate_core::raft::confchange;
 
 use super::message::{Messages, Shown};
 

@@ -8,7 +8,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use serde_json::{Map, Value};
 
-use crate::utl::quote::{Escapes, quoted};
+use crate::quote::{Escapes, quoted};
 
 /// Stands for passwords and tokens, which people would paste into reports.
 const REMOVED: &str = "<value removed>";

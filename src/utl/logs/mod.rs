@@ -13,9 +13,9 @@ use clap::Args;
 use quorate_proto::raftpb;
 use serde_json::json;
 
-use crate::core::meta::conf_state_json;
-use crate::core::snap::{SnapDamage, SnapName, decode};
-use crate::storage::FileError;
+use quorate_core::meta::conf_state_json;
+use quorate_core::snap::{SnapDamage, SnapName, decode};
+use quorate_server::storage::FileError;
 
 use super::error::UtlError;
 use super::output::{print, tell};

@@ -5,12 +5,12 @@ use std::path::Path;
 use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
-use crate::core::wal::RecordKind;
-use crate::storage::disk::OsDisk;
-use crate::storage::wal_log::{Record, dump};
-use crate::utl::error::UtlError;
-use crate::utl::output::print;
-use crate::utl::quote::{Escapes, quoted};
+use crate::error::UtlError;
+use crate::output::print;
+use crate::quote::{Escapes, quoted};
+use quorate_core::wal::RecordKind;
+use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::wal_log::{Record, dump};
 
 /// Bytes that are gathered before they are written.
 const GATHERED_BYTES: usize = 1 << 20;

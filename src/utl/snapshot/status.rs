@@ -9,12 +9,12 @@ use quorate_ctl::size;
 use rustc_hash::FxBuildHasher;
 use serde::Serialize;
 
-use crate::core::membership::Version;
-use crate::core::mvcc::keyspace::{parse_revision_key, peek};
-use crate::core::storage_version::STORAGE_VERSION;
-use crate::utl::error::UtlError;
-use crate::utl::opened::Database;
-use crate::utl::output::Cell;
+use crate::error::UtlError;
+use crate::opened::Database;
+use crate::output::Cell;
+use quorate_core::membership::Version;
+use quorate_core::mvcc::keyspace::{parse_revision_key, peek};
+use quorate_core::storage_version::STORAGE_VERSION;
 
 /// The content of a backup.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Debug)]

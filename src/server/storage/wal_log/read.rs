@@ -65,7 +65,7 @@ pub fn read(
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
 ) -> Result<Recovered, WalError> {
     let segments = open_segments(disk, dir, Open::Read)?;
-    Ok(read_segments(dir, &segments, choose, |_, _| Ok(None))?.recovered)
+    Ok(read_segments(dir, &segments, Box::new(choose), &|_, _| Ok(None))?.recovered)
 }
 
 /// A record, as [`dump`] shows it.
@@ -228,8 +228,8 @@ pub(super) struct Reading {
 pub(super) fn read_segments(
     dir: &Path,
     segments: &[Segment],
-    choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-    repair: impl FnOnce(&Segment, u64) -> Result<Option<PathBuf>, WalError>,
+    choose: Box<dyn FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot + '_>,
+    repair: &dyn Fn(&Segment, u64) -> Result<Option<PathBuf>, WalError>,
 ) -> Result<Reading, WalError> {
     let tail_segment = segments.last().expect("a log has a segment");
     let mut scan = SnapshotScan::default();

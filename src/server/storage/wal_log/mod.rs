@@ -270,8 +270,9 @@ impl WalLog {
         for segment in &segments {
             lock(&*segment.file, &segment.path)?;
         }
-        let reading =
-            read_segments(dir, &segments, choose, |tail, at| repair(&*disk, dir, tail, at))?;
+        let reading = read_segments(dir, &segments, Box::new(choose), &|tail, at| {
+            repair(&*disk, dir, tail, at)
+        })?;
         segments.drain(..reading.first);
         let tail = segments.last().expect("a log has a segment");
         // Bytes behind the end would be taken for records once the data has grown up to them.

@@ -370,8 +370,8 @@ fn signed_tokens_of_each_method() {
 
 #[test]
 fn tokens_that_etcd_signed_are_good() {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/tokens");
-    let lines = include_str!("../../../tests/fixtures/tokens/etcd-3.4.txt").lines();
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/tokens");
+    let lines = include_str!("../../../../tests/fixtures/tokens/etcd-3.4.txt").lines();
     let mut methods: Vec<_> = METHODS.into();
     for line in lines {
         let (method, token) = line.split_once(' ').unwrap();

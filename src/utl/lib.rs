@@ -26,9 +26,9 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches};
 use engine_api::Options;
 
-use crate::config::slot::parse_options;
-use crate::core::membership::ETCD_VERSION;
-use crate::engines::{self, BuiltIn};
+use engine_built_in::{self as engines, BuiltIn};
+use quorate_core::membership::ETCD_VERSION;
+use quorate_server::config::slot::parse_options;
 
 pub use error::UtlError;
 pub use progress::Progress;
@@ -119,7 +119,8 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
                     "snapshot status requires exactly one argument".to_owned(),
                 ));
             };
-            std::fs::metadata(file).map_err(crate::storage::FileError::at("find", file))?;
+            std::fs::metadata(file)
+                .map_err(quorate_server::storage::FileError::at("find", file))?;
             let form = Form::named(&write_out)?;
             let status = snapshot::status::status(file, timeout)?;
             print(&formatted(form, &status.cells(), &status))?;

@@ -33,9 +33,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::core::lease::CHECKPOINT_INTERVAL_MS;
-use crate::core::quota::Quota;
-use crate::engines::{self, BuiltIn};
+use engine_built_in::{self as engines, BuiltIn};
+use quorate_core::lease::CHECKPOINT_INTERVAL_MS;
+use quorate_core::quota::Quota;
 
 pub use error::{ConfigError, Telling};
 pub use gates::{FeatureGates, Gate};
@@ -75,7 +75,9 @@ pub struct Config {
     /// tests shorten it. At least 1 ms.
     pub lease_checkpoint_interval: Duration,
     /// Texts whose form is judged by [`validate`], in etcd's order, and then held typed above.
-    pub(crate) given: Given,
+    /// Only for the crates of Quorate: it may change in any release.
+    #[doc(hidden)]
+    pub given: Given,
 }
 
 /// The name of this member, and the place of its state.
@@ -424,7 +426,8 @@ pub struct Tracing {
 /// Texts and numbers as they were given, where their meaning depends on other settings or where
 /// etcd judges them later than it reads them.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Given {
+#[doc(hidden)]
+pub struct Given {
     pub config_file: String,
     pub version: bool,
     pub data_dir: PathBuf,
