@@ -214,7 +214,7 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
     };
     let text = read(tool.0.stdout.as_mut().unwrap());
     let said = read(tool.0.stderr.as_mut().unwrap());
-    assert!(text.contains("Type: cpu") && text.contains("quorate::"), "{text}{said}");
+    assert!(text.contains("Type: cpu") && text.contains("quorate_server::"), "{text}{said}");
     daemon.stop();
 }
 

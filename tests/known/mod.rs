@@ -144,15 +144,11 @@ fn what_is_left_out_of_the_copy_is_not_missed() {
     let outer = script.lines().find_map(|line| line.strip_prefix("outer='")?.strip_suffix('\''));
     let outer: Vec<&str> = outer.expect("the script names them").split('|').collect();
     let mut files = 0;
-    let mut paths = vec![root().join("src")];
+    let server = root().join("src/server");
+    let mut paths = vec![server.clone()];
     while let Some(path) = paths.pop() {
         let module = path.file_stem().unwrap().to_str().unwrap();
-        let top = path.parent() == Some(&root().join("src"));
-        if top && (outer.contains(&module) || module == "main") {
-            continue;
-        }
-        if path.join("Cargo.toml").exists() {
-            // A crate has modules of its own.
+        if path.parent() == Some(&server) && outer.contains(&module) {
             continue;
         }
         if path.is_dir() {

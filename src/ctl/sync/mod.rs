@@ -7,8 +7,7 @@ mod queue;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::methods;
-use quorate_client::spawn;
+use quorate_client::{methods, spawn};
 use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -23,8 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_client::spawn;
-use quorate_client::{Dialer, KeepAlive};
+use quorate_client::{Dialer, KeepAlive, spawn};
 use quorate_tls::TlsError;
 use tokio::net::TcpListener;
 use tokio::time::sleep;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_client::spawn;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
@@ -19,7 +20,6 @@ use crate::discovery::{self, Record, Srv, SrvError};
 use crate::room::Room;
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
-use quorate_client::spawn;
 
 /// A server that does not answer for so long is left out.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -26,8 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use http::{HeaderMap, Request, Response};
-use quorate_client::spawn;
-use quorate_client::{Client, Dialer, Endpoint, EndpointError, Route};
+use quorate_client::{Client, Dialer, Endpoint, EndpointError, Route, spawn};
 
 use self::cache::Cache;
 use self::calls::{Call, Calls};

@@ -17,6 +17,7 @@ use h2::server::{Builder, Connection, SendResponse};
 use h2::{Ping, PingPong, Reason};
 use http::{HeaderValue, Method, Request, Response, header};
 use hyper::body::Body as _;
+use quorate_client::spawn;
 use quorate_tls::gather::{Gathered, Outlet, gather};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
@@ -28,7 +29,6 @@ use super::is_grpc;
 use super::server::{HEADER_TIMEOUT, HEADERS_MAX, Manners, Origin, STREAMS_MAX, Service, WINDOW};
 use super::turns::Turns;
 use crate::room::Place;
-use quorate_client::spawn;
 
 /// Memory for the frames of a client that wait until a call reads them, without their content. The library's own limit ends
 /// the connection of a client that keeps some thousand leases alive: it sends a short frame for each.

@@ -9,8 +9,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use quorate_client::Security;
-use quorate_client::spawn;
+use quorate_client::{Security, spawn};
 use quorate_tls::{
     Allowed, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
 };

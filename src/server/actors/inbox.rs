@@ -3,10 +3,11 @@
 //! To wake another thread costs more than a put. So an actor that has answers for many callers sends each thread a
 //! single message with all of its answers, and the thread hands them out.
 
-use crate::actors::spawn::task;
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
+
+use crate::actors::spawn::task;
 
 /// Hands answers out on the thread of their callers.
 type Delivery = Box<dyn FnOnce() + Send>;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use futures_util::FutureExt as _;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxHashMap;
@@ -32,7 +33,6 @@ use crate::core::lease::{
 };
 use crate::core::types::{LeaseId, Term};
 use crate::metrics::{Metrics, RequestKind};
-use futures_util::FutureExt as _;
 
 /// Leases that came, went or changed, in the order of the log.
 #[derive(Message)]

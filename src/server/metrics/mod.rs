@@ -209,7 +209,7 @@ catalogue! {
 
     // Disk.
     wal_fsync_seconds: Histogram = "etcd_disk_wal_fsync_duration_seconds", [], disk(),
-        "Time of a WAL fdatasync.";
+        "Time of a WAL fdatasync, with the writes that it covers.";
     wal_write_seconds: Histogram = "etcd_disk_wal_write_duration_seconds", [], disk(),
         "Time of a WAL write call.";
     wal_write_bytes: Gauge = "etcd_disk_wal_write_bytes_total", [], NONE,

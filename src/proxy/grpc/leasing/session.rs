@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
-use quorate_client::spawn;
-use quorate_client::{CallError, ClientError, Stream, methods};
+use quorate_client::{CallError, ClientError, Stream, methods, spawn};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::{Event, event::EventType};

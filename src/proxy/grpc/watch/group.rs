@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_client::spawn;
-use quorate_client::{CallError, ClientError, Stream, methods};
+use quorate_client::{CallError, ClientError, Stream, methods, spawn};
 use quorate_proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
     watch_create_request::FilterType, watch_request::RequestUnion,

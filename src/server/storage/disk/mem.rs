@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use super::{Disk, DiskFile, LockKind, Open};
 use fastrand::Rng;
@@ -40,6 +41,8 @@ struct State {
     /// Operations so far that change something.
     changes: u64,
     fault: Option<(u64, Fault)>,
+    /// The time that a write takes.
+    delay: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,6 +97,11 @@ impl MemDisk {
     /// [`MemDisk::changes`] from 0.
     pub fn fail_from(&self, n: u64, fault: Fault) {
         self.state().fault = Some((n, fault));
+    }
+
+    /// Lets each write block its thread for this time.
+    pub fn delay_writes(&self, delay: Duration) {
+        self.state().delay = delay;
     }
 
     /// Lets everything succeed again.
@@ -510,6 +518,8 @@ impl DiskFile for MemFile {
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
+        let delay = self.disk.state().delay;
+        std::thread::sleep(delay);
         self.change(true, Change::Write { at, bytes: bytes.to_vec() })
     }
 

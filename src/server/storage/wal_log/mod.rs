@@ -122,6 +122,8 @@ pub struct WalLog {
     buffer: Vec<u8>,
     /// Bytes of the tail that no sync covers.
     unsynced: u64,
+    /// The time that the disk has taken for the writes of the next sync.
+    waited: Duration,
     /// Bytes of the tail that an earlier process wrote, or that were written in long syncs. The next segment gets no
     /// zeros for them.
     unmatched: u64,
@@ -231,6 +233,7 @@ impl WalLog {
             tail_zeroed: 0,
             buffer,
             unsynced: 0,
+            waited: Duration::ZERO,
             unmatched: 0,
             sync_needed: false,
             hard_state: *hard_state,
@@ -294,6 +297,7 @@ impl WalLog {
             tail_zeroed: reading.tail_at,
             buffer: Vec::new(),
             unsynced: 0,
+            waited: Duration::ZERO,
             // Otherwise the first append would ask for zeros for all of them in a single run.
             unmatched: reading.tail_at,
             sync_needed: false,
@@ -337,7 +341,7 @@ impl WalLog {
             self.encoder.entry(entry, &mut self.buffer);
             self.last_index = entry.index;
             if self.buffer.len() >= BUFFER_BYTES {
-                let outcome = self.flush();
+                let outcome = self.flush_for_sync();
                 self.keep(outcome)?;
             }
         }
@@ -355,8 +359,8 @@ impl WalLog {
         self.keep(outcome)
     }
 
-    /// Makes all appended records durable, with a single write and a single wait for the disk. Does nothing if there
-    /// are no new records. Answers how long the disk took.
+    /// Makes all appended records durable, with a write and a sync. Does nothing if there are no new records. Answers
+    /// how long the disk took for the records: their writes and the sync.
     ///
     /// # Errors
     /// `Io`, as [`WalLog::append`].
@@ -514,8 +518,16 @@ impl WalLog {
         Ok(())
     }
 
-    fn sync_tail(&mut self) -> Result<Duration, WalError> {
+    /// Writes records that a sync is going to cover. Past the cache, a disk does most of the sync's work here, or all of it.
+    fn flush_for_sync(&mut self) -> Result<(), WalError> {
+        let begun = Instant::now();
         self.flush()?;
+        self.waited += begun.elapsed();
+        Ok(())
+    }
+
+    fn sync_tail(&mut self) -> Result<Duration, WalError> {
+        self.flush_for_sync()?;
         let begun = Instant::now();
         if self.unsynced > 0 {
             failpoint!("walBeforeSync");
@@ -525,7 +537,7 @@ impl WalLog {
             self.unsynced = 0;
         }
         self.sync_needed = false;
-        Ok(begun.elapsed())
+        Ok(std::mem::take(&mut self.waited) + begun.elapsed())
     }
 
     /// Closes the tail and begins the next segment. At no moment is there a name that leads to a

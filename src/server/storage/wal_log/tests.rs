@@ -542,6 +542,20 @@ fn an_opened_log_writes_into_no_pages_that_were_read() {
     assert!(mem.keeps(&log.tail().path), "reads are noticed");
 }
 
+/// On a disk without a cache of its own, a sync takes no time. Alerts about slow disks go by this answer.
+#[test]
+fn the_time_of_a_sync_includes_its_writes() {
+    const SLOW: Duration = Duration::from_millis(5);
+    let (mem, disk) = mem();
+    let options = WalOptions { segment_bytes: 4 << 20, zero_ahead_bytes: 0, ..SMALL };
+    let mut log = WalLog::create_with(disk, dir(), &metadata(), options).unwrap();
+    mem.delay_writes(SLOW);
+    // The first entry is written before the sync is asked for.
+    log.append(&[entry(1, 1, BUFFER_BYTES), entry(1, 2, 10)], None).unwrap();
+    assert!(log.sync().unwrap() >= 2 * SLOW);
+    assert_eq!(log.waited, Duration::ZERO);
+}
+
 /// The disk writes zeros as slowly as data.
 #[test]
 fn long_syncs_get_no_zeros() {

@@ -195,7 +195,7 @@ async fn converse(
         drop(sink.send(Message::Close(None)).await);
     };
     let stopped = async {
-        gateway.services.kv.0.member.stopped().await;
+        gateway.services.access.member.stopped().await;
         tokio::time::sleep(STOPPING).await;
     };
     // The HTTP server no longer watches this connection.

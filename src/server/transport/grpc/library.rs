@@ -35,6 +35,7 @@ use crate::transport::held;
 /// The services of a member. Clones share their limits.
 #[derive(Clone)]
 pub struct All {
+    pub access: Arc<Access>,
     pub kv: kv::Kv,
     pub watch: watch::Watch,
     pub lease: lease::Lease,
@@ -60,6 +61,7 @@ impl All {
         receive_max: usize,
     ) -> Self {
         All {
+            access: access.clone(),
             kv: kv::Kv(access.clone()),
             watch: watch::Watch(access.clone()),
             lease: lease::Lease(access.clone()),
