@@ -37,9 +37,10 @@ def linked(targets):
     return sorted(packages)
 
 
-def described():
-    """What the manifests say about every package, by name and version."""
-    metadata = json.loads(cargo("metadata", "--locked", "--format-version", "1"))
+def described(targets):
+    """What the manifests say about every package, by name and version. Packages of other systems are not downloaded."""
+    filters = (f"--filter-platform={target}" for target in targets)
+    metadata = json.loads(cargo("metadata", "--locked", "--format-version", "1", *filters))
     return {(package["name"], package["version"]): package for package in metadata["packages"]}
 
 
@@ -113,7 +114,7 @@ def licences(packages):
 
 
 def main(out, *targets):
-    known, sums = described(), checksums()
+    known, sums = described(targets), checksums()
     packages = [known[key] for key in linked(targets)] + standard_libraries(targets)
     out = Path(out)
     out.mkdir(parents=True, exist_ok=True)
