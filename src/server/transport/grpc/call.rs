@@ -123,7 +123,7 @@ pub fn requires_leader(metadata: &MetadataMap) -> bool {
 }
 
 /// A request or a response, as the steps of a call see it.
-pub trait Carried: Send + Sync {
+pub trait Carried: Any + Send + Sync {
     /// The length of the message.
     fn length(&self) -> usize;
 
@@ -142,14 +142,9 @@ impl<M: Message + 'static> Carried for M {
 }
 
 /// A request of any type.
-trait Asking: Any + Carried + Checked {}
+trait Asking: Carried + Checked {}
 
-impl<Q: Any + Carried + Checked> Asking for Q {}
-
-/// A response of any type.
-trait Answering: Any + Carried {}
-
-impl<R: Any + Carried> Answering for R {}
+impl<Q: Carried + Checked> Asking for Q {}
 
 /// A message whose type only its service knows.
 struct Boxed<M: ?Sized>(Box<M>);
@@ -180,7 +175,7 @@ fn unboxed<M: 'static>(message: Box<dyn Any>) -> M {
 
 /// The method of a service, for boxed messages.
 type Run<'c> = Box<dyn FnOnce(Boxed<dyn Asking>, Who) -> Running<'c> + Send + 'c>;
-type Running<'c> = BoxFuture<'c, Result<Boxed<dyn Answering>, Status>>;
+type Running<'c> = BoxFuture<'c, Result<Boxed<dyn Carried>, Status>>;
 
 /// Runs a unary call of the gRPC library, as [`answer`] does. These calls are rare. So their messages are boxed, and the
 /// steps are compiled once for all of them.
@@ -196,7 +191,7 @@ where
 {
     let run: Run<'c> = Box::new(|request, who| {
         let running = run(unboxed(request.0), who);
-        Box::pin(async { Ok(Boxed(Box::new(running.await?) as Box<dyn Answering>)) })
+        Box::pin(async { Ok(Boxed(Box::new(running.await?) as Box<dyn Carried>)) })
     });
     let on_learner = on_learner(request.get_ref());
     let request = request.map(|request| Boxed(Box::new(request) as Box<dyn Asking>));
@@ -210,7 +205,7 @@ fn unary_boxed<'c>(
     on_learner: bool,
     request: Request<Boxed<dyn Asking>>,
     run: Run<'c>,
-) -> BoxFuture<'c, Result<Response<Boxed<dyn Answering>>, Status>> {
+) -> BoxFuture<'c, Result<Response<Boxed<dyn Carried>>, Status>> {
     Box::pin(async move {
         let (metadata, extensions, body) = request.into_parts();
         let origin = Origin { metadata: &metadata, extensions: &extensions };
