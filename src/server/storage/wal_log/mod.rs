@@ -549,6 +549,7 @@ impl WalLog {
         tail.file.sync_all().map_err(FileError::at("sync", &tail.path))?;
         let seq = tail.name.seq.checked_add(1).expect("2^64 segments are never written");
         self.unsynced = 0;
+        self.waited = Duration::ZERO;
         self.unmatched = 0;
         self.sync_needed = false;
 

@@ -554,6 +554,9 @@ fn the_time_of_a_sync_includes_its_writes() {
     log.append(&[entry(1, 1, BUFFER_BYTES), entry(1, 2, 10)], None).unwrap();
     assert!(log.sync().unwrap() >= 2 * SLOW);
     assert_eq!(log.waited, Duration::ZERO);
+    // The end of a segment has a sync of its own.
+    log.append(&[entry(1, 3, 4 << 20)], None).unwrap();
+    assert_eq!((log.segments.len(), log.waited), (2, Duration::ZERO));
 }
 
 /// The disk writes zeros as slowly as data.
