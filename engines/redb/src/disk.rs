@@ -1,4 +1,4 @@
-//! The file under redb: redb's own backend, and four additions that the engine needs.
+//! The file under redb: redb's own backend, and the additions that the engine needs.
 
 use std::fs::File;
 use std::io;
@@ -14,17 +14,12 @@ use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
 use crate::gathered::Gathered;
-use crate::unwritten::Unwritten;
-
-/// Fewer zeros at the end of a page are written, so that the file has no gap for them.
-const ZEROS_MIN: usize = 16 << 10;
 
 /// The state of a file that the engine and redb share.
 #[derive(Debug)]
 pub(crate) struct DiskState {
     /// Sends pages to the disk early. Its handle also tells the size of the file.
     pub(crate) write_back: WriteBack,
-    unwritten: Mutex<Unwritten>,
     /// In a hurry: the pages that wait to be written.
     gathered: OnceLock<Mutex<Gathered>>,
     /// Set once another file has taken the place of this file.
@@ -40,7 +35,6 @@ impl DiskState {
     fn new(write_back: WriteBack) -> Self {
         DiskState {
             write_back,
-            unwritten: Mutex::default(),
             gathered: OnceLock::new(),
             retired: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
@@ -67,25 +61,6 @@ impl DiskState {
     pub(crate) fn size(&self) -> io::Result<u64> {
         let metadata = self.write_back.file().metadata()?;
         Ok(metadata.len().min(metadata.blocks() * 512))
-    }
-
-    /// The part of `data` that has to be written at `offset`, and is about to be. The length of a page is a power of
-    /// two, so nearly half of a long page may be zeros. In a new part of the file they are there already.
-    fn without_zeros<'d>(&self, offset: u64, data: &'d [u8]) -> &'d [u8] {
-        static ZEROS: [u8; 4096] = [0; 4096];
-        let mut used = data.len();
-        let end = offset + data.len() as u64;
-        if data.len() >= 2 * ZEROS_MIN && self.unwritten.lock().holds(end - 1..end) {
-            let blocks = data.rchunks_exact(ZEROS.len());
-            let zeros = blocks.take_while(|block| *block == ZEROS.as_slice()).count();
-            used -= zeros * ZEROS.len();
-        }
-        let mut unwritten = self.unwritten.lock();
-        if data.len() - used < ZEROS_MIN || !unwritten.holds(offset + used as u64..end) {
-            used = data.len();
-        }
-        unwritten.write(offset..offset + used as u64);
-        &data[..used]
     }
 
     /// Marks the file as replaced. Only open views still read it, so later writes to it need no sync.
@@ -139,9 +114,7 @@ impl StorageBackend for Disk {
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
         self.state.check_abandoned()?;
         self.state.write_gathered(|_| true)?;
-        let before = self.file.len()?;
         self.file.set_len(len)?;
-        self.state.unwritten.lock().resize(before, len);
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::SetLen(len));
         Ok(())
@@ -165,7 +138,6 @@ impl StorageBackend for Disk {
         self.state.check_abandoned()?;
         #[cfg(test)]
         self.state.faults.check_write()?;
-        let data = self.state.without_zeros(offset, data);
         if let Some(gathered) = self.state.gathered.get() {
             gathered.lock().add(offset, data, &self.state.write_back)?;
         } else {

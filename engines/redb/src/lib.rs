@@ -4,7 +4,7 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `data.redb` | the tables, under their bbolt names, and the engine's own table |
+//! | `data.redb` | the tables, under their bbolt names, the later parts of long values, and the engine's own table |
 //! | `data.redb.new` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
@@ -19,9 +19,10 @@
 
 mod disk;
 mod gathered;
+mod parts;
 mod reclaim;
 mod store;
-mod unwritten;
+mod write;
 
 use std::fs;
 use std::path::{Path, PathBuf};

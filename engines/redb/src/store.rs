@@ -1,5 +1,6 @@
 //! A redb file: the tables, commits into them and snapshots of them.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -8,56 +9,46 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use engine_api::{Batch, Durability, EngineError, Op, Table, View, is_empty_range};
+use engine_api::{Batch, Durability, EngineError, Table, View, is_empty_range};
 use engine_shared::files::private_file;
 use failpoint::failpoint;
 use redb::{
-    CommitError, CursorError, Database, DatabaseError, ReadOnlyTable, ReadTransaction,
+    CommitError, Database, DatabaseError, ReadOnlyTable, ReadTransaction,
     ReadableDatabase, ReadableTable, StorageError, TableDefinition, TableError, TableHandle,
-    TransactionError, WriteTransaction,
+    TransactionError,
 };
 
 use crate::disk::{Disk, DiskState};
+use crate::parts;
+use crate::write::{Applied, apply};
 
 /// Our own table: `format` marks the file as ours, `live_bytes` is [`Store::live_bytes`].
 const OWN: TableDefinition<'static, &str, u64> = TableDefinition::new("quorate");
 const FORMAT: &str = "format";
 const LIVE_BYTES: &str = "live_bytes";
-const FORMAT_VERSION: u64 = 1;
+
+/// The format of a file that has never had a value in parts. Release 0.2.0 reads only this one.
+const WHOLE_VALUES: u64 = 1;
+/// The format of any other file.
+const VALUES_IN_PARTS: u64 = 2;
 
 /// First bytes of every redb file.
 const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
 
-/// The least number of ascending puts that are worth moving a cursor to the table's end.
-const APPEND_MIN: usize = 4;
-
-/// The least length of a value that no cursor inserts. A cursor copies its rows into a buffer first, and rewrites the page
-/// that it begins behind.
-const LONG_VALUE: usize = 16 << 10;
-
-/// Bytes that redb adds to a row in a leaf: the ends of key and value.
-const ROW_OVERHEAD: u64 = 8;
-
-type Rows = TableDefinition<'static, &'static [u8], &'static [u8]>;
-
-fn definition(table: Table) -> Rows {
-    TableDefinition::new(table.name())
-}
-
 /// The path of a file. It names the file in errors, and translates redb's errors.
 #[derive(Clone, Debug)]
-struct Place(Arc<PathBuf>);
+pub(crate) struct Place(Arc<PathBuf>);
 
 impl Place {
     fn io(&self, doing: &str, source: io::Error) -> EngineError {
         EngineError::Io { what: format!("{doing} {}", self.0.display()), source }
     }
 
-    fn corrupt(&self, what: impl Into<String>) -> EngineError {
+    pub(crate) fn corrupt(&self, what: impl Into<String>) -> EngineError {
         EngineError::Corrupt { at: self.0.display().to_string(), what: what.into() }
     }
 
-    fn storage(&self, doing: &str, error: StorageError) -> EngineError {
+    pub(crate) fn storage(&self, doing: &str, error: StorageError) -> EngineError {
         match error {
             // a file that ends early, or bytes that are no redb header
             StorageError::Io(error)
@@ -81,7 +72,7 @@ impl Place {
         }
     }
 
-    fn table(&self, doing: &str, error: TableError) -> EngineError {
+    pub(crate) fn table(&self, doing: &str, error: TableError) -> EngineError {
         match error {
             TableError::Storage(error) => self.storage(doing, error),
             // the names are ours: a table of another shape was not written by us
@@ -154,7 +145,7 @@ impl Store {
         let write = store.inner.database.begin_write().map_err(|error| place.begin(error))?;
         {
             let mut own = write.open_table(OWN).map_err(|error| place.table("create", error))?;
-            for (key, value) in [(FORMAT, FORMAT_VERSION), (LIVE_BYTES, 0)] {
+            for (key, value) in [(FORMAT, WHOLE_VALUES), (LIVE_BYTES, 0)] {
                 own.insert(key, value).map_err(|error| place.storage("create", error))?;
             }
         }
@@ -224,9 +215,9 @@ impl Store {
             Ok::<_, EngineError>(value.ok_or_else(missing)?.value())
         };
         match number(FORMAT)? {
-            FORMAT_VERSION => number(LIVE_BYTES),
+            WHOLE_VALUES | VALUES_IN_PARTS => number(LIVE_BYTES),
             other => Err(EngineError::Unusable(format!(
-                "{} has format {other}; this version reads {FORMAT_VERSION}",
+                "{} has format {other}; this version reads {WHOLE_VALUES} and {VALUES_IN_PARTS}",
                 place.0.display()
             ))),
         }
@@ -271,8 +262,8 @@ impl Store {
                 .expect("only savepoints forbid a change of durability, and there are none"),
             Durability::Durable => write.set_quick_repair(true),
         }
-        let change = match apply(&write, batch, place) {
-            Ok(change) => change,
+        let Applied { change, has_cut } = match apply(&write, batch, place) {
+            Ok(applied) => applied,
             Err(error) => {
                 // an abort that fails has met the same broken disk; the first error says more
                 let _ = write.abort();
@@ -282,9 +273,12 @@ impl Store {
         let live_bytes = self.live_bytes().checked_add_signed(change).ok_or_else(|| {
             place.corrupt(format!("{} live bytes changed by {change}", self.live_bytes()))
         })?;
-        if change != 0 {
+        if change != 0 || has_cut {
             let mut own = write.open_table(OWN).map_err(|error| place.table("write", error))?;
-            own.insert(LIVE_BYTES, live_bytes).map_err(|error| place.storage("write", error))?;
+            let format = has_cut.then_some((FORMAT, VALUES_IN_PARTS));
+            for (key, value) in format.into_iter().chain([(LIVE_BYTES, live_bytes)]) {
+                own.insert(key, value).map_err(|error| place.storage("write", error))?;
+            }
         }
         write.commit().map_err(|error| place.commit(error))?;
         self.live_bytes.store(live_bytes, Ordering::Release);
@@ -295,7 +289,7 @@ impl Store {
     pub(crate) fn snapshot(&self) -> Result<Snapshot, EngineError> {
         let inner = Arc::clone(&self.inner);
         let read = inner.database.begin_read().map_err(|error| inner.place.begin(error))?;
-        Ok(Snapshot { tables: Default::default(), read, inner })
+        Ok(Snapshot { tables: Default::default(), parts: Default::default(), read, inner })
     }
 }
 
@@ -313,133 +307,51 @@ fn check_magic(file: &File, place: &Place) -> Result<(), EngineError> {
     }
 }
 
-/// Applies the operations of each table in their order, and answers by how much the live bytes change.
-fn apply(write: &WriteTransaction, batch: &Batch, place: &Place) -> Result<i64, EngineError> {
-    let table_of = |op: &Op| match op {
-        Op::Put { table, .. } | Op::Delete { table, .. } => *table,
-    };
-    let mut touched = [false; Table::ALL.len()];
-    for op in &batch.ops {
-        touched[table_of(op) as usize] = true;
-    }
-    let mut change = 0;
-    let mut ops = Vec::new();
-    for table in Table::ALL.into_iter().filter(|table| touched[*table as usize]) {
-        ops.clear();
-        ops.extend(batch.ops.iter().filter(|op| table_of(op) == table));
-        change += apply_to_table(write, table, &ops, place)?;
-    }
-    Ok(change)
-}
+type ReadRows = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
-fn row_bytes(key_bytes: usize, value_bytes: usize) -> i64 {
-    // both are below redb's limit of 3 GiB
-    (key_bytes + value_bytes) as i64 + ROW_OVERHEAD as i64
-}
-
-fn apply_to_table(
-    write: &WriteTransaction,
-    table: Table,
-    ops: &[&Op],
-    place: &Place,
-) -> Result<i64, EngineError> {
-    let failed = |error| place.storage("write", error);
-    let mut rows =
-        write.open_table(definition(table)).map_err(|error| place.table("write", error))?;
-    let mut change = 0;
-    // no key of the table is above it; deletes may leave it too high, which only costs speed
-    let mut highest: Option<Bytes> = None;
-    let mut is_behind_long = false;
-    if let Some((key, value)) = rows.last().map_err(failed)? {
-        highest = Some(Bytes::copy_from_slice(key.value()));
-        is_behind_long = value.value().len() >= LONG_VALUE;
-    }
-    let mut at = 0;
-    while at < ops.len() {
-        let run = match is_behind_long {
-            true => Vec::new(),
-            false => append_run(&ops[at..], highest.as_ref()),
-        };
-        if run.len() >= APPEND_MIN {
-            let end: Bound<&[u8]> = Bound::Unbounded;
-            let mut cursor = rows.upper_bound_mut(end).map_err(failed)?;
-            for (key, value) in &run {
-                cursor.insert_before(&key[..], &value[..]).map_err(|error| match error {
-                    CursorError::Storage(error) => failed(error),
-                    other => place.corrupt(format!("append to table {table}: {other}")),
-                })?;
-                change += row_bytes(key.len(), value.len());
-            }
-            cursor.close().map_err(failed)?;
-            highest = run.last().map(|(key, _)| Bytes::clone(key));
-            at += run.len();
-            continue;
-        }
-        match ops[at] {
-            Op::Put { key, value, .. } => {
-                change += row_bytes(key.len(), value.len());
-                if let Some(old) = rows.insert(&key[..], &value[..]).map_err(failed)? {
-                    change -= row_bytes(key.len(), old.value().len());
-                }
-                if highest.as_ref().is_none_or(|highest| key > highest) {
-                    highest = Some(key.clone());
-                    is_behind_long = value.len() >= LONG_VALUE;
-                }
-            }
-            Op::Delete { key, .. } => {
-                if let Some(old) = rows.remove(&key[..]).map_err(failed)? {
-                    change -= row_bytes(key.len(), old.value().len());
-                }
-            }
-        }
-        at += 1;
-    }
-    Ok(change)
-}
-
-/// The puts at the start of `ops` that have short values, and whose keys rise from above `highest`.
-fn append_run<'ops: 'h, 'h>(
-    ops: &[&'ops Op],
-    mut highest: Option<&'h Bytes>,
-) -> Vec<(&'ops Bytes, &'ops Bytes)> {
-    let mut run = Vec::new();
-    for op in ops {
-        match op {
-            Op::Put { key, value, .. }
-                if value.len() < LONG_VALUE && highest.is_none_or(|highest| key > highest) =>
-            {
-                run.push((key, value));
-                highest = Some(key);
-            }
-            _ => break,
-        }
-    }
-    run
-}
+/// A table that is opened when it is needed first. `None` if the file does not have it.
+type Slot = OnceLock<Option<ReadRows>>;
 
 /// A frozen state of a file; shared by all views between two commits.
 pub(crate) struct Snapshot {
     // in the order in which they must be dropped
-    tables: [OnceLock<Option<ReadOnlyTable<&'static [u8], &'static [u8]>>>; Table::ALL.len()],
+    tables: [Slot; Table::ALL.len()],
+    parts: [Slot; Table::ALL.len()],
     read: ReadTransaction,
     inner: Arc<Inner>,
 }
 
 impl Snapshot {
-    fn rows(
-        &self,
-        table: Table,
-    ) -> Result<Option<&ReadOnlyTable<&'static [u8], &'static [u8]>>, EngineError> {
-        let slot = &self.tables[table as usize];
+    fn open<'s>(&self, slot: &'s Slot, name: &str) -> Result<Option<&'s ReadRows>, EngineError> {
         if let Some(rows) = slot.get() {
             return Ok(rows.as_ref());
         }
-        let rows = match self.read.open_table(definition(table)) {
+        let rows = match self.read.open_table(TableDefinition::new(name)) {
             Ok(rows) => Some(rows),
             Err(TableError::TableDoesNotExist(_)) => None,
             Err(error) => return Err(self.inner.place.table("read", error)),
         };
         Ok(slot.get_or_init(|| rows).as_ref())
+    }
+
+    fn rows(&self, table: Table) -> Result<Option<&ReadRows>, EngineError> {
+        self.open(&self.tables[table as usize], table.name())
+    }
+
+    /// The value of the row that has `stored` under `key`.
+    fn value<'v>(
+        &self,
+        table: Table,
+        key: &[u8],
+        stored: &'v [u8],
+    ) -> Result<Cow<'v, [u8]>, EngineError> {
+        if !parts::may_go_on(key, stored) {
+            return Ok(stored.into());
+        }
+        let Some(later) = self.open(&self.parts[table as usize], &parts::name(table))? else {
+            return Ok(stored.into());
+        };
+        parts::join(later, key, stored).map(Cow::Owned).map_err(|error| self.failed(error))
     }
 
     fn failed(&self, error: StorageError) -> EngineError {
@@ -452,8 +364,10 @@ impl View for Snapshot {
         let Some(rows) = self.rows(table)? else {
             return Ok(None);
         };
-        let value = rows.get(key).map_err(|error| self.failed(error))?;
-        Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
+        let Some(stored) = rows.get(key).map_err(|error| self.failed(error))? else {
+            return Ok(None);
+        };
+        Ok(Some(self.value(table, key, stored.value())?.into_owned().into()))
     }
 
     fn scan(
@@ -467,8 +381,8 @@ impl View for Snapshot {
             return Ok(());
         };
         for row in rows.range::<&[u8]>((from, to)).map_err(|error| self.failed(error))? {
-            let (key, value) = row.map_err(|error| self.failed(error))?;
-            if visit(key.value(), value.value()).is_break() {
+            let (key, stored) = row.map_err(|error| self.failed(error))?;
+            if visit(key.value(), &self.value(table, key.value(), stored.value())?).is_break() {
                 break;
             }
         }
@@ -479,8 +393,10 @@ impl View for Snapshot {
         let Some(rows) = self.rows(table)? else {
             return Ok(None);
         };
-        let last = rows.last().map_err(|error| self.failed(error))?;
-        let copy = Bytes::copy_from_slice;
-        Ok(last.map(|(key, value)| (copy(key.value()), copy(value.value()))))
+        let Some((key, stored)) = rows.last().map_err(|error| self.failed(error))? else {
+            return Ok(None);
+        };
+        let value = self.value(table, key.value(), stored.value())?;
+        Ok(Some((Bytes::copy_from_slice(key.value()), value.into_owned().into())))
     }
 }
