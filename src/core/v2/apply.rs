@@ -7,7 +7,8 @@ use super::event::Event;
 use super::path::Path;
 use super::store::{Compare, Expiry, Store};
 use super::time::{Deadline, Moment};
-use super::tree::{Listing, Value};
+use super::tree::{Listing};
+use super::value::Value;
 use crate::command::V2Request;
 
 /// The answer of the member that proposed a request to its caller.

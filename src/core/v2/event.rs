@@ -5,7 +5,8 @@ use serde::Deserialize;
 use super::json;
 use super::path::{self, Path};
 use super::time::{Deadline, Moment};
-use super::tree::{Node, Value};
+use super::tree::{Node};
+use super::value::Value;
 
 /// The kind of change of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize, Debug)]
@@ -67,7 +68,7 @@ impl View {
     fn fields(&self) -> Fields<'_> {
         Fields {
             parts: self.path.parts(),
-            value: self.value.as_deref(),
+            value: self.value.as_ref(),
             is_dir: self.is_dir,
             deadline: self.deadline,
             ttl: self.ttl,
@@ -89,7 +90,7 @@ impl View {
 /// What a reply says of a node.
 pub(super) struct Fields<'a> {
     parts: &'a [u8],
-    value: Option<&'a [u8]>,
+    value: Option<&'a Value>,
     is_dir: bool,
     deadline: Option<Deadline>,
     ttl: i64,
@@ -102,7 +103,7 @@ impl<'a> Fields<'a> {
     pub fn new(parts: &'a [u8], node: &'a Node, now: Moment) -> Self {
         Fields {
             parts,
-            value: node.value.as_deref(),
+            value: node.value.as_ref(),
             is_dir: node.is_dir(),
             deadline: node.deadline,
             ttl: node.deadline.map_or(0, |deadline| deadline.seconds_left(now)),
@@ -123,7 +124,7 @@ impl<'a> Fields<'a> {
             out.push(b',');
         }
         if let Some(value) = self.value {
-            json::text(out, "value", value);
+            value.write(out, "value");
         }
         if self.is_dir {
             out.extend_from_slice(b"\"dir\":true,");
@@ -218,7 +219,7 @@ impl Event {
     pub(super) fn text_bytes(&self) -> u64 {
         let nodes = [Some(&self.node), self.prev_node.as_ref()].into_iter().flatten();
         let bytes = |node: &View| {
-            let value = node.value.as_deref().map_or(0, json::length);
+            let value = node.value.as_ref().map_or(0, Value::text_bytes);
             path::length(node.path.parts()) + value
         };
         nodes.map(bytes).sum::<u64>() + FRAME

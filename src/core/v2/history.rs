@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn large_values_shorten_the_past() {
         let (mut store, now) = (Store::new(), Moment(0));
-        let value = Value::from(vec![b'x'; 1 << 20]);
+        let value = Value::from(&vec![b'x'; 1 << 20][..]);
         for _ in 0..100 {
             store.set(&Path::new("/1/b"), Some(value.clone()), Expiry::default(), now).unwrap();
         }

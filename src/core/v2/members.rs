@@ -11,7 +11,8 @@ use super::json;
 use super::path::Path;
 use super::store::{Expiry, Store};
 use super::time::Moment;
-use super::tree::{Listing, Node, Value};
+use super::tree::{Listing, Node};
+use super::value::Value;
 use crate::command::V2Attributes;
 use crate::membership::{MemberRecord, Membership};
 use crate::types::{ClusterId, MemberId};
@@ -43,7 +44,7 @@ fn raft_attributes(peer_urls: &[String], is_learner: bool) -> Value {
         out.extend_from_slice(b"\"isLearner\":true,");
     }
     json::close(&mut out, b'}');
-    out.into()
+    out[..].into()
 }
 
 fn attributes(name: &str, client_urls: &[String]) -> Value {
@@ -55,7 +56,7 @@ fn attributes(name: &str, client_urls: &[String]) -> Value {
         urls(&mut out, "clientURLs", client_urls);
     }
     json::close(&mut out, b'}');
-    out.into()
+    out[..].into()
 }
 
 fn urls(out: &mut Vec<u8>, field: &str, urls: &[String]) {
@@ -94,7 +95,7 @@ impl Store {
             self.tree.take(&path);
         }
         for id in members.removed() {
-            right.insert(Path::new(format!("/0/removed_members/{id}")), Value::from([]));
+            right.insert(Path::new(format!("/0/removed_members/{id}")), Value::default());
         }
         for (path, value) in right {
             let index = self.tree.index;
@@ -171,7 +172,7 @@ impl Store {
         // A member may be removed twice.
         let _ = self.delete(&directory(id), true, true, NOW);
         let mark = Path::new(format!("/0/removed_members/{id}"));
-        let _ = self.create(&mark, Some(Value::from([])), None, NOW);
+        let _ = self.create(&mark, Some(Value::default()), None, NOW);
     }
 
     /// Enters the name and the client URLs that a member has published. The index rises by 1, or not at all if the member

@@ -51,6 +51,7 @@ mod stats;
 mod store;
 mod time;
 mod tree;
+mod value;
 mod watch;
 
 pub use accounts::{
@@ -69,5 +70,6 @@ pub use shown::{Guard, Shown, TEXT_BYTES_MAX};
 pub use stats::Stats;
 pub use store::{Compare, Expiry, Store, Watching};
 pub use time::{Deadline, Moment};
-pub use tree::{Listing, Tree, Value};
+pub use tree::{Listing, Tree};
+pub use value::Value;
 pub use watch::{BACKLOG_MAX, Delivery, Watch, WatcherId};

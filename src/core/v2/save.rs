@@ -17,7 +17,8 @@ use super::path::{self, Parts, Path, push};
 use super::stats::Stats;
 use super::store::{Numbering, Store};
 use super::time::{Deadline, expire_time};
-use super::tree::{Filler, Node, Tree, Value};
+use super::tree::{Filler, Node, Tree};
+use super::value::Value;
 use crate::bbolt::ReadAt;
 use crate::membership::Version;
 
@@ -151,7 +152,10 @@ impl Frozen {
             json::number(out, "CreatedIndex", node.created);
             json::number(out, "ModifiedIndex", node.modified);
             json::text(out, "ExpireTime", expire_time(node.deadline).as_bytes());
-            json::text(out, "Value", node.value.as_deref().unwrap_or_default());
+            match &node.value {
+                Some(value) => value.write(out, "Value"),
+                None => json::text(out, "Value", b""),
+            }
             json::name(out, "Children");
             if node.is_dir() {
                 out.push(b'{');

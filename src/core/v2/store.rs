@@ -12,7 +12,8 @@ use super::path::Path;
 use super::shown::{Guard, Shown};
 use super::stats::{Stats, count};
 use super::time::{Deadline, Moment};
-use super::tree::{Listing, Node, Tree, Value};
+use super::tree::{Listing, Node, Tree};
+use super::value::Value;
 use super::watch::{Delivery, Watch, WatcherId, Watchers};
 
 /// The start of the year 2000. A set or a create ignores an earlier deadline.

@@ -13,9 +13,7 @@ use super::event::{self, Fields, Names, View};
 use super::json;
 use super::path::{self, Path, end_of, parent};
 use super::time::{Deadline, Moment};
-
-/// The content of a file. Clones share the bytes.
-pub type Value = Arc<[u8]>;
+use super::value::Value;
 
 /// A file or a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -41,7 +39,7 @@ impl Node {
     fn text_bytes(&self, of_path: u64) -> u64 {
         // The names of the fields, two indexes and a time.
         const FRAME: u64 = 150;
-        FRAME + of_path + self.value.as_deref().map_or(0, json::length)
+        FRAME + of_path + self.value.as_ref().map_or(0, Value::text_bytes)
     }
 }
 

@@ -41,8 +41,11 @@ const OVERLAY_BATCHES: usize = 10;
 const BATCH_BYTES: usize = 4 << 20;
 /// Bytes of uncommitted values, in batches and before, at which the applier waits for the engine.
 const OVERLAY_BYTES: usize = 64 << 20;
-/// To write so few nodes of the v2 API takes some 10 ms, so their snapshots need not be rare.
-const FEW_V2_NODES: u64 = 10_000;
+/// To write so few nodes of the v2 API takes a few milliseconds, so their snapshots need not be rare.
+const FEW_V2_NODES: u64 = 2000;
+
+/// With so many entries for each further node, snapshots cost a hundredth of the entries' own time.
+const ENTRIES_PER_V2_NODE: u64 = 10;
 /// A start applies so many entries of the v2 API again in some tenths of a second. etcd 3.4 has as many between two
 /// snapshots.
 const V2_ENTRIES: u64 = 100_000;
@@ -52,7 +55,7 @@ const PART_OF_V2: u64 = 16;
 /// The number of entries between two snapshots. A snapshot has all nodes of the v2 API, however few have changed. So
 /// with many nodes, it waits for more entries than `snapshot_count`.
 fn entries_between(snapshot_count: u64, v2_nodes: u64) -> u64 {
-    let many = v2_nodes.saturating_sub(FEW_V2_NODES);
+    let many = v2_nodes.saturating_sub(FEW_V2_NODES) * ENTRIES_PER_V2_NODE;
     snapshot_count.max(many.min(V2_ENTRIES)).max(v2_nodes / PART_OF_V2)
 }
 
@@ -280,7 +283,8 @@ mod tests {
         for (snapshot_count, v2_nodes, entries) in [
             (10_000, 10, 10_000),
             (100, 1000, 100),
-            (10_000, 100_000, 90_000),
+            (10_000, 10_000, 80_000),
+            (10_000, 100_000, 100_000),
             (10_000, 1_000_000, 100_000),
             (10_000, 3_200_000, 200_000),
             (500_000, 1_000_000, 500_000),

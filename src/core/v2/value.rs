@@ -1,0 +1,84 @@
+//! The content of a file.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::json;
+
+/// The content of a file. Clones share the bytes.
+///
+/// Replies, events and snapshots write a value as JSON, and each write counts the bytes of this text. So a first byte
+/// says whether the value needs no escapes, and nobody has to read it again for that.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Value(Arc<[u8]>);
+
+impl Value {
+    fn is_plain(&self) -> bool {
+        self.0[0] != 0
+    }
+
+    /// Writes a field of JSON with this value.
+    pub(super) fn write(&self, out: &mut Vec<u8>, field: &str) {
+        if !self.is_plain() {
+            return json::text(out, field, self);
+        }
+        json::name(out, field);
+        out.push(b'"');
+        out.extend_from_slice(self);
+        out.extend_from_slice(b"\",");
+    }
+
+    /// The bytes of the value as JSON, give or take few.
+    pub(super) fn text_bytes(&self) -> u64 {
+        if self.is_plain() { self.len() as u64 + 2 } else { json::length(self) }
+    }
+}
+
+impl From<&[u8]> for Value {
+    fn from(bytes: &[u8]) -> Self {
+        let mark = u8::from(json::are_plain(bytes));
+        let mut held: Arc<[u8]> = std::iter::repeat_n(mark, 1 + bytes.len()).collect();
+        Arc::get_mut(&mut held).expect("it has no clone yet")[1..].copy_from_slice(bytes);
+        Value(held)
+    }
+}
+
+impl Default for Value {
+    fn default() -> Self {
+        Value::from(&b""[..])
+    }
+}
+
+impl Deref for Value {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0[1..]
+    }
+}
+
+impl fmt::Debug for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (**self).fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_is_written_and_counted_like_any_other_text() {
+        let texts = (0..=u8::MAX).map(|byte| vec![b'a', byte]).chain([Vec::new()]);
+        for text in texts {
+            let value = Value::from(&text[..]);
+            assert_eq!(*value, text);
+            let (mut written, mut expected) = (Vec::new(), Vec::new());
+            value.write(&mut written, "value");
+            json::text(&mut expected, "value", &text);
+            assert_eq!(written, expected);
+            assert_eq!(value.text_bytes(), json::length(&text));
+        }
+    }
+}
