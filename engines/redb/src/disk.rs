@@ -5,11 +5,10 @@ use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use engine_shared::write_back::WriteBack;
-use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
@@ -20,8 +19,7 @@ use crate::gathered::Gathered;
 pub(crate) struct DiskState {
     /// Sends pages to the disk early. Its handle also tells the size of the file.
     pub(crate) write_back: WriteBack,
-    /// In a hurry: the pages that wait to be written.
-    gathered: OnceLock<Mutex<Gathered>>,
+    gathered: Gathered,
     /// Set once another file has taken the place of this file.
     retired: AtomicBool,
     /// Set once no view reads the retired file any more. Writes then fail, so redb closes the file without further
@@ -35,7 +33,7 @@ impl DiskState {
     fn new(write_back: WriteBack) -> Self {
         DiskState {
             write_back,
-            gathered: OnceLock::new(),
+            gathered: Gathered::default(),
             retired: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             #[cfg(test)]
@@ -46,14 +44,13 @@ impl DiskState {
     /// From now on, nobody else waits for the disk, and the file takes more memory.
     pub(crate) fn hurry(&self) {
         self.write_back.hurry();
-        self.gathered.get_or_init(Mutex::default);
+        self.gathered.begin();
     }
 
-    /// Writes the gathered pages, if `needed` says so.
-    fn write_gathered(&self, needed: impl FnOnce(&Gathered) -> bool) -> io::Result<()> {
-        let Some(gathered) = self.gathered.get() else { return Ok(()) };
-        let mut gathered = gathered.lock();
-        if needed(&gathered) { gathered.write_to(&self.write_back) } else { Ok(()) }
+    /// Does `work`, whose pages are written in long runs. Also answers whether the last of them could be written.
+    pub(crate) fn in_runs<T>(&self, work: impl FnOnce() -> T) -> (T, io::Result<()>) {
+        self.gathered.begin();
+        (work(), self.gathered.end(&self.write_back))
     }
 
     /// Bytes of the file that have blocks on the disk. redb doubles the length of a file that is too short, so the
@@ -106,14 +103,12 @@ impl StorageBackend for Disk {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        let wanted = offset..offset + out.len() as u64;
-        self.state.write_gathered(|gathered| gathered.has_any_of(wanted))?;
-        self.file.read(offset, out)
+        self.state.gathered.read(offset, out, |out| self.file.read(offset, out))
     }
 
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
         self.state.check_abandoned()?;
-        self.state.write_gathered(|_| true)?;
+        self.state.gathered.flush(&self.state.write_back)?;
         self.file.set_len(len)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::SetLen(len));
@@ -126,7 +121,7 @@ impl StorageBackend for Disk {
         if self.state.retired() {
             return Ok(());
         }
-        self.state.write_gathered(|_| true)?;
+        self.state.gathered.flush(&self.state.write_back)?;
         self.state.write_back.send();
         self.file.sync_data()?;
         #[cfg(test)]
@@ -138,12 +133,7 @@ impl StorageBackend for Disk {
         self.state.check_abandoned()?;
         #[cfg(test)]
         self.state.faults.check_write()?;
-        if let Some(gathered) = self.state.gathered.get() {
-            gathered.lock().add(offset, data, &self.state.write_back)?;
-        } else {
-            self.file.write(offset, data)?;
-            self.state.write_back.wrote(offset, data.len());
-        }
+        self.state.gathered.write(offset, data, &self.state.write_back)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::Write { offset, data: data.to_vec() });
         Ok(())

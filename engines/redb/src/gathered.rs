@@ -1,7 +1,8 @@
 //! Pages that wait until many of them can be written together.
 //!
-//! redb writes one page at a time, and neighbours long after each other. Long runs cost the file system much less. Only an
-//! engine in a hurry gathers pages, because they take memory.
+//! redb writes one page at a time, and neighbours long after each other. A page in a long run costs the file system less
+//! than half as much. Pages take memory while they wait. So they are gathered only during a durable commit, which writes
+//! most of them, and by an engine in a hurry.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,68 +10,127 @@ use std::ops::Range;
 
 use engine_shared::files::write_parts;
 use engine_shared::write_back::WriteBack;
+use parking_lot::{RwLock, RwLockUpgradableReadGuard as Turn};
 
-/// Bytes that are written together: as many as redb holds back itself, so that few neighbours are missing.
+/// Bytes that are written together: as many as redb holds back by default, so that few neighbours are missing.
 const GATHERED_MAX: usize = 32 << 20;
 
-/// Pages of a file, of which no two overlap.
+/// A page of this length is a long run by itself.
+const LONG_PAGE: usize = 32 << 10;
+
+/// The writes to a file. A single thread writes at a time, and readers do not wait for it.
 #[derive(Default, Debug)]
-pub(crate) struct Gathered {
-    /// The pages in the order in which they came.
-    bytes: Vec<u8>,
-    /// The place of each page in `bytes`, by its place in the file.
-    places: BTreeMap<u64, Range<usize>>,
+pub(crate) struct Gathered(RwLock<Pages>);
+
+#[derive(Default, Debug)]
+struct Pages {
+    /// By their places in the file. No two overlap.
+    pages: BTreeMap<u64, Box<[u8]>>,
+    bytes: usize,
+    /// How many calls of [`Gathered::begin`] have had no [`Gathered::end`] yet.
+    reasons: usize,
+}
+
+impl Pages {
+    /// The pages that have any of these bytes of the file.
+    fn within(&self, bytes: Range<u64>) -> impl Iterator<Item = (u64, &[u8])> {
+        let before = self.pages.range(..bytes.end).rev().map(|(at, page)| (*at, &**page));
+        before.take_while(move |(at, page)| at + page.len() as u64 > bytes.start)
+    }
 }
 
 impl Gathered {
-    /// Whether a page has any of these bytes of the file.
-    pub(crate) fn has_any_of(&self, bytes: Range<u64>) -> bool {
-        let last = self.places.range(..bytes.end).next_back();
-        last.is_some_and(|(offset, place)| offset + place.len() as u64 > bytes.start)
+    /// From now on, pages wait.
+    pub(crate) fn begin(&self) {
+        self.0.write().reasons += 1;
     }
 
-    /// Adds a page. Writes the others to `file` before, if they are in its way.
+    /// Takes back a call of [`Gathered::begin`], and writes all pages.
     ///
     /// # Errors
-    /// The system's. The page was not added then, and the others stay.
-    pub(crate) fn add(&mut self, offset: u64, page: &[u8], file: &WriteBack) -> io::Result<()> {
-        if page.is_empty() {
-            return Ok(());
+    /// As [`Gathered::flush`].
+    pub(crate) fn end(&self, file: &WriteBack) -> io::Result<()> {
+        self.0.write().reasons -= 1;
+        self.flush(file)
+    }
+
+    /// Writes a page, now or later.
+    ///
+    /// # Errors
+    /// The system's. All pages that have waited stay then.
+    pub(crate) fn write(&self, offset: u64, page: &[u8], file: &WriteBack) -> io::Result<()> {
+        let mut turn = self.0.upgradable_read();
+        let replaces = turn.pages.get(&offset).is_some_and(|old| old.len() == page.len());
+        let overlaps = || turn.within(offset..offset + page.len() as u64).next().is_some();
+        if !replaces && (turn.bytes >= GATHERED_MAX || overlaps()) {
+            flush(&mut turn, file)?;
         }
-        if let Some(place) = self.places.get(&offset).filter(|place| place.len() == page.len()) {
-            self.bytes[place.clone()].copy_from_slice(page);
-            return Ok(());
+        if !replaces && (turn.reasons == 0 || !(1..LONG_PAGE).contains(&page.len())) {
+            return write_run(&[page], offset, file);
         }
-        let is_full = self.bytes.len() + page.len() > GATHERED_MAX;
-        if is_full || self.has_any_of(offset..offset + page.len() as u64) {
-            self.write_to(file)?;
-        }
-        let start = self.bytes.len();
-        self.bytes.extend_from_slice(page);
-        self.places.insert(offset, start..self.bytes.len());
+        let page = Box::<[u8]>::from(page);
+        let mut waiting = Turn::upgrade(turn);
+        waiting.bytes += if replaces { 0 } else { page.len() };
+        waiting.pages.insert(offset, page);
         Ok(())
     }
 
-    /// Writes all pages to `file`, in its order.
+    /// Fills `out` with the bytes from `offset` on. `read` reads the same from the file.
+    ///
+    /// # Errors
+    /// Those of `read`.
+    pub(crate) fn read(
+        &self,
+        offset: u64,
+        out: &mut [u8],
+        read: impl FnOnce(&mut [u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let end = offset + out.len() as u64;
+        let waiting = self.0.read();
+        if waiting.within(offset..end).next().is_none() {
+            // The disk may take long. redb writes no page while it is read.
+            drop(waiting);
+            return read(out);
+        }
+        read(out)?;
+        for (at, page) in waiting.within(offset..end) {
+            let (from, to) = (at.max(offset), end.min(at + page.len() as u64));
+            let shared = |start: u64| (from - start) as usize..(to - start) as usize;
+            out[shared(offset)].copy_from_slice(&page[shared(at)]);
+        }
+        Ok(())
+    }
+
+    /// Writes all pages that wait.
     ///
     /// # Errors
     /// The system's. All pages stay then.
-    pub(crate) fn write_to(&mut self, file: &WriteBack) -> io::Result<()> {
-        let mut places = self.places.iter().peekable();
-        while let Some((start, place)) = places.next() {
-            let mut run = vec![&self.bytes[place.clone()]];
-            let mut end = start + place.len() as u64;
-            while let Some((_, place)) = places.next_if(|(offset, _)| **offset == end) {
-                run.push(&self.bytes[place.clone()]);
-                end += place.len() as u64;
-            }
-            write_parts(file.file(), &run, *start)?;
-            file.wrote(*start, (end - start) as usize);
-        }
-        self.places.clear();
-        self.bytes.clear();
-        // A page may be as long as a value.
-        self.bytes.shrink_to(GATHERED_MAX);
-        Ok(())
+    pub(crate) fn flush(&self, file: &WriteBack) -> io::Result<()> {
+        flush(&mut self.0.upgradable_read(), file)
     }
+}
+
+fn flush(turn: &mut Turn<'_, Pages>, file: &WriteBack) -> io::Result<()> {
+    let mut pages = turn.pages.iter().peekable();
+    while let Some((start, page)) = pages.next() {
+        let mut run = vec![&**page];
+        let mut end = start + page.len() as u64;
+        while let Some((_, page)) = pages.next_if(|(offset, _)| **offset == end) {
+            run.push(page);
+            end += page.len() as u64;
+        }
+        write_run(&run, *start, file)?;
+    }
+    // They are freed while readers can go on.
+    let _written = turn.with_upgraded(|waiting| {
+        waiting.bytes = 0;
+        std::mem::take(&mut waiting.pages)
+    });
+    Ok(())
+}
+
+fn write_run(run: &[&[u8]], at: u64, file: &WriteBack) -> io::Result<()> {
+    write_parts(file.file(), run, at)?;
+    file.wrote(at, run.iter().map(|page| page.len()).sum());
+    Ok(())
 }

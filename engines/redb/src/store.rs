@@ -13,9 +13,8 @@ use engine_api::{Batch, Durability, EngineError, Table, View, is_empty_range};
 use engine_shared::files::private_file;
 use failpoint::failpoint;
 use redb::{
-    CommitError, Database, DatabaseError, ReadOnlyTable, ReadTransaction,
-    ReadableDatabase, ReadableTable, StorageError, TableDefinition, TableError, TableHandle,
-    TransactionError,
+    CommitError, Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase,
+    ReadableTable, StorageError, TableDefinition, TableError, TableHandle, TransactionError,
 };
 
 use crate::disk::{Disk, DiskState};
@@ -280,7 +279,12 @@ impl Store {
                 own.insert(key, value).map_err(|error| place.storage("write", error))?;
             }
         }
-        write.commit().map_err(|error| place.commit(error))?;
+        let (committed, written) = match durability {
+            Durability::Buffered => (write.commit(), Ok(())),
+            Durability::Durable => self.inner.disk.in_runs(|| write.commit()),
+        };
+        committed.map_err(|error| place.commit(error))?;
+        written.map_err(|error| place.io("write", error))?;
         self.live_bytes.store(live_bytes, Ordering::Release);
         Ok(())
     }

@@ -9,8 +9,8 @@ use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, undisturb
 use redb::{ReadableDatabase, ReadableTableMetadata, StorageBackend};
 
 use super::*;
-use crate::disk::faults::{self, DiskOp};
 use crate::disk::Disk;
+use crate::disk::faults::{self, DiskOp};
 
 mod conformance {
     engine_conformance::suite!(|dir: &std::path::Path| crate::tests::open(dir),
@@ -486,23 +486,22 @@ fn a_file_of_the_first_format_keeps_it_until_a_value_is_cut() {
 }
 
 #[test]
-fn a_file_in_a_hurry_has_what_was_written_last() {
+fn a_file_has_what_was_written_last_whether_or_not_pages_are_gathered() {
     const PAGE: u64 = 4096;
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(DATA);
     let file = File::options().read(true).write(true).create_new(true).open(&path).unwrap();
     let (disk, state) = Disk::new(file, &path).unwrap();
-    state.hurry();
     let mut rng = Rng::new(1);
     let mut written: Vec<u8> = Vec::new();
-    for _ in 0..3_000 {
+    let mut step = |written: &mut Vec<u8>| {
         if written.is_empty() || rng.one_in(50) {
             let pages = 20 + rng.below(20);
             disk.set_len(pages * PAGE).unwrap();
             written.resize((pages * PAGE) as usize, 0);
         }
         // As long as its place in the file allows, like the pages of redb.
-        let bytes = PAGE << rng.below(3);
+        let bytes = PAGE << rng.below(4);
         let offset = rng.below(written.len() as u64 / bytes) * bytes;
         let place = offset as usize..(offset + bytes) as usize;
         if rng.one_in(10) {
@@ -516,8 +515,13 @@ fn a_file_in_a_hurry_has_what_was_written_last() {
         }
         if rng.one_in(100) {
             disk.sync_data().unwrap();
-            assert!(fs::read(&path).unwrap() == written);
+            assert!(fs::read(&path).unwrap() == *written);
         }
+    };
+    for _ in 0..30 {
+        state.in_runs(|| (0..100).for_each(|_| step(&mut written))).1.unwrap();
+        (0..10).for_each(|_| step(&mut written));
+        assert!(fs::read(&path).unwrap() == written);
     }
 }
 
