@@ -8,7 +8,7 @@
 //! requests, and the disk writes them while the next commit is made.
 //!
 //! Disks have caches too. A sync waits until the whole cache is written, whichever file its content belongs to. So the
-//! disk is told to write its cache after each MiB.
+//! disk is told to write its cache after each MiB at the latest.
 //!
 //! A copy of a whole engine would have to wait for each of these pieces. So another thread sends the copy's pages
 //! meanwhile.
@@ -34,6 +34,13 @@ const RUNS_MAX: usize = 8;
 /// Bytes on their way at a time, and in the disk's cache. A disk writes a run of this length in a millisecond or two. With
 /// shorter pieces, a copy of the whole engine waits for the disk too often to end in time on a busy machine.
 const PIECE_BYTES: u64 = 1 << 20;
+
+/// Few bytes are sent in so many shorter pieces. Under a steady load of puts, some hundredths of all syncs of the log
+/// wait for a piece, so its length is a part of their 99th percentile.
+const SHORT_PIECES: u64 = 32;
+
+/// A shorter piece takes the disk hardly less time.
+const SHORT_PIECE_MIN: u64 = 128 << 10;
 
 /// Bytes that wait for the next sync at most, if they are also sent between two syncs.
 const WAITING_MAX: u64 = 16 << 20;
@@ -188,9 +195,9 @@ impl WriteBack {
         }
         let _alone = self.sending.lock();
         self.settle();
-        let mut cached = 0;
-        for Piece { range, bytes } in pieces(&self.take()) {
-            if cached + bytes > PIECE_BYTES {
+        let (mut cached, most) = (0, piece_bytes(self.waiting()));
+        for Piece { range, bytes } in pieces(&self.take(), most) {
+            if cached + bytes > most {
                 // Only a hint as well.
                 let _ = self.dir.sync_data();
                 cached = 0;
@@ -208,9 +215,14 @@ struct Piece {
     bytes: u64,
 }
 
+/// The most bytes in a piece if so many are to be sent.
+fn piece_bytes(all: u64) -> u64 {
+    (all / SHORT_PIECES).next_multiple_of(SHORT_PIECE_MIN).clamp(SHORT_PIECE_MIN, PIECE_BYTES)
+}
+
 /// Cuts the ranges in `written`, which are in order, into pieces. A piece has at most [`RUNS_MAX`] runs and
-/// [`PIECE_BYTES`] bytes.
-fn pieces(written: &[Range<u64>]) -> Vec<Piece> {
+/// `most` bytes.
+fn pieces(written: &[Range<u64>], most: u64) -> Vec<Piece> {
     let mut pieces: Vec<Piece> = Vec::new();
     let mut runs = RUNS_MAX;
     for range in written {
@@ -218,7 +230,7 @@ fn pieces(written: &[Range<u64>]) -> Vec<Piece> {
         let mut start = pieces.last().map_or(range.start, |last| last.range.end.max(range.start));
         while start < range.end {
             let adjoins = pieces.last().is_some_and(|last| last.range.end == start);
-            let full = pieces.last().is_none_or(|last| last.bytes == PIECE_BYTES);
+            let full = pieces.last().is_none_or(|last| last.bytes == most);
             if full || (runs == RUNS_MAX && !adjoins) {
                 pieces.push(Piece { range: start..start, bytes: 0 });
                 runs = 1;
@@ -226,7 +238,7 @@ fn pieces(written: &[Range<u64>]) -> Vec<Piece> {
                 runs += 1;
             }
             let last = pieces.last_mut().expect("one was pushed");
-            last.range.end = range.end.min(start + PIECE_BYTES - last.bytes);
+            last.range.end = range.end.min(start + most - last.bytes);
             last.bytes += last.range.end - start;
             start = last.range.end;
         }
@@ -275,7 +287,7 @@ mod tests {
     }
 
     fn ranges(written: &[Range<u64>]) -> Vec<Range<u64>> {
-        pieces(written).into_iter().map(|piece| piece.range).collect()
+        pieces(written, PIECE_BYTES).into_iter().map(|piece| piece.range).collect()
     }
 
     #[test]
@@ -295,6 +307,12 @@ mod tests {
     }
 
     #[test]
+    fn few_bytes_go_in_shorter_pieces_of_whole_pages() {
+        let kib = [0, 3000, 5000, 20_000, 1 << 20].map(|all| piece_bytes(all << 10) >> 10);
+        assert_eq!(kib, [128, 128, 256, 640, 1024]);
+    }
+
+    #[test]
     fn nothing_written_is_nothing_to_send() {
         assert_eq!(ranges(&[]), []);
         assert_eq!(ranges(&[5..5, 7..7]), []);
@@ -306,7 +324,7 @@ mod tests {
         for stride in 1..40 {
             let mut written: Vec<_> = (0..500_u64).map(|n| page(n * stride % 397)).collect();
             written.sort_unstable_by_key(|range| range.start);
-            let pieces = pieces(&written);
+            let pieces = pieces(&written, PIECE_BYTES);
             let holds = |piece: &Piece, of: &Range<u64>| {
                 piece.range.start <= of.start && of.end <= piece.range.end
             };

@@ -19,8 +19,8 @@ const BLOCK: usize = 4096;
 const PIECE_MAX: usize = 2 << 20;
 
 thread_local! {
-    /// Holds the blocks of a write, at any address.
-    static MEMORY: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    /// Holds the blocks of a write, at any address. The number counts the bytes of its last data: zeros follow them.
+    static MEMORY: RefCell<(Vec<u8>, usize)> = const { RefCell::new((Vec::new(), 0)) };
 }
 
 /// What appends know about a file.
@@ -106,17 +106,16 @@ fn write_blocks(
     length: usize,
     at: u64,
 ) -> io::Result<()> {
-    MEMORY.with_borrow_mut(|memory| {
+    MEMORY.with_borrow_mut(|(memory, used)| {
         if memory.len() < length + BLOCK {
-            *memory = vec![0; length.next_power_of_two() + BLOCK];
+            (*memory, *used) = (vec![0; length.next_power_of_two() + BLOCK], 0);
         }
         let start = memory.as_ptr().addr().wrapping_neg() % BLOCK;
-        let blocks = &mut memory[start..start + length];
-        let (data, zeros) = blocks.split_at_mut(first.len() + second.len());
-        data[..first.len()].copy_from_slice(first);
-        data[first.len()..].copy_from_slice(second);
-        zeros.fill(0);
-        file.write_all_at(blocks, at)
+        let (blocks, end) = (&mut memory[start..], first.len() + second.len());
+        blocks[..first.len()].copy_from_slice(first);
+        blocks[first.len()..end].copy_from_slice(second);
+        blocks[end..end.max(std::mem::replace(used, end))].fill(0);
+        file.write_all_at(&blocks[..length], at)
     })
 }
 

@@ -10,9 +10,11 @@ use super::{WalError, WalOptions};
 use crate::storage::FileError;
 use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk};
 
-/// Zeros are written and synced in slices of this size. So a sync of the log waits for a single slice at most, and
-/// not for a segment.
-const SLICE_BYTES: u64 = 1 << 20;
+/// Zeros are written in slices of this size, because a sync of the log waits for the slice that the disk is writing.
+const SLICE_BYTES: u64 = 256 << 10;
+
+/// Zeros are synced after so many bytes. Where they go through the cache, the disk gets them only then.
+const SYNC_BYTES: u64 = 4 * SLICE_BYTES;
 
 /// A segment to be: empty, allocated, locked, under a temporary name.
 #[derive(Debug)]
@@ -189,8 +191,11 @@ impl Worker {
             let slice = SLICE_BYTES.min(self.options.segment_bytes - prepared.zeroed);
             let written = self.options.append(&*prepared.file, &[], prepared.zeroed, slice);
             written.map_err(FileError::at("write", path))?;
-            prepared.file.sync_data().map_err(FileError::at("sync", path))?;
             prepared.zeroed += slice;
+            // The rest is synced with the segment's header.
+            if prepared.zeroed.is_multiple_of(SYNC_BYTES) {
+                prepared.file.sync_data().map_err(FileError::at("sync", path))?;
+            }
         }
         Ok(prepared)
     }
