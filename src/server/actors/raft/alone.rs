@@ -201,19 +201,23 @@ pub(super) async fn proposed(raft: &Addr<RaftActor>, index: u64) {
 fn requests_that_come_while_the_log_writes_wake_nobody() {
     with_member(async |rig| {
         lead_a_silent_member(rig).await;
-        let raft = rig.raft.clone();
-        let before = last_index(&raft).await;
-        let resume = hang(&rig.wal);
-        let (wakes, _first) = push(rig, 100);
-        assert!(wakes, "nothing else wakes raft");
-        raft.do_send(Requests::default());
-        assert_eq!(last_index(&raft).await, before + 1);
-        let (wakes, _second) = push(rig, 101);
-        assert!(!wakes, "raft could only put it aside");
-        assert_eq!(last_index(&raft).await, before + 1);
-        drop(resume);
-        proposed(&raft, before + 2).await;
+        gathers_while_the_log_writes(rig).await;
     });
+}
+
+async fn gathers_while_the_log_writes(rig: &Rig) {
+    let raft = rig.raft.clone();
+    let before = last_index(&raft).await;
+    let resume = hang(&rig.wal);
+    let (wakes, _first) = push(rig, 100);
+    assert!(wakes, "nothing else wakes raft");
+    raft.do_send(Requests::default());
+    assert_eq!(last_index(&raft).await, before + 1);
+    let (wakes, _second) = push(rig, 101);
+    assert!(!wakes, "raft could only put it aside");
+    assert_eq!(last_index(&raft).await, before + 1);
+    drop(resume);
+    proposed(&raft, before + 2).await;
 }
 
 /// Waits until the log has written all that raft has sent it. Meanwhile, no time passes by itself.
@@ -287,28 +291,13 @@ fn a_leader_proposes_with_a_commit_that_is_near_if_there_are_many_requests() {
     });
 }
 
-/// The log takes a few appends at a time.
 #[test]
-fn a_member_without_others_gathers_what_could_not_leave() {
+fn a_member_without_others_gathers_what_comes_while_its_log_writes() {
     with_member(async |rig| {
         rig.found();
         rig.applied().await;
         go_on_alone(rig).await;
-        let raft = rig.raft.clone();
-        let before = last_index(&raft).await;
-        let resume = hang(&rig.wal);
-        let (room, mut answers) = (APPENDS_IN_FLIGHT as u64, Vec::new());
-        for count in 1..=room {
-            let (wakes, answer) = push(rig, 100 + count);
-            assert!(wakes, "request {count} can leave");
-            answers.push(answer);
-            raft.do_send(Requests::default());
-            assert_eq!(last_index(&raft).await, before + count);
-        }
-        let (wakes, _last) = push(rig, 200);
-        assert!(!wakes, "the log takes no more");
-        drop(resume);
-        proposed(&raft, before + room + 1).await;
+        gathers_while_the_log_writes(rig).await;
     });
 }
 

@@ -57,10 +57,11 @@ impl RaftActor {
         self.spacing.is_on()
     }
 
-    /// Whether a leader's log has as many appends as it takes. Nothing that is proposed can leave until it has written
-    /// one, also on a member without others.
+    /// Whether a leader's log has as many appends as are of use. Nothing that is proposed can leave until it has written
+    /// one. A member without others has only its own log to feed, which takes up the next append after its sync in any case.
     fn is_log_full(&self) -> bool {
-        self.appends >= APPENDS_IN_FLIGHT && self.node.is_leader() && !self.node.disk_lags()
+        let room = if self.node.decides_alone() { 1 } else { APPENDS_IN_FLIGHT };
+        self.appends >= room && self.node.is_leader() && !self.node.disk_lags()
     }
 
     /// Proposes all requests that wait, and first those that other members have passed on. None may stay behind:
