@@ -4,6 +4,8 @@
 //! members' attributes and the cluster's version. They are read as the requests that replaced them, and written as v2
 //! requests only if a caller asks for this form.
 
+mod txn;
+
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -16,6 +18,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb;
 use serde::{Deserialize, Serialize};
 
+pub use self::txn::decode_txn;
 use super::membership::null_is_empty;
 
 /// A request with the header that every entry carries.
@@ -47,6 +50,7 @@ pub const ROOM: usize = 64;
 
 const HEADER_TAG: u32 = 100;
 const OLD_ID_TAG: u32 = 1;
+const TXN_TAG: u32 = 6;
 
 macro_rules! requests {
     ($($tag:literal $variant:ident($message:ty)),* $(,)?) => {
@@ -253,6 +257,8 @@ impl Logged {
                     let body = data.split_to(len as usize);
                     if tag == HEADER_TAG {
                         header = pb::RequestHeader::decode(body)?;
+                    } else if tag == TXN_TAG {
+                        command = Some(Command::Txn(decode_txn(body)?));
                     } else if let Some(decoded) = Command::decode_body(tag, body)? {
                         command = Some(decoded);
                     }

@@ -78,15 +78,13 @@ impl Stored<'_> {
 
     fn encoded_len(&self) -> usize {
         let Stored { key, create_revision, mod_revision, version, value, lease } = *self;
-        let numbers = [create_revision, mod_revision, version, lease].map(|number| match number {
+        let number = |number: i64| match number {
             0 => 0,
             _ => 1 + encoded_len_varint(number as u64),
-        });
-        let parts = [key, value].map(|part| match part.len() {
-            0 => 0,
-            length => 1 + encoded_len_varint(length as u64) + length,
-        });
-        numbers.iter().chain(&parts).sum()
+        };
+        let part = |part: &[u8]| number(part.len() as i64) + part.len();
+        let numbers = number(create_revision) + number(mod_revision) + number(version);
+        numbers + number(lease) + part(key) + part(value)
     }
 
     fn write(&self, to: &mut impl BufMut) {

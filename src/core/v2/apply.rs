@@ -7,7 +7,7 @@ use super::event::Event;
 use super::path::Path;
 use super::store::{Compare, Expiry, Store};
 use super::time::{Deadline, Moment};
-use super::tree::{Listing};
+use super::tree::Listing;
 use super::value::Value;
 use crate::command::V2Request;
 

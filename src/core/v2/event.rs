@@ -5,7 +5,7 @@ use serde::Deserialize;
 use super::json;
 use super::path::{self, Path};
 use super::time::{Deadline, Moment};
-use super::tree::{Node};
+use super::tree::Node;
 use super::value::Value;
 
 /// The kind of change of a node.
