@@ -297,7 +297,7 @@ impl Applier {
         if effects.cluster_version_lowered {
             self.force_snapshot();
         }
-        self.publish(&effects);
+        let before = self.publish(&effects);
         self.spread(effects);
         // After the changes of leases, because a new leader lets the leases run as these changes have left them.
         if let Some(term) = begun {
@@ -309,6 +309,8 @@ impl Applier {
             leaving.add(waiter, result.map(|reply| Answered { reply, term }));
         }
         leaving.send(&shared.inboxes);
+        // No caller waits while the parts of the index are freed that only the state before had.
+        drop(before);
         // After the publication, so that the proposer of a change finds the new members. Before `Applied`, because the
         // raft node has to know the new members by then.
         for change in changes {
@@ -374,8 +376,9 @@ impl Applier {
         self.machine.v2.count_gets(done, failed);
     }
 
-    /// Publishes the state of the machine. `effects` are those of all entries since the last publication.
-    fn publish(&mut self, effects: &Effects) {
+    /// Publishes the state of the machine. `effects` are those of all entries since the last publication. Answers the state
+    /// that was published before.
+    fn publish(&mut self, effects: &Effects) -> Arc<Published> {
         let shared = &self.links.shared;
         let previous = shared.published.load_full();
         let engine = previous.engine.clone();
@@ -383,6 +386,7 @@ impl Applier {
         failpoint!("beforeWritebackBuf");
         shared.published.store(Arc::new(published));
         failpoint!("afterWritebackBuf");
+        previous
     }
 
     /// Informs the actors that follow the state. The messages are in their mailboxes before any caller gets its answer.

@@ -84,6 +84,10 @@ impl Turn {
             waiting: BTreeMap::new(),
         }
     }
+
+    fn requests(&self) -> usize {
+        self.proposals.len() + self.readers.len() + self.renewals.len()
+    }
 }
 
 /// Counts a proposal until it is answered or its caller drops it: a client that cancels drops the call.
@@ -179,9 +183,14 @@ fn start_flushes() -> mpsc::UnboundedSender<Arc<Member>> {
     // Unbounded as a type: the member is in it once at most.
     let (sender, mut due) = mpsc::unbounded_channel::<Arc<Member>>();
     task(async move {
+        let mut is_lone = false;
         while let Some(member) = due.recv().await {
-            // All other tasks that are ready in this turn add to the batch first.
-            tokio::task::yield_now().await;
+            // All other tasks that are ready in this turn add to the batch first. That takes a system call, which a lone
+            // client would wait for in vain.
+            if !is_lone || member.with_turn(|turn| turn.requests()) > 1 {
+                tokio::task::yield_now().await;
+            }
+            is_lone = member.with_turn(|turn| turn.requests()) == 1;
             member.flush();
         }
     });
