@@ -1,4 +1,4 @@
-//! What this machine takes for the steps that no member can leave out. No code of Quorate runs.
+//! What this machine takes for the sockets, wake-ups and syncs of a request, without any other work. No code of Quorate runs.
 //!
 //! `scripts/bench-etcd limits` compiles this file alone, and puts its figures beside those of the servers. Each line has a
 //! name, the median and the 99th percentile of a request, and the processor time of its client, all in microseconds.
@@ -20,9 +20,12 @@ const BLOCK: usize = 4096;
 const LONG_GROUP: usize = 100 * (64 << 10);
 
 fn main() {
-    // `limits SECONDS NAME` measures a request. `cargo test` passes nothing, and only wants to see that all of them run.
+    // `limits SECONDS NAME` measures a request. `cargo test` only wants to see that they run.
     let (seconds, only) = (std::env::args().nth(1), std::env::args().nth(2));
-    let time = Duration::from_secs(seconds.map_or(0, |given| given.parse().unwrap_or(2)));
+    let time = Duration::from_secs(match seconds.as_deref() {
+        Some("--bench") => 2,
+        given => given.and_then(|given| given.parse().ok()).unwrap_or(0),
+    });
     let path = std::env::temp_dir().join(format!("quorate-limits-{}", std::process::id()));
     let log = Log::create(&path);
     let is_wanted = |name: &str| only.as_ref().is_none_or(|only| only == name);
@@ -106,15 +109,12 @@ impl Mailbox {
     }
 }
 
-/// Each of 100 clients waits until the disk has the values of all, once in the log and once in the engine.
+/// The time in which the disk takes a value of each of 100 clients, once for the log and once for the engine. Under a steady
+/// load, each client waits as long on average. Both are written over earlier bytes, which is quickest.
 fn long_puts(time: Duration, log: &Log) {
-    let mut at = 0;
-    measure("long-put", time, || {
-        for _ in 0..2 {
-            log.sync(at, LONG_GROUP);
-            at += LONG_GROUP as u64;
-        }
-    });
+    let both = || [0, LONG_GROUP as u64].into_iter().for_each(|at| log.sync(at, LONG_GROUP));
+    both();
+    measure("long-put", time, both);
 }
 
 /// A single client sends a byte over TCP, and a thread sends it back after `work`.

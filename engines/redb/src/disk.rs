@@ -20,6 +20,8 @@ pub(crate) struct DiskState {
     /// Sends pages to the disk early. Its handle also tells the size of the file.
     pub(crate) write_back: WriteBack,
     gathered: Gathered,
+    /// Set once the engine works with this file. A copy has to end in time instead.
+    in_use: AtomicBool,
     /// Set once another file has taken the place of this file.
     retired: AtomicBool,
     /// Set once no view reads the retired file any more. Writes then fail, so redb closes the file without further
@@ -34,6 +36,7 @@ impl DiskState {
         DiskState {
             write_back,
             gathered: Gathered::default(),
+            in_use: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
             #[cfg(test)]
@@ -58,6 +61,11 @@ impl DiskState {
     pub(crate) fn size(&self) -> io::Result<u64> {
         let metadata = self.write_back.file().metadata()?;
         Ok(metadata.len().min(metadata.blocks() * 512))
+    }
+
+    /// From now on, the engine works with this file.
+    pub(crate) fn put_in_use(&self) {
+        self.in_use.store(true, Ordering::Relaxed);
     }
 
     /// Marks the file as replaced. Only open views still read it, so later writes to it need no sync.
@@ -122,7 +130,10 @@ impl StorageBackend for Disk {
             return Ok(());
         }
         self.state.gathered.flush(&self.state.write_back)?;
-        self.state.write_back.send();
+        match self.state.in_use.load(Ordering::Relaxed) {
+            true => self.state.write_back.send_gently(),
+            false => self.state.write_back.send(),
+        }
         self.file.sync_data()?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::Sync);

@@ -18,7 +18,7 @@ const GATHERED_MAX: usize = 32 << 20;
 /// A page of this length is a long run by itself.
 const LONG_PAGE: usize = 32 << 10;
 
-/// The writes to a file. A single thread writes at a time, and readers do not wait for it.
+/// The writes to a file. A single thread writes at a time. Reads do not wait for it.
 #[derive(Default, Debug)]
 pub(crate) struct Gathered(RwLock<Pages>);
 
@@ -92,7 +92,10 @@ impl Gathered {
             drop(waiting);
             return read(out);
         }
-        read(out)?;
+        // Mostly, a single page is all that is asked for.
+        if waiting.pages.get(&offset).is_none_or(|page| page.len() < out.len()) {
+            read(out)?;
+        }
         for (at, page) in waiting.within(offset..end) {
             let (from, to) = (at.max(offset), end.min(at + page.len() as u64));
             let shared = |start: u64| (from - start) as usize..(to - start) as usize;
@@ -133,4 +136,28 @@ fn write_run(run: &[&[u8]], at: u64, file: &WriteBack) -> io::Result<()> {
     write_parts(file.file(), run, at)?;
     file.wrote(at, run.iter().map(|page| page.len()).sum());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_that_cannot_be_written_stay_and_fail_each_flush() {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        let (gathered, file) = (Gathered::default(), WriteBack::open(&path).unwrap());
+        // No file can be as long.
+        let beyond = i64::MAX as u64 - 1;
+        gathered.begin();
+        for (offset, byte) in [(0, 1), (beyond, 2)] {
+            gathered.write(offset, &[byte; 4096], &file).unwrap();
+        }
+        assert!(gathered.flush(&file).is_err());
+        assert!(gathered.end(&file).is_err());
+        for (offset, byte) in [(0, 1), (beyond, 2)] {
+            let mut page = [0; 4096];
+            gathered.read(offset, &mut page, |_| panic!("the file was read")).unwrap();
+            assert_eq!(page, [byte; 4096]);
+        }
+    }
 }

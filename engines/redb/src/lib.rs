@@ -111,6 +111,7 @@ impl Redb {
             sync_new_dir(dir)?;
         }
         let store = Arc::new(Store::open(&data, &data, cache_bytes)?);
+        store.disk().put_in_use();
         if options.is_alone() {
             store.disk().hurry();
         }

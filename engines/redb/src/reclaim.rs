@@ -82,6 +82,7 @@ impl Redb {
         fs::rename(&new, &data).map_err(|error| failed("rename", &new, error))?;
         // the old name may come back in a crash until this is done: no commit may succeed before
         sync_dir(&self.dir).map_err(|error| self.poison.stop(error))?;
+        target.disk().put_in_use();
         let mut shared = self.shared.write();
         shared.store.disk().retire();
         let replaced =

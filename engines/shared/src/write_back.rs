@@ -35,8 +35,8 @@ const RUNS_MAX: usize = 8;
 /// shorter pieces, a copy of the whole engine waits for the disk too often to end in time on a busy machine.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// Few bytes are sent in so many shorter pieces. Under a steady load of puts, some hundredths of all syncs of the log
-/// wait for a piece, so its length is a part of their 99th percentile.
+/// The few bytes of a sync of a file in use are sent in so many shorter pieces. Under a steady load of puts, some
+/// hundredths of all syncs of the log wait for a piece, so its length is a part of their 99th percentile.
 const SHORT_PIECES: u64 = 32;
 
 /// A shorter piece takes the disk hardly less time.
@@ -190,12 +190,22 @@ impl WriteBack {
     /// Sends the noted writes to the disk, and waits for them. They are durable only after the next sync, which also
     /// gets any error. In a hurry, all is left to the sync.
     pub fn send(&self) {
+        self.send_in(PIECE_BYTES);
+    }
+
+    /// The same before a sync of the file that a member works with, which is no copy. Few bytes go in shorter pieces.
+    pub fn send_gently(&self) {
+        self.send_in(piece_bytes(self.waiting()));
+    }
+
+    /// Sends the noted writes in pieces of at most so many bytes.
+    fn send_in(&self, most: u64) {
         if self.hurry.get().is_some() {
             return;
         }
         let _alone = self.sending.lock();
         self.settle();
-        let (mut cached, most) = (0, piece_bytes(self.waiting()));
+        let mut cached = 0;
         for Piece { range, bytes } in pieces(&self.take(), most) {
             if cached + bytes > most {
                 // Only a hint as well.

@@ -549,7 +549,7 @@ mod tests {
             let deadline = if n % 7 == 0 { Deadline::new(1 << 60) } else { None };
             let (path, value) = (format!("/1/d{}/{n}", n / 100), FILE_END.repeat(times));
             let expiry = Expiry { deadline, refresh: false };
-            store.set(&Path::new(path), Some(value.into()), expiry, Moment(0)).unwrap();
+            store.set(&Path::new(path), Some(value[..].into()), expiry, Moment(0)).unwrap();
         }
         let text = store.freeze().to_json();
         assert!(text.len() > 8 * PIECE_BYTES);
