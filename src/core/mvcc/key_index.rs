@@ -244,7 +244,8 @@ impl KeyIndex {
         self.used.store(self.dropped + stay, Ordering::Release);
     }
 
-    fn push(&mut self, revision: Revision, tombstone: bool) {
+    /// Adds a put, or a tombstone, and makes room for it.
+    pub(super) fn push(&mut self, revision: Revision, tombstone: bool) {
         if !self.append(revision, tombstone) {
             // At first the memory doubles. Later it grows by a quarter.
             let changes = self.all().len();

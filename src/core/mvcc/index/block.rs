@@ -233,13 +233,16 @@ impl Block {
         new.done()
     }
 
-    /// This block with another record in entry `at`.
-    pub(super) fn replaced(&self, at: usize, record: &[u8]) -> Block {
+    /// This block with other records in some entries. Their places ascend.
+    pub(super) fn replaced(&self, records: &[(usize, impl AsRef<[u8]>)]) -> Block {
         let old = self.parts();
-        let mut new = Writer::new(old.len(), old.prefix, old.entries.len() + record.len());
-        new.entries(&old, 0..at);
-        new.entry((old.entry(at).0, &[]), record);
-        new.entries(&old, at + 1..old.len());
+        let more: usize = records.iter().map(|(_, record)| record.as_ref().len()).sum();
+        let mut new = Writer::new(old.len(), old.prefix, old.entries.len() + more);
+        for (at, record) in records {
+            new.entries(&old, new.written..*at);
+            new.entry((old.entry(*at).0, &[]), record.as_ref());
+        }
+        new.entries(&old, new.written..old.len());
         new.done()
     }
 
@@ -366,7 +369,7 @@ mod tests {
     #[test]
     fn records_change_and_entries_go() {
         let mut block = block(&["a1", "a2", "a3"]);
-        block = block.replaced(1, b"longer");
+        block = block.replaced(&[(1, b"longer")]);
         let shared = block.clone();
         block.overwrite(1, b"LONGER");
         assert_eq!(shared.parts().entry(1), (&b"2"[..], &b"longer"[..]), "a reader has it");

@@ -7,21 +7,25 @@
 //! 2 │ main │ sub │ main of the creation │ version         an older key
 //! ```
 //!
-//! The numbers of the last two are varints.
+//! The numbers of the last two are varints. An amendment (`amendments.rs`) counts instead of the record of its entry.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use prost::encoding::{decode_varint, encode_varint};
 
+use super::amendments::{AMENDMENTS, Amendments};
 use super::block::{Block, Parts};
 use super::{Becomes, History, Was, fetch_counters};
-use crate::mvcc::key_index::{KeyIndex, Only};
+use crate::mvcc::key_index::{Born, KeyIndex, Only};
 use crate::types::Revision;
 
 /// A history counts as so many bytes of its leaf. A reader's copy of a leaf costs an atomic operation for each, so a
 /// leaf has few.
 const HISTORY_BYTES: usize = 64;
+
+/// A history with more changes gets no amendment, because the leaf would keep the memory of both. It rarely needs more room.
+const AMENDED_CHANGES: usize = 16;
 
 /// A visit fetches so many histories at once.
 const AHEAD: usize = 8;
@@ -86,16 +90,39 @@ impl Recorded {
 pub(super) struct Leaf {
     block: Block,
     histories: Vec<Arc<KeyIndex>>,
+    amendments: Amendments,
 }
 
+/// A copy has the amendments in its block and its list, and none beside them.
 impl Clone for Leaf {
     fn clone(&self) -> Self {
         fetch_counters(&self.histories);
-        Leaf { block: self.block.clone(), histories: self.histories.clone() }
+        let (amendments, parts) = (self.amendments.newest(), self.block.parts());
+        let mut histories = Vec::with_capacity(self.histories.len() + amendments.len());
+        histories.extend_from_slice(&self.histories);
+        let mut records = smallvec::SmallVec::<[_; AMENDMENTS]>::new();
+        for (at, history) in amendments {
+            match Recorded::of(parts.entry(*at).1) {
+                Recorded::Listed(place) => histories[place] = history.clone(),
+                Recorded::Only(_) => {
+                    records.push((*at, Recorded::Listed(histories.len()).write()));
+                    histories.push(history.clone());
+                }
+            }
+        }
+        let is_same = records.is_empty();
+        Leaf::new(
+            if is_same { self.block.clone() } else { self.block.replaced(&records) },
+            histories,
+        )
     }
 }
 
 impl Leaf {
+    fn new(block: Block, histories: Vec<Arc<KeyIndex>>) -> Self {
+        Leaf { block, histories, amendments: Amendments::default() }
+    }
+
     /// Takes a leaf from outside; `None` if it is damaged.
     pub(super) fn checked(block: &[u8], histories: Vec<Arc<KeyIndex>>) -> Option<Self> {
         let block = Block::checked(block)?;
@@ -108,7 +135,12 @@ impl Leaf {
                 return None;
             }
         }
-        listed.into_iter().all(|listed| listed).then_some(Leaf { block, histories })
+        listed.into_iter().all(|listed| listed).then(|| Leaf::new(block, histories))
+    }
+
+    /// Whether the block and the list lack something. Those of a copy lack nothing.
+    pub(super) fn is_amended(&self) -> bool {
+        !self.amendments.is_empty()
     }
 
     pub(super) fn block(&self) -> &Block {
@@ -127,7 +159,12 @@ impl Leaf {
         self.block.bytes().len() + self.histories.len() * HISTORY_BYTES
     }
 
-    fn history(&self, record: &[u8]) -> History<'_> {
+    /// The history of entry `at`, which has this record.
+    fn history(&self, at: usize, record: &[u8]) -> History<'_> {
+        self.amendments.of(at).map_or_else(|| self.recorded(record), History::Long)
+    }
+
+    fn recorded(&self, record: &[u8]) -> History<'_> {
         match Recorded::of(record) {
             Recorded::Only(only) => History::Only(only),
             Recorded::Listed(place) => History::Long(&self.histories[place]),
@@ -137,7 +174,38 @@ impl Leaf {
     pub(super) fn get(&self, key: &[u8]) -> Option<History<'_>> {
         let parts = self.block.parts();
         let at = parts.search(key).ok()?;
-        Some(self.history(parts.entry(at).1))
+        Some(self.history(at, parts.entry(at).1))
+    }
+
+    /// Adds a put, or a tombstone, to a key that has an entry, and copies nothing that readers share. Answers where the
+    /// change before it stands in the key's life, if this was a put. `None` if it takes an edit; nothing has changed then.
+    pub(super) fn append(
+        &self,
+        key: &[u8],
+        revision: Revision,
+        tombstone: bool,
+    ) -> Option<Option<Born>> {
+        let parts = self.block.parts();
+        let at = parts.search(key).ok()?;
+        let amend = |history: &dyn Fn() -> KeyIndex| {
+            self.amendments.add(at, || {
+                let mut longer = history();
+                longer.push(revision, tombstone);
+                longer
+            })
+        };
+        match self.history(at, parts.entry(at).1) {
+            History::Long(history) => {
+                let before = history.newest_put();
+                let is_added = history.append(revision, tombstone)
+                    || history.changes().len() <= AMENDED_CHANGES && amend(&|| history.clone());
+                is_added.then_some(before)
+            }
+            // A history gives a row without a version the version 1, and older readers would see that.
+            History::Only(only @ Only { created, version, .. }) => {
+                (version > 0 && amend(&|| only.into())).then_some(Some(Born { created, version }))
+            }
+        }
     }
 
     /// Calls `visit` with the entries of a range of places, until it answers false. `key` is memory for the keys.
@@ -158,7 +226,7 @@ impl Leaf {
                 let (rest, record) = parts.entry(at);
                 key.truncate(parts.prefix().len());
                 key.extend_from_slice(rest);
-                if !visit(key, self.history(record)) {
+                if !visit(key, self.history(at, record)) {
                     return false;
                 }
             }
@@ -182,17 +250,25 @@ impl Leaf {
 
     /// The number of keys in a range of places that exist at main revision `at`. `is_newest`: no change came after it.
     pub(super) fn count(&self, range: Range<usize>, at: i64, is_newest: bool) -> usize {
+        let parts = self.block.parts();
         if is_newest && range.len() == self.len() {
             // A key with a single revision exists, so most entries need not be read.
             let dead = self.histories.iter().filter(|history| history.get(at).is_none());
-            return self.len() - dead.count();
+            let mut live = self.len() - dead.count();
+            for (place, history) in self.amendments.newest() {
+                live += usize::from(history.get(at).is_some());
+                live -= usize::from(self.recorded(parts.entry(*place).1).get(at).is_some());
+            }
+            return live;
         }
-        let parts = self.block.parts();
-        range.filter(|place| self.history(parts.entry(*place).1).get(at).is_some()).count()
+        range.filter(|place| self.history(*place, parts.entry(*place).1).get(at).is_some()).count()
     }
 
     /// Lets `change` decide what becomes of `key`.
     pub(super) fn edit(&mut self, key: &[u8], change: impl FnOnce(Was<'_>) -> Becomes) {
+        if self.is_amended() {
+            *self = self.clone();
+        }
         let parts = self.block.parts();
         match parts.search(key) {
             Err(at) => {
@@ -206,7 +282,7 @@ impl Leaf {
                     Becomes::Nothing => self.block = self.block.without(at),
                     becomes => {
                         let record = self.record(becomes).expect("it becomes something");
-                        self.block = self.block.replaced(at, &record);
+                        self.block = self.block.replaced(&[(at, record)]);
                     }
                 },
                 Recorded::Listed(place) => {
@@ -220,7 +296,7 @@ impl Leaf {
                         Becomes::Long(new) => *history = new,
                         Becomes::Only(only) => {
                             self.unlist(place);
-                            self.block = self.block.replaced(at, &Recorded::Only(only).write());
+                            self.block = self.block.replaced(&[(at, Recorded::Only(only).write())]);
                         }
                     }
                 }
@@ -253,11 +329,12 @@ impl Leaf {
         }
     }
 
-    /// A leaf of entries of other leaves, in this order.
+    /// A leaf of entries of other leaves, in this order. These have no amendments.
     pub(super) fn joined(from: &[(&Leaf, Range<usize>)]) -> Leaf {
+        assert!(from.iter().all(|(leaf, _)| !leaf.is_amended()), "amendments would be lost");
         let parts: smallvec::SmallVec<[(Parts<'_>, Range<usize>); 2]> =
             from.iter().map(|(leaf, range)| (leaf.block.parts(), range.clone())).collect();
-        let mut leaf = Leaf { block: Block::joined(&parts), histories: Vec::new() };
+        let mut leaf = Leaf::new(Block::joined(&parts), Vec::new());
         if from.iter().all(|(leaf, _)| leaf.histories.is_empty()) {
             return leaf;
         }

@@ -112,6 +112,8 @@ impl Iterator for Leaves {
                     self.path.push((child, 0));
                 }
                 Node::Branch(_) => drop(self.path.pop()),
+                // Amendments that come later than this look are later than the index too.
+                Node::Leaf(leaf) if leaf.is_amended() => *node = Arc::new(Node::Leaf(leaf.clone())),
                 Node::Leaf(_) => return self.path.pop().map(|(leaf, _)| SharedLeaf(leaf)),
             }
         }

@@ -4,11 +4,13 @@
 //! above it, unless it has copied them already since the last clone. Leaves are packed (`leaf.rs`), because most keys have a
 //! single revision, and there may be millions.
 //!
-//! A change of a key with a longer history mostly copies nothing. It is added to the history in place, and older clones
-//! share this history. So a clone always gives the same answers, but only about revisions up to its own.
+//! A change of a key that exists mostly copies nothing. It is added to the key's history in place, or noted beside the leaf
+//! (`amendments.rs`). Older clones share both. So a clone always gives the same answers, but only about revisions up to its
+//! own.
 //!
 //! **Invariant**: of all clones, only the newest is written.
 
+mod amendments;
 mod block;
 mod leaf;
 pub mod leaves;
@@ -149,7 +151,7 @@ impl Index {
 
     /// The history of `key`.
     pub fn get(&self, key: &[u8]) -> Option<History<'_>> {
-        self.root.get(key)
+        self.root.leaf_of(key).get(key)
     }
 
     /// Calls `visit` with the keys from `from` on and below `to` (`None` for "to the end"), in order, until it answers
@@ -183,14 +185,10 @@ impl Index {
 
     /// Adds a put. Answers where the change of the key before it stands in the key's life, if the key existed.
     pub fn put(&mut self, key: &[u8], revision: Revision) -> Option<Born> {
-        // Most keys that are put often have room in their history.
-        if let Some(History::Long(history)) = self.get(key) {
-            let before = history.newest_put();
-            if history.append(revision, false) {
-                self.live += usize::from(before.is_none());
-                self.count_change();
-                return before;
-            }
+        if let Some(before) = self.root.leaf_of(key).append(key, revision, false) {
+            self.live += usize::from(before.is_none());
+            self.count_change();
+            return before;
         }
         let (mut is_new, mut before) = (false, None);
         self.edit(key, |was| match was {
@@ -225,11 +223,7 @@ impl Index {
 
     /// Adds a tombstone to a key that is alive.
     pub fn tombstone(&mut self, key: &[u8], revision: Revision) {
-        let in_place = match self.get(key) {
-            Some(History::Long(history)) => history.append(revision, true),
-            _ => false,
-        };
-        if !in_place {
+        if self.root.leaf_of(key).append(key, revision, true).is_none() {
             self.edit(key, |was| match was {
                 Was::Nothing => unreachable!("only a live key is deleted"),
                 Was::Only(only) => {

@@ -80,11 +80,12 @@ impl Default for Node {
 }
 
 impl Node {
-    pub(super) fn get(&self, key: &[u8]) -> Option<History<'_>> {
+    /// The leaf that has `key`, if any has it.
+    pub(super) fn leaf_of(&self, key: &[u8]) -> &Leaf {
         let mut node = self;
         loop {
             match node {
-                Node::Leaf(leaf) => return leaf.get(key),
+                Node::Leaf(leaf) => return leaf,
                 Node::Branch(branch) => node = &branch.children[branch.child_of(key)],
             }
         }
@@ -195,7 +196,9 @@ impl Node {
     fn joined(left: &Node, first: &[u8], right: &Node) -> Node {
         match (left, right) {
             (Node::Leaf(left), Node::Leaf(right)) => {
-                Node::Leaf(Leaf::joined(&[(left, 0..left.len()), (right, 0..right.len())]))
+                // Their copies have no amendments.
+                let (left, right) = (left.clone(), right.clone());
+                Node::Leaf(Leaf::joined(&[(&left, 0..left.len()), (&right, 0..right.len())]))
             }
             (Node::Branch(left), Node::Branch(right)) => {
                 let first = Block::default().with(0, first, &[]);

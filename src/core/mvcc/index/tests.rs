@@ -194,6 +194,8 @@ fn check_node(node: &Node, from: &[u8], to: Option<&[u8]>) -> usize {
     match node {
         Node::Leaf(leaf) => {
             assert!(leaf.len() > 0, "an empty leaf stays");
+            // With the amendments.
+            let leaf = &leaf.clone();
             let sound = Leaf::checked(leaf.block().bytes(), leaf.histories().to_vec());
             assert!(sound.is_some(), "keys are in disorder, or a history has no key");
             let parts = leaf.block().parts();
@@ -450,6 +452,30 @@ fn a_key_that_was_often_deleted_changes_as_fast_as_any_other() {
         index.compact(b"lock", 200_000, 64, &mut |_, _| dropped += 1);
     }
     assert_eq!(dropped, 200_000);
+}
+
+#[test]
+fn changes_of_keys_that_exist_share_a_copy_of_their_leaf() {
+    let mut index = Index::default();
+    for n in 0..20 {
+        index.put(&[n], Revision::main(1));
+    }
+    let (reader, mut copies) = (index.clone(), 0);
+    for n in 0..20 {
+        let (before, revision) = (index.clone(), Revision::main(2 + i64::from(n)));
+        // Each second key dies, and is put again.
+        if n % 2 == 0 {
+            index.tombstone(&[n], revision);
+        } else {
+            assert_eq!(index.put(&[n - 1], revision), None);
+        }
+        copies += usize::from(!Arc::ptr_eq(&index.root, &before.root));
+        let live = |index: &Index, at| index.count(Bound::Unbounded, None, at, true);
+        assert_eq!(live(&index, revision.main), 19 + usize::from(n % 2));
+        assert_eq!(live(&before, revision.main - 1), 20 - usize::from(n % 2));
+        assert_eq!(live(&reader, 1), 20);
+    }
+    assert_eq!(copies, 20 / (amendments::AMENDMENTS + 1));
 }
 
 #[test]
