@@ -59,12 +59,23 @@ struct PreparerShared {
     /// The used bytes of the segment before it, without `WalLog::unmatched`: zeros are written no faster than they are
     /// needed, and no more of them.
     used: AtomicU64,
+    /// What the same number was at the end of the segment before that; `u64::MAX` if this process has ended none. After a
+    /// segment of long syncs, few zeros are written ahead, because more long syncs are likely.
+    used_before: AtomicU64,
     stop: AtomicBool,
 }
 
 /// How much further the next segment is filled with zeros than the current segment with data. If the whole segment were
 /// zeroed at once, the disk would be busy while the log waits for it, and an idle log would use the disk for nothing.
 const PREPARE_AHEAD_BYTES: u64 = 4 << 20;
+
+impl PreparerShared {
+    /// The zeros that the next segment needs by now.
+    fn zeros_wanted(&self) -> u64 {
+        let ahead = PREPARE_AHEAD_BYTES.min(self.used_before.load(Ordering::Relaxed));
+        self.used.load(Ordering::Relaxed) + ahead
+    }
+}
 
 impl Preparer {
     pub(super) fn start(
@@ -77,7 +88,8 @@ impl Preparer {
         }
         let (ready_sender, ready) = sync_channel(1);
         let (go, go_receiver) = sync_channel::<()>(1);
-        let shared = Arc::new(PreparerShared::default());
+        let shared =
+            Arc::new(PreparerShared { used_before: u64::MAX.into(), ..Default::default() });
         let worker = Worker {
             disk: Arc::clone(disk),
             dir: dir.to_path_buf(),
@@ -117,6 +129,11 @@ impl Preparer {
         self.shared.used.load(Ordering::Relaxed)
     }
 
+    #[cfg(test)]
+    pub(super) fn zeros_wanted(&self) -> u64 {
+        self.shared.zeros_wanted()
+    }
+
     fn wake(&self) {
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
@@ -126,7 +143,8 @@ impl Preparer {
     /// The segment asked for, without the rest of its zeros if it is not finished.
     pub(super) fn take(&mut self) -> Option<Prepared> {
         self.shared.wanted.fetch_add(1, Ordering::Relaxed);
-        self.shared.used.store(0, Ordering::Relaxed);
+        let used = self.shared.used.swap(0, Ordering::Relaxed);
+        self.shared.used_before.store(used, Ordering::Relaxed);
         self.wake();
         self.go.as_ref()?;
         self.ready.recv().ok().flatten()
@@ -183,7 +201,7 @@ impl Worker {
             && self.shared.wanted.load(Ordering::Relaxed) <= count
             && !self.shared.stop.load(Ordering::Relaxed)
         {
-            if prepared.zeroed >= self.shared.used.load(Ordering::Relaxed) + PREPARE_AHEAD_BYTES {
+            if prepared.zeroed >= self.shared.zeros_wanted() {
                 // Each change to a value that this loop reads is followed by a call of `wake`.
                 std::thread::park();
                 continue;

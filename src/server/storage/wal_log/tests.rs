@@ -612,6 +612,22 @@ fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
 }
 
 #[test]
+fn after_a_segment_of_long_syncs_the_next_gets_no_zeros_in_advance() {
+    let options = WalOptions { segment_bytes: 1 << 20, prepare_ahead: true, ..SMALL };
+    let mut log = WalLog::create_with(mem().1, dir(), &metadata(), options).unwrap();
+    let mut zeros_after_a_segment_of = |bytes| {
+        let seq = log.tail().name.seq;
+        while log.tail().name.seq == seq {
+            log.append(&[entry(1, log.last_index() + 1, bytes)], None).unwrap();
+            log.sync().unwrap();
+        }
+        log.preparer.as_ref().unwrap().zeros_wanted()
+    };
+    assert!(zeros_after_a_segment_of(300_000) < 4096);
+    assert!(zeros_after_a_segment_of(100_000) >= 1 << 20);
+}
+
+#[test]
 fn the_real_disk_with_segments_prepared_ahead() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("wal");
