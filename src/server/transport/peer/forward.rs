@@ -1,5 +1,5 @@
-//! Answers followers' questions to the leader: `/leases`, `/leases/internal` and `/members/promote/<id>`. `leader.rs`
-//! posts these questions.
+//! Answers followers' questions to the leader: `/leases`, `/leases/internal`, `/members/promote/<id>`, and the path of
+//! `renewals.rs`. `leader.rs` posts these questions.
 
 use std::sync::Arc;
 
@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use bytes::Bytes;
 use failpoint::failpoint;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -15,6 +16,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::leasepb;
 
 use super::leader::PROTOBUF;
+use super::renewals;
 use crate::actors::lease::Renewed;
 use crate::actors::request::RequestError;
 use crate::core::types::{LeaseId, MemberId};
@@ -29,17 +31,18 @@ const REQUEST_MAX: usize = 64 * 1024;
 const LEASE_NOT_FOUND: &str = "lease not found";
 const NOT_PRIMARY: &str = "not a primary lessor";
 
-/// Answers `/leases`, `/leases/internal` and `/members/promote/<id>`.
+/// Answers the questions.
 pub fn router(access: Arc<Access>) -> Router {
     Router::new()
         .route("/leases", any(renew))
         .route("/leases/internal", any(time_to_live))
+        .route(renewals::PATH, any(renew_all))
         .route("/members/promote/{id}", any(promote_member))
         .with_state(access)
 }
 
 /// The body of a request to the leader, or the response that refuses the request.
-async fn posted<T: prost::Message + Default>(request: Request<Body>) -> Result<T, Response> {
+async fn body(request: Request<Body>) -> Result<Bytes, Response> {
     if request.method() != Method::POST {
         return Err(method_not_allowed("POST"));
     }
@@ -51,8 +54,16 @@ async fn posted<T: prost::Message + Default>(request: Request<Body>) -> Result<T
             text_error(StatusCode::BAD_REQUEST, "error reading body")
         }
     })?;
-    T::decode(body.to_bytes())
-        .map_err(|_| text_error(StatusCode::BAD_REQUEST, "error unmarshalling request"))
+    Ok(body.to_bytes())
+}
+
+/// The same for a body that is a message.
+async fn posted<T: prost::Message + Default>(request: Request<Body>) -> Result<T, Response> {
+    T::decode(body(request).await?).map_err(|_| unreadable())
+}
+
+fn unreadable() -> Response {
+    text_error(StatusCode::BAD_REQUEST, "error unmarshalling request")
 }
 
 fn refused(error: &RequestError) -> Response {
@@ -90,13 +101,22 @@ async fn renew(State(access): State<Arc<Access>>, request: Request<Body>) -> Res
     }
 }
 
+async fn renew_all(State(access): State<Arc<Access>>, request: Request<Body>) -> Response {
+    let renew = |id| access.member.keep_alive_now(id);
+    match body(request).await.map(|question| renewals::answer(&question, renew)) {
+        Ok(Some(answer)) => answer.into_response(),
+        Ok(None) => unreadable(),
+        Err(refusal) => refusal,
+    }
+}
+
 async fn time_to_live(State(access): State<Arc<Access>>, request: Request<Body>) -> Response {
     let request: leasepb::LeaseInternalRequest = match posted(request).await {
         Ok(request) => request,
         Err(refusal) => return refusal,
     };
     let Some(request) = request.lease_time_to_live_request else {
-        return text_error(StatusCode::BAD_REQUEST, "error unmarshalling request");
+        return unreadable();
     };
     let member = &access.member;
     if !member.leads().await {

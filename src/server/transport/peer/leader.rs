@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -21,10 +22,12 @@ use tokio::time::Instant;
 
 use super::ask;
 use super::client::{self, CallError, Dialer};
+use super::renewals::{self, LEASES_MAX, Renewal, Renewals};
 use crate::actors::shared::Shared;
+use crate::actors::spawn::task;
 use crate::config::Url;
 use crate::core::membership::MemberRecord;
-use crate::core::types::{LeaseId, MemberId};
+use crate::core::types::{LeaseId, MemberId, Term};
 use crate::logging::with_causes;
 use crate::transport::member::{Asking, ChangeError, Leader, NOT_LEARNER, NoAnswer, RETRY};
 use crate::transport::status;
@@ -103,15 +106,21 @@ async fn post(
 }
 
 /// Asks the leader of the moment over its peer URLs.
+#[derive(Clone)]
 pub struct LeaderClient {
     shared: Arc<Shared>,
     dialer: Dialer,
+    renewals: Arc<Renewals>,
 }
 
 impl LeaderClient {
     /// The leader that `shared` names, dialled by `dialer`.
     pub fn new(shared: Arc<Shared>, dialer: Dialer) -> Self {
-        LeaderClient { shared, dialer }
+        LeaderClient { shared, dialer, renewals: Arc::default() }
+    }
+
+    fn term(&self) -> Term {
+        Term(self.shared.raft.term.load(Ordering::Acquire))
     }
 
     /// The leader and its peer URLs. Waits until there is a leader.
@@ -193,16 +202,58 @@ impl LeaderClient {
         };
         self.ask(deadline, ask).await
     }
+
+    /// Renews a lease together with the others of this turn of the thread's loop. `None` if it has to be renewed alone.
+    async fn renew_with_others(&self, id: LeaseId, deadline: Instant) -> Option<i64> {
+        if !self.renewals.are_offered(self.term()) {
+            return None;
+        }
+        let (ttl, is_first) = self.renewals.add(id);
+        if is_first {
+            let this = self.clone();
+            // The task runs after those that are ready now.
+            task(async move {
+                let mut waiting = this.renewals.take();
+                while waiting.len() > 1 {
+                    let part = waiting.split_off(waiting.len().saturating_sub(LEASES_MAX));
+                    this.renew_all(part, deadline).await;
+                }
+            });
+        }
+        tokio::time::timeout_at(deadline, ttl).await.ok()?.ok()
+    }
+
+    async fn renew_all(&self, waiting: Vec<Renewal>, deadline: Instant) {
+        let body = &Bytes::from(renewals::question(&waiting));
+        let ask = |url: Url| async move {
+            let term = self.term();
+            // A failure counts as an answer. To try again would also renew the leases of clients that have gone meanwhile.
+            Some((term, post(&self.dialer, &url, renewals::PATH, body.clone()).await))
+        };
+        let Ok(Some((term, Ok(answer)))) = self.ask(deadline, ask).await else { return };
+        match answer.status() {
+            StatusCode::OK => renewals::tell(waiting, answer.body()),
+            StatusCode::NOT_FOUND => self.renewals.were_refused(term),
+            _ => {}
+        }
+    }
 }
 
 impl Leader for LeaderClient {
     fn renew(&self, id: LeaseId, deadline: Instant) -> Asking<'_, i64> {
-        let body = pb::LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
-        Box::pin(self.post(deadline, "/leases", body, move |answer| {
+        let read = move |answer: Option<Bytes>| {
             let Some(answer) = answer else { return Some(0) };
             let reply = pb::LeaseKeepAliveResponse::decode(answer).ok()?;
             (reply.id == id.0).then_some(reply.ttl)
-        }))
+        };
+        Box::pin(async move {
+            if let Some(ttl) = self.renew_with_others(id, deadline).await {
+                return Ok(Some(ttl));
+            }
+            let body = pb::LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
+            // Boxed, because it is large and most keep-alives do not get here.
+            Box::pin(self.post(deadline, "/leases", body, read)).await
+        })
     }
 
     fn time_to_live(

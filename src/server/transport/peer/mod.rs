@@ -16,6 +16,7 @@ pub mod network;
 pub mod peer;
 pub mod pipeline;
 pub mod prober;
+mod renewals;
 pub mod server;
 pub mod snapshot;
 pub mod stream;

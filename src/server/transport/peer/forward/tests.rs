@@ -3,6 +3,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::Arbiter;
+use axum::middleware;
 use http_body_util::Full;
 use prost::Message as _;
 use tokio::sync::watch;
@@ -23,7 +24,7 @@ use crate::core::types::{ClusterId, Term};
 use crate::transport::access::tests::door;
 use crate::transport::listener::{self, Bound, Served, Workers, accept};
 use crate::transport::member::tests::{Silent, silent_beside};
-use crate::transport::member::{Leader as _, NoAnswer};
+use crate::transport::member::{Leader as _, Member, NoAnswer};
 use crate::transport::socket::Security;
 use crate::transport::status;
 
@@ -60,6 +61,15 @@ fn member(id: u64, urls: &[&str], timeout: Duration) -> Silent {
 
 /// Makes a silent member lead, with its leases, and serve on `listener`.
 fn lead(silent: Silent, listener: TcpListener) -> Serving {
+    lead_with(silent, listener, |router| router)
+}
+
+/// The same with other paths.
+fn lead_with(
+    silent: Silent,
+    listener: TcpListener,
+    change: impl FnOnce(Router) -> Router,
+) -> Serving {
     let Silent { member, raft, leases, .. } = silent;
     let (shared, to_raft) = (member.shared().clone(), raft.addr());
     shared.set_leader(shared.member_id);
@@ -84,7 +94,7 @@ fn lead(silent: Silent, listener: TcpListener) -> Serving {
     };
     let workers = Workers::new(vec![Arbiter::current()], 16);
     let stop = watch::Sender::new(false);
-    let served = Served { grpc: None, http: Some(router(door(member))), keys: None };
+    let served = Served { grpc: None, http: Some(change(router(door(member)))), keys: None };
     let bound = Bound::Tcp(listener);
     let accepting =
         accept(bound, served, Security::Clear, workers.clone(), options, stop.subscribe());
@@ -125,6 +135,61 @@ fn a_follower_asks_the_leader_over_one_connection() {
     });
 }
 
+/// The paths of the requests that a leader has got.
+type Paths = Arc<parking_lot::Mutex<Vec<String>>>;
+
+/// A leader that notes its requests, and a follower of it. Like etcd, the leader may lack the path for several keep-alives.
+fn noting(has_path: bool) -> (Serving, Paths, Arc<Member>) {
+    let ((listener, url), paths) = (port(), Paths::default());
+    let urls = [url.as_str(), "http://127.0.0.1:1"];
+    let noted = paths.clone();
+    let note = middleware::from_fn(move |request: Request<Body>, next: middleware::Next| {
+        noted.lock().push(request.uri().path().to_owned());
+        async move {
+            match has_path || request.uri().path() != renewals::PATH {
+                true => next.run(request).await,
+                false => StatusCode::NOT_FOUND.into_response(),
+            }
+        }
+    });
+    let leader = lead_with(member(1, &urls, PATIENCE), listener, |router| router.layer(note));
+    let follower = member(2, &urls, PATIENCE).member;
+    follower.shared().set_leader(MemberId(1));
+    (leader, paths, follower)
+}
+
+/// Renews these leases in the same turn, and answers their TTLs.
+async fn renewed(follower: &Arc<Member>, ids: &[i64]) -> Vec<i64> {
+    let all = ids.iter().map(|id| follower.keep_alive(LeaseId(*id)));
+    futures_util::future::try_join_all(all).await.unwrap()
+}
+
+#[test]
+fn keep_alives_of_a_turn_reach_the_leader_together() {
+    actix::System::new().block_on(async {
+        let (_leader, paths, follower) = noting(true);
+        let asked = || std::mem::take(&mut *paths.lock());
+        assert_eq!(renewed(&follower, &[7]).await, [60]);
+        assert_eq!(asked(), ["/leases"]);
+        assert_eq!(renewed(&follower, &[7, 8, 7]).await, [60, 0, 60]);
+        assert_eq!(asked(), [renewals::PATH, "/leases"], "the unknown lease goes alone");
+        let many = vec![7; renewals::LEASES_MAX + 2];
+        assert_eq!(renewed(&follower, &many).await, vec![60; many.len()]);
+        assert!(asked().iter().filter(|path| *path == renewals::PATH).count() >= 2);
+    });
+}
+
+#[test]
+fn a_leader_that_lacks_the_path_for_several_keep_alives_gets_each_alone() {
+    actix::System::new().block_on(async {
+        let (_leader, paths, follower) = noting(false);
+        for _ in 0..2 {
+            assert_eq!(renewed(&follower, &[7, 7]).await, [60, 60]);
+        }
+        assert_eq!(*paths.lock(), [renewals::PATH, "/leases", "/leases", "/leases", "/leases"]);
+    });
+}
+
 #[test]
 fn a_member_without_a_page_about_downgrades_does_not_read_their_entries() {
     actix::System::new().block_on(async {
@@ -150,15 +215,16 @@ fn a_leader_that_hangs_is_left_for_the_next_one() {
         let _leader = lead(member(2, &urls, PATIENCE), listener);
         let follower = member(3, &urls, PATIENCE).member;
         follower.shared().set_leader(MemberId(1));
-        let renewing = tokio::spawn({
+        let renewing = actix::spawn({
             let follower = follower.clone();
-            async move { follower.keep_alive(LEASE).await }
+            async move { renewed(&follower, &[7, 7]).await }
         });
-        tokio::task::yield_now().await;
+        // Until the question is on its way.
+        tokio::time::sleep(Duration::from_millis(20)).await;
         follower.shared().set_leader(MemberId(0));
         follower.shared().set_leader(MemberId(2));
         let started = Instant::now();
-        assert_eq!(renewing.await.unwrap().unwrap(), 60);
+        assert_eq!(renewing.await.unwrap(), [60, 60]);
         assert!(started.elapsed() < PATIENCE / 2);
     });
 }
@@ -216,6 +282,7 @@ fn refusals_are_those_of_the_protocol() {
             (Method::PUT, "/leases/internal", vec![], 405, "Method Not Allowed"),
             (Method::GET, "/members/promote/1", vec![], 405, "Method Not Allowed"),
             (post.clone(), "/leases", vec![0xff], 400, "error unmarshalling request"),
+            (post.clone(), renewals::PATH, vec![0; 9], 400, "error unmarshalling request"),
             (post.clone(), "/leases/internal", vec![], 400, "error unmarshalling request"),
             (post.clone(), "/leases", vec![0; 65537], 413, "request body is too large"),
             (post.clone(), "/leases", renew(8), 404, LEASE_NOT_FOUND),
@@ -235,6 +302,8 @@ fn refusals_are_those_of_the_protocol() {
         let not_primary = format!("{NOT_PRIMARY}\n");
         let answer = said(&url, post.clone(), "/leases", renew(7)).await;
         assert_eq!(answer, (400, not_primary.clone()));
+        let answer = said(&url, post.clone(), renewals::PATH, 7i64.to_le_bytes().into()).await;
+        assert_eq!(answer, (200, "\0".repeat(8)), "it renews nothing");
         let answer = said(&url, post.clone(), "/leases/internal", about).await;
         assert_eq!(answer, (500, not_primary));
     });

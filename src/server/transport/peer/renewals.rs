@@ -1,0 +1,130 @@
+//! Keep-alives that a follower passes to the leader together. etcd's path takes a request, and a connection, for each.
+//!
+//! A transport thread gathers the keep-alives of a turn of its loop, and posts their IDs to [`PATH`]. The answer has a TTL for
+//! each. All numbers have 8 bytes, little-endian. This is only a quicker way. A keep-alive that gets no TTL here, for whatever
+//! reason, goes etcd's way alone. So none waits for another.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::ThreadId;
+
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use tokio::sync::oneshot;
+
+use crate::core::types::{LeaseId, Term};
+
+/// The path on the peer port. etcd and Quorate 0.2 answer 404.
+pub const PATH: &str = "/quorate/leases";
+
+/// The most leases in a request.
+pub const LEASES_MAX: usize = 1024;
+
+/// A keep-alive, and the way to its TTL. If this is dropped, the keep-alive goes alone.
+pub struct Renewal {
+    id: LeaseId,
+    ttl: oneshot::Sender<i64>,
+}
+
+/// The keep-alives that wait for the end of a turn.
+#[derive(Default)]
+pub struct Renewals {
+    waiting: Mutex<FxHashMap<ThreadId, Vec<Renewal>>>,
+    /// The first term whose leader is not known to lack the path.
+    offered_from: AtomicU64,
+}
+
+impl Renewals {
+    /// Whether the leader of this term may have the path.
+    pub fn are_offered(&self, term: Term) -> bool {
+        term.0 >= self.offered_from.load(Ordering::Relaxed)
+    }
+
+    /// The leader of this term lacks the path. An upgrade of the leader begins another term.
+    pub fn were_refused(&self, term: Term) {
+        self.offered_from.fetch_max(term.0.saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// Lets a keep-alive wait. The second answer tells whether it is the first of this thread: then the caller sees to it
+    /// that [`Renewals::take`] is called.
+    pub fn add(&self, id: LeaseId) -> (oneshot::Receiver<i64>, bool) {
+        let (ttl, told) = oneshot::channel();
+        let mut waiting = self.waiting.lock();
+        let waiting = waiting.entry(std::thread::current().id()).or_default();
+        waiting.push(Renewal { id, ttl });
+        (told, waiting.len() == 1)
+    }
+
+    /// The keep-alives of this thread.
+    pub fn take(&self) -> Vec<Renewal> {
+        self.waiting.lock().remove(&std::thread::current().id()).unwrap_or_default()
+    }
+}
+
+/// The body of the request for these keep-alives.
+pub fn question(renewals: &[Renewal]) -> Vec<u8> {
+    renewals.iter().flat_map(|renewal| renewal.id.0.to_le_bytes()).collect()
+}
+
+/// The leader's answer to a question. `renew` answers the TTL of a lease that it has renewed. `None` if the question is
+/// damaged or too long.
+pub fn answer(question: &[u8], mut renew: impl FnMut(LeaseId) -> Option<i64>) -> Option<Vec<u8>> {
+    let (ids, []) = question.as_chunks() else { return None };
+    let ttl = |id: &[u8; 8]| renew(LeaseId(i64::from_le_bytes(*id))).unwrap_or(0).to_le_bytes();
+    (ids.len() <= LEASES_MAX).then(|| ids.iter().flat_map(ttl).collect())
+}
+
+/// Tells the keep-alives their TTLs, if the answer fits them.
+pub fn tell(renewals: Vec<Renewal>, answer: &[u8]) {
+    if answer.len() != 8 * renewals.len() {
+        return;
+    }
+    for (renewal, ttl) in renewals.into_iter().zip(answer.as_chunks().0) {
+        if let ttl @ 1.. = i64::from_le_bytes(*ttl) {
+            // Its client may have gone.
+            renewal.ttl.send(ttl).ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The TTLs of leases 1, -2 and 3 after `change` has changed the answer of a leader that renews all but the last.
+    fn told(change: impl FnOnce(&mut Vec<u8>)) -> [Option<i64>; 3] {
+        let renewals = Renewals::default();
+        let added = [1, -2, 3].map(|id| renewals.add(LeaseId(id)));
+        assert_eq!(added.each_ref().map(|(_, is_first)| *is_first), [true, false, false]);
+        let taken = renewals.take();
+        assert!(renewals.add(LeaseId(4)).1, "the next turn has its own first");
+        let renew = |id: LeaseId| (id.0 != 3).then_some(id.0 + 10);
+        let mut answer = answer(&question(&taken), renew).unwrap();
+        change(&mut answer);
+        tell(taken, &answer);
+        added.map(|(mut ttl, _)| ttl.try_recv().ok())
+    }
+
+    #[test]
+    fn each_lease_gets_its_own_ttl_or_goes_alone() {
+        assert_eq!(told(|_| {}), [Some(11), Some(8), None]);
+        assert_eq!(told(|answer| answer[7] = 0x80), [None, Some(8), None]);
+        assert_eq!(told(|answer| answer.truncate(16)), [None; 3]);
+        assert_eq!(told(|answer| answer.push(0)), [None; 3]);
+    }
+
+    #[test]
+    fn a_question_that_is_damaged_or_too_long_renews_nothing() {
+        for length in [7, 9, 8 * LEASES_MAX + 8] {
+            assert_eq!(answer(&vec![1; length], |_| unreachable!()), None, "{length} bytes");
+        }
+    }
+
+    #[test]
+    fn each_leader_is_asked_once_whether_it_has_the_path() {
+        let renewals = Renewals::default();
+        assert!(renewals.are_offered(Term(0)));
+        renewals.were_refused(Term(5));
+        renewals.were_refused(Term(3));
+        assert_eq!([5, 6].map(|term| renewals.are_offered(Term(term))), [false, true]);
+    }
+}
