@@ -50,10 +50,19 @@ pub const ROOM: usize = 64;
 
 const HEADER_TAG: u32 = 100;
 const OLD_ID_TAG: u32 = 1;
-const TXN_TAG: u32 = 6;
+
+/// The function that decodes a message: the generated one, unless another is named.
+macro_rules! decoder {
+    ($message:ty) => {
+        <$message>::decode
+    };
+    ($message:ty, $decoder:path) => {
+        $decoder
+    };
+}
 
 macro_rules! requests {
-    ($($tag:literal $variant:ident($message:ty)),* $(,)?) => {
+    ($($tag:literal $variant:ident($message:ty $(, $decoder:path)?)),* $(,)?) => {
         /// The requests that travel through the log.
         #[derive(Clone, PartialEq, Debug)]
         pub enum Command {
@@ -88,7 +97,7 @@ macro_rules! requests {
 
             fn decode_body(tag: u32, body: Bytes) -> Result<Option<Command>, DecodeError> {
                 Ok(Some(match tag {
-                    $($tag => Command::$variant(<$message>::decode(body)?),)*
+                    $($tag => Command::$variant(decoder!($message $(, $decoder)?)(body)?),)*
                     _ => return Ok(None),
                 }))
             }
@@ -101,7 +110,7 @@ requests! {
     3 Range(pb::RangeRequest),
     4 Put(pb::PutRequest),
     5 DeleteRange(pb::DeleteRangeRequest),
-    6 Txn(pb::TxnRequest),
+    6 Txn(pb::TxnRequest, decode_txn),
     7 Compaction(pb::CompactionRequest),
     8 LeaseGrant(pb::LeaseGrantRequest),
     9 LeaseRevoke(pb::LeaseRevokeRequest),
@@ -257,8 +266,6 @@ impl Logged {
                     let body = data.split_to(len as usize);
                     if tag == HEADER_TAG {
                         header = pb::RequestHeader::decode(body)?;
-                    } else if tag == TXN_TAG {
-                        command = Some(Command::Txn(decode_txn(body)?));
                     } else if let Some(decoded) = Command::decode_body(tag, body)? {
                         command = Some(decoded);
                     }
