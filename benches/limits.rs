@@ -1,14 +1,15 @@
 //! A server that does no work. It shows what this machine, its disk and the load itself take for a put. No code of Quorate runs.
 //!
-//! It receives each request, writes as many bytes to a log, syncs the log, and answers. Later it writes as many bytes to a
-//! second file, as an engine has to. It decodes, copies and indexes nothing. A single client's put stays on a single thread.
+//! It receives each request, writes as many bytes to a log, syncs the log, and answers. Later it writes as many bytes to
+//! another file, as an engine has to. It decodes, copies and indexes nothing. A single client's put stays on a single thread.
 //!
 //! `limits DIRECTORY` prints its port, and serves until it is ended. `scripts/bench-etcd limits` compiles this file alone, and
 //! loads it by turns with both servers.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -20,14 +21,18 @@ const O_DIRECT: i32 = if cfg!(target_arch = "aarch64") { 0o200_000 } else { 0o40
 
 const BLOCK: u64 = 4096;
 
-/// The longest write, and the length of each write to the second file.
+/// The longest write, and the length of each write to the engine's file.
 const PIECE: u64 = 1 << 20;
 
-/// The second file may lag by so many pieces.
+/// The engine's file may lag by so many pieces.
 const LAG_PIECES: usize = 32;
 
-/// So much of the log is written before the first request. A sync is quickest there, and short puts do not get further.
-const FILLED: u64 = 64 << 20;
+/// Short syncs go round and round in a file of this length, because a sync is quickest over earlier bytes. Other files are
+/// allocated in such steps.
+const SEGMENT: u64 = 64 << 20;
+
+/// A longer sync goes to new space. etcd's log needs zeros behind its end, and to write them would take longer.
+const SHORT_MAX: u64 = 256 << 10;
 
 /// What an HTTP/2 client sends first.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -46,7 +51,7 @@ fn main() -> io::Result<()> {
     let Some(dir) = std::env::args().nth(1).filter(|dir| !dir.starts_with('-')) else {
         return answers_a_put(&listener);
     };
-    let log = Log::create(Path::new(&dir), FILLED)?;
+    let log = Log::create(Path::new(&dir), SEGMENT)?;
     println!("{}", listener.local_addr()?.port());
     loop {
         let (log, (socket, _)) = (log.clone(), listener.accept()?);
@@ -71,6 +76,10 @@ fn answers_a_put(listener: &TcpListener) -> io::Result<()> {
     Ok(())
 }
 
+unsafe extern "C" {
+    safe fn posix_fallocate(file: i32, from: i64, length: i64) -> i32;
+}
+
 /// A file without a name that is written past the page cache.
 struct Uncached {
     file: File,
@@ -80,7 +89,7 @@ struct Uncached {
 impl Uncached {
     fn create(dir: &Path) -> io::Result<Self> {
         let path = dir.join(format!("quorate-limits-{}", std::process::id()));
-        File::create(&path)?.set_len(1 << 36)?;
+        File::create(&path)?;
         let open = |flags| File::options().write(true).custom_flags(flags).open(&path);
         let file = open(O_DIRECT).or_else(|_| open(0))?;
         fs::remove_file(path)?;
@@ -94,6 +103,16 @@ impl Uncached {
         let piece = |at| self.file.write_all_at(&blocks[..PIECE.min(to - at) as usize], at);
         (from..to).step_by(PIECE as usize).try_for_each(piece)
     }
+
+    /// The same in new space.
+    fn extend(&self, from: u64, to: u64) -> io::Result<()> {
+        let allocated = self.file.metadata()?.len();
+        if allocated < to {
+            // Without it, the write finds its own space.
+            posix_fallocate(self.file.as_raw_fd(), allocated as i64, SEGMENT as i64);
+        }
+        self.write(from, to)
+    }
 }
 
 #[derive(Default)]
@@ -104,21 +123,33 @@ struct Ends {
 }
 
 struct Log {
-    file: Uncached,
+    /// The file for short syncs, and that for long ones.
+    files: [Uncached; 2],
     ends: Mutex<Ends>,
     has_synced: Condvar,
-    /// The places of the pieces that the second file is to get.
+    /// The places of the pieces that the engine's file is to get.
     engine: SyncSender<u64>,
 }
 
 impl Log {
+    /// So many bytes of the file for short syncs are written at once.
     fn create(dir: &Path, filled: u64) -> io::Result<Arc<Self>> {
-        let (file, second) = (Uncached::create(dir)?, Uncached::create(dir)?);
-        file.write(0, filled)?;
-        file.file.sync_all()?;
+        let (files, second) =
+            ([Uncached::create(dir)?, Uncached::create(dir)?], Uncached::create(dir)?);
+        files[0].write(0, filled)?;
+        files[0].file.sync_all()?;
         let (engine, pieces) = sync_channel(LAG_PIECES);
-        thread::spawn(move || pieces.iter().try_for_each(|at| second.write(at, at + PIECE)));
-        Ok(Arc::new(Log { file, ends: Mutex::default(), has_synced: Condvar::new(), engine }))
+        thread::spawn(move || pieces.iter().try_for_each(|at| second.extend(at, at + PIECE)));
+        Ok(Arc::new(Log { files, ends: Mutex::default(), has_synced: Condvar::new(), engine }))
+    }
+
+    fn sync(&self, from: u64, to: u64) -> io::Result<()> {
+        let [short, long] = &self.files;
+        if to - from > SHORT_MAX {
+            return long.extend(from, to).and_then(|()| long.file.sync_data());
+        }
+        let at = from % (SEGMENT - SHORT_MAX);
+        short.write(at, at + to - from).and_then(|()| short.file.sync_data())
     }
 
     /// Waits until so many more bytes are on disk. Callers that come during a sync share the next.
@@ -134,8 +165,7 @@ impl Log {
         let (from, to) = (ends.synced, ends.received);
         ends.is_syncing = true;
         drop(ends);
-        self.file.write(from, to)?;
-        self.file.file.sync_data()?;
+        self.sync(from, to)?;
         for piece in from / PIECE..to / PIECE {
             self.engine.send(piece * PIECE).map_err(io::Error::other)?;
         }
@@ -163,61 +193,48 @@ fn reply(out: &mut Vec<u8>, stream: u32) {
 /// Answers each call of a connection as a put.
 fn serve(mut socket: &TcpStream, log: &Log) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let mut input = BufReader::with_capacity(PIECE as usize, socket);
-    input.read_exact(&mut [0; PREFACE.len()])?;
-    let mut out = Vec::new();
+    socket.read_exact(&mut [0; PREFACE.len()])?;
+    let (mut input, mut begun, mut out) = (vec![0; 8 * PIECE as usize], 0, Vec::new());
     // No window holds a client back, and a frame may have a whole request.
     frame(&mut out, SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0, 0, 5, 0, 0x10, 0, 0]);
     frame(&mut out, WINDOW_UPDATE, 0, 0, &(1u32 << 30).to_be_bytes());
-    // The bytes of requests since the last sync and since the window last grew, and whether a request has ended.
-    let (mut unsynced, mut taken, mut has_request) = (0, 0, false);
+    // The bytes of requests since the last sync, and since the window last grew.
+    let (mut unsynced, mut taken) = (0, 0);
     loop {
-        if input.buffer().is_empty() {
-            if std::mem::take(&mut has_request) {
-                log.append(std::mem::take(&mut unsynced))?;
-            }
-            if taken >= 1 << 28 {
-                frame(&mut out, WINDOW_UPDATE, 0, 0, &u32::to_be_bytes(std::mem::take(&mut taken)));
-            }
-            socket.write_all(&out)?;
-            out.clear();
-            if input.fill_buf()?.is_empty() {
-                return Ok(());
+        socket.write_all(&out)?;
+        out.clear();
+        let read = socket.read(&mut input[begun..])?;
+        if read == 0 {
+            return Ok(());
+        }
+        let (end, mut has_request) = (begun + read, false);
+        let mut rest = &input[..end];
+        while let Some((&[a, b, c, kind, flags, ref stream @ ..], behind)) =
+            rest.split_first_chunk::<9>()
+            && let length = u32::from_be_bytes([0, a, b, c])
+            && let Some((content, behind)) = behind.split_at_checked(length as usize)
+        {
+            rest = behind;
+            match (kind, flags & END != 0) {
+                (DATA, ends) => {
+                    (unsynced, taken) = (unsynced + u64::from(length), taken + length);
+                    if ends {
+                        reply(&mut out, u32::from_be_bytes(*stream));
+                        has_request = true;
+                    }
+                }
+                (SETTINGS, false) => frame(&mut out, SETTINGS, END, 0, &[]),
+                (PING, false) => frame(&mut out, PING, END, 0, content),
+                _ => {}
             }
         }
-        let mut head = [0; 9];
-        input.read_exact(&mut head)?;
-        let [a, b, c, kind, flags, stream @ ..] = head;
-        let (length, ends) = (u32::from_be_bytes([0, a, b, c]), flags & END != 0);
-        if kind == PING && !ends {
-            let mut content = [0; 8];
-            input.read_exact(&mut content)?;
-            frame(&mut out, PING, END, 0, &content);
-            continue;
+        begun = rest.len();
+        input.copy_within(end - begun..end, 0);
+        if has_request {
+            log.append(std::mem::take(&mut unsynced))?;
         }
-        skip(&mut input, length as usize)?;
-        if kind == DATA {
-            (unsynced, taken) = (unsynced + u64::from(length), taken + length);
-        }
-        match kind {
-            DATA if ends => {
-                reply(&mut out, u32::from_be_bytes(stream));
-                has_request = true;
-            }
-            SETTINGS if !ends => frame(&mut out, SETTINGS, END, 0, &[]),
-            _ => {}
+        if taken >= 1 << 28 {
+            frame(&mut out, WINDOW_UPDATE, 0, 0, &u32::to_be_bytes(std::mem::take(&mut taken)));
         }
     }
-}
-
-fn skip(input: &mut impl BufRead, mut bytes: usize) -> io::Result<()> {
-    while bytes > 0 {
-        let part = input.fill_buf()?.len().min(bytes);
-        if part == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        input.consume(part);
-        bytes -= part;
-    }
-    Ok(())
 }
