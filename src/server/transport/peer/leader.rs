@@ -224,11 +224,14 @@ impl LeaderClient {
     }
 
     async fn renew_all(&self, waiting: Vec<Renewal>, deadline: Instant) {
-        let body = &Bytes::from(renewals::question(&waiting));
+        let asked = &waiting;
         let ask = |url: Url| async move {
-            let term = self.term();
-            // A failure counts as an answer. To try again would also renew the leases of clients that have gone meanwhile.
-            Some((term, post(&self.dialer, &url, renewals::PATH, body.clone()).await))
+            let (term, body) = (self.term(), renewals::question(asked).into());
+            match post(&self.dialer, &url, renewals::PATH, body).await {
+                Err(CallError::Connect { .. }) => None,
+                // Any other failure may have to do with the path, so each keep-alive goes alone.
+                answer => Some((term, answer)),
+            }
         };
         let Ok(Some((term, Ok(answer)))) = self.ask(deadline, ask).await else { return };
         match answer.status() {

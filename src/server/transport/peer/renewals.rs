@@ -60,9 +60,11 @@ impl Renewals {
     }
 }
 
-/// The body of the request for these keep-alives.
+/// The body of the request for these keep-alives. The lease of a client that has gone must not live longer, so it gets the ID
+/// 0, which no lease has.
 pub fn question(renewals: &[Renewal]) -> Vec<u8> {
-    renewals.iter().flat_map(|renewal| renewal.id.0.to_le_bytes()).collect()
+    let id = |renewal: &Renewal| if renewal.ttl.is_closed() { 0 } else { renewal.id.0 };
+    renewals.iter().flat_map(|renewal| id(renewal).to_le_bytes()).collect()
 }
 
 /// The leader's answer to a question. `renew` answers the TTL of a lease that it has renewed. `None` if the question is
@@ -110,6 +112,14 @@ mod tests {
         assert_eq!(told(|answer| answer[7] = 0x80), [None, Some(8), None]);
         assert_eq!(told(|answer| answer.truncate(16)), [None; 3]);
         assert_eq!(told(|answer| answer.push(0)), [None; 3]);
+    }
+
+    #[test]
+    fn the_lease_of_a_client_that_has_gone_is_not_asked_for() {
+        let renewals = Renewals::default();
+        drop(renewals.add(LeaseId(1)));
+        let _waits = renewals.add(LeaseId(2));
+        assert_eq!(question(&renewals.take()), [0, 2].map(i64::to_le_bytes).concat());
     }
 
     #[test]
