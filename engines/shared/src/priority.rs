@@ -11,13 +11,19 @@ pub fn prompt() {
     set_turn_ns(100_000);
 }
 
+/// Lets the threads with short turns interrupt the calling one, which keeps its share of the processors. Use this for a
+/// thread that works for milliseconds at a time. With short turns of its own, it would be interrupted only by the next tick.
+pub fn patient() {
+    set_turn_ns(0);
+}
+
 /// Lets other threads go before the calling one, on the processors and, where the system can, on the disk.
 /// `nice` is added to its niceness: with 5 it gets a third of what another thread gets of a processor that
 /// both want. Much more would starve it, and some locks are shared with threads that are not to wait.
 pub fn give_way(nice: i32) {
     const IOPRIO_WHO_PROCESS: i32 = 1;
     const BEST_EFFORT_LOWEST: i32 = (2 << 13) | 7;
-    set_turn_ns(0);
+    patient();
     // SAFETY: the calls take numbers alone; 0 stands for the calling thread. If one fails, the thread is
     // less modest.
     unsafe {
@@ -64,6 +70,12 @@ mod tests {
             assert_eq!(
                 (now.sched_policy, now.sched_nice),
                 (before.sched_policy, before.sched_nice)
+            );
+            patient();
+            let now = attributes();
+            assert_eq!(
+                (now.sched_runtime, now.sched_nice),
+                (before.sched_runtime, before.sched_nice)
             );
             give_way(5);
             let now = attributes();

@@ -52,6 +52,11 @@ impl BatchCommitter {
 
 impl Actor for BatchCommitter {
     type Context = Context<Self>;
+
+    fn started(&mut self, _: &mut Self::Context) {
+        // No caller waits for a batch. But a request would wait for all of it, if its thread woke up on the same processor.
+        engine_shared::priority::patient();
+    }
 }
 
 impl Handler<Commit> for BatchCommitter {
