@@ -84,6 +84,8 @@ const APPLY_BYTES: usize = 16 << 20;
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 /// After so many messages and proposals in them, the node is driven even if the mailbox is not empty.
 const DRIVE_AFTER: usize = 1024;
+/// So soon after an append, a tick expects more entries. They would wait for its write of the commit index, and can carry it.
+const FLOW_GAP: Duration = Duration::from_millis(2);
 
 /// The settings of the actor.
 #[derive(Clone, Copy, Debug)]
@@ -136,8 +138,10 @@ pub struct RaftActor {
     /// Whether a follower needs a newer snapshot than the node offers.
     offer_due: bool,
     /// A hard state that no `Append` has carried yet. Only its commit index is new, so it waits for the next entries or
-    /// the next tick.
+    /// for a tick.
     commit_state: Option<raftpb::HardState>,
+    /// When entries last left for the log.
+    appended: Option<Instant>,
 
     /// The requests to propose in this turn, or when the log has taken what it writes. Those of clients wait in
     /// `Shared::raft.proposals` until then.
@@ -204,6 +208,7 @@ impl RaftActor {
             sending: HashMap::new(),
             offer_due: false,
             commit_state: None,
+            appended: None,
             proposals: Vec::new(),
             forwarded: Vec::new(),
             pace: Pace::default(),
@@ -414,6 +419,7 @@ impl RaftActor {
         }
         if !entries.is_empty() {
             self.spacing.left(entries.len());
+            self.appended = Some(Instant::now());
         }
         self.wal.do_send(Append { number, snapshot, entries, hard_state });
         self.appends = self.node.in_flight();
@@ -538,7 +544,9 @@ impl RaftActor {
         if self.doubted.is_none() {
             self.shared.raft.ticked.store(self.shared.now().0, Ordering::Release);
         }
-        if self.commit_state.is_some() && self.appends == 0 && !self.exit.failed() {
+        let entries_flow = self.appended.is_some_and(|last| now - last < FLOW_GAP);
+        if self.commit_state.is_some() && self.appends == 0 && !entries_flow && !self.exit.failed()
+        {
             self.append(None, None, Vec::new());
         }
         // A leader of etcd passes this failpoint with each heartbeat. This leader passes it only with something to

@@ -301,6 +301,40 @@ fn a_member_without_others_gathers_what_comes_while_its_log_writes() {
     });
 }
 
+/// Asks whether the log lacks the newest commit index.
+#[derive(Message)]
+#[rtype(result = "bool")]
+struct CommitWaits;
+
+impl Handler<CommitWaits> for RaftActor {
+    type Result = bool;
+
+    fn handle(&mut self, _: CommitWaits, _: &mut Self::Context) -> bool {
+        self.commit_state.is_some()
+    }
+}
+
+#[test]
+fn a_tick_writes_the_commit_index_unless_entries_flow() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        go_on_alone(rig).await;
+        tokio::time::pause();
+        let (_, _answer) = push(rig, 100);
+        rig.raft.do_send(Requests::default());
+        last_index(&rig.raft).await;
+        written(rig).await;
+        last_index(&rig.raft).await;
+        for waits in [true, false] {
+            rig.raft.send(Tick { is_late: false }).await.unwrap();
+            assert_eq!(rig.raft.send(CommitWaits).await.unwrap(), waits);
+            tokio::time::advance(FLOW_GAP).await;
+        }
+        tokio::time::resume();
+    });
+}
+
 /// Ends the actor.
 #[derive(Message)]
 #[rtype(result = "()")]
