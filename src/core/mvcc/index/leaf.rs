@@ -171,6 +171,12 @@ impl Leaf {
         }
     }
 
+    /// As [`Block::fetch`], with the amendments.
+    pub(super) fn fetch_entries(&self) {
+        std::hint::black_box(self.is_amended());
+        self.block.fetch();
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<History<'_>> {
         let parts = self.block.parts();
         let at = parts.search(key).ok()?;

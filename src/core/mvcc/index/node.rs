@@ -85,8 +85,14 @@ impl Node {
         let mut node = self;
         loop {
             match node {
-                Node::Leaf(leaf) => return leaf,
-                Node::Branch(branch) => node = &branch.children[branch.child_of(key)],
+                Node::Leaf(leaf) => {
+                    leaf.fetch_entries();
+                    return leaf;
+                }
+                Node::Branch(branch) => {
+                    branch.fetch();
+                    node = &branch.children[branch.child_of(key)];
+                }
             }
         }
     }
@@ -220,6 +226,13 @@ fn place_of_cut(entries: usize, at_end: bool) -> usize {
 }
 
 impl Branch {
+    /// As [`Block::fetch`], with the list of the children.
+    fn fetch(&self) {
+        let ends = [self.children.first(), self.children.last()];
+        std::hint::black_box(ends.map(|child| child.map(Arc::as_ptr)));
+        self.firsts.fetch();
+    }
+
     /// The place of the child that has `key`, if any has it.
     fn child_of(&self, key: &[u8]) -> usize {
         self.firsts.parts().search(key).map_or_else(|at| at, |at| at + 1)
