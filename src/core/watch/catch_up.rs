@@ -59,7 +59,7 @@ impl Hub {
             let watcher = self.watchers[slot as usize].as_mut().expect("a ready slot is in use");
             if next > current {
                 watcher.state = State::Synced;
-                self.synced.insert(&watcher.keys, slot);
+                self.synced.insert(&watcher.keys, (watcher.stream, slot));
                 continue;
             }
             // Each watcher may need a response. So no watcher is read for whose response could not be sent.
@@ -111,7 +111,7 @@ impl Hub {
             let stream = watcher.stream;
             if next > current {
                 watcher.state = State::Synced;
-                self.synced.insert(&watcher.keys, slot);
+                self.synced.insert(&watcher.keys, (watcher.stream, slot));
             } else {
                 self.ready.insert((next, slot));
             }
@@ -160,7 +160,8 @@ impl Scan {
     fn new(hub: &mut Hub, chosen: &[Slot]) -> Self {
         let mut index = Index::new(&mut hub.random);
         for &slot in chosen {
-            index.insert(&hub.watchers[slot as usize].as_ref().expect("chosen, in use").keys, slot);
+            let watcher = hub.watchers[slot as usize].as_ref().expect("chosen, in use");
+            index.insert(&watcher.keys, (watcher.stream, slot));
         }
         Scan {
             positions: chosen.iter().enumerate().map(|(at, slot)| (*slot, at)).collect(),

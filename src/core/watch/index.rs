@@ -8,8 +8,13 @@ use bytes::Bytes;
 
 use fastrand::Rng;
 
+use super::StreamId;
+
 /// A watcher's place in the hub's table.
 pub(super) type Slot = u32;
+
+/// A watcher in the index. The watchers of a stream are neighbours, so that the hub can tell them together.
+type Listed = (StreamId, Slot);
 
 /// The keys a watcher follows.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,7 +57,7 @@ impl BuildHasher for Seeded {
 /// Watchers by their keys and ranges.
 #[derive(Debug)]
 pub(super) struct Index {
-    keys: HashMap<Bytes, BTreeSet<Slot>, Seeded>,
+    keys: HashMap<Bytes, BTreeSet<Listed>, Seeded>,
     ranges: Ranges,
 }
 
@@ -64,38 +69,38 @@ impl Index {
         }
     }
 
-    pub(super) fn insert(&mut self, keys: &Keys, slot: Slot) {
+    pub(super) fn insert(&mut self, keys: &Keys, watcher: Listed) {
         let new = match keys {
             Keys::One(key) => match self.keys.entry(key.clone()) {
-                Entry::Occupied(mut slots) => slots.get_mut().insert(slot),
-                Entry::Vacant(none) => none.insert(BTreeSet::new()).insert(slot),
+                Entry::Occupied(mut watchers) => watchers.get_mut().insert(watcher),
+                Entry::Vacant(none) => none.insert(BTreeSet::new()).insert(watcher),
             },
-            Keys::Range(from, end) => self.ranges.insert(from, end, slot),
+            Keys::Range(from, end) => self.ranges.insert(from, end, watcher),
         };
         assert!(new, "a watcher is in an index once");
     }
 
-    pub(super) fn remove(&mut self, keys: &Keys, slot: Slot) {
+    pub(super) fn remove(&mut self, keys: &Keys, watcher: Listed) {
         let known = match keys {
             Keys::One(key) => match self.keys.entry(key.clone()) {
-                Entry::Occupied(mut slots) => {
-                    let known = slots.get_mut().remove(&slot);
-                    if slots.get().is_empty() {
-                        slots.remove();
+                Entry::Occupied(mut watchers) => {
+                    let known = watchers.get_mut().remove(&watcher);
+                    if watchers.get().is_empty() {
+                        watchers.remove();
                     }
                     known
                 }
                 Entry::Vacant(_) => false,
             },
-            Keys::Range(from, end) => self.ranges.remove(from, end, slot),
+            Keys::Range(from, end) => self.ranges.remove(from, end, watcher),
         };
         assert!(known, "a watcher is removed from the index that has it");
     }
 
     /// Calls `visit` with every watcher that follows `key`, once.
     pub(super) fn matching(&self, key: &[u8], visit: &mut dyn FnMut(Slot)) {
-        if let Some(slots) = self.keys.get(key) {
-            slots.iter().copied().for_each(&mut *visit);
+        if let Some(watchers) = self.keys.get(key) {
+            watchers.iter().for_each(|(_, slot)| visit(*slot));
         }
         self.ranges.matching(self.ranges.root, key, visit);
     }
@@ -124,7 +129,7 @@ struct Node {
     from: Bytes,
     end: End,
     /// Never empty for a node of the tree.
-    slots: BTreeSet<Slot>,
+    watchers: BTreeSet<Listed>,
     /// The priority of a parent is at least that of its children, which keeps the tree balanced in expectation.
     priority: u64,
     left: u32,
@@ -170,16 +175,16 @@ impl Ranges {
         NIL
     }
 
-    /// Answers whether `slot` is new in the range.
-    fn insert(&mut self, from: &Bytes, end: &End, slot: Slot) -> bool {
+    /// Answers whether `watcher` is new in the range.
+    fn insert(&mut self, from: &Bytes, end: &End, watcher: Listed) -> bool {
         let at = self.find(from, end);
         if at != NIL {
-            return self.node_mut(at).slots.insert(slot);
+            return self.node_mut(at).watchers.insert(watcher);
         }
         let node = Node {
             from: from.clone(),
             end: end.clone(),
-            slots: BTreeSet::from([slot]),
+            watchers: BTreeSet::from([watcher]),
             priority: self.random.u64(..),
             left: NIL,
             right: NIL,
@@ -202,13 +207,13 @@ impl Ranges {
         true
     }
 
-    /// Answers whether `slot` was in the range.
-    fn remove(&mut self, from: &Bytes, end: &End, slot: Slot) -> bool {
+    /// Answers whether `watcher` was in the range.
+    fn remove(&mut self, from: &Bytes, end: &End, watcher: Listed) -> bool {
         let at = self.find(from, end);
-        if at == NIL || !self.node_mut(at).slots.remove(&slot) {
+        if at == NIL || !self.node_mut(at).watchers.remove(&watcher) {
             return false;
         }
-        if self.node(at).slots.is_empty() {
+        if self.node(at).watchers.is_empty() {
             self.root = self.unlink(self.root, at);
             self.free.push(at);
         }
@@ -288,7 +293,7 @@ impl Ranges {
         self.matching(node.left, key, visit);
         if &node.from[..] <= key {
             if node.end.is_above(key) {
-                node.slots.iter().copied().for_each(&mut *visit);
+                node.watchers.iter().for_each(|(_, slot)| visit(*slot));
             }
             self.matching(node.right, key, visit);
         }
@@ -301,6 +306,10 @@ mod tests {
 
     fn bytes(n: u64) -> Bytes {
         Bytes::from(format!("{n:02}"))
+    }
+
+    fn listed(slot: Slot) -> Listed {
+        (StreamId(u64::from(slot % 3)), slot)
     }
 
     fn depth(ranges: &Ranges, at: u32) -> usize {
@@ -319,7 +328,7 @@ mod tests {
             for step in 0..3000u32 {
                 if !all.is_empty() && random.u64(..5) < 2 {
                     let (keys, slot) = all.swap_remove(random.usize(..all.len()));
-                    index.remove(&keys, slot);
+                    index.remove(&keys, listed(slot));
                 } else {
                     let from = random.u64(..60);
                     let keys = match random.u64(..4) {
@@ -329,7 +338,7 @@ mod tests {
                             Keys::Range(bytes(from), End::Before(bytes(from + 1 + random.u64(..9))))
                         }
                     };
-                    index.insert(&keys, step);
+                    index.insert(&keys, listed(step));
                     all.push((keys, step));
                 }
                 let key = bytes(random.u64(..60));
@@ -356,7 +365,7 @@ mod tests {
         for n in 0..20_000u32 {
             let from = Bytes::from(format!("/registry/{n:06}/"));
             let end = End::Before(Bytes::from(format!("/registry/{n:06}0")));
-            ranges.insert(&from, &end, n);
+            ranges.insert(&from, &end, listed(n));
         }
         assert!(depth(&ranges, ranges.root) < 60);
         let mut found = Vec::new();

@@ -309,7 +309,7 @@ impl Hub {
         let watcher = self.watchers[slot as usize].take().expect("a stream's slot is in use");
         self.free.push(slot);
         match watcher.state {
-            State::Synced => self.synced.remove(&watcher.keys, slot),
+            State::Synced => self.synced.remove(&watcher.keys, (watcher.stream, slot)),
             State::Ready => drop(self.ready.remove(&(watcher.next, slot))),
             State::Blocked(turn) => {
                 from.blocked.remove(&(turn, slot));
@@ -379,37 +379,63 @@ impl Hub {
             }
         }
         let mut changes = Changes::new(events);
-        for slot in touched.drain(..) {
-            let is_told = only.is_some_and(|event| self.tell_again(slot, event, &changes))
-                || self.tell(slot, main, &mut changes, history)?;
-            if !is_told {
+        let mut rest = &touched[..];
+        while let [slot, later @ ..] = rest {
+            let slot = *slot;
+            if let Some(event) = only {
+                if let told @ 1.. = self.tell_again(rest, event, &changes) {
+                    rest = &rest[told..];
+                    continue;
+                }
+                let watcher = self.watchers[slot as usize].as_mut().expect("touched just now");
+                if !watcher.wants(event) {
+                    rest = later;
+                    continue;
+                }
+                watcher.matched.push(0);
+            }
+            rest = later;
+            if !self.tell(slot, main, &mut changes, history)? {
                 let watcher = self.watchers[slot as usize].as_mut().expect("told just now");
                 watcher.matched.clear();
                 watcher.next = main;
-                self.synced.remove(&watcher.keys, slot);
+                self.synced.remove(&watcher.keys, (watcher.stream, slot));
                 self.block(slot);
             }
         }
+        touched.clear();
         self.touched = touched;
         Ok(())
     }
 
-    /// Sends a watcher the only change of a revision, if the watcher before it was sent the same. Most events to many
-    /// watchers go this way, so it looks at each watcher once. Answers whether the watcher is done with. Otherwise the
-    /// change is among its matches now.
-    fn tell_again(&mut self, slot: Slot, event: &Event, changes: &Changes) -> bool {
-        let watcher = self.watchers[slot as usize].as_ref().expect("an indexed slot is in use");
-        if !watcher.wants(event) {
-            return true;
+    /// Adds the first of these watchers to the last response of their stream, as far as it has the only change of a revision
+    /// in the form that they want. Answers their number. Most events to many watchers go this way, so it looks at the stream
+    /// once for all of them.
+    fn tell_again(&mut self, slots: &[Slot], event: &Event, changes: &Changes) -> usize {
+        let first = self.watchers[slots[0] as usize].as_ref().expect("an indexed slot is in use");
+        let (to, prev_kv) = (first.stream, first.prev_kv);
+        let Some(events) = changes.last(prev_kv) else { return 0 };
+        let stream = self.streams.get_mut(&to).expect("a watcher's stream is open");
+        let last = self.out.get_mut(stream.last_out);
+        let Some((_, last)) = last.filter(|(of, last)| *of == to && last.events.is(events)) else {
+            return 0;
+        };
+        let before = last.others.len();
+        for slot in slots {
+            let watcher =
+                self.watchers[*slot as usize].as_mut().expect("an indexed slot is in use");
+            let is_alike = watcher.stream == to && watcher.prev_kv == prev_kv && !watcher.fragment;
+            if !is_alike || !watcher.wants(event) {
+                break;
+            }
+            watcher.quiet = false;
+            last.others.push_back(watcher.id);
         }
-        if let Some(events) = changes.last(watcher.prev_kv)
-            && self.share(slot, events)
-        {
-            return true;
-        }
-        let watcher = self.watchers[slot as usize].as_mut().expect("seen just now");
-        watcher.matched.push(0);
-        false
+        let told = last.others.len() - before;
+        stream.count(told, told * size_of::<i64>());
+        self.events_sent += told as u64;
+        self.pending_events += told as u64;
+        told
     }
 
     /// Sends a watcher its matching changes, which are of revision `main`. Answers whether there was room for them.
@@ -439,7 +465,7 @@ impl Hub {
     }
 
     /// Adds a watcher to the last response of its stream, if this response can carry the events to the watcher too.
-    /// Answers whether it can. Most watchers of a stream come this way, so it looks into each table once.
+    /// Answers whether it can.
     fn share(&mut self, slot: Slot, events: &EncodedEvents) -> bool {
         let watcher = self.watchers[slot as usize].as_mut().expect("sent to a watcher in use");
         let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");

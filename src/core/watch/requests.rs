@@ -160,7 +160,7 @@ impl Hub {
             Slot::try_from(self.watchers.len() - 1).expect("fewer than 2^32 watchers")
         });
         if watcher.state == State::Synced {
-            self.synced.insert(&watcher.keys, slot);
+            self.synced.insert(&watcher.keys, (watcher.stream, slot));
         } else {
             self.ready.insert((watcher.next, slot));
         }
