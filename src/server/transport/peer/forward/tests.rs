@@ -207,26 +207,30 @@ fn a_member_without_a_page_about_downgrades_does_not_read_their_entries() {
 
 #[test]
 fn a_leader_that_hangs_is_left_for_the_next_one() {
-    actix::System::new().block_on(async {
-        // This socket accepts, by its backlog, and never answers.
-        let (_hung, hung) = port();
-        let (listener, url) = port();
-        let urls = [hung.as_str(), url.as_str(), "http://127.0.0.1:1"];
-        let _leader = lead(member(2, &urls, PATIENCE), listener);
-        let follower = member(3, &urls, PATIENCE).member;
-        follower.shared().set_leader(MemberId(1));
-        let renewing = actix::spawn({
-            let follower = follower.clone();
-            async move { renewed(&follower, &[7, 7]).await }
+    // A keep-alive alone, and two together.
+    for ids in [&[7][..], &[7, 7]] {
+        actix::System::new().block_on(async {
+            // This socket accepts, and never answers.
+            let (hanging, hung) = port();
+            let hanging = tokio::net::TcpListener::from_std(hanging).unwrap();
+            let (listener, url) = port();
+            let urls = [hung.as_str(), url.as_str(), "http://127.0.0.1:1"];
+            let _leader = lead(member(2, &urls, PATIENCE), listener);
+            let follower = member(3, &urls, PATIENCE).member;
+            follower.shared().set_leader(MemberId(1));
+            let renewing = actix::spawn({
+                let follower = follower.clone();
+                async move { renewed(&follower, ids).await }
+            });
+            let asked = tokio::time::timeout(PATIENCE, hanging.accept()).await;
+            let _open = asked.expect("the first leader is asked").unwrap();
+            follower.shared().set_leader(MemberId(0));
+            follower.shared().set_leader(MemberId(2));
+            let started = Instant::now();
+            assert_eq!(renewing.await.unwrap(), vec![60; ids.len()]);
+            assert!(started.elapsed() < PATIENCE / 2);
         });
-        // Until the question is on its way.
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        follower.shared().set_leader(MemberId(0));
-        follower.shared().set_leader(MemberId(2));
-        let started = Instant::now();
-        assert_eq!(renewing.await.unwrap(), [60, 60]);
-        assert!(started.elapsed() < PATIENCE / 2);
-    });
+    }
 }
 
 #[test]
