@@ -3,8 +3,8 @@
 //! It receives each request, writes as many bytes to a log, syncs the log, and answers. Later it writes as many bytes to
 //! another file, as an engine has to. It decodes, copies and indexes nothing. A single client's put stays on a single thread.
 //!
-//! `limits DIRECTORY` prints its port, and serves until it is ended. `scripts/bench-etcd limits` compiles this file alone, and
-//! loads it by turns with both servers.
+//! `limits --serve DIRECTORY` prints its port, and serves until it is ended. `scripts/bench-etcd limits` compiles this file
+//! alone, and loads it by turns with both servers.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -48,7 +48,8 @@ const END_HEADERS: u8 = 4;
 
 fn main() -> io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let Some(dir) = std::env::args().nth(1).filter(|dir| !dir.starts_with('-')) else {
+    // `cargo test` passes on the name of a test, which is no directory.
+    let Some(dir) = std::env::args().skip_while(|word| word != "--serve").nth(1) else {
         return answers_a_put(&listener);
     };
     let log = Log::create(Path::new(&dir), SEGMENT)?;
