@@ -8,7 +8,6 @@
 //! Only the keep-alives of unknown, expired and checkpointed leases come to this actor.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -107,7 +106,7 @@ impl Default for Deadlines {
 pub fn renew_now(shared: &Shared, id: LeaseId) -> Option<i64> {
     // The lease manager may be at work on thousands of leases.
     let mut kept = shared.deadlines.0.try_lock()?;
-    let is_current = kept.since.0 == shared.raft.term.load(Ordering::Acquire);
+    let is_current = kept.since == shared.term();
     if !is_current || !shared.is_leading() {
         return None;
     }
@@ -371,7 +370,7 @@ impl Handler<Promoted> for LeaseManager {
     type Result = ();
 
     fn handle(&mut self, Promoted(term): Promoted, ctx: &mut Self::Context) {
-        let current = self.shared.raft.term.load(Ordering::Acquire) == term.0;
+        let current = self.shared.term() == term;
         if current && self.shared.is_leading() {
             let mut kept = self.shared.deadlines.0.lock();
             kept.lessor.promote(self.shared.now(), self.election.as_millis() as u64);
@@ -426,6 +425,7 @@ impl Handler<ListLeases> for LeaseManager {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
     use std::time::Instant;
 
     use super::*;

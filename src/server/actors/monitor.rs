@@ -140,9 +140,8 @@ impl Monitor {
         self.metrics.is_learner.set(f64::from(u8::from(learner)));
         let changed = self.look_at_downgrade(now.members.downgrade);
         // A new leader checks the versions as soon as it has applied an entry of its term.
-        let is_new = self.shared.is_leading()
-            && now.term > self.led
-            && now.term.0 == self.shared.raft.term.load(Ordering::Acquire);
+        let is_new =
+            self.shared.is_leading() && now.term > self.led && now.term == self.shared.term();
         if is_new {
             self.led = now.term;
         }

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use super::Shared;
 use crate::actors::raft::ProposalQueue;
 use crate::core::reconfig::Leadership;
-use crate::core::types::{Index, MemberId, Uptime};
+use crate::core::types::{Index, MemberId, Term, Uptime};
 
 /// A leader that ticks later than after so many ticks has to ask whether it still leads.
 pub const TICKS_MISSED_MAX: u32 = 3;
@@ -176,6 +176,11 @@ impl Shared {
             elected_ms: times.elected.map(|at| at.0),
             lost_ms: times.lost.map(|at| at.0),
         }
+    }
+
+    /// The term of this member's raft node.
+    pub fn term(&self) -> Term {
+        Term(self.raft.term.load(Ordering::Acquire))
     }
 
     /// Whether raft has ticked lately. If not, the process was paused or an actor hangs. Then another member may lead,

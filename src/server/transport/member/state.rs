@@ -95,7 +95,7 @@ impl Member {
 
     /// The term of the raft node. The last applied entry may be of an earlier term.
     pub fn raft_term(&self) -> Term {
-        Term(self.shared.raft.term.load(Ordering::Acquire))
+        self.shared.term()
     }
 
     /// The last committed entry.

@@ -7,7 +7,6 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -27,7 +26,7 @@ use crate::actors::shared::Shared;
 use crate::actors::spawn::task;
 use crate::config::Url;
 use crate::core::membership::MemberRecord;
-use crate::core::types::{LeaseId, MemberId, Term};
+use crate::core::types::{LeaseId, MemberId};
 use crate::logging::with_causes;
 use crate::transport::member::{Asking, ChangeError, Leader, NOT_LEARNER, NoAnswer, RETRY};
 use crate::transport::status;
@@ -119,10 +118,6 @@ impl LeaderClient {
         LeaderClient { shared, dialer, renewals: Arc::default() }
     }
 
-    fn term(&self) -> Term {
-        Term(self.shared.raft.term.load(Ordering::Acquire))
-    }
-
     /// The leader and its peer URLs. Waits until there is a leader.
     async fn find(&self, deadline: Instant) -> Result<(MemberId, Vec<Url>), NoAnswer> {
         loop {
@@ -205,7 +200,7 @@ impl LeaderClient {
 
     /// Renews a lease together with the others of this turn of the thread's loop. `None` if it has to be renewed alone.
     async fn renew_with_others(&self, id: LeaseId, deadline: Instant) -> Option<i64> {
-        if !self.renewals.are_offered(self.term()) {
+        if !self.renewals.are_offered(self.shared.term()) {
             return None;
         }
         let (ttl, is_first) = self.renewals.add(id);
@@ -226,7 +221,7 @@ impl LeaderClient {
     async fn renew_all(&self, waiting: Vec<Renewal>, deadline: Instant) {
         let asked = &waiting;
         let ask = |url: Url| async move {
-            let (term, body) = (self.term(), renewals::question(asked).into());
+            let (term, body) = (self.shared.term(), renewals::question(asked).into());
             match post(&self.dialer, &url, renewals::PATH, body).await {
                 Err(CallError::Connect { .. }) => None,
                 // Any other failure may have to do with the path, so each keep-alive goes alone.
