@@ -5,7 +5,8 @@
 //! log, which every write waits for. So before a sync, the pages are sent in pieces of a few requests, and each piece
 //! is waited for. This takes hardly longer, and another sync finds a short queue. An engine that writes much between
 //! two syncs sends it in between, so that no sync takes seconds. It does not wait for long pages: these are few
-//! requests, and the disk writes them while the next commit is made.
+//! requests, and the disk writes them while the next commit is made. They go in long pieces, because the log then has long
+//! syncs too, and each piece waits for one.
 //!
 //! Disks have caches too. A sync waits until the whole cache is written, whichever file its content belongs to. So the
 //! disk is told to write its cache after each MiB at the latest.
@@ -137,16 +138,20 @@ impl WriteBack {
     pub fn send_early(&self) {
         self.settle();
         let (waiting, runs) = (self.waiting(), self.written.lock().len() as u64);
-        if waiting >= WAITING_MAX {
+        if waiting >= PIECE_BYTES && waiting >= runs * LONG_RUN {
+            self.begin_long();
+        } else if waiting >= WAITING_MAX {
             self.send();
-        } else if (PIECE_BYTES..BEGUN_MAX).contains(&waiting) && waiting >= runs * LONG_RUN {
-            // Nobody waits for pieces here, so a single call is enough. Nothing else in its range waits to be written.
-            let written = self.take();
-            let end = written.iter().map(|range| range.end).max();
-            if let (Some(first), Some(end)) = (written.first(), end) {
-                begin(&self.file, first.start, end - first.start);
-                *self.begun.lock() = first.start..end;
-            }
+        }
+    }
+
+    /// Sends the noted writes in long pieces, and waits for all but the last.
+    fn begin_long(&self) {
+        for Piece { range, .. } in pieces(&self.take(), BEGUN_MAX, usize::MAX) {
+            self.settle();
+            // Nothing else in this range waits to be written.
+            begin(&self.file, range.start, range.end - range.start);
+            *self.begun.lock() = range;
         }
     }
 
@@ -194,7 +199,11 @@ impl WriteBack {
     }
 
     /// The same before a sync of the file that a member works with, which is no copy. Few bytes go in shorter pieces.
+    /// While the disk writes long pages, the others follow them in long pieces.
     pub fn send_gently(&self) {
+        if !self.begun.lock().is_empty() {
+            self.begin_long();
+        }
         self.send_in(piece_bytes(self.waiting()));
     }
 
@@ -206,7 +215,7 @@ impl WriteBack {
         let _alone = self.sending.lock();
         self.settle();
         let mut cached = 0;
-        for Piece { range, bytes } in pieces(&self.take(), most) {
+        for Piece { range, bytes } in pieces(&self.take(), most, RUNS_MAX) {
             if cached + bytes > most {
                 // Only a hint as well.
                 let _ = self.dir.sync_data();
@@ -230,18 +239,18 @@ fn piece_bytes(all: u64) -> u64 {
     (all / SHORT_PIECES).next_multiple_of(SHORT_PIECE_MIN).clamp(SHORT_PIECE_MIN, PIECE_BYTES)
 }
 
-/// Cuts the ranges in `written`, which are in order, into pieces. A piece has at most [`RUNS_MAX`] runs and
-/// `most` bytes.
-fn pieces(written: &[Range<u64>], most: u64) -> Vec<Piece> {
+/// Cuts the ranges in `written`, which are in order, into pieces. A piece has at most `most` bytes and `runs_max`
+/// runs.
+fn pieces(written: &[Range<u64>], most: u64, runs_max: usize) -> Vec<Piece> {
     let mut pieces: Vec<Piece> = Vec::new();
-    let mut runs = RUNS_MAX;
+    let mut runs = runs_max;
     for range in written {
         // overlapping bytes are sent already
         let mut start = pieces.last().map_or(range.start, |last| last.range.end.max(range.start));
         while start < range.end {
             let adjoins = pieces.last().is_some_and(|last| last.range.end == start);
             let full = pieces.last().is_none_or(|last| last.bytes == most);
-            if full || (runs == RUNS_MAX && !adjoins) {
+            if full || (runs == runs_max && !adjoins) {
                 pieces.push(Piece { range: start..start, bytes: 0 });
                 runs = 1;
             } else if !adjoins {
@@ -297,7 +306,7 @@ mod tests {
     }
 
     fn ranges(written: &[Range<u64>]) -> Vec<Range<u64>> {
-        pieces(written, PIECE_BYTES).into_iter().map(|piece| piece.range).collect()
+        pieces(written, PIECE_BYTES, RUNS_MAX).into_iter().map(|piece| piece.range).collect()
     }
 
     #[test]
@@ -334,7 +343,7 @@ mod tests {
         for stride in 1..40 {
             let mut written: Vec<_> = (0..500_u64).map(|n| page(n * stride % 397)).collect();
             written.sort_unstable_by_key(|range| range.start);
-            let pieces = pieces(&written, PIECE_BYTES);
+            let pieces = pieces(&written, PIECE_BYTES, RUNS_MAX);
             let holds = |piece: &Piece, of: &Range<u64>| {
                 piece.range.start <= of.start && of.end <= piece.range.end
             };
@@ -354,10 +363,12 @@ mod tests {
     fn only_much_is_sent_early() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let write_back = WriteBack::open(&path).unwrap();
-        write_back.wrote(0, WAITING_MAX as usize - 1);
+        for n in 1..WAITING_MAX / PAGE {
+            write_back.wrote(2 * n * PAGE, PAGE as usize);
+        }
         write_back.send_early();
-        assert_eq!(write_back.waiting(), WAITING_MAX - 1);
-        write_back.wrote(2 * WAITING_MAX, 1);
+        assert_eq!(write_back.waiting(), WAITING_MAX - PAGE);
+        write_back.wrote(0, PAGE as usize);
         write_back.send_early();
         assert_eq!(write_back.waiting(), 0);
     }
@@ -368,16 +379,21 @@ mod tests {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let write_back = WriteBack::open(&path).unwrap();
         let begun = || write_back.begun.lock().clone();
-        // The length of a page, the number of pages, and whether the disk begins to write them.
-        for (bytes, count, begins) in
-            [(LONG, 10, false), (LONG, 20, true), (PAGE, 400, false), (LONG, 200, false)]
-        {
+        // The length of a page, the number of pages, and the first page that the disk is still writing afterwards.
+        for (bytes, count, first) in [
+            (LONG, 10, None),
+            (LONG, 20, Some(1)),
+            (PAGE, 400, None),
+            (LONG, 200, Some(129)),
+            (LONG, 300, Some(257)),
+        ] {
             for n in (1..=count).rev() {
                 write_back.wrote(2 * n * LONG, bytes as usize);
             }
             write_back.send_early();
-            let expected = if begins { 2 * LONG..(2 * count + 1) * LONG } else { 0..0 };
-            assert_eq!((begun(), write_back.waiting() == 0), (expected, begins), "{count} pages");
+            let expected = first.map_or(0..0, |first| 2 * first * LONG..(2 * count + 1) * LONG);
+            assert_eq!(begun(), expected, "{count} pages");
+            assert_eq!(write_back.waiting() == 0, first.is_some(), "{count} pages");
             write_back.send();
             assert_eq!((begun(), write_back.waiting()), (0..0, 0));
         }
