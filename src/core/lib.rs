@@ -7,6 +7,7 @@ pub mod auth;
 pub mod autocompact;
 pub mod batching;
 pub mod bbolt;
+pub mod brake;
 pub mod check;
 pub mod cluster_version;
 pub mod command;

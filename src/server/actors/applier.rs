@@ -13,11 +13,13 @@
 //! 2. The new state is published.
 //! 3. The actors that follow the state are informed.
 //! 4. The callers get their answers.
-//! 5. If enough has changed, a batch goes to the engine (`batches.rs`).
+//! 5. If enough has changed, a batch goes to the engine (`batches.rs`). If the engine falls behind, the next `Apply` waits
+//!    (`backlog.rs`).
 //!
 //! So a caller that has its answer finds its write in every later read, watch and lease call.
 
 mod alarms;
+mod backlog;
 mod batches;
 mod compact;
 mod install;
@@ -65,6 +67,7 @@ pub use batches::{Checkpoint, Flush};
 pub use compact::{CompactSlice, Slice};
 pub use saving::SaveIndex;
 
+use backlog::Backlog;
 use batches::{Cut, InFlight};
 use saving::Saving;
 use shown::Shown;
@@ -150,8 +153,7 @@ pub struct Applier {
     shown: Shown,
     /// The callers on this member whose requests are not applied yet.
     waiters: Waiters,
-    /// The messages that wait until the engine has caught up.
-    held: Vec<Apply>,
+    backlog: Backlog,
     /// The compaction whose slices are under way.
     compaction: Option<Compaction>,
     /// A snapshot has replaced the store that compactions below this revision belong to.
@@ -203,7 +205,7 @@ impl Applier {
             options,
             metrics: Metrics::global(),
             waiters: Waiters::default(),
-            held: Vec::new(),
+            backlog: Backlog::default(),
             nospace: false,
             own_nospace: false,
             compaction: None,
@@ -451,16 +453,8 @@ impl Handler<Apply> for Applier {
     type Result = ();
 
     fn handle(&mut self, apply: Apply, ctx: &mut Self::Context) {
-        if self.links.exit.failed() {
-            return;
-        }
-        // A snapshot may replace the engine only while no batch is written to it.
-        let replaces = apply.snapshot.is_some() && self.committing;
-        if !self.held.is_empty() || replaces || self.overlay_is_full() {
-            self.held.push(apply);
-        } else {
-            self.apply(apply, ctx);
-        }
+        self.backlog.held.push_back(apply);
+        self.apply_held(ctx);
     }
 }
 
@@ -469,7 +463,7 @@ impl Handler<Abandon> for Applier {
 
     fn handle(&mut self, _: Abandon, _: &mut Self::Context) {
         self.waiters.clear();
-        for apply in &mut self.held {
+        for apply in &mut self.backlog.held {
             apply.waiters.clear();
         }
     }

@@ -47,7 +47,7 @@
 //! | queue | bound |
 //! |---|---|
 //! | `Append`, `Apply` | 4 in flight each; the raft node merges the rest. An `Apply` has at most 16 MiB of entries |
-//! | engine batches | 1 in flight, and 10 batches of changes, or 64 MiB with those in flight; then the applier holds entries back |
+//! | engine batches | 1 in flight, and 10 batches of changes, or 64 MiB with those in flight; then the applier holds entries back. From 16 MiB on, it slows down |
 //! | client requests | 256 MiB that wait for their results; beyond that, the error "too many requests" |
 //! | watch responses | 128 a stream, and a number of bytes |
 //! | changes for the watch hub | 64 MiB; beyond that, the hub only learns that there are changes, and reads them from history |

@@ -14,6 +14,7 @@ use failpoint::failpoint;
 use tokio::sync::oneshot;
 
 use super::Applier;
+use super::backlog::OVERLAY_BATCHES;
 use crate::actors::answer;
 use crate::actors::committer::{Commit, Committed};
 use crate::actors::snapshot::TakeSnapshot;
@@ -34,13 +35,9 @@ pub struct Checkpoint(pub oneshot::Sender<Index>);
 #[rtype(result = "()")]
 pub struct Flush(pub oneshot::Sender<Index>);
 
-/// So many batches of changes may wait for the engine. With more, the applier waits.
-const OVERLAY_BATCHES: usize = 10;
 /// Bytes of values at which a batch is cut, even if the committer is busy. An engine may write the pages of a larger
 /// batch and read them again, because they do not fit into its cache together.
 const BATCH_BYTES: usize = 4 << 20;
-/// Bytes of uncommitted values, in batches and before, at which the applier waits for the engine.
-const OVERLAY_BYTES: usize = 64 << 20;
 /// To write so few nodes of the v2 API takes a few milliseconds, so their snapshots need not be rare.
 const FEW_V2_NODES: u64 = 2000;
 
@@ -65,6 +62,8 @@ pub(super) struct Cut {
     waits: InFlight,
     /// The number of its operations that delete revisions for a compaction, or belong to other tables than `key`.
     deletes: usize,
+    /// The bytes of its changes of keys.
+    bytes: usize,
 }
 
 /// The state at a batch, and the callers that wait for the batch.
@@ -158,6 +157,7 @@ impl Applier {
         }
         failpoint!("commitBeforePreCommitHook");
         let deletes = self.machine.waiting().0 - self.machine.store.pending();
+        let bytes = self.machine.store.pending_bytes();
         let (mut batch, index) = self.machine.cut();
         failpoint!("commitAfterPreCommitHook");
         let now = self.links.shared.published.load_full();
@@ -176,7 +176,7 @@ impl Applier {
         };
         let engine = now.engine.clone();
         let commit = Commit { engine, batch, index, durability };
-        self.cuts.push_back(Cut { commit, waits, deletes });
+        self.cuts.push_back(Cut { commit, waits, deletes, bytes });
         if !self.committing {
             self.commit_next();
         }
@@ -188,20 +188,13 @@ impl Applier {
     fn commit_next(&mut self) {
         let next = self.cuts.pop_front();
         self.committing = next.is_some();
-        let Some(Cut { commit, waits, .. }) = next else { return };
+        let Some(Cut { commit, waits, bytes, .. }) = next else { return };
+        self.backlog.commit_begins(bytes);
         if let Some(v2) = &waits.v2 {
             self.links.shared.note_v2(commit.index, v2.clone());
         }
         self.in_flight = waits;
         self.links.committer.do_send(commit);
-    }
-
-    /// Whether so many changes wait for the engine that no more entries may be applied.
-    pub(super) fn overlay_is_full(&self) -> bool {
-        let store = &self.machine.store;
-        self.committing
-            && (store.pending() >= OVERLAY_BATCHES * self.options.batch_limit
-                || store.uncommitted_bytes() >= OVERLAY_BYTES)
     }
 
     /// Whether so many deletes of a compaction wait for the engine that no more revisions may be dropped. Entries may
@@ -217,6 +210,7 @@ impl Handler<Committed> for Applier {
     type Result = ();
 
     fn handle(&mut self, committed: Committed, ctx: &mut Self::Context) {
+        self.backlog.commit_ends();
         self.machine.store.committed();
         self.publish(&Effects::default());
         let done = std::mem::take(&mut self.in_flight);
@@ -243,9 +237,7 @@ impl Handler<Committed> for Applier {
             self.write_index(index, ctx);
         }
         self.waiters.retain(|_, waiter| !waiter.is_closed());
-        for apply in std::mem::take(&mut self.held) {
-            self.handle(apply, ctx);
-        }
+        self.apply_held(ctx);
         self.after_change(ctx);
         self.tried_to_save(ctx);
     }

@@ -525,6 +525,54 @@ fn batches_stay_short_while_the_engine_is_busy() {
 }
 
 #[test]
+fn entries_pause_while_the_engine_is_far_behind_and_go_on_without_it() {
+    const COMMIT: Duration = Duration::from_secs(400);
+    actix::System::new().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut rig = Rig::start(dir.path(), false);
+        rig.found();
+        rig.applied().await;
+        let (applier, large) = (rig.applier.clone(), "v".repeat(4 << 20));
+        let flush = async || {
+            let (reply, flushed) = oneshot::channel();
+            applier.do_send(Flush(reply));
+            flushed.await.unwrap();
+        };
+        flush().await;
+        tokio::time::pause();
+        // From this batch the applier learns how slow the engine is.
+        let busy = hang(&rig.committer);
+        rig.requests(vec![put("first", &large)]);
+        rig.applied().await;
+        tokio::time::advance(COMMIT).await;
+        drop(busy);
+        flush().await;
+
+        let busy = hang(&rig.committer);
+        for n in 0..4 {
+            rig.requests(vec![put(&n.to_string(), &large)]);
+            rig.applied().await;
+        }
+        // A little more than 16 MiB wait, so the first pause is short.
+        rig.requests(vec![put("fifth", &large)]);
+        rig.applied().await;
+        // Now 20 MiB wait, and the pause is a quarter of a commit.
+        let before = rig.last();
+        rig.requests(vec![put("sixth", &large)]);
+        tokio::time::sleep(COMMIT / 5).await;
+        assert_eq!(rig.shared.published.load().applied, before);
+        tokio::time::sleep(COMMIT / 10).await;
+        assert_eq!(rig.shared.published.load().applied, rig.last());
+        // The pause ends early if the engine catches up.
+        rig.requests(vec![put("seventh", &large)]);
+        rig.acted().await;
+        drop(busy);
+        rig.applied().await;
+        tokio::time::resume();
+    });
+}
+
+#[test]
 fn a_missing_database_stops_the_member() {
     actix::System::new().block_on(async {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];

@@ -1,0 +1,98 @@
+//! Slows the applier down while the storage engine falls behind.
+//!
+//! If the applier only stopped at a limit, it would stay at that limit, and callers would wait for the whole of each long
+//! commit. So it pauses after each group of entries, and the longer the more bytes wait for the engine. It then goes as
+//! fast as the engine does on average, and there is room left for the changes that come during a long commit.
+
+use std::time::Duration;
+
+/// So many bytes may wait for the engine without any pause.
+const FREE_BYTES: usize = 16 << 20;
+/// With so many bytes more, the applier goes as fast as the engine.
+const EVEN_BYTES: usize = 16 << 20;
+/// The time of a smaller batch says little about the time for a byte.
+const TIMED_BYTES_MIN: usize = 1 << 20;
+/// The part that the last batch has in the engine's speed.
+const WEIGHT: f64 = 1.0 / 8.0;
+
+/// Knows the speed of the engine.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Brake {
+    /// Moving averages of the large batches.
+    seconds: f64,
+    bytes: f64,
+}
+
+impl Brake {
+    /// The engine has taken this time for a batch of so many bytes.
+    pub fn committed(&mut self, bytes: usize, took: Duration) {
+        if bytes >= TIMED_BYTES_MIN {
+            self.seconds += (took.as_secs_f64() - self.seconds) * WEIGHT;
+            self.bytes += (bytes as f64 - self.bytes) * WEIGHT;
+        }
+    }
+
+    /// The time from a group of entries that has changed `changed` bytes to the next, while `waiting` bytes wait for the
+    /// engine.
+    pub fn pause(&self, changed: usize, waiting: usize) -> Duration {
+        if waiting <= FREE_BYTES || self.bytes == 0.0 {
+            return Duration::ZERO;
+        }
+        let behind = (waiting - FREE_BYTES) as f64 / EVEN_BYTES as f64;
+        Duration::from_secs_f64(changed as f64 * self.seconds / self.bytes * behind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[test]
+    fn the_pause_grows_with_the_change_and_with_what_waits() {
+        let mut brake = Brake::default();
+        brake.committed(MIB - 1, Duration::from_secs(9));
+        assert_eq!(brake.pause(MIB, 64 * MIB), Duration::ZERO, "the speed is not known");
+        brake.committed(4 * MIB, Duration::from_secs(1));
+        // In MiB, MiB and milliseconds.
+        for (changed, waiting, pause) in [
+            (1, 0, 0),
+            (1, 16, 0),
+            (1, 24, 125),
+            (1, 32, 250),
+            (2, 32, 500),
+            (1, 64, 750),
+            (0, 64, 0),
+        ] {
+            let found = brake.pause(changed * MIB, waiting * MIB);
+            assert_eq!(found, Duration::from_millis(pause), "{changed} MiB, and {waiting} wait");
+        }
+    }
+
+    /// Clients always have another group of 4 MiB. Each twentieth commit takes five times as long as the others.
+    #[test]
+    fn long_commits_do_not_stop_the_applier_whatever_the_speed_of_the_engine() {
+        const GROUP: usize = 4 * MIB;
+        for commit in [10, 30, 500] {
+            let mut brake = Brake::default();
+            let (mut waiting, mut applied_at, mut began, mut commits) = (GROUP, 0, 0, 0);
+            for now in 1..400 * commit {
+                let took = if commits % 20 == 19 { 5 * commit } else { commit };
+                if now - began == took {
+                    brake.committed(GROUP, Duration::from_millis(took));
+                    (waiting, began, commits) = (waiting - GROUP, now, commits + 1);
+                }
+                let since = Duration::from_millis(now - applied_at);
+                if waiting < 64 * MIB && since >= brake.pause(GROUP, waiting) {
+                    (waiting, applied_at) = (waiting + GROUP, now);
+                }
+                assert!(waiting > 0, "the engine has nothing to do");
+                if commits > 40 {
+                    assert!(waiting < 64 * MIB, "the applier has reached its limit");
+                    assert!(since.as_millis() < 5 * u128::from(commit) / 2, "a pause of {since:?}");
+                }
+            }
+        }
+    }
+}
