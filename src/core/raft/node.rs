@@ -498,6 +498,12 @@ impl Node {
         self.is_leader() && self.raw.raft.prs().is_singleton() && self.committed_in_term()
     }
 
+    /// Whether the cluster has other voters or learners.
+    pub fn has_others(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.prs().iter().any(|(id, _)| *id != raft.id)
+    }
+
     pub fn role(&self) -> Role {
         match self.raw.raft.state {
             StateRole::Follower => Role::Follower,

@@ -301,6 +301,23 @@ fn a_member_without_others_gathers_what_comes_while_its_log_writes() {
     });
 }
 
+#[test]
+fn only_a_member_with_others_keeps_many_entries_in_memory() {
+    with_member(async |rig| {
+        let held = async |rig: &Rig| {
+            let last = last_index(&rig.raft).await;
+            last + 1 - rig.raft.send(GetStatus).await.unwrap().first_index.0
+        };
+        rig.found();
+        rig.requests(vec![rig::put("k", &"v".repeat(16 << 10)); 20]);
+        rig.applied().await;
+        rig.acted().await;
+        assert!(held(rig).await > 20);
+        go_on_alone(rig).await;
+        assert!(held(rig).await < 10);
+    });
+}
+
 /// Asks whether the log lacks the newest commit index.
 #[derive(Message)]
 #[rtype(result = "bool")]

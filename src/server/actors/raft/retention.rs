@@ -12,6 +12,9 @@ use crate::core::types::{Index, MemberId};
 
 /// The most bytes of log that are kept in memory for slow followers. `catch_up_entries` limits the entries.
 const LOG_BYTES: usize = 64 << 20;
+/// The limit of a member without others. The memory of its entries is used again while the processor's caches still hold
+/// it. A member that is added later gets a snapshot.
+const LOG_BYTES_ALONE: usize = 64 << 10;
 /// The limit while a snapshot is on its way, or has just arrived. The number of entries has no limit then. The receiver
 /// continues from the snapshot's index, and would need another snapshot if the log no longer had the next entry.
 const LOG_BYTES_HELD: usize = 512 << 20;
@@ -75,7 +78,11 @@ impl RaftActor {
             let to = Index(applied.0.saturating_sub(keep));
             self.node.compact(to.max(self.lowered().min(applied)));
         }
-        let bytes_max = if held { LOG_BYTES_HELD } else { LOG_BYTES };
+        let bytes_max = match held {
+            true => LOG_BYTES_HELD,
+            false if self.node.has_others() => LOG_BYTES,
+            false => LOG_BYTES_ALONE,
+        };
         if self.node.log_bytes() > bytes_max {
             self.node.compact_to_bytes(bytes_max);
         }
