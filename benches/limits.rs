@@ -3,8 +3,8 @@
 //! It receives each request, writes as many bytes to a log, syncs the log, and answers. Later it writes as many bytes to
 //! another file, as an engine has to. It decodes, copies and indexes nothing. A single client's put stays on a single thread.
 //!
-//! `limits --serve DIRECTORY` prints its port, and serves until it is ended. `scripts/bench-etcd limits` compiles this file
-//! alone, and loads it by turns with both servers.
+//! `limits --serve DIRECTORY` prints its port, and serves until it is ended. With `--actors`, each put also passes as many
+//! threads as in a member. `scripts/bench-etcd limits` compiles this file alone, and loads it by turns with both servers.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, channel, sync_channel};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 
@@ -54,9 +54,39 @@ fn main() -> io::Result<()> {
     };
     let log = Log::create(Path::new(&dir), SEGMENT)?;
     println!("{}", listener.local_addr()?.port());
+    let has_actors = std::env::args().any(|word| word == "--actors");
     loop {
         let (log, (socket, _)) = (log.clone(), listener.accept()?);
-        thread::spawn(move || serve(&socket, &log));
+        thread::spawn(move || match has_actors {
+            true => serve(&socket, &through_actors(log)),
+            false => serve(&socket, &|bytes| log.append(bytes)),
+        });
+    }
+}
+
+/// Appends on the way that a put takes in a member: to raft, to the log, back to raft, and through the applier to the caller.
+/// These threads do nothing but pass it on.
+fn through_actors(log: Arc<Log>) -> impl Fn(u64) -> io::Result<()> {
+    enum ToRaft {
+        Propose(u64),
+        Persisted(io::Result<()>),
+    }
+    let ((to_raft, raft), (to_wal, wal)) = (channel(), channel());
+    let ((to_applier, applier), (to_caller, caller)) = (channel(), channel());
+    thread::spawn(move || {
+        raft.iter().all(|message| match message {
+            ToRaft::Propose(bytes) => to_wal.send(bytes).is_ok(),
+            ToRaft::Persisted(result) => to_applier.send(result).is_ok(),
+        })
+    });
+    let back = to_raft.clone();
+    thread::spawn(move || {
+        wal.iter().all(|bytes| back.send(ToRaft::Persisted(log.append(bytes))).is_ok())
+    });
+    thread::spawn(move || applier.iter().all(|result| to_caller.send(result).is_ok()));
+    move |bytes| {
+        to_raft.send(ToRaft::Propose(bytes)).expect("no thread panics");
+        caller.recv().expect("no thread panics")
     }
 }
 
@@ -68,7 +98,7 @@ fn answers_a_put(listener: &TcpListener) -> io::Result<()> {
     frame(&mut put, DATA, END, 1, &[0; 300]);
     client.write_all(&put)?;
     client.shutdown(std::net::Shutdown::Write)?;
-    serve(&socket, &log)?;
+    serve(&socket, &through_actors(log.clone()))?;
     drop(socket);
     client.read_to_end(&mut answer)?;
     reply(&mut expected, 1);
@@ -191,8 +221,8 @@ fn reply(out: &mut Vec<u8>, stream: u32) {
     frame(out, HEADERS, END_HEADERS | END, stream, b"\x00\x0bgrpc-status\x010");
 }
 
-/// Answers each call of a connection as a put.
-fn serve(mut socket: &TcpStream, log: &Log) -> io::Result<()> {
+/// Answers each call of a connection as a put. `append` waits until so many more bytes are on disk.
+fn serve(mut socket: &TcpStream, append: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
     socket.set_nodelay(true)?;
     socket.read_exact(&mut [0; PREFACE.len()])?;
     let (mut input, mut begun, mut out) = (vec![0; 8 * PIECE as usize], 0, Vec::new());
@@ -232,7 +262,7 @@ fn serve(mut socket: &TcpStream, log: &Log) -> io::Result<()> {
         begun = rest.len();
         input.copy_within(end - begun..end, 0);
         if has_request {
-            log.append(std::mem::take(&mut unsynced))?;
+            append(std::mem::take(&mut unsynced))?;
         }
         if taken >= 1 << 28 {
             frame(&mut out, WINDOW_UPDATE, 0, 0, &u32::to_be_bytes(std::mem::take(&mut taken)));
