@@ -397,6 +397,10 @@ quorate:
   # can fill the store with tokens. Unused tokens expire after a day.
   discovery-service: ""
 
+  # Threads that serve the connections of clients, at most 256. 0: one less than there are processors, from 1 to 8.
+  # A thread for each processor serves more reads. Risk: writes then take longer, and more processor time.
+  transport-threads: 0
+
   # Nanoseconds after which the member ends a client's connection, give or take a tenth. 0: never. Clients
   # connect again, and so spread over the members. Risk: a short age costs many new connections.
   max-connection-age: 0

@@ -142,6 +142,10 @@ fn flags_have_the_syntax_of_go() {
             r#"invalid value "4294967296" for flag -max-concurrent-streams: value out of range"#,
         ),
         (
+            &["--transport-threads=257"],
+            "--transport-threads 257 is too large: want at most 256, or 0 to let the member choose",
+        ),
+        (
             &["--backend-batch-interval=10"],
             r#"invalid value "10" for flag -backend-batch-interval: parse error: want a duration like 10s or 1h30m"#,
         ),
@@ -505,7 +509,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
         (
             "quorate: {engin: redb}",
             "unknown key engin (known are enable-v2, engine, engine-options, quota-physical-bytes, \
-             auto-disarm-nospace, max-connection-age, max-connection-age-grace, discovery-service)",
+             auto-disarm-nospace, max-connection-age, max-connection-age-grace, transport-threads, discovery-service)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

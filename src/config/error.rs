@@ -115,6 +115,8 @@ pub enum ConfigError {
     DiscoveryService(String),
     #[error("--discovery-service keeps its tokens in the v2 API, and needs --enable-v2")]
     DiscoveryServiceWithoutV2,
+    #[error("--transport-threads {0} is too large: want at most {max}, or 0 to let the member choose", max = super::TRANSPORT_THREADS_MAX)]
+    TransportThreads(u64),
     #[error("both --discovery-token and --discovery-endpoints must be set")]
     DiscoveryPair,
     #[error("--discovery-endpoints must not contain empty endpoints")]

@@ -340,6 +340,7 @@ pub const FLAGS: &[Flag] = &[
     flag("auto-disarm-nospace", Group::Own, Key::Same, |c| Slot::Bool(&mut c.storage.auto_disarm_nospace), "A member lifts its own NOSPACE alarm when both sizes are below 90% of their limits."),
     flag("max-connection-age", Group::Own, Key::Same, |c| Slot::Duration(&mut c.listen.connection_age), "Time after which a client's connection is asked to end, so that clients spread anew; 0 never asks."),
     flag("max-connection-age-grace", Group::Own, Key::Same, |c| Slot::Duration(&mut c.listen.connection_age_grace), "Time that the calls of such a connection have left; 0 sets no limit."),
+    flag("transport-threads", Group::Own, Key::Same, |c| Slot::Uint(&mut c.listen.transport_threads), "Threads that serve the connections of clients; 0 stands for one less than there are processors, from 1 to 8."),
     flag("discovery-service", Group::Own, Key::Same, |c| Slot::Text(&mut c.listen.discovery_service), "URL of a discovery service that this member offers to other clusters, as http://host:port: GET /new?size=3 answers a URL for their --discovery. Empty: no service."),
 ];
 

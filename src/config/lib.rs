@@ -142,6 +142,9 @@ impl Raft {
     }
 }
 
+/// The most threads that may be asked to serve clients.
+pub const TRANSPORT_THREADS_MAX: u64 = 256;
+
 /// The addresses of listeners, and the limits of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listen {
@@ -178,6 +181,8 @@ pub struct Listen {
     pub host_whitelist: BTreeSet<String>,
     /// The URL at which other clusters reach the discovery service of this member. Empty: no service.
     pub discovery_service: String,
+    /// The threads that serve the connections of clients; 0: the member chooses. At most [`TRANSPORT_THREADS_MAX`].
+    pub transport_threads: u64,
 }
 
 /// Bounds on a single request.
@@ -506,6 +511,7 @@ impl Default for Config {
                 cors: Origins::default(),
                 host_whitelist: BTreeSet::from(["*".to_owned()]),
                 discovery_service: String::new(),
+                transport_threads: 0,
             },
             limits: Limits { max_txn_ops: 128, max_request_bytes: 1_572_864 },
             storage: Storage {

@@ -64,6 +64,9 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     if !service.is_empty() && !config.listen.v2 {
         return Err(ConfigError::DiscoveryServiceWithoutV2);
     }
+    if config.listen.transport_threads > super::TRANSPORT_THREADS_MAX {
+        return Err(ConfigError::TransportThreads(config.listen.transport_threads));
+    }
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {
         return Err(ConfigError::NoAdvertise);

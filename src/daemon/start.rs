@@ -51,8 +51,8 @@ const RESERVED_FILES: u64 = 150;
 const PEER_CONNECTIONS_MAX: usize = 4096;
 /// Dialling a peer fails after this and an election timeout together.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Transport threads at most: more do not help while one thread applies.
-const TRANSPORT_THREADS_MAX: usize = 8;
+/// The most transport threads that a member chooses by itself: more do not help while one thread applies.
+const CHOSEN_THREADS_MAX: usize = 8;
 
 /// Starts a member: its actors run, its sockets are bound, and it accepts no connection yet.
 ///
@@ -128,7 +128,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         .into_iter()
         .map(|socket| Listener { served: offer.on(socket.port), socket })
         .collect();
-    let workers = Workers::new(transport_threads(&mut arbiters), connections_max()?);
+    let workers = Workers::new(transport_threads(&config, &mut arbiters), connections_max()?);
     // The peer port is served where raft and the peers are, so that a message between members changes no thread.
     let peer_workers = Workers::new(vec![raft_thread], PEER_CONNECTIONS_MAX);
     Ok(Daemon {
@@ -408,9 +408,13 @@ fn services(config: &Config, access: &Arc<Access>, receive_max: usize) -> Arc<Se
     Arc::new(Services::new(grpc::All::new(access, maintenance, stops_on_defrag, receive_max)))
 }
 
-fn transport_threads(arbiters: &mut Arbiters) -> Vec<ArbiterHandle> {
+fn transport_threads(config: &Config, arbiters: &mut Arbiters) -> Vec<ArbiterHandle> {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = processors.clamp(1, TRANSPORT_THREADS_MAX);
+    let threads = match config.listen.transport_threads {
+        // A processor is left to the actors. They would interrupt a further thread, and wake it for each group.
+        0 => (processors - 1).clamp(1, CHOSEN_THREADS_MAX),
+        set => set as usize,
+    };
     (0..threads).map(|_| arbiters.start("transport")).collect()
 }
 

@@ -12,6 +12,25 @@ use crate::process::{Client, PATIENCE, Setup, runtime};
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 #[test]
+fn a_processor_is_left_to_the_actors_unless_the_threads_are_set() {
+    let processors = std::thread::available_parallelism().unwrap().get();
+    for (flags, expected) in
+        [(&[][..], (processors - 1).clamp(1, 8)), (&["--transport-threads=11"][..], 11)]
+    {
+        let setup = Setup::new(flags);
+        let daemon = setup.start();
+        // A thread takes its name a moment after its start.
+        crate::process::wait_for("the transport threads", || {
+            let threads = std::fs::read_dir(format!("/proc/{}/task", daemon.pid())).unwrap();
+            let names = threads.map(|thread| std::fs::read(thread.unwrap().path().join("comm")));
+            let count = names.flatten().filter(|name| name == b"transport\n").count();
+            if count == expected { Ok(()) } else { Err(format!("there are {count}")) }
+        });
+        daemon.stop();
+    }
+}
+
+#[test]
 fn memory_is_locked_if_that_is_asked_for_and_permitted() {
     let locked = |daemon: &crate::process::Daemon| {
         let status = std::fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();

@@ -163,7 +163,8 @@ impl Member {
         ]);
         command.args(CHEAP);
         if self.kind == Kind::Memory {
-            command.args(["--engine", "memory"]);
+            // On a small machine, a member would choose a single thread.
+            command.args(["--engine", "memory", "--transport-threads", "3"]);
         }
         command.args(&self.flags);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);

@@ -223,8 +223,12 @@ impl Cluster {
         let peer_scheme = self.scheme(|secure| secure.peers);
         let listen_peer = format!("{peer_scheme}://127.0.0.1:{}", member.peer_port);
         let program = self.options.own_programs.get(node).unwrap_or(&self.program);
-        let program = member.binary.as_deref().unwrap_or(Path::new(program.path()));
-        let mut command = Command::new(program);
+        let mut command =
+            Command::new(member.binary.as_deref().unwrap_or(Path::new(program.path())));
+        // On a small machine, all members would choose a single thread.
+        if *program == Program::Quorate && member.binary.is_none() && node != 1 {
+            command.arg("--transport-threads=2");
+        }
         // The environment of this process must not set any option.
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("GOFAIL_HTTP", format!("127.0.0.1:{}", member.failpoint_port));
