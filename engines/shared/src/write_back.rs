@@ -9,7 +9,7 @@
 //! syncs too, and each piece waits for one.
 //!
 //! Disks have caches too. A sync waits until the whole cache is written, whichever file its content belongs to. So the
-//! disk is told to write its cache after each MiB at the latest.
+//! disk is told to write its cache after each MiB at the latest, or after each piece of long pages.
 //!
 //! A copy of a whole engine would have to wait for each of these pieces. So another thread sends the copy's pages
 //! meanwhile.
@@ -137,12 +137,17 @@ impl WriteBack {
     /// call. To be called between two syncs, by a thread that may wait.
     pub fn send_early(&self) {
         self.settle();
-        let (waiting, runs) = (self.waiting(), self.written.lock().len() as u64);
-        if waiting >= PIECE_BYTES && waiting >= runs * LONG_RUN {
+        if self.has_long_pages() {
             self.begin_long();
-        } else if waiting >= WAITING_MAX {
+        } else if self.waiting() >= WAITING_MAX {
             self.send();
         }
+    }
+
+    /// Whether the noted writes are many bytes in few requests.
+    fn has_long_pages(&self) -> bool {
+        let (waiting, runs) = (self.waiting(), self.written.lock().len() as u64);
+        waiting >= PIECE_BYTES && waiting >= runs * LONG_RUN
     }
 
     /// Sends the noted writes in long pieces, and waits for all but the last.
@@ -199,9 +204,10 @@ impl WriteBack {
     }
 
     /// The same before a sync of the file that a member works with, which is no copy. Few bytes go in shorter pieces.
-    /// While the disk writes long pages, the others follow them in long pieces.
+    /// Long pages go in long pieces if the commit before had such pages too.
     pub fn send_gently(&self) {
-        if !self.begun.lock().is_empty() {
+        let had_long_pages = !self.begun.lock().is_empty();
+        if had_long_pages && self.has_long_pages() {
             self.begin_long();
         }
         self.send_in(piece_bytes(self.waiting()));
