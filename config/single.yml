@@ -25,7 +25,7 @@ wal-dir: ""
 snapshot-count: 10000
 
 # Raft log entries kept in memory for members that lag. A member that is further behind gets a snapshot.
-# 0: the default.
+# A member without others keeps at most 64 KiB. 0: the default.
 snapshot-catchup-entries: 5000
 
 # Milliseconds (not nanoseconds) between heartbeats: about the round trip between members.

@@ -142,10 +142,6 @@ fn flags_have_the_syntax_of_go() {
             r#"invalid value "4294967296" for flag -max-concurrent-streams: value out of range"#,
         ),
         (
-            &["--transport-threads=257"],
-            "--transport-threads 257 is too large: want at most 256, or 0 to let the member choose",
-        ),
-        (
             &["--backend-batch-interval=10"],
             r#"invalid value "10" for flag -backend-batch-interval: parse error: want a duration like 10s or 1h30m"#,
         ),
@@ -596,6 +592,10 @@ fn rules_are_told_in_the_words_of_etcd() {
         (
             &["--heartbeat-interval=0", "--election-timeout=0"],
             "--heartbeat-interval must be >0 (set to 0ms)",
+        ),
+        (
+            &["--transport-threads=257"],
+            "--transport-threads 257 is too large: want at most 256, or 0 to let the member choose",
         ),
         (&["--election-timeout=0"], "--election-timeout must be >0 (set to 0ms)"),
         (

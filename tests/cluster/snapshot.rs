@@ -7,7 +7,7 @@ use crate::rig::cluster::{Cluster, Options};
 use crate::rig::net::Node;
 use crate::rig::process::Program;
 use crate::rig::{PATIENCE, run, wait_for};
-use crate::scenario::{fill, metric, others, under_load, under_load_of};
+use crate::scenario::{fill, metric, others, under_load, under_load_of, with_own_cluster};
 
 /// A snapshot each hundred entries, and as few entries kept behind it as can be.
 fn options() -> Options {
@@ -79,6 +79,32 @@ fn only_to_who_lacks_more_than_is_kept() {
         }
         assert_eq!(snapshots_after(&mut cluster, 5).await, 0.0);
     });
+}
+
+/// A member without others keeps little of its log.
+#[test]
+fn to_the_second_member_of_a_cluster() {
+    for is_learner in [false, true] {
+        with_own_cluster(async {
+            let mut cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+            let first = cluster.client(0);
+            fill(&first, 100, 2000).await;
+            let revision = first.revision().await.unwrap();
+            let expected = first.hash_kv(revision).await.unwrap().hash;
+            let node = cluster.place_joining(&[0]);
+            let id =
+                first.member_add(&cluster.members[node].peer_url, is_learner).await.unwrap().id;
+            cluster.run(node);
+            if is_learner {
+                let promote =
+                    || async { first.member_promote(id).await.map_err(|e| e.to_string()) };
+                wait_for("the learner to catch up", promote).await;
+            }
+            cluster.wait_serving(node).await;
+            assert_eq!(cluster.client(node).hash_kv(revision).await.unwrap().hash, expected);
+            assert!(metric(&cluster, node, "etcd_network_snapshot_receive_success").await > 0.0);
+        });
+    }
 }
 
 #[test]

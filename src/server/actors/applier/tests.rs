@@ -565,9 +565,12 @@ fn entries_pause_while_the_engine_is_far_behind_and_go_on_without_it() {
         assert_eq!(rig.shared.published.load().applied, rig.last());
         // The pause ends early if the engine catches up.
         rig.requests(vec![put("seventh", &large)]);
-        rig.acted().await;
+        tokio::time::sleep(COMMIT / 100).await;
+        assert!(rig.shared.published.load().applied < rig.last());
+        let resumed = tokio::time::Instant::now();
         drop(busy);
         rig.applied().await;
+        assert!(resumed.elapsed() < COMMIT / 100);
         tokio::time::resume();
     });
 }
