@@ -13,6 +13,9 @@ use super::key_index::Found;
 use super::keyspace::Stored;
 use super::{KeyRange, ReadError, Snapshot, Values};
 
+/// A read that gathers more keys than this is long. So many take a millisecond or so.
+pub const SHORT_KEYS_MAX: usize = 1000;
+
 /// The result of a range read.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Ranged {
@@ -66,6 +69,20 @@ impl Snapshot {
         self.select(values, request, false)
     }
 
+    /// Whether a request may gather more than [`SHORT_KEYS_MAX`] keys. Deleted keys that the index still has count too.
+    pub fn is_long(&self, request: &RangeRequest) -> bool {
+        let Some(range) = KeyRange::of(&request.key, &request.range_end) else { return false };
+        if request.count_only || rows_max(request) <= SHORT_KEYS_MAX + 1 {
+            return false;
+        }
+        let mut keys = 0;
+        self.index.visit(Bound::Included(range.from), range.to, |_, _| {
+            keys += 1;
+            keys <= SHORT_KEYS_MAX
+        });
+        keys > SHORT_KEYS_MAX
+    }
+
     fn select(
         &self,
         values: &Values<'_>,
@@ -74,16 +91,9 @@ impl Snapshot {
     ) -> Result<Ranged, ReadError> {
         let at = if request.revision <= 0 { self.revision } else { request.revision };
         self.check_readable(at)?;
-        let order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
-        let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
+        let (order, target) = sorting(request);
         let limit = usize::try_from(request.limit).unwrap_or(0);
-        let filtered = request.min_mod_revision != 0
-            || request.max_mod_revision != 0
-            || request.min_create_revision != 0
-            || request.max_create_revision != 0;
-        let in_key_order =
-            order == SortOrder::None || (order == SortOrder::Ascend && target == SortTarget::Key);
-        let fetch = if limit > 0 && !filtered && in_key_order { limit + 1 } else { usize::MAX };
+        let fetch = rows_max(request);
 
         let keys_only = request.keys_only && target != SortTarget::Value;
 
@@ -120,7 +130,7 @@ impl Snapshot {
         {
             count += self.count(Bound::Excluded(&last), range.to, at) as i64;
         }
-        if filtered {
+        if is_filtered(request) {
             rows.retain(|row| passes(request, &row.found));
         }
         if order != SortOrder::None || target != SortTarget::Key {
@@ -188,6 +198,28 @@ impl Snapshot {
         }
         Ok(())
     }
+}
+
+fn sorting(request: &RangeRequest) -> (SortOrder, SortTarget) {
+    let order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
+    (order, SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key))
+}
+
+/// Whether a request has a bound on revisions.
+fn is_filtered(request: &RangeRequest) -> bool {
+    request.min_mod_revision != 0
+        || request.max_mod_revision != 0
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0
+}
+
+/// The number of keys after which a request has gathered enough. The key behind its limit shows that there are more.
+fn rows_max(request: &RangeRequest) -> usize {
+    let (order, target) = sorting(request);
+    let in_key_order =
+        order == SortOrder::None || (order == SortOrder::Ascend && target == SortTarget::Key);
+    let limit = usize::try_from(request.limit).unwrap_or(0);
+    if limit > 0 && !is_filtered(request) && in_key_order { limit + 1 } else { usize::MAX }
 }
 
 /// Whether a found key lies within the request's revision bounds. A bound of 0 is off.

@@ -17,6 +17,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
+use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 pub use self::checked::{Checked, CheckedAt};
@@ -31,6 +32,10 @@ use crate::core::auth::AuthError;
 use crate::core::auth::access::{Asked, Need, need};
 use crate::core::mvcc::{ReadError, Values};
 use crate::metrics::Method;
+
+/// The most long reads at a time, however many processors there are. Their results count as memory of a connection only
+/// when they are whole.
+const LONG_READS_MAX: usize = 8;
 
 /// Whether `who` has the permissions of `need` in the state `now`.
 ///
@@ -80,6 +85,8 @@ fn unknown_token() -> Status {
 /// The door to a member: it identifies callers and checks their permissions.
 pub struct Access {
     pub member: Arc<Member>,
+    /// A permit for each long read that may run beside the transport threads.
+    pub long_reads: Arc<Semaphore>,
     tokens: Arc<Tokens>,
     passwords: Passwords,
     /// Refusals that the log names.
@@ -90,7 +97,9 @@ impl Access {
     /// The door to `member`. `bcrypt_cost` is the cost of the hashes that this member makes.
     pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
         let (passwords, refusals) = (Passwords::new(bcrypt_cost), Refusals::default());
-        Arc::new(Access { member, tokens, passwords, refusals })
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let long_reads = Arc::new(Semaphore::new(processors.min(LONG_READS_MAX)));
+        Arc::new(Access { member, long_reads, tokens, passwords, refusals })
     }
 
     /// Lets a request in and answers who makes it, or refuses it.

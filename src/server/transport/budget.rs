@@ -159,6 +159,12 @@ impl Account {
         self.bytes.get() > self.share
     }
 
+    /// Whether there is room for a call that may read much.
+    pub fn has_room(&self) -> bool {
+        let factor = if self.is_above_share() { 1 } else { SHARED_FACTOR };
+        self.budget.bytes.load(Ordering::Relaxed) <= factor * self.budget.bytes_max
+    }
+
     /// Waits until there is room for a call that may read much.
     ///
     /// # Errors
@@ -166,12 +172,10 @@ impl Account {
     pub async fn room(&self) -> Result<(), Crowded> {
         let deadline = tokio::time::Instant::now() + ROOM_PATIENCE;
         loop {
-            let factor = if self.is_above_share() { 1 } else { SHARED_FACTOR };
-            let budget = &self.budget;
-            if budget.bytes.load(Ordering::Relaxed) <= factor * budget.bytes_max {
+            if self.has_room() {
                 return Ok(());
             }
-            budget.relieve();
+            self.budget.relieve();
             if tokio::time::Instant::now() >= deadline {
                 return Err(Crowded);
             }

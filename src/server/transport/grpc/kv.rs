@@ -8,6 +8,7 @@ use futures_util::stream;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
 use super::call::{self, Origin, Replied, answer, open_stream, response, unary};
@@ -16,6 +17,7 @@ use super::reply::{complete, propose};
 use super::slow;
 use super::stream::{Counted, Ending, Responses, leaderless};
 use crate::actors::request::RequestError;
+use crate::actors::spawn::blocking;
 use crate::config::duration::GoDuration;
 use crate::core::apply::ApplyError;
 use crate::core::auth::access::Asked;
@@ -85,6 +87,28 @@ impl Kv {
         result
     }
 
+    /// Does a long read on another thread. All other calls of this thread would wait for it, keep-alives among them.
+    async fn apart<T: Send + 'static>(
+        &self,
+        origin: Origin<'_>,
+        read: impl FnOnce(&Kv, Credentials<&str>) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        let _step = spans::step(self.0.member.tracer(), "read");
+        let permit = loop {
+            // Without a permit, so that a client which does not read its responses holds no other back.
+            room(origin).await?;
+            let permit = self.0.long_reads.clone().acquire_owned().await;
+            if origin.account().is_none_or(|account| account.has_room()) {
+                break permit.expect("nobody closes the semaphore");
+            }
+        };
+        let (kv, credentials) = (self.clone(), origin.credentials().to_owned());
+        // The permit lasts as long as the read, even if the caller gives up, and until the caller has the result.
+        let done = blocking(move || (read(&kv, credentials.borrowed()), permit)).await;
+        let (result, _permit) = done.map_err(|_| status::stopped())?;
+        result
+    }
+
     /// Looks for faults in a request. As in etcd, this comes after the check of the quota.
     fn check<Q: Checked>(&self, request: &Q) -> Result<(), Status> {
         request.check(self.0.member.limits().txn_ops_max)
@@ -101,8 +125,16 @@ impl Kv {
         if !request.serializable {
             member.read_index().await?;
         }
-        room(origin).await?;
-        let seen = self.read_range(&request, &who, || origin.credentials(), true);
+        let is_long = member.published().store.is_long(&request);
+        let seen = if is_long {
+            let read = move |kv: &Kv, credentials: Credentials<&str>| {
+                kv.read_range(&request, &who, || credentials, true)
+            };
+            Box::pin(self.apart(origin, read)).await
+        } else {
+            room(origin).await?;
+            self.read_range(&request, &who, || origin.credentials(), true)
+        };
         let seconds = member.metrics().request_seconds(RequestKind::Range, seen.is_ok());
         seconds.record(started.elapsed());
         let Seen { range, header } = seen?;
@@ -142,7 +174,8 @@ impl Kv {
         let Command::Txn(request) = &command else { unreachable!("made above") };
         self.check(request)?;
         if check::is_read_only(request) {
-            return self.read_only(request, &who, origin).await;
+            let Command::Txn(request) = command else { unreachable!("made above") };
+            return self.read_only(request, who, origin).await;
         }
         room(origin).await?;
         propose(&self.0, &who, command).await
@@ -150,17 +183,38 @@ impl Kv {
 
     async fn read_only(
         &self,
-        request: &pb::TxnRequest,
-        who: &Who,
+        request: pb::TxnRequest,
+        who: Who,
         origin: Origin<'_>,
     ) -> Result<pb::TxnResponse, Status> {
         let (member, started) = (&self.0.member, Instant::now());
-        if !check::is_serializable(request) {
+        if !check::is_serializable(&request) {
             member.read_index().await?;
         }
+        let is_long = |op: &pb::RequestOp| match &op.request {
+            Some(Op::RequestRange(range)) => member.published().store.is_long(range),
+            _ => false,
+        };
+        if request.success.iter().chain(&request.failure).any(is_long) {
+            let read = move |kv: &Kv, credentials: Credentials<&str>| {
+                kv.read_txn(&request, &who, || credentials, started)
+            };
+            return Box::pin(self.apart(origin, read)).await;
+        }
         room(origin).await?;
+        self.read_txn(&request, &who, || origin.credentials(), started)
+    }
+
+    /// Does a transaction without writes, whose call has begun at `started`.
+    fn read_txn<'c>(
+        &self,
+        request: &pb::TxnRequest,
+        who: &Who,
+        credentials: impl FnOnce() -> Credentials<&'c str>,
+        started: Instant,
+    ) -> Result<pb::TxnResponse, Status> {
+        let member = &self.0.member;
         let mut refused = None;
-        let credentials = || origin.credentials();
         let seen = self.0.read(who, credentials, Asked::Txn(request), |now, values| {
             let mut reply = match txn::read_only(&now.store, values, request) {
                 Ok(reply) => reply,
@@ -229,8 +283,8 @@ impl Kv {
     }
 }
 
-/// Waits while clients tie up too much memory. This comes right before a read: no other call runs between the two until
-/// the connection's account holds the result.
+/// Waits while clients tie up too much memory. This comes right before a short read: no other call runs between the two
+/// until the connection's account holds the result.
 async fn room(origin: Origin<'_>) -> Result<(), Status> {
     match origin.account() {
         Some(account) => account.room().await.map_err(|_| status::crowded()),
@@ -480,7 +534,86 @@ impl pb::kv_server::Kv for Kv {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use engine_memory::Memory;
+    use futures_util::FutureExt;
+    use quorate_proto::raftpb;
+    use tonic::Extensions;
+    use tonic::metadata::MetadataMap;
+
     use super::*;
+    use crate::core::apply::{Effects, Machine};
+    use crate::core::command::Logged;
+    use crate::core::membership::{Membership, Version};
+    use crate::core::mvcc::Values;
+    use crate::core::mvcc::range::SHORT_KEYS_MAX;
+    use crate::core::quota::{Quota, Sizes};
+    use crate::core::types::{ClusterId, MemberId};
+    use crate::transport::access::tests::door;
+    use crate::transport::member::tests::silent_over;
+
+    /// The keys `0000` to `1000`, which are one more than a short read gathers.
+    fn many_keys() -> Machine {
+        let members = Membership::new(ClusterId(1), MemberId(1), 1);
+        let mut machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
+        let engine = Memory::new();
+        for n in 0..=SHORT_KEYS_MAX as u64 {
+            let data = Logged::new(1, crate::actors::rig::put(&format!("{n:04}"), "v")).encode();
+            let entry = raftpb::Entry { index: n + 1, term: 1, data, ..Default::default() };
+            let (values, effects) = (Values::new(&engine), &mut Effects::default());
+            let sizes = || Sizes { live: 0, physical: 0 };
+            machine.apply(&values, &entry, |_| false, Quota::OFF, sizes, effects).unwrap();
+        }
+        machine
+    }
+
+    #[test]
+    fn only_long_reads_leave_the_thread() {
+        actix::System::new().block_on(async {
+            let kv = Kv(door(silent_over(&many_keys(), Duration::from_secs(60)).member));
+            let origin = Origin { metadata: &MetadataMap::new(), extensions: &Extensions::new() };
+            let (key, range_end) = (Bytes::from("0"), Bytes::from("2"));
+            let all = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
+            let with = |change: fn(&mut pb::RangeRequest)| {
+                let mut request = all.clone();
+                change(&mut request);
+                request
+            };
+            // A request, whether it is long, and the number of its pairs.
+            for (request, is_long, pairs) in [
+                (with(|_| ()), true, 1001),
+                (with(|r| r.limit = 1001), true, 1001),
+                (with(|r| (r.limit, r.sort_order) = (1, SortOrder::Descend as i32)), true, 1),
+                (with(|r| (r.limit, r.min_mod_revision) = (1, 5)), true, 1),
+                (with(|r| r.limit = 1000), false, 1000),
+                (with(|r| r.key = "0001".into()), false, 1000),
+                (with(|r| (r.key, r.range_end) = ("0001".into(), Bytes::new())), false, 1),
+                (with(|r| r.count_only = true), false, 0),
+            ] {
+                let op = pb::RequestOp { request: Some(Op::RequestRange(request.clone())) };
+                let txn = pb::TxnRequest { success: vec![op], ..Default::default() };
+                let permits = kv.0.long_reads.available_permits();
+                let taken = kv.0.long_reads.try_acquire_many(permits as u32).unwrap();
+                let mut range = pin!(kv.range(request.clone(), Who::NOBODY, origin).shared());
+                let mut txn = pin!(kv.read_only(txn, Who::NOBODY, origin).shared());
+                assert_eq!(range.clone().now_or_never().is_none(), is_long, "{request:?}");
+                assert_eq!(txn.clone().now_or_never().is_none(), is_long, "{request:?}");
+                drop(taken);
+                let (range, txn) = tokio::join!(&mut range, &mut txn);
+                let kvs = range.unwrap().kvs;
+                assert_eq!(kvs.len(), pairs, "{request:?}");
+                let Some(pb::response_op::Response::ResponseRange(in_txn)) =
+                    txn.unwrap().responses.remove(0).response
+                else {
+                    panic!("a range is answered by a range");
+                };
+                assert_eq!(in_txn.kvs, kvs);
+                assert_eq!(kv.0.long_reads.available_permits(), permits);
+            }
+        });
+    }
 
     /// A refused caller gets the error of the request's check before the error of its credentials.
     #[test]
