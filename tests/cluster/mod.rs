@@ -8,6 +8,7 @@ mod disk;
 mod downgrade;
 mod engines;
 mod etcdctl;
+mod leases;
 mod links;
 mod lock;
 mod measured;

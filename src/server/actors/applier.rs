@@ -10,8 +10,8 @@
 //! For each `Apply`, in this order:
 //!
 //! 1. A snapshot replaces the state (`install.rs`). Then the state machine applies the entries.
-//! 2. The new state is published.
-//! 3. The actors that follow the state are informed.
+//! 2. The lease manager is informed, and the new state is published.
+//! 3. The other actors that follow the state are informed.
 //! 4. The callers get their answers.
 //! 5. If enough has changed, a batch goes to the engine (`batches.rs`). If the engine falls behind, the next `Apply` waits
 //!    (`backlog.rs`).
@@ -292,6 +292,10 @@ impl Applier {
         for change in &effects.tokens {
             self.links.tokens.changed(change);
         }
+        // Before the publication, so that the lease manager knows of each grant and revoke that a read or an event shows.
+        if !effects.leases.is_empty() {
+            self.links.leases.do_send(LeaseChanges(std::mem::take(&mut effects.leases)));
+        }
         // Before the publication, so that a client which finds the alarm lifted also finds room.
         if effects.alarms {
             self.alarms_changed();
@@ -405,9 +409,6 @@ impl Applier {
                     effects.compactions.last().map(|scheduled| scheduled.at),
                 ));
             }
-        }
-        if !effects.leases.is_empty() {
-            self.links.leases.do_send(LeaseChanges(effects.leases));
         }
         for scheduled in effects.compactions {
             failpoint!("compactBeforeCommitScheduledCompact");

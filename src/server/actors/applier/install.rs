@@ -67,6 +67,8 @@ impl Applier {
         self.batching = Batching::new(shared.now());
         shared.measure_at(&*engine, self.machine.applied());
         shared.note_v2(self.machine.applied(), self.machine.v2.freeze());
+        // Before the publication, as the changes of leases in entries.
+        self.links.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
         shared.published.store(Arc::new(Published::of(&self.machine, engine, None)));
         drop(reclaiming);
         // The hub reads the skipped changes from the new store.
@@ -76,7 +78,6 @@ impl Applier {
             compacted: (compacted > before).then_some(compacted),
             bytes: 0,
         });
-        self.links.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
         let unfinished = restored.unfinished;
         self.links.store_replaced.do_send(StoreReplaced { compacted, unfinished });
         self.links.installed.do_send(Installed(Index(metadata.index)));
