@@ -1,4 +1,4 @@
-//! Calls about leases agree with the keys that a member shows.
+//! Calls about leases are not behind the keys that a member shows.
 
 use quorate_proto::etcdserverpb as pb;
 

@@ -13,7 +13,7 @@ use super::key_index::Found;
 use super::keyspace::Stored;
 use super::{KeyRange, ReadError, Snapshot, Values};
 
-/// A read that gathers more keys than this is long. So many take a millisecond or so.
+/// A read of more pairs than this is long. So many take a millisecond or so if they are in memory.
 pub const SHORT_KEYS_MAX: usize = 1000;
 
 /// The result of a range read.
@@ -69,10 +69,14 @@ impl Snapshot {
         self.select(values, request, false)
     }
 
-    /// Whether a request may gather more than [`SHORT_KEYS_MAX`] keys. Deleted keys that the index still has count too.
+    /// Whether a request may read more than [`SHORT_KEYS_MAX`] pairs. Deleted keys that the index still has count too.
+    ///
+    /// A low limit makes a request short, even if it has to sort many keys: locks ask so, and the index is enough for that.
     pub fn is_long(&self, request: &RangeRequest) -> bool {
         let Some(range) = KeyRange::of(&request.key, &request.range_end) else { return false };
-        if request.count_only || rows_max(request) <= SHORT_KEYS_MAX + 1 {
+        let is_limited = (1..=SHORT_KEYS_MAX as i64).contains(&request.limit)
+            && request.sort_target != SortTarget::Value as i32;
+        if request.count_only || is_limited {
             return false;
         }
         let mut keys = 0;
@@ -91,9 +95,16 @@ impl Snapshot {
     ) -> Result<Ranged, ReadError> {
         let at = if request.revision <= 0 { self.revision } else { request.revision };
         self.check_readable(at)?;
-        let (order, target) = sorting(request);
+        let order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
+        let target = SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key);
         let limit = usize::try_from(request.limit).unwrap_or(0);
-        let fetch = rows_max(request);
+        let filtered = request.min_mod_revision != 0
+            || request.max_mod_revision != 0
+            || request.min_create_revision != 0
+            || request.max_create_revision != 0;
+        let in_key_order =
+            order == SortOrder::None || (order == SortOrder::Ascend && target == SortTarget::Key);
+        let fetch = if limit > 0 && !filtered && in_key_order { limit + 1 } else { usize::MAX };
 
         let keys_only = request.keys_only && target != SortTarget::Value;
 
@@ -130,7 +141,7 @@ impl Snapshot {
         {
             count += self.count(Bound::Excluded(&last), range.to, at) as i64;
         }
-        if is_filtered(request) {
+        if filtered {
             rows.retain(|row| passes(request, &row.found));
         }
         if order != SortOrder::None || target != SortTarget::Key {
@@ -198,28 +209,6 @@ impl Snapshot {
         }
         Ok(())
     }
-}
-
-fn sorting(request: &RangeRequest) -> (SortOrder, SortTarget) {
-    let order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
-    (order, SortTarget::try_from(request.sort_target).unwrap_or(SortTarget::Key))
-}
-
-/// Whether a request has a bound on revisions.
-fn is_filtered(request: &RangeRequest) -> bool {
-    request.min_mod_revision != 0
-        || request.max_mod_revision != 0
-        || request.min_create_revision != 0
-        || request.max_create_revision != 0
-}
-
-/// The number of keys after which a request has gathered enough. The key behind its limit shows that there are more.
-fn rows_max(request: &RangeRequest) -> usize {
-    let (order, target) = sorting(request);
-    let in_key_order =
-        order == SortOrder::None || (order == SortOrder::Ascend && target == SortTarget::Key);
-    let limit = usize::try_from(request.limit).unwrap_or(0);
-    if limit > 0 && !is_filtered(request) && in_key_order { limit + 1 } else { usize::MAX }
 }
 
 /// Whether a found key lies within the request's revision bounds. A bound of 0 is off.

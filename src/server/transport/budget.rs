@@ -50,7 +50,7 @@ const IDLE: Duration = Duration::from_secs(5);
 /// A connection within its share may start reads until the sum reaches this many times the limit.
 const SHARED_FACTOR: usize = 4;
 /// How long a call that may read much waits for room.
-const ROOM_PATIENCE: Duration = Duration::from_secs(5);
+pub const ROOM_PATIENCE: Duration = Duration::from_secs(5);
 
 /// A sum that the budget knows up to less than a grain.
 #[derive(Default)]
@@ -169,8 +169,16 @@ impl Account {
     ///
     /// # Errors
     /// If the other connections do not make room in time.
-    pub async fn room(&self) -> Result<(), Crowded> {
-        let deadline = tokio::time::Instant::now() + ROOM_PATIENCE;
+    pub fn room(&self) -> impl Future<Output = Result<(), Crowded>> {
+        self.room_within(ROOM_PATIENCE)
+    }
+
+    /// As [`Account::room`], for at most this time.
+    ///
+    /// # Errors
+    /// If the other connections do not make room in time.
+    pub async fn room_within(&self, patience: Duration) -> Result<(), Crowded> {
+        let deadline = tokio::time::Instant::now() + patience;
         loop {
             if self.has_room() {
                 return Ok(());

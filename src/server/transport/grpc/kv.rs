@@ -11,13 +11,13 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
+use super::apart::apart;
 use super::call::{self, Origin, Replied, answer, open_stream, response, unary};
 use super::deadline::{self, Deadline, within};
 use super::reply::{complete, propose};
 use super::slow;
 use super::stream::{Counted, Ending, Responses, leaderless};
 use crate::actors::request::RequestError;
-use crate::actors::spawn::blocking;
 use crate::config::duration::GoDuration;
 use crate::core::apply::ApplyError;
 use crate::core::auth::access::Asked;
@@ -87,26 +87,16 @@ impl Kv {
         result
     }
 
-    /// Does a long read on another thread. All other calls of this thread would wait for it, keep-alives among them.
+    /// Does a long read on another thread. A caller without the permission for it should not wait for a turn there.
     async fn apart<T: Send + 'static>(
         &self,
         origin: Origin<'_>,
         read: impl FnOnce(&Kv, Credentials<&str>) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         let _step = spans::step(self.0.member.tracer(), "read");
-        let permit = loop {
-            // Without a permit, so that a client which does not read its responses holds no other back.
-            room(origin).await?;
-            let permit = self.0.long_reads.clone().acquire_owned().await;
-            if origin.account().is_none_or(|account| account.has_room()) {
-                break permit.expect("nobody closes the semaphore");
-            }
-        };
         let (kv, credentials) = (self.clone(), origin.credentials().to_owned());
-        // The permit lasts as long as the read, even if the caller gives up, and until the caller has the result.
-        let done = blocking(move || (read(&kv, credentials.borrowed()), permit)).await;
-        let (result, _permit) = done.map_err(|_| status::stopped())?;
-        result
+        let read = move || read(&kv, credentials.borrowed());
+        apart(self.0.long_reads.clone(), origin.account().cloned(), read).await
     }
 
     /// Looks for faults in a request. As in etcd, this comes after the check of the quota.
@@ -126,7 +116,7 @@ impl Kv {
             member.read_index().await?;
         }
         let is_long = member.published().store.is_long(&request);
-        let seen = if is_long {
+        let seen = if is_long && self.0.permit(&who, Asked::Range(&request)).is_ok() {
             let read = move |kv: &Kv, credentials: Credentials<&str>| {
                 kv.read_range(&request, &who, || credentials, true)
             };
@@ -195,7 +185,9 @@ impl Kv {
             Some(Op::RequestRange(range)) => member.published().store.is_long(range),
             _ => false,
         };
-        if request.success.iter().chain(&request.failure).any(is_long) {
+        if request.success.iter().chain(&request.failure).any(is_long)
+            && self.0.permit(&who, Asked::Txn(&request)).is_ok()
+        {
             let read = move |kv: &Kv, credentials: Credentials<&str>| {
                 kv.read_txn(&request, &who, || credentials, started)
             };
@@ -554,7 +546,7 @@ mod tests {
     use crate::transport::access::tests::door;
     use crate::transport::member::tests::silent_over;
 
-    /// The keys `0000` to `1000`, which are one more than a short read gathers.
+    /// The keys `0000` to `1000`, which are one more than a short read has.
     fn many_keys() -> Machine {
         let members = Membership::new(ClusterId(1), MemberId(1), 1);
         let mut machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
@@ -585,8 +577,9 @@ mod tests {
             for (request, is_long, pairs) in [
                 (with(|_| ()), true, 1001),
                 (with(|r| r.limit = 1001), true, 1001),
-                (with(|r| (r.limit, r.sort_order) = (1, SortOrder::Descend as i32)), true, 1),
-                (with(|r| (r.limit, r.min_mod_revision) = (1, 5)), true, 1),
+                (with(|r| (r.limit, r.sort_target) = (1, SortTarget::Value as i32)), true, 1),
+                // The question of locks and elections.
+                (with(|r| (r.limit, r.sort_target) = (1, SortTarget::Create as i32)), false, 1),
                 (with(|r| r.limit = 1000), false, 1000),
                 (with(|r| r.key = "0001".into()), false, 1000),
                 (with(|r| (r.key, r.range_end) = ("0001".into(), Bytes::new())), false, 1),

@@ -4,6 +4,7 @@
 //! responses that the state machine makes. `direct.rs` answers the most frequent calls without the gRPC library's streams.
 //! `requests.rs` and `feed.rs` do the same for watches and keep-alives. `library.rs` has all other calls.
 
+mod apart;
 pub mod auth;
 mod call;
 pub mod cluster;
