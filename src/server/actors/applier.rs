@@ -163,8 +163,6 @@ pub struct Applier {
     /// Whether the NOSPACE alarm of this member is in force.
     own_nospace: bool,
 
-    /// Whether the committer has a batch.
-    committing: bool,
     /// The batches that the committer gets next. There are none while it is idle.
     cuts: VecDeque<Cut>,
     /// Whether a timer will cut the next batch.
@@ -210,7 +208,6 @@ impl Applier {
             own_nospace: false,
             compaction: None,
             compaction_floor: 0,
-            committing: false,
             cuts: VecDeque::new(),
             cut_due: false,
             batching: Batching::new(now),

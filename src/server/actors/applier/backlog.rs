@@ -50,6 +50,11 @@ impl Backlog {
 }
 
 impl Applier {
+    /// Whether the committer has a batch.
+    pub(super) fn is_committing(&self) -> bool {
+        self.backlog.commit.is_some()
+    }
+
     /// Applies the messages that wait, as far as the engine allows.
     pub(super) fn apply_held(&mut self, ctx: &mut Context<Self>) {
         if let Some(timer) = self.backlog.timer.take() {
@@ -60,11 +65,11 @@ impl Applier {
                 return self.backlog.held.clear();
             }
             // A snapshot may replace the engine only while no batch is written to it.
-            if self.committing && (next.snapshot.is_some() || self.overlay_is_full()) {
+            if self.is_committing() && (next.snapshot.is_some() || self.overlay_is_full()) {
                 return;
             }
             let (now, before) = (Instant::now(), self.machine.store.uncommitted_bytes());
-            if let Some(last) = self.backlog.applied.as_ref().filter(|_| self.committing) {
+            if let Some(last) = self.backlog.applied.as_ref().filter(|_| self.is_committing()) {
                 let end = last.at + self.backlog.brake.pause(last.bytes, before);
                 if now < end {
                     self.backlog.timer = Some(ctx.run_later(end - now, Self::apply_held));

@@ -116,7 +116,7 @@ impl Applier {
         self.metrics.overlay_writes.set(self.machine.store.now().uncommitted() as f64);
         let due = self.durable_wanted || !self.flushes.is_empty();
         let is_long = self.machine.store.pending_bytes() >= BATCH_BYTES;
-        if (self.committing && !is_long) || !(dirty || due) {
+        if (self.is_committing() && !is_long) || !(dirty || due) {
             return;
         }
         if is_long || waiting >= self.options.batch_limit || due {
@@ -125,7 +125,7 @@ impl Applier {
             self.cut_due = true;
             ctx.run_later(self.options.batch_interval, |this, ctx| {
                 this.cut_due = false;
-                if !this.committing && this.machine.waiting().1 {
+                if !this.is_committing() && this.machine.waiting().1 {
                     this.cut(ctx);
                 }
             });
@@ -177,7 +177,7 @@ impl Applier {
         let engine = now.engine.clone();
         let commit = Commit { engine, batch, index, durability };
         self.cuts.push_back(Cut { commit, waits, deletes, bytes });
-        if !self.committing {
+        if !self.is_committing() {
             self.commit_next();
         }
         // Readers still find these changes in the published state.
@@ -186,9 +186,7 @@ impl Applier {
 
     /// Sends the next batch to the committer, which has none.
     fn commit_next(&mut self) {
-        let next = self.cuts.pop_front();
-        self.committing = next.is_some();
-        let Some(Cut { commit, waits, bytes, .. }) = next else { return };
+        let Some(Cut { commit, waits, bytes, .. }) = self.cuts.pop_front() else { return };
         self.backlog.commit_begins(bytes);
         if let Some(v2) = &waits.v2 {
             self.links.shared.note_v2(commit.index, v2.clone());
@@ -202,7 +200,7 @@ impl Applier {
     pub(super) fn deletes_are_full(&self) -> bool {
         let cut: usize = self.cuts.iter().map(|cut| cut.deletes).sum();
         let deletes = cut + self.machine.waiting().0 - self.machine.store.pending();
-        self.committing && deletes >= OVERLAY_BATCHES * self.options.batch_limit
+        self.is_committing() && deletes >= OVERLAY_BATCHES * self.options.batch_limit
     }
 }
 
@@ -249,7 +247,7 @@ impl Handler<Checkpoint> for Applier {
     fn handle(&mut self, Checkpoint(reply): Checkpoint, ctx: &mut Self::Context) {
         self.checkpoints.push(reply);
         self.durable_wanted = true;
-        if !self.committing {
+        if !self.is_committing() {
             self.cut(ctx);
         }
     }
@@ -260,7 +258,7 @@ impl Handler<Flush> for Applier {
 
     fn handle(&mut self, Flush(reply): Flush, ctx: &mut Self::Context) {
         self.flushes.push(reply);
-        if !self.committing {
+        if !self.is_committing() {
             self.cut(ctx);
         }
     }
