@@ -256,8 +256,8 @@ impl Cluster {
     /// Starts member `node` without waiting for it.
     pub fn run(&mut self, node: Node) {
         assert!(self.members[node].process.is_none(), "member {node} runs");
-        let process = Process::spawn(self.command(node), &self.members[node].log());
-        self.net.runs(node, Some(process.id()));
+        let (command, log) = (self.command(node), self.members[node].log());
+        let process = self.net.starts(node, || Process::spawn(command, &log), Process::id);
         self.members[node].process = Some(process);
     }
 
@@ -288,7 +288,7 @@ impl Cluster {
     }
 
     fn gone(&mut self, node: Node) {
-        self.net.runs(node, None);
+        self.net.ended(node);
         self.members[node].process = None;
         self.members[node].paused = false;
     }

@@ -108,11 +108,18 @@ impl Net {
         address
     }
 
-    /// Notes that member `node` runs as process `id`, or not at all with `None`.
-    pub fn runs(&self, node: Node, id: Option<u32>) {
+    /// Starts the process of member `node`. New connections wait meanwhile: the process may dial before its ID is known
+    /// here, and would be taken for a stranger.
+    pub fn starts<P>(&self, node: Node, start: impl FnOnce() -> P, id: fn(&P) -> u32) -> P {
         let mut processes = self.state.processes.write().unwrap();
-        processes.retain(|_, of| *of != node);
-        processes.extend(id.map(|id| (id, node)));
+        let process = start();
+        processes.insert(id(&process), node);
+        process
+    }
+
+    /// Notes that the process of member `node` has ended.
+    pub fn ended(&self, node: Node) {
+        self.state.processes.write().unwrap().retain(|_, of| *of != node);
     }
 
     /// Lets process `id` reach the members' peer URLs, though it is no member.
@@ -368,7 +375,7 @@ mod tests {
 
     /// Both ends of a connection from this process, which acts as member 0, to member 1.
     async fn connected(net: &Net) -> (TcpStream, TcpStream) {
-        net.runs(0, Some(std::process::id()));
+        net.starts(0, std::process::id, |id| *id);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxy = net.proxy(1, listener.local_addr().unwrap());
         let dialler = TcpStream::connect(proxy).await.unwrap();
@@ -433,5 +440,21 @@ mod tests {
         let mut guest = TcpStream::connect(proxy).await.unwrap();
         let (mut member, _) = listener.accept().await.unwrap();
         pass(&mut guest, &mut member, b"there").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_member_may_dial_before_its_start_has_returned() {
+        let net = Net::new(4);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = net.proxy(1, listener.local_addr().unwrap());
+        let start = || {
+            let early = std::net::TcpStream::connect(proxy).unwrap();
+            // The proxy has time to turn it away.
+            std::thread::sleep(Duration::from_millis(200));
+            early
+        };
+        let _early = net.starts(0, start, |_| std::process::id());
+        let accepted = tokio::time::timeout(super::super::PATIENCE, listener.accept()).await;
+        assert!(accepted.is_ok(), "the connection has not reached the member");
     }
 }
