@@ -625,6 +625,14 @@ macro_rules! request_kinds {
             /// Every kind, in the order of declaration.
             pub const ALL: &[RequestKind] = &[$(RequestKind::$kind,)*];
 
+            /// The kind of the log entry whose request has this name.
+            pub fn of(name: &str) -> Self {
+                match name {
+                    $(stringify!($kind) => RequestKind::$kind,)*
+                    _ => RequestKind::Unknown,
+                }
+            }
+
             /// The label `type` of `etcd_server_request_duration_seconds`.
             pub const fn request_type(self) -> &'static str {
                 match self {
@@ -648,12 +656,6 @@ request_kinds! {
 }
 
 impl RequestKind {
-    /// The kind of the log entry whose request has this name.
-    pub fn of(name: &str) -> Self {
-        let named = |kind: &&RequestKind| kind.request_type() == name;
-        Self::ALL.iter().find(named).copied().unwrap_or(RequestKind::Unknown)
-    }
-
     /// The label `op` of `etcd_server_apply_duration_seconds`: there etcd writes `unknown` small,
     /// and has no name for AuthStatus.
     pub const fn apply_op(self) -> &'static str {

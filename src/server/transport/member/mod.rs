@@ -13,6 +13,7 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 mod v2;
+mod waiting;
 mod watch;
 
 use std::sync::Arc;

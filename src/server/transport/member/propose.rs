@@ -6,23 +6,22 @@
 //! would not look there by itself. The answers come back in the same way: see actors/inbox.rs.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Poll, Waker};
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use futures_util::future::Either;
 use quorate_proto::etcdserverpb as pb;
 use smallvec::SmallVec;
-use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Member;
+use super::waiting::{Ticket, Waiting};
 use crate::actors::inbox::{Inbox, Waiter};
 use crate::actors::lease::{Renewals, Renewed, renew_now};
 use crate::actors::raft::{AwaitApplied, Requests};
@@ -66,8 +65,8 @@ struct Turn {
     has_timer: bool,
     /// Whether there were requests since the timer's last look.
     is_used: bool,
-    /// The callers who wait for the result of a proposal since then, by its ID.
-    waiting: BTreeMap<u64, Waker>,
+    /// The callers who wait for the result of a proposal since then.
+    waiting: Waiting,
 }
 
 impl Turn {
@@ -81,7 +80,7 @@ impl Turn {
             flush_due: false,
             has_timer: false,
             is_used: false,
-            waiting: BTreeMap::new(),
+            waiting: Waiting::default(),
         }
     }
 
@@ -93,41 +92,19 @@ impl Turn {
 /// Counts a proposal until it is answered or its caller drops it: a client that cancels drops the call.
 struct Pending<'m> {
     member: &'m Member,
-    id: u64,
     bytes: usize,
 }
 
 impl<'m> Pending<'m> {
     /// `None` if too much waits already. A proposal that waits alone may have any size.
-    fn new(member: &'m Member, id: u64, bytes: usize) -> Option<Self> {
+    fn new(member: &'m Member, bytes: usize) -> Option<Self> {
         let before = member.proposed_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before > 0 && before + bytes > PROPOSED_BYTES_MAX {
             member.proposed_bytes.fetch_sub(bytes, Ordering::Relaxed);
             return None;
         }
         member.metrics.proposals_pending.increment(1.0);
-        Some(Pending { member, id, bytes })
-    }
-
-    /// Waits for the answer until the thread's timer has looked, see [`Member::keep_timer`]. Then this answers `None`.
-    async fn early<T>(&self, answer: &mut oneshot::Receiver<T>) -> Option<Result<T, RecvError>> {
-        let mut is_noted = false;
-        poll_fn(|cx| {
-            if let Poll::Ready(answer) = Pin::new(&mut *answer).poll(cx) {
-                return Poll::Ready(Some(answer));
-            }
-            let is_late = self.member.with_turn(|turn| {
-                let has_looked = is_noted && !turn.waiting.contains_key(&self.id);
-                let is_late = has_looked || !turn.has_timer;
-                if !is_late {
-                    turn.waiting.insert(self.id, cx.waker().clone());
-                }
-                is_late
-            });
-            is_noted = true;
-            if is_late { Poll::Ready(None) } else { Poll::Pending }
-        })
-        .await
+        Some(Pending { member, bytes })
     }
 }
 
@@ -135,47 +112,87 @@ impl Drop for Pending<'_> {
     fn drop(&mut self) {
         self.member.proposed_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         self.member.metrics.proposals_pending.decrement(1.0);
+    }
+}
+
+/// A command that waits for its result.
+pub(super) struct Proposed<'m> {
+    pending: Pending<'m>,
+    answer: oneshot::Receiver<Answer>,
+    followed: Option<Followed<'m>>,
+    kind: RequestKind,
+    started: Instant,
+    timer: Timer,
+}
+
+/// What ends the wait for an answer, see [`Member::keep_timer`].
+enum Timer {
+    NotYet,
+    OfThread(Ticket),
+    Own(Pin<Box<Sleep>>),
+}
+
+impl Proposed<'_> {
+    /// Ready when the time for the answer is over.
+    fn poll_timeout(&mut self, cx: &mut std::task::Context<'_>) -> Poll<()> {
+        if let Timer::Own(timer) = &mut self.timer {
+            return timer.as_mut().poll(cx);
+        }
+        let member = self.pending.member;
+        let ticket = member.with_turn(|turn| match self.timer {
+            Timer::OfThread(ticket) => turn.waiting.renew(ticket, cx.waker()).then_some(ticket),
+            _ => turn.has_timer.then(|| turn.waiting.add(cx.waker().clone())),
+        });
+        if let Some(ticket) = ticket {
+            self.timer = Timer::OfThread(ticket);
+            return Poll::Pending;
+        }
+        self.timer =
+            Timer::Own(Box::pin(sleep_until(self.started + member.limits.request_timeout)));
+        self.poll_timeout(cx)
+    }
+}
+
+impl Drop for Proposed<'_> {
+    fn drop(&mut self) {
+        let Timer::OfThread(ticket) = self.timer else { return };
         let forget = |turns: &RefCell<Turns>| {
             let mut turns = turns.borrow_mut();
-            let turn = turns.iter_mut().find(|(of, _)| *of == self.member.number);
-            turn.and_then(|(_, turn)| turn.waiting.remove(&self.id))
+            let turn = turns.iter_mut().find(|(of, _)| *of == self.pending.member.number);
+            turn.and_then(|(_, turn)| turn.waiting.remove(ticket))
         };
         // A thread that ends has dropped its turns already.
         TURNS.try_with(forget).ok();
     }
 }
 
-/// A command that waits for its result.
-struct Proposed<'m> {
-    pending: Pending<'m>,
-    answer: oneshot::Receiver<Answer>,
-    followed: Option<Followed<'m>>,
-    kind: RequestKind,
-    started: Instant,
+impl Future for Proposed<'_> {
+    type Output = Answer;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<Answer> {
+        let member = self.pending.member;
+        let result = match Pin::new(&mut self.answer).poll(cx) {
+            Poll::Ready(answer) => answer.unwrap_or(Err(RequestError::Stopped)),
+            Poll::Pending => {
+                ready!(self.poll_timeout(cx));
+                member.metrics.proposals_failed.increment(1);
+                Err(member.silence(self.started))
+            }
+        };
+        if let Some(followed) = self.followed.take() {
+            followed.arrived();
+        }
+        member.metrics.request_seconds(self.kind, result.is_ok()).record(self.started.elapsed());
+        Poll::Ready(result)
+    }
 }
 
 /// The result of a command that was proposed, or the reason why it was not.
-async fn answer(proposed: Result<Proposed<'_>, RequestError>) -> Result<Answered, RequestError> {
-    let Proposed { pending, mut answer, followed, kind, started } = proposed?;
-    let member = pending.member;
-    let answer = match pending.early(&mut answer).await {
-        Some(answer) => Ok(answer),
-        None => tokio::time::timeout_at(started + member.limits.request_timeout, answer).await,
-    };
-    drop(pending);
-    if let Some(followed) = followed {
-        followed.arrived();
+fn answer(proposed: Result<Proposed<'_>, RequestError>) -> impl Future<Output = Answer> {
+    match proposed {
+        Ok(proposed) => Either::Left(proposed),
+        Err(refusal) => Either::Right(std::future::ready(Err(refusal))),
     }
-    let result = match answer {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => Err(RequestError::Stopped),
-        Err(_) => {
-            member.metrics.proposals_failed.increment(1);
-            Err(member.silence(started))
-        }
-    };
-    member.metrics.request_seconds(kind, result.is_ok()).record(started.elapsed());
-    result
 }
 
 /// Starts the task that hands the gathered requests of this thread over. A task for each turn would cost more than that.
@@ -249,16 +266,18 @@ impl Member {
             let mut goes_on = true;
             while goes_on {
                 tokio::time::sleep(period).await;
-                let mut waiting = BTreeMap::new();
+                let mut waiting = Vec::new();
                 goes_on = TURNS.with_borrow_mut(|turns| {
                     let turn = turns.iter_mut().find(|(of, _)| *of == number);
                     turn.is_some_and(|(_, turn)| {
-                        waiting = std::mem::take(&mut turn.waiting);
+                        waiting = turn.waiting.take();
                         turn.has_timer = std::mem::replace(&mut turn.is_used, false);
                         turn.has_timer
                     })
                 });
-                waiting.into_values().for_each(Waker::wake);
+                for caller in waiting {
+                    caller.wake();
+                }
             }
         });
     }
@@ -380,7 +399,7 @@ impl Member {
 
     /// Proposes a command. This is no part of the future that waits for the answer: each function on the way to it would
     /// keep room for the command.
-    fn begin(
+    pub(super) fn begin(
         self: &Arc<Self>,
         caller: Caller,
         request: Command,
@@ -402,13 +421,13 @@ impl Member {
             return Err(RequestError::TooLarge);
         }
         let (reply, answer) = oneshot::channel();
-        let pending = Pending::new(self, id, data.len()).ok_or(RequestError::TooManyRequests)?;
+        let pending = Pending::new(self, data.len()).ok_or(RequestError::TooManyRequests)?;
         let followed = self.shared.tracer.as_ref().and_then(|tracer| tracer.follow(id));
         self.gather(|turn| {
             let reply = Waiter::at(turn.inbox, reply);
             turn.proposals.push(Proposal { id, data, reply });
         });
-        Ok(Proposed { pending, answer, followed, kind, started })
+        Ok(Proposed { pending, answer, followed, kind, started, timer: Timer::NotYet })
     }
 
     /// Why a command that was proposed at `started` got no answer.
