@@ -149,7 +149,7 @@ impl Logged {
     pub fn encode(&self) -> Bytes {
         if let Command::V2(request) = &self.command {
             // Such a request has no header, and its own field for the ID.
-            return request.encode_as(self.id);
+            return request.encode_as(self.id, &mut BytesMut::new());
         }
         let header = self.header();
         let body_len = self.command.body_len();
@@ -337,19 +337,32 @@ pub(crate) struct V2Attributes {
 impl V2Request {
     /// The request of the v2 API in an entry's data, if it is one.
     pub fn of(data: &Bytes) -> Option<Self> {
-        // Its first fields are an ID, which other requests have in their header, and a word.
-        const ID: u8 = 1 << 3;
-        const METHOD: u8 = (2 << 3) | 2;
-        let mut rest = &data[..];
-        if rest.first() == Some(&ID) {
-            rest.advance(1);
-            decode_varint(&mut rest).ok()?;
-        }
-        if rest.first() != Some(&METHOD) {
-            return None;
-        }
+        V2Request::from_method(data)?;
         let request = V2Request::decode(data.clone()).ok()?;
         matches!(&*request.method, V2_PUT | "POST" | "DELETE" | "QGET" | "SYNC").then_some(request)
+    }
+
+    /// An entry's data from the length of the method on, if it begins like a request of the v2 API: with an ID, which other
+    /// requests have in their header, and a word.
+    fn from_method(mut data: &[u8]) -> Option<&[u8]> {
+        const ID: u8 = 1 << 3;
+        const METHOD: u8 = (2 << 3) | 2;
+        if data.first() == Some(&ID) {
+            data.advance(1);
+            decode_varint(&mut data).ok()?;
+        }
+        data.strip_prefix(&[METHOD])
+    }
+
+    /// The path in an entry's data, if it is a request of the v2 API in the usual form. Nothing else is checked.
+    pub(crate) fn path_in(data: &[u8]) -> Option<&[u8]> {
+        const PATH: u8 = (3 << 3) | 2;
+        let field = |mut data| {
+            let length = decode_varint(&mut data).ok()?;
+            <[u8]>::split_at_checked(data, usize::try_from(length).ok()?)
+        };
+        let (_, rest) = field(V2Request::from_method(data)?)?;
+        field(rest.strip_prefix(&[PATH])?).map(|(path, _)| path)
     }
 
     /// Whether the data of an entry is a request that only members with the v2 API apply. All members apply the names
@@ -359,17 +372,17 @@ impl V2Request {
         matches!(logged, Some(Ok(Logged { command: Command::V2(_), .. })))
     }
 
-    /// The data of its entry, with another ID.
-    fn encode_as(&self, id: u64) -> Bytes {
+    /// The data of its entry, with another ID. It is cut from `room`, which is empty and grows if it has to.
+    pub fn encode_as(&self, id: u64, room: &mut BytesMut) -> Bytes {
         if self.id != 0 {
-            return V2Request { id: 0, ..self.clone() }.encode_as(id);
+            return V2Request { id: 0, ..self.clone() }.encode_as(id, room);
         }
         // The ID comes first.
         let own = V2Request { id, ..V2Request::default() };
-        let mut data = Vec::with_capacity(own.encoded_len() + self.encoded_len());
-        own.encode_raw(&mut data);
-        self.encode_raw(&mut data);
-        data.into()
+        room.reserve(own.encoded_len() + self.encoded_len());
+        own.encode_raw(room);
+        self.encode_raw(room);
+        room.split().freeze()
     }
 
     /// The request as the log has it. A name or URLs that a member publishes become the request of the v3 API that
@@ -557,6 +570,22 @@ mod tests {
         data.extend([0x28, 0, 0x32, 0, 0x38, 0, 0x48, 0, 0x50, 0, 0x58, 0, 0x60, 0, 0x68, 0]);
         data.extend([0x70, 0, 0x78, 0, 0x80, 0x01, 0]);
         data.into()
+    }
+
+    #[test]
+    fn entries_of_the_v2_api_lie_together_and_show_their_paths() {
+        let mut room = BytesMut::with_capacity(1000);
+        let request = V2Request::of(&v2("PUT", "/1/a", "x")).unwrap();
+        let [first, second] = [7, 8].map(|id| request.encode_as(id, &mut room));
+        assert_eq!(first, V2Request { id: 7, ..request }.encode_to_vec());
+        assert_eq!(first.as_ptr_range().end, second.as_ptr());
+        for data in [second, v2("DELETE", "/1/a", "")] {
+            assert_eq!(V2Request::path_in(&data), Some(&b"/1/a"[..]));
+            for end in 0..data.len() {
+                assert!(matches!(V2Request::path_in(&data[..end]), None | Some(b"/1/a")));
+            }
+        }
+        assert_eq!(V2Request::path_in(&Logged::new(1, put("k")).encode()), None);
     }
 
     #[test]

@@ -23,6 +23,16 @@ pub enum Reply {
 }
 
 impl Store {
+    /// Brings into the processor's cache what the requests in these entries of the log will read. The processor waits here
+    /// for all of it together.
+    pub fn fetch<'e>(&self, entries: impl Iterator<Item = &'e [u8]>) {
+        let paths: Vec<Path> = entries.map_while(V2Request::path_in).map(Path::new).collect();
+        if paths.len() > 1 {
+            self.tree.fetch(&paths);
+            self.history.fetch(paths.len());
+        }
+    }
+
     /// Applies a request of the log. All members must apply the same requests in the same order; `now` is this member's
     /// own time.
     ///

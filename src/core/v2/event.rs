@@ -195,34 +195,54 @@ impl Event {
 
     /// The event as clients see it, in a reply or a watch.
     pub fn to_json(&self) -> Vec<u8> {
-        let nodes = [Some(&self.node), self.prev_node.as_ref()].into_iter().flatten();
-        let bytes =
-            |node: &View| node.path.parts().len() + node.value.as_deref().map_or(0, <[u8]>::len);
-        // Enough if nothing has to be escaped.
-        let mut out = Vec::with_capacity(FRAME as usize + nodes.map(bytes).sum::<usize>());
-        self.write(&mut out, Names::Client);
-        out.push(b'\n');
+        let mut out = Vec::new();
+        self.write_json(&mut out);
         out
     }
 
-    /// The reply to a write with `noValueOnSuccess`: it has no nodes, unless the event is a deletion.
-    pub fn to_short_json(&self) -> Vec<u8> {
+    /// Writes what [`Event::to_json`] answers.
+    pub fn write_json(&self, out: &mut Vec<u8>) {
+        let bytes =
+            |node: &View| node.path.parts().len() + node.value.as_deref().map_or(0, <[u8]>::len);
+        // Enough if nothing has to be escaped.
+        out.reserve(FRAME as usize + self.nodes().map(bytes).sum::<usize>());
+        self.write(out, Names::Client);
+        out.push(b'\n');
+    }
+
+    /// Writes the reply to a write with `noValueOnSuccess`: it has no nodes, unless the event is a deletion.
+    pub fn write_short_json(&self, out: &mut Vec<u8>) {
         match self.action {
             Action::Set | Action::Create | Action::Update | Action::CompareAndSwap => {
-                format!("{{\"action\":\"{}\"}}\n", self.action.name()).into_bytes()
+                out.push(b'{');
+                json::text(out, "action", self.action.name().as_bytes());
+                json::close(out, b'}');
+                out.push(b'\n');
             }
-            _ => self.to_json(),
+            _ => self.write_json(out),
         }
+    }
+
+    /// Brings events that another thread has made into the processor's cache, all together.
+    pub fn fetch<'e>(events: impl Iterator<Item = &'e Event>) {
+        Value::fetch(events.flat_map(Event::values));
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = &Value> {
+        self.nodes().filter_map(|node| node.value.as_ref())
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &View> {
+        std::iter::once(&self.node).chain(&self.prev_node)
     }
 
     /// The bytes that the event takes in a snapshot, about.
     pub(super) fn text_bytes(&self) -> u64 {
-        let nodes = [Some(&self.node), self.prev_node.as_ref()].into_iter().flatten();
         let bytes = |node: &View| {
             let value = node.value.as_ref().map_or(0, Value::text_bytes);
             path::length(node.path.parts()) + value
         };
-        nodes.map(bytes).sum::<u64>() + FRAME
+        self.nodes().map(bytes).sum::<u64>() + FRAME
     }
 
     /// Writes the event; with whole names, as the history in a snapshot has it.

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
+use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::json;
@@ -49,7 +50,7 @@ impl Path {
 
     /// The path of a client's key: below `/1`, and no `..` leads out of there.
     pub fn of_client(key: &[u8]) -> Self {
-        Path::from_parts(&of_client(key))
+        Path::from_parts(&below(&[SEPARATOR, b'1'], key))
     }
 
     /// The node `name` in this directory. `name` is one part.
@@ -61,14 +62,12 @@ impl Path {
 
     /// The path with these bytes, as [`Path::parts`] gives them.
     pub(super) fn from_parts(parts: &[u8]) -> Self {
-        Path::short(parts).unwrap_or_else(|| Path(Held::Apart(parts.into())))
-    }
-
-    /// The same for bytes that fit in place.
-    pub(super) fn short(parts: &[u8]) -> Option<Self> {
         let mut bytes = [0; HERE_MAX];
-        bytes.get_mut(..parts.len())?.copy_from_slice(parts);
-        Some(Path(Held::Here { length: parts.len() as u8, bytes }))
+        let Some(used) = bytes.get_mut(..parts.len()) else {
+            return Path(Held::Apart(parts.into()));
+        };
+        used.copy_from_slice(parts);
+        Path(Held::Here { length: parts.len() as u8, bytes })
     }
 
     /// The bytes that order paths and find them.
@@ -86,6 +85,31 @@ impl Path {
         // Zeros stand behind a shorter path.
         let (first, last) = (bytes.first_chunk()?, bytes.last_chunk()?);
         Some((u128::from_be_bytes(*first), u128::from_be_bytes(*last), *length))
+    }
+
+    /// Whether the path has the first `count` bytes of `other`, which has so many.
+    pub(super) fn begins_like(&self, other: &Path, count: usize) -> bool {
+        let (Some((first, last, length)), Some(others)) = (self.numbers(), other.numbers()) else {
+            return self.parts().starts_with(&other.parts()[..count]);
+        };
+        let alike = |a: u128, b: u128| (a ^ b).leading_zeros() as usize / 8;
+        let alike = match first == others.0 {
+            true => HERE_MAX - size_of::<u128>() + alike(last, others.1),
+            false => alike(first, others.0),
+        };
+        count <= alike.min(length.into())
+    }
+
+    /// Four bytes from the byte `at` on as a number, with zeros behind the path's end.
+    pub(super) fn four_at(&self, at: usize) -> u32 {
+        let bytes = match &self.0 {
+            Held::Here { bytes, .. } => &bytes[at..],
+            Held::Apart(bytes) => &bytes[at..],
+        };
+        match bytes.first_chunk() {
+            Some(four) => u32::from_be_bytes(*four),
+            None => bytes.iter().zip([24, 16, 8]).map(|(byte, by)| u32::from(*byte) << by).sum(),
+        }
     }
 
     /// The root, and every further directory down to the node itself.
@@ -132,6 +156,17 @@ impl Path {
         if parts.is_empty() { b"/".to_vec() } else { text(parts) }
     }
 
+    /// Writes what [`Path::to_bytes`] answers.
+    pub fn write_bytes(&self, out: &mut BytesMut) {
+        let parts = self.parts();
+        if parts.is_empty() || parts.contains(&ESCAPE) {
+            return out.extend_from_slice(&self.to_bytes());
+        }
+        let begin = out.len();
+        out.extend_from_slice(parts);
+        out[begin..].iter_mut().filter(|byte| **byte == SEPARATOR).for_each(|byte| *byte = b'/');
+    }
+
     /// The path as a text, with bytes that are not UTF-8 replaced as etcd replaces them.
     pub fn text(&self) -> String {
         json::lossy(&self.to_bytes())
@@ -158,12 +193,14 @@ impl PartialEq for Path {
 impl Eq for Path {}
 
 impl PartialOrd for Path {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Path {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         // To compare texts takes a call, and a search compares many.
         match (self.numbers(), other.numbers()) {
@@ -186,11 +223,6 @@ pub(super) fn without_namespace(parts: &[u8]) -> &[u8] {
         [SEPARATOR, b'1', rest @ ..] if rest[0] == SEPARATOR => rest,
         all => all,
     }
-}
-
-/// The parts of [`Path::of_client`].
-pub(super) fn of_client(key: &[u8]) -> Parts {
-    below(&[SEPARATOR, b'1'], key)
 }
 
 fn below(directory: &[u8], text: &[u8]) -> Parts {
@@ -233,9 +265,11 @@ pub(super) fn name(parts: &[u8]) -> &[u8] {
     parent(parts).map_or(&[], |parent| &parts[parent.len() + 1..])
 }
 
-/// The first bytes behind everything below a directory.
-pub(super) fn end_of(directory: &[u8]) -> Vec<u8> {
-    [directory, &[SEPARATOR + 1]].concat()
+/// A bound above everything below a directory, and below all paths that follow. No node has it as its path.
+pub(super) fn end_of(directory: &[u8]) -> Path {
+    let mut parts = Parts::from_slice(directory);
+    parts.push(SEPARATOR + 1);
+    Path::from_parts(&parts)
 }
 
 /// Writes the text of some parts as JSON.
@@ -254,7 +288,8 @@ pub(super) fn write(out: &mut Vec<u8>, parts: &[u8]) {
 
 /// How many bytes [`write`] writes, give or take few.
 pub(super) fn length(parts: &[u8]) -> u64 {
-    if parts.iter().all(|byte| *byte == SEPARATOR || json::is_plain(*byte)) {
+    if parts.iter().fold(true, |plain, byte| plain & ((*byte == SEPARATOR) | json::is_plain(*byte)))
+    {
         parts.len() as u64 + 2
     } else {
         json::length(&text(parts))
@@ -323,6 +358,15 @@ mod tests {
     }
 
     #[test]
+    fn a_path_is_written_as_it_was_given() {
+        for text in ["/", "/a", "/a/b c", "/a\0/\u{1}b"] {
+            let mut out = BytesMut::from("\0");
+            Path::new(text).write_bytes(&mut out);
+            assert_eq!(out, format!("\0{text}"));
+        }
+    }
+
+    #[test]
     fn a_directory_is_followed_by_its_subtree() {
         let sorted =
             ["/", "/a", "/a/\0", "/a/\u{1}", "/a/b", "/a/b/c", "/a\0", "/a!", "/a.b", "/b"];
@@ -332,7 +376,7 @@ mod tests {
         let directory = Path::new("/a");
         let end = end_of(directory.parts());
         for path in &paths {
-            let between = path.parts() > directory.parts() && path.parts() < &end[..];
+            let between = *path > directory && *path < end;
             assert_eq!(path.is_below(directory.parts()), between, "{path:?}");
         }
     }

@@ -17,7 +17,7 @@ use super::path::{self, Parts, Path, push};
 use super::stats::Stats;
 use super::store::{Numbering, Store};
 use super::time::{Deadline, expire_time};
-use super::tree::{Filler, Node, Tree};
+use super::tree::{Node, Tree};
 use super::value::Value;
 use crate::bbolt::ReadAt;
 use crate::membership::Version;
@@ -370,7 +370,7 @@ fn read_file(reader: &mut Reader<'_>) -> Option<Node> {
 
 /// Reads the nodes without recursion: clients decide how deep they nest.
 fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverError> {
-    let mut nodes = Filler::default();
+    let mut tree = Tree::default();
     let mut path = Parts::new();
     let mut open = vec![Open::new(0)];
     let mut reader = text.reader();
@@ -392,7 +392,7 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 let above = path.len();
                 push(&mut path, name.as_bytes());
                 if let Some(file) = read_file(&mut reader) {
-                    nodes.put(Path::from_parts(&path), file);
+                    tree.put(Path::from_parts(&path), file);
                     path.truncate(above);
                     continue;
                 }
@@ -414,6 +414,8 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 // Only this tells a directory from a file.
                 "Children" if reader.eat(b'{') => {
                     (top.is_dir, top.in_node, top.first) = (true, false, true);
+                    // This keeps its place until its end: paths that ascend fill the pages of the map.
+                    tree.put(Path::from_parts(&path), Node::directory(0));
                 }
                 _ => {
                     reader.value()?;
@@ -425,14 +427,13 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 if !is_dir {
                     node.value = Some(value.unwrap_or_default());
                 }
-                nodes.put(Path::from_parts(&path), node);
+                tree.put(Path::from_parts(&path), node);
                 path.truncate(above);
             }
         }
     }
     let done = reader.done();
     text.pass(done);
-    let tree = nodes.finish();
     let has_root = tree.node(&Path::from_parts(&[])).is_some_and(Node::is_dir);
     if has_root { Ok(tree) } else { Err(RecoverError::Node { path: "/".to_owned() }) }
 }

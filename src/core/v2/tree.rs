@@ -1,16 +1,14 @@
 //! The nodes, in one persistent map: a clone shares them, costs the same whatever the size, and never changes.
 
-use std::collections::VecDeque;
 use std::fmt;
-use std::ops::Bound;
 use std::sync::{Arc, OnceLock};
 
 use fastrand::Rng;
-use imbl::OrdMap;
 
 use super::error::{Code, Error};
 use super::event::{self, Fields, Names, View};
 use super::json;
+use super::map::{Counted, Map};
 use super::path::{self, Path, end_of, parent};
 use super::time::{Deadline, Moment};
 use super::value::Value;
@@ -53,37 +51,43 @@ impl Node {
 #[derive(Debug)]
 struct Place {
     node: Node,
-    /// The node that came after `node`.
-    next: OnceLock<Arc<Node>>,
+    /// What came after `node`.
+    next: OnceLock<Arc<Place>>,
 }
 
 impl Place {
     /// An old node stays in memory beside the next one if its value has at most so many bytes.
     const OLD_BYTES_MAX: usize = 256;
-    /// One of so many writes changes the map in any case. The copy of the leaf leaves out its old nodes, so few files
-    /// have one.
+    /// In a tree with up to so many nodes, a file may have two old nodes. All of them together take 25 MB at most.
+    const SMALL_TREE: usize = 1 << 15;
+    /// In a larger tree it may have one, and one of so many writes changes the map in any case. The copy of the leaf leaves
+    /// out its old nodes, so few files have one.
     const WRITES: u8 = 6;
 
     fn new(node: Node) -> Self {
         Place { node, next: OnceLock::new() }
     }
 
+    /// This place and those that came after it.
+    fn all(&self) -> impl Iterator<Item = &Place> {
+        std::iter::successors(Some(self), |place| place.next.get().map(|next| &**next))
+    }
+
     /// The node in the tree at this index.
     fn at(&self, index: u64) -> &Node {
-        match self.next.get() {
-            Some(next) if next.modified <= index => next,
-            _ => &self.node,
-        }
+        let later = self.all().skip(1).map(|place| &place.node);
+        later.take_while(|node| node.modified <= index).last().unwrap_or(&self.node)
     }
 
     fn newest(&self) -> &Node {
         self.at(u64::MAX)
     }
 
-    /// Whether another node may go beside the one that is here.
-    fn has_room(&self) -> bool {
-        let old_bytes = self.node.value.as_ref().map_or(0, |value| value.len());
-        self.next.get().is_none() && old_bytes <= Self::OLD_BYTES_MAX
+    /// The newest place, if another node may go beside it. Then there are at most `olds` old nodes.
+    fn with_room(&self, olds: usize) -> Option<&Place> {
+        let newest = self.all().take(olds).find(|place| place.next.get().is_none())?;
+        let bytes = newest.node.value.as_ref().map_or(0, |value| value.len());
+        (bytes <= Self::OLD_BYTES_MAX).then_some(newest)
     }
 }
 
@@ -93,43 +97,9 @@ impl Clone for Place {
     }
 }
 
-/// Makes a tree of nodes that come in ascending order, or nearly so.
-///
-/// The map splits a full leaf in the middle. In plain order, every leaf would stay half empty, and a large tree would
-/// take a quarter more memory. So the second half of each leaf waits until the first halves of the next two have come: the
-/// leaf is split by then, and its second half fills it.
-#[derive(Default)]
-pub(super) struct Filler {
-    tree: Tree,
-    come: usize,
-    second_halves: VecDeque<(Path, Node)>,
-}
-
-impl Filler {
-    /// The nodes that a leaf of the map has room for.
-    const LEAF: usize = 16;
-
-    /// Adds a node.
-    pub fn put(&mut self, path: Path, node: Node) {
-        if self.come % Self::LEAF < Self::LEAF / 2 {
-            self.tree.put(path, node);
-        } else {
-            self.second_halves.push_back((path, node));
-        }
-        self.come += 1;
-        if self.second_halves.len() > Self::LEAF
-            && let Some((path, node)) = self.second_halves.pop_front()
-        {
-            self.tree.put(path, node);
-        }
-    }
-
-    /// The tree of all nodes, at index 0.
-    pub fn finish(mut self) -> Tree {
-        for (path, node) in self.second_halves {
-            self.tree.put(path, node);
-        }
-        self.tree
+impl Counted for Place {
+    fn owners(&self) -> usize {
+        self.newest().value.as_ref().map_or(0, Value::owners)
     }
 }
 
@@ -139,7 +109,7 @@ impl Filler {
 #[derive(Clone, Default)]
 pub struct Tree {
     /// A directory stands before everything in it.
-    nodes: OrdMap<Path, Place>,
+    nodes: Map<Place>,
     pub(super) index: u64,
     /// The sum of [`Node::text_bytes`].
     text_bytes: u64,
@@ -171,16 +141,24 @@ impl Tree {
 
     /// The tree of these nodes. The directory of every node has to be among them.
     pub(super) fn of(nodes: impl IntoIterator<Item = (Path, Node)>, index: u64) -> Self {
-        let mut filler = Filler::default();
+        let mut tree = Tree { index, ..Tree::default() };
         for (path, node) in nodes {
-            filler.put(path, node);
+            tree.put(path, node);
         }
-        Tree { index, ..filler.finish() }
+        tree
     }
 
     /// Every node, a directory before what is in it.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (&Path, &Node)> {
-        self.nodes.iter().map(move |(path, place)| (path, place.at(self.index)))
+        self.nodes_from(&Path::from_parts(&[]))
+    }
+
+    /// The same from a path on, which need not have a node.
+    fn nodes_from<'t>(
+        &'t self,
+        first: &Path,
+    ) -> impl Iterator<Item = (&'t Path, &'t Node)> + use<'t> {
+        self.nodes.from(first).map(move |(path, place)| (path, place.at(self.index)))
     }
 
     /// The node at a path.
@@ -190,7 +168,7 @@ impl Tree {
 
     /// The node at the path with these parts.
     fn node_of(&self, parts: &[u8]) -> Option<&Node> {
-        self.nodes.get(parts).map(|place| place.at(self.index))
+        self.node(&Path::from_parts(parts))
     }
 
     /// Puts a node at a path. It replaces the node that is there.
@@ -206,19 +184,18 @@ impl Tree {
     /// index yet.
     pub(super) fn replace(&mut self, path: &Path, node: Node) {
         // A directory may keep its modified index. Earlier trees would then see the new node.
-        // Chance decides, because clients write their keys in turn: exactly each sixth write could always miss a leaf.
-        let goes_beside = !self.is_alone
-            && node.modified == self.index
-            && Rng::with_seed(self.index).u8(..Place::WRITES) > 0;
-        let place = match goes_beside {
-            true => self.nodes.get(path).filter(|place| place.has_room()),
-            false => None,
+        let olds = match () {
+            () if self.is_alone || node.modified != self.index => None,
+            () if self.nodes.len() <= Place::SMALL_TREE => Some(2),
+            // Chance decides, because clients write their keys in turn: exactly each sixth write could always miss a leaf.
+            () => (Rng::with_seed(self.index).u8(..Place::WRITES) > 0).then_some(1),
         };
+        let place = olds.and_then(|olds| self.nodes.get(path)?.with_room(olds));
         let Some(place) = place else { return self.put(path.clone(), node) };
-        let of_path = path::length(path.parts());
-        self.text_bytes += node.text_bytes(of_path);
-        self.text_bytes -= place.node.text_bytes(of_path);
-        place.next.set(Arc::new(node)).expect("the place has taken no other node");
+        // The path takes the same in both.
+        self.text_bytes += node.text_bytes(0);
+        self.text_bytes -= place.node.text_bytes(0);
+        place.next.set(Arc::new(Place::new(node))).expect("the place has taken no other node");
     }
 
     /// Removes the node at a path, if there is one.
@@ -255,12 +232,12 @@ impl Tree {
     }
 
     fn goes_beyond(&self, parts: &[u8]) -> bool {
-        self.nodes.get_max().is_some_and(|(path, _)| path.parts() > parts)
+        self.nodes.last().is_some_and(|path| path.parts() > parts)
     }
 
     /// How many nodes clients have in the tree.
     pub fn used(&self) -> usize {
-        self.nodes.iter().filter(|(path, _)| path.parts() > Path::new("/1").parts()).count()
+        self.nodes().filter(|(path, _)| path.parts() > Path::new("/1").parts()).count()
     }
 
     /// The node at `path`, and what is in it if it is a directory.
@@ -274,34 +251,24 @@ impl Tree {
         Ok(Listing { tree: self.clone(), node, recursive, now })
     }
 
-    /// The body of the reply to a get of a file; `None` if the path is no file.
-    ///
-    /// `now` is the time that the remaining TTL is counted from.
-    pub fn file_to_json(&self, path: &Path, now: Moment) -> Option<Vec<u8>> {
-        let mut out = Vec::new();
-        self.write_file(path.parts(), now, &mut out).then_some(out)
+    /// The file at a path, if that is one.
+    pub fn file<'t>(&'t self, path: &'t Path) -> Option<File<'t>> {
+        File::new(path, self.node(path)?)
     }
 
-    /// Writes what [`Tree::file_to_json`] answers for the path of a client's key. The answer is `false` if that is no file.
-    pub fn write_file_of_client(&self, key: &[u8], now: Moment, out: &mut Vec<u8>) -> bool {
-        self.write_file(&path::of_client(key), now, out)
+    /// As [`Tree::file`] for each path. It takes less time, because the processor waits for the memory of all together.
+    pub fn files<'t>(&'t self, paths: &'t [Path]) -> Vec<Option<File<'t>>> {
+        let places = paths.iter().zip(self.nodes.get_all(paths));
+        let files: Vec<_> =
+            places.map(|(path, place)| File::new(path, place?.at(self.index))).collect();
+        Value::fetch(files.iter().flatten().filter_map(|file| file.node.value.as_ref()));
+        files
     }
 
-    fn write_file(&self, parts: &[u8], now: Moment, out: &mut Vec<u8>) -> bool {
-        // The names of the fields, the indexes and a time.
-        const FRAME: usize = 150;
-        // Paths in place are compared without a call for each.
-        let node = match Path::short(parts) {
-            Some(path) => self.node(&path),
-            None => self.node_of(parts),
-        };
-        let Some(node) = node else { return false };
-        let Some(value) = &node.value else { return false };
-        out.reserve(FRAME + parts.len() + value.len());
-        out.extend_from_slice(GET);
-        Fields::new(parts, node, now).write(out, Names::Client);
-        out.extend_from_slice(b"}\n");
-        true
+    /// Brings into the processor's cache what writes to these paths will read.
+    pub(super) fn fetch(&self, paths: &[Path]) {
+        let places = self.nodes.get_all(paths).into_iter().flatten();
+        std::hint::black_box(places.map(Place::owners).fold(0, usize::wrapping_add));
     }
 
     /// A refusal at the tree's index.
@@ -318,7 +285,7 @@ impl Tree {
         let stops = |level: &&[u8]| self.node_of(level).is_none_or(|node| !node.is_dir());
         let level = path.levels().find(stops).expect("the path itself is missing");
         let code =
-            if self.nodes.contains_key(level) { Code::NotADirectory } else { Code::KeyNotFound };
+            if self.node_of(level).is_some() { Code::NotADirectory } else { Code::KeyNotFound };
         Err(self.refuse(code, Path::from_parts(level).text()))
     }
 
@@ -344,8 +311,8 @@ impl Tree {
 
     /// The node at `path` and everything below it, in order.
     pub(super) fn subtree(&self, path: &Path) -> impl Iterator<Item = (&Path, &Node)> {
-        let range = self.nodes.range::<_, [u8]>(between(path.parts(), &end_of(path.parts())));
-        range.map(move |(path, place)| (path, place.at(self.index)))
+        let end = end_of(path.parts());
+        self.nodes_from(path).take_while(move |(path, _)| **path < end)
     }
 
     /// Whether nothing is in a directory, not even a hidden node.
@@ -354,12 +321,32 @@ impl Tree {
     }
 }
 
-fn between<'a>(from: &'a [u8], end: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
-    (Bound::Included(from), Bound::Excluded(end))
-}
-
 /// The begin of the body of the reply to a get.
 const GET: &[u8] = br#"{"action":"get","node":"#;
+
+/// A file that a get has found.
+#[derive(Clone, Copy)]
+pub struct File<'t> {
+    path: &'t Path,
+    node: &'t Node,
+}
+
+impl<'t> File<'t> {
+    fn new(path: &'t Path, node: &'t Node) -> Option<Self> {
+        (!node.is_dir()).then_some(File { path, node })
+    }
+
+    /// Writes the body of the HTTP response. `now` is the time that the remaining TTL is counted from.
+    pub fn write_json(self, now: Moment, out: &mut Vec<u8>) {
+        // The names of the fields, the indexes and a time.
+        const FRAME: usize = 150;
+        let (parts, value) = (self.path.parts(), self.node.value.as_deref());
+        out.reserve(FRAME + parts.len() + value.map_or(0, <[u8]>::len));
+        out.extend_from_slice(GET);
+        Fields::new(parts, self.node, now).write(out, Names::Client);
+        out.extend_from_slice(b"}\n");
+    }
+}
 
 /// The reply to a get. It holds the tree as it was, so that its text can be made later and elsewhere.
 #[derive(Clone, PartialEq, Debug)]
@@ -386,16 +373,15 @@ impl Listing {
     pub fn nodes(&self) -> impl Iterator<Item = View> {
         let top = &self.node.path;
         let end = end_of(top.parts());
-        let mut rest = self.tree.nodes.range::<_, [u8]>(between(top.parts(), &end));
+        let mut rest = self.tree.nodes_from(top);
         // The first is the directory itself.
         rest.next();
         let mut left_out: Option<&Path> = None;
         std::iter::from_fn(move || {
             loop {
-                let (path, place) = rest.next()?;
-                let node = place.at(self.tree.index);
+                let (path, node) = rest.next().filter(|(path, _)| **path < end)?;
                 if let Some(above) = left_out.take().filter(|above| path.is_below(above.parts())) {
-                    rest = self.tree.nodes.range::<_, [u8]>(between(&end_of(above.parts()), &end));
+                    rest = self.tree.nodes_from(&end_of(above.parts()));
                     continue;
                 }
                 let hidden = path.is_hidden();
@@ -489,16 +475,24 @@ mod tests {
     }
 
     #[test]
+    fn a_leaf_fits_a_size_of_the_allocator() {
+        // The next size is 1792 bytes, which costs each key some 30 bytes more.
+        const { assert!(Map::<Place>::LEAF_BYTES <= 1536) };
+    }
+
+    #[test]
     fn a_file_that_is_written_again_seldom_costs_a_copy() {
-        let mut store = Store::new();
-        (0..1000).for_each(|name| set(&mut store, name, "old"));
-        let mut copies = 0;
-        for name in 0..1000 {
-            let reader = store.tree().clone();
-            set(&mut store, name, "new");
-            copies += usize::from(!store.tree().nodes.ptr_eq(&reader.nodes));
+        // In a large tree some have to: they free the old nodes.
+        for (files, expected) in [(1000, 50..150), (Place::SMALL_TREE, 300..750)] {
+            let mut store = Store::new();
+            (0..files).for_each(|name| set(&mut store, name, "old"));
+            let mut copies = 0;
+            for name in 0..3000 {
+                let reader = store.tree().clone();
+                set(&mut store, name % files, "new");
+                copies += usize::from(!store.tree().nodes.is_same(&reader.nodes));
+            }
+            assert!(expected.contains(&copies), "{copies} copies with {files} files");
         }
-        // Some have to be: they free the old nodes.
-        assert!((100..250).contains(&copies), "{copies} copies");
     }
 }

@@ -18,6 +18,23 @@ impl Value {
         self.0[0] != 0
     }
 
+    /// How many clones share the bytes.
+    pub(super) fn owners(&self) -> usize {
+        Arc::strong_count(&self.0)
+    }
+
+    /// Brings the begins of values into the processor's cache. They lie scattered in memory. The processor waits here for
+    /// all of them together, and their copies would wait for one after the other.
+    pub(super) fn fetch<'v>(values: impl Iterator<Item = &'v Value>) {
+        let mut sum = 0;
+        for Value(bytes) in values {
+            for line in bytes.chunks(64).take(8) {
+                sum ^= line[0];
+            }
+        }
+        std::hint::black_box(sum);
+    }
+
     /// Writes a field of JSON with this value.
     pub(super) fn write(&self, out: &mut Vec<u8>, field: &str) {
         if !self.is_plain() {

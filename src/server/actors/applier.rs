@@ -119,6 +119,9 @@ pub struct Options {
 /// The time between the removal of this member and its stop.
 const REMOVED_STOPS_AFTER: Duration = Duration::from_secs(1);
 
+/// The entries whose keys of the v2 API are fetched into the processor's cache together.
+const FETCHED: usize = 32;
+
 /// Callers by the IDs of their requests.
 type Waiters = HashMap<u64, Waiter<Answer>, BuildHasherDefault<FxHasher>>;
 
@@ -249,7 +252,11 @@ impl Applier {
         let mut changes = Vec::new();
         let mut begun = None;
         self.machine.now = shared.moment();
-        for entry in &apply.entries {
+        for (at, entry) in apply.entries.iter().enumerate() {
+            if at % FETCHED == 0 {
+                let next = apply.entries[at..].iter().take(FETCHED);
+                self.machine.v2.fetch(next.map(|entry| &entry.data[..]));
+            }
             match entry.r#type() {
                 raftpb::EntryType::EntryNormal => failpoint!("beforeApplyOneEntryNormal"),
                 _ => failpoint!("beforeApplyOneConfChange"),

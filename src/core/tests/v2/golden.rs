@@ -158,7 +158,9 @@ fn replies_can_be_short() {
     for (method, parameters, body, has_created) in cases {
         let reply = store.apply(&request(method, "/a", parameters, NOW), NOW);
         let Ok(Reply::Event(event)) = reply else { panic!("{method} is done") };
-        let short = String::from_utf8(event.to_short_json()).unwrap();
+        let mut short = Vec::new();
+        event.write_short_json(&mut short);
+        let short = String::from_utf8(short).unwrap();
         if body.is_empty() {
             assert_eq!(short.as_bytes(), event.to_json());
         } else {

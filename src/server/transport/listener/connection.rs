@@ -303,18 +303,17 @@ fn answer_all(
     builder: &auto::Builder<ThisThread>,
     rules: &Rules,
     streams_max: u32,
-    mut stream: Stream,
+    stream: Stream,
     connection: Connection,
     leaves: &Cell<bool>,
 ) -> impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> {
     let patience = Patience { first: HANDSHAKE_TIMEOUT, next: HEADER_TIMEOUT };
     async move {
         let account = connection.account.clone();
-        let mut unread = Vec::new();
-        if let Some(keys) = &connection.served.keys {
-            unread = keys.serve(&mut stream, &account, leaves, patience).await?;
-        }
-        let (stream, outlet) = gather(Rest::new(unread, stream));
+        let (stream, outlet) = gather(match &connection.served.keys {
+            Some(keys) => keys.serve(stream, &account, leaves, patience).await?,
+            None => Rest::new(Vec::new(), stream),
+        });
         let bell = Arc::new(Bell::default());
         let waker = Waker::from(bell.clone());
         let sender = Sender { outlet, waker: waker.clone(), unsent: account.hold(0) };

@@ -34,17 +34,22 @@ impl Handled {
         }
     }
 
-    /// The counters for gets from this member's tree.
-    pub fn get() -> &'static Handled {
-        &HANDLED[0]
+    /// Counts gets that were answered at once. Each took a microsecond, which no bucket shows.
+    pub fn quick_gets(count: u64) {
+        HANDLED[0].received.increment(count);
+        HANDLED[0].seconds.record_many(Duration::ZERO, count as usize);
     }
 
     /// The counters for a request with this method.
     pub fn of(method: &Method, operation: &Operation) -> &'static Handled {
-        let method = match operation {
+        Handled::named(match operation {
             Operation::Get { with_quorum: true } => "QGET",
             _ => method.as_str(),
-        };
+        })
+    }
+
+    /// The counters with this label.
+    pub fn named(method: &str) -> &'static Handled {
         let at = METHODS.iter().position(|known| *known == method);
         &HANDLED[at.unwrap_or_default()]
     }

@@ -3,12 +3,11 @@
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
@@ -21,10 +20,11 @@ use super::call::{Call, Operation};
 use super::form::Form;
 use super::handled::Handled;
 use super::reply::{Answer, Place, of_keys, of_request, with_cluster};
+use super::write::Write;
 use crate::actors::request::RequestError;
 use crate::actors::spawn::blocking;
 use crate::actors::v2::Events;
-use crate::core::v2::{self, Code, Error, Guard, Listing, Moment, Path, Reply, Watch};
+use crate::core::v2::{self, Code, Error, Guard, Listing, Path, Watch};
 use crate::metrics::Metrics;
 use crate::transport::access::Access;
 use crate::transport::budget::Account;
@@ -60,7 +60,7 @@ async fn respond(
     let posted = posted(head, body).await?;
     let form = Form::parse(&posted, head.uri.query().unwrap_or_default().as_bytes());
     let form = form.map_err(|cause| Error::of_request(Code::InvalidForm, cause))?;
-    let mut call = Call::parse(&head.method, key, &form, member.moment())?;
+    let mut call = Call::parse(&head.method, key, &form, member.moment(), &mut BytesMut::new())?;
     if let Operation::Write(request) = &mut call.operation
         && head.extensions.get::<Unseen>().is_some()
     {
@@ -85,48 +85,50 @@ async fn respond(
             let Call { path, recursive, .. } = call;
             watch(member, Watch { path, recursive, stream: is_stream, since }).await
         }
-        _ => answer(member, &head.method, call).await.map(Response::from),
+        _ => Ok(answer(member, &head.method, call).await.into()),
     }
 }
 
-/// Whether a request for keys has to be permitted. As in etcd, the question counts as a get if it is answered here.
-pub fn guard(member: &Member) -> Guard {
+/// Whether a request for keys has to be permitted.
+fn guard(member: &Member) -> Guard {
     let guard = member.published().v2.guard();
-    if guard != Guard::On {
-        member.count_v2_get(guard == Guard::Off);
-    }
+    count_guard(member, guard, 1);
     guard
+}
+
+/// Counts that so many requests have found `guard`. As in etcd, the question is a get if it is answered without the users.
+pub fn count_guard(member: &Member, guard: Guard, requests: u64) {
+    if guard != Guard::On {
+        member.count_v2_gets(guard == Guard::Off, requests);
+    }
+}
+
+/// Counts gets of files that have found `guard`, and were answered from the published tree at once.
+pub fn count_files(member: &Member, guard: Guard, files: u64) {
+    if files > 0 {
+        count_guard(member, guard, files);
+        member.count_v2_gets(true, files);
+        GETS.increment(files);
+        Handled::quick_gets(files);
+    }
 }
 
 /// Does a call that is permitted, and counts it.
 ///
-/// # Errors
-/// The refusal of the store, or why there is no reply.
-///
 /// # Panics
 /// For a watch, whose reply has no end yet.
-pub async fn answer(member: &Arc<Member>, method: &Method, call: Call) -> Result<Answer, Error> {
+pub async fn answer(member: &Arc<Member>, method: &Method, call: Call) -> Answer {
     let (handled, begun) = (Handled::of(method, &call.operation), Instant::now());
-    handled.begin();
-    let answer = answer_uncounted(member, call).await;
-    handled.end(answer.as_ref().err(), begun.elapsed());
-    answer
-}
-
-async fn answer_uncounted(member: &Arc<Member>, call: Call) -> Result<Answer, Error> {
     match call.operation {
         Operation::Get { with_quorum } => {
-            if with_quorum {
-                catch_up(member).await.map_err(of_request)?;
-            }
-            get(member, &call.path, call.recursive).await
+            handled.begin();
+            let answer = get(member, &call.path, call.recursive, with_quorum).await;
+            handled.end(answer.as_ref().err(), begun.elapsed());
+            answer.unwrap_or_else(Answer::from)
         }
         Operation::Write(request) => {
-            let reply = member.propose_v2(request).await.map_err(of_request)?;
-            let Reply::Event(event) = reply else { unreachable!("a write is an event") };
-            let status = if event.has_created() { StatusCode::CREATED } else { StatusCode::OK };
-            let body = if call.is_short { event.to_short_json() } else { event.to_json() };
-            Ok(Answer::done(member, status, event.index(), body))
+            let written = Write::begin(member, method, request, call.is_short, begun).await;
+            written.answer(Place::now(member), Instant::now(), Vec::new())
         }
         Operation::Watch { .. } => unreachable!("the caller begins watches"),
     }
@@ -176,25 +178,6 @@ pub async fn catch_up(member: &Arc<Member>) -> Result<(), RequestError> {
     in_time.unwrap_or(Err(RequestError::TimedOut))
 }
 
-/// Writes the body of the reply to a get of `key` without parameters, and answers the tree's index and the reply's place.
-/// `None` if the key is no file, or users and roles count. Nothing is written or counted then.
-pub fn file(member: &Member, key: &[u8], now: Moment, body: &mut Vec<u8>) -> Option<(u64, Place)> {
-    let published = member.published();
-    let (guard, tree) = (published.v2.guard(), published.v2.tree());
-    if guard == Guard::On || !tree.write_file_of_client(key, now, body) {
-        return None;
-    }
-    member.count_v2_get(guard == Guard::Off);
-    member.count_v2_get(true);
-    GETS.increment(1);
-    let handled = Handled::get();
-    handled.begin();
-    // This takes a microsecond, which no bucket shows. To ask the clock would take a good part of it.
-    handled.end(None, Duration::ZERO);
-    let place = Place { index: member.committed().0, term: published.term.0 };
-    Some((tree.index(), place))
-}
-
 /// What a get has found.
 enum Found {
     /// With the tree's index and the body of the reply.
@@ -202,16 +185,28 @@ enum Found {
     Directory(Listing),
 }
 
-async fn get(member: &Arc<Member>, path: &Path, recursive: bool) -> Result<Answer, Error> {
+async fn get(
+    member: &Arc<Member>,
+    path: &Path,
+    recursive: bool,
+    with_quorum: bool,
+) -> Result<Answer, Error> {
+    if with_quorum {
+        catch_up(member).await.map_err(of_request)?;
+    }
     let found = {
         let (published, now) = (member.published(), member.moment());
         let tree = published.v2.tree();
-        match tree.file_to_json(path, now) {
-            Some(body) => Ok(Found::File(tree.index(), body)),
+        match tree.file(path) {
+            Some(file) => {
+                let mut body = Vec::new();
+                file.write_json(now, &mut body);
+                Ok(Found::File(tree.index(), body))
+            }
             None => tree.get(path, recursive, now).map(Found::Directory),
         }
     };
-    member.count_v2_get(found.is_ok());
+    member.count_v2_gets(found.is_ok(), 1);
     GETS.increment(found.is_ok().into());
     let (index, body) = match found? {
         Found::File(index, body) => (index, body),

@@ -14,6 +14,7 @@ mod keys;
 mod members;
 mod reply;
 mod stats;
+mod write;
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,0 +1,107 @@
+//! Many connections that stay open, and send requests without waiting for the replies.
+
+use std::io::{BufReader, Read, Write};
+use std::net::TcpStream;
+
+use super::member::{Member, Program, Reply, head};
+use crate::process::PATIENCE;
+
+const CONNECTIONS: usize = 80;
+const ROUNDS: usize = 20;
+
+fn connect(member: &Member) -> BufReader<TcpStream> {
+    let stream = TcpStream::connect(member.client).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    BufReader::new(stream)
+}
+
+fn request(method: &str, target: &str, form: &str) -> String {
+    format!(
+        "{method} /v2/keys/{target} HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+         Content-Length: {}\r\n\r\n{form}",
+        form.len()
+    )
+}
+
+fn reply(from: &mut BufReader<TcpStream>) -> Reply {
+    let mut reply = head(from).unwrap();
+    let length = reply.headers["content-length"].parse().unwrap();
+    from.take(length).read_to_string(&mut reply.body).unwrap();
+    reply
+}
+
+#[test]
+fn each_request_sees_the_writes_before_it_on_its_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(Program::Quorate, dir.path(), &["--transport-threads=2"]);
+    // After the first write, the member knows that the cluster may use the API.
+    member.set("/first", "x");
+    let counts = || {
+        let stats = member.get("/v2/stats/store").json();
+        ["setsSuccess", "getsSuccess", "getsFail"].map(|name| stats[name].as_u64().unwrap())
+    };
+    let before = counts();
+    let mut all: Vec<_> = (0..CONNECTIONS).map(|_| connect(&member)).collect();
+    // Short values and long ones take different ways into the log.
+    let value = |key: usize, round: usize| format!("{key}.{round}{}", "x".repeat(round % 4 * 600));
+    for round in 0..ROUNDS {
+        for (key, connection) in all.iter_mut().enumerate() {
+            let requests = [
+                request("GET", &format!("{key}"), ""),
+                request("PUT", &format!("{key}"), &format!("value={}", value(key, round))),
+                request("GET", &format!("{key}"), ""),
+                request("PUT", &format!("{key}?prevExist=false"), "value=no"),
+                request("GET", &format!("{key}?quorum=true"), ""),
+                request("DELETE", &format!("{key}"), ""),
+            ];
+            connection.get_mut().write_all(requests.concat().as_bytes()).unwrap();
+            if (key, round) == (7, ROUNDS / 2) {
+                // The HTTP library serves this connection from here on.
+                connection
+                    .get_mut()
+                    .write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+                    .unwrap();
+            }
+        }
+        for (key, connection) in all.iter_mut().enumerate() {
+            let replies = [(); 6].map(|()| reply(connection));
+            assert_eq!(
+                replies.each_ref().map(|reply| reply.status),
+                [404, 201, 200, 412, 200, 200]
+            );
+            for (at, node) in [(1, "node"), (2, "node"), (4, "node"), (5, "prevNode")] {
+                assert_eq!(replies[at].json()[node]["value"], value(key, round), "reply {at}");
+            }
+            assert!(replies.is_sorted_by_key(Reply::index), "{replies:?}");
+            if (key, round) == (7, ROUNDS / 2) {
+                assert!(reply(connection).body.contains("etcdserver"));
+            }
+        }
+    }
+    let rounds = (CONNECTIONS * ROUNDS) as u64;
+    // As in etcd, the look for users is a get that fails, for each request.
+    assert_eq!(counts(), [before[0] + rounds, before[1] + 2 * rounds, before[2] + 7 * rounds]);
+}
+
+#[test]
+fn a_get_sees_what_another_connection_has_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(Program::Quorate, dir.path(), &["--transport-threads=2"]);
+    member.set("/k", "x");
+    // Two of them share a thread.
+    let mut all = [(); 3].map(|()| connect(&member));
+    for round in 0..300 {
+        let writer = &mut all[round % 3];
+        writer
+            .get_mut()
+            .write_all(request("PUT", "k", &format!("value={round}")).as_bytes())
+            .unwrap();
+        assert_eq!(reply(writer).status, 200);
+        for reader in &mut all {
+            reader.get_mut().write_all(request("GET", "k", "").as_bytes()).unwrap();
+        }
+        for reader in &mut all {
+            assert_eq!(reply(reader).json()["node"]["value"], round.to_string());
+        }
+    }
+}
