@@ -14,7 +14,7 @@ mod os;
 mod uncached;
 
 pub use mem::{Fault, MemDisk};
-pub use os::OsDisk;
+pub use os::{OsDisk, data_from};
 
 /// How [`Disk::open`] treats an existing file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -87,6 +87,14 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// # Errors
     /// The system's.
     fn size(&self) -> io::Result<u64>;
+
+    /// A place from which the file has only zeros, as far as that is known without a read.
+    ///
+    /// # Errors
+    /// The system's.
+    fn data_end(&self) -> io::Result<u64> {
+        self.size()
+    }
 
     /// Reads bytes from `at` on into `buffer`. If there are fewer bytes than `buffer` holds, the file has ended.
     ///

@@ -11,11 +11,10 @@ use std::sync::mpsc;
 use std::thread;
 
 use engine_shared::write_back;
-use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
-use nix::unistd::{Whence, lseek};
 
 use quorate_server::storage::FileError;
+use quorate_server::storage::disk::data_from;
 
 use crate::error::UtlError;
 use crate::progress::Run;
@@ -217,23 +216,6 @@ fn copy_file(
         target.sync_all().map_err(FileError::at("sync", to))?;
     }
     Ok(())
-}
-
-/// The next bytes from `at` on that are no hole.
-fn data_from(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
-    if at >= size {
-        return Ok(None);
-    }
-    let from = i64::try_from(at).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    let begin = match lseek(file, from, Whence::SeekData) {
-        Ok(begin) => begin,
-        Err(Errno::ENXIO) => return Ok(None),
-        // The file system does not know holes: the rest of the file is data.
-        Err(Errno::EINVAL) => return Ok(Some((at, size))),
-        Err(errno) => return Err(errno.into()),
-    };
-    let end = lseek(file, begin, Whence::SeekHole)?;
-    Ok(Some((begin as u64, (end as u64).min(size))))
 }
 
 /// Makes a directory, and the missing directories above it.

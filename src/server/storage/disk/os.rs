@@ -9,6 +9,7 @@ use engine_shared::{last, write_back};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
+use nix::unistd::{Whence, lseek};
 use parking_lot::Mutex;
 
 use super::uncached::Uncached;
@@ -74,9 +75,39 @@ impl Disk for OsDisk {
     }
 }
 
+/// The next bytes from `at` on that are no hole, in a file of `size` bytes.
+///
+/// # Errors
+/// The system's.
+pub fn data_from(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64)>> {
+    if at >= size {
+        return Ok(None);
+    }
+    let from = i64::try_from(at).map_err(|_| io::ErrorKind::FileTooLarge)?;
+    let begin = match lseek(file, from, Whence::SeekData) {
+        Ok(begin) => begin,
+        Err(Errno::ENXIO) => return Ok(None),
+        // The file system does not know holes: the rest of the file is data.
+        Err(Errno::EINVAL | Errno::EOPNOTSUPP) => return Ok(Some((at, size))),
+        Err(errno) => return Err(errno.into()),
+    };
+    let end = lseek(file, begin, Whence::SeekHole)?;
+    Ok(Some((begin as u64, (end as u64).min(size))))
+}
+
 impl DiskFile for OsFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn data_end(&self) -> io::Result<u64> {
+        // Space that was never written counts as data while its zeros are in the system's memory.
+        self.forget();
+        let (size, mut end) = (self.size()?, 0);
+        while let Some((_, next)) = data_from(&self.file, end, size)? {
+            end = next;
+        }
+        Ok(end)
     }
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {

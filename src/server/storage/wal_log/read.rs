@@ -333,18 +333,21 @@ pub(super) fn clear_tail(tail: &Segment, at: u64, segment_bytes: u64) -> Result<
 }
 
 pub(super) fn only_zeros(tail: &Segment, mut at: u64) -> Result<bool, WalError> {
-    // Slices are compared many bytes at a time, and each start has a segment's worth of them.
+    // Slices are compared many bytes at a time, and a start may have a segment's worth of them.
     static ZEROS: [u8; READ_BYTES] = [0; READ_BYTES];
     let mut buffer = vec![0; READ_BYTES];
-    loop {
+    // To read the space that was only allocated would take most of a small member's start.
+    let end = tail.file.data_end().map_err(FileError::at("examine", &tail.path))?;
+    while at < end {
         let read = tail.file.read_at(&mut buffer, at);
         let read = read.map_err(FileError::at("read", &tail.path))?;
         if read == 0 {
-            return Ok(true);
+            break;
         }
         if buffer[..read] != ZEROS[..read] {
             return Ok(false);
         }
         at += read as u64;
     }
+    Ok(true)
 }

@@ -362,6 +362,27 @@ fn old_bytes_behind_the_end_never_come_back() {
     assert_eq!(log.tail().file.size().unwrap(), SMALL.segment_bytes);
 }
 
+#[test]
+fn old_bytes_are_found_behind_space_that_was_never_written() {
+    let (scratch, segment_bytes) = (tempfile::tempdir().unwrap(), 16 << 20);
+    let dir = scratch.path().join("wal");
+    let options = WalOptions { segment_bytes, prepare_ahead: false, ..WalOptions::default() };
+    let log = WalLog::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();
+    let (tail, end) = (log.tail(), log.tail_at);
+    for at in [end, 4096, 5 << 20, segment_bytes - 1] {
+        // A process that was killed has left its writes in the system's memory.
+        for is_synced in [false, true] {
+            assert!(only_zeros(tail, end).unwrap());
+            tail.file.write_at(&[0xEE], at).unwrap();
+            if is_synced {
+                tail.file.sync_all().unwrap();
+            }
+            assert!(!only_zeros(tail, end).unwrap(), "a byte at {at}, synced: {is_synced}");
+            clear_tail(tail, end, segment_bytes).unwrap();
+        }
+    }
+}
+
 /// A seeded run of appends, syncs, snapshots.
 struct Run {
     /// All appended entries.
