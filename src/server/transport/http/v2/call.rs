@@ -45,8 +45,9 @@ impl Call {
         room: &mut BytesMut,
     ) -> Result<Self, Error> {
         let path = Path::of_client(key);
-        // A POST goes a level further down.
-        let is_too_deep = path.depth() >= Path::DEPTH_MAX;
+        // A POST goes a level further down. What it has made there, or etcd deeper still, can be read and deleted.
+        let is_too_deep =
+            matches!(*method, Method::PUT | Method::POST) && path.depth() >= Path::DEPTH_MAX;
         let is_read = matches!(*method, Method::GET | Method::HEAD);
         // Nearly all calls are like this.
         if form.has_only("value") && !is_too_deep {
@@ -248,10 +249,15 @@ mod tests {
     #[test]
     fn a_path_that_no_snapshot_could_hold_is_refused() {
         let form = Form::default();
-        let parse = |levels| {
-            Call::parse(&Method::PUT, &b"/a".repeat(levels), &form, NOW, &mut BytesMut::new())
+        let parse = |method: &Method, levels| {
+            Call::parse(method, &b"/a".repeat(levels), &form, NOW, &mut BytesMut::new())
         };
-        assert!(parse(Path::DEPTH_MAX - 2).is_ok());
-        assert_eq!(parse(Path::DEPTH_MAX - 1).unwrap_err().code, Code::InvalidForm);
+        for method in [Method::PUT, Method::POST] {
+            assert!(parse(&method, Path::DEPTH_MAX - 2).is_ok());
+            assert_eq!(parse(&method, Path::DEPTH_MAX - 1).unwrap_err().code, Code::InvalidForm);
+        }
+        for method in [Method::GET, Method::HEAD, Method::DELETE] {
+            assert!(parse(&method, Path::DEPTH_MAX - 1).is_ok(), "a POST may have made this key");
+        }
     }
 }
