@@ -143,3 +143,35 @@ fn a_certificate_that_a_member_has_made_is_kept() {
         }
     });
 }
+
+#[test]
+fn a_slow_reader_gets_long_replies_of_the_v2_api_whole() {
+    let deck = Deck::new();
+    let user = deck.write(&deck.user, "user");
+    let (cert, key) = (user.cert.to_str().unwrap(), user.key.to_str().unwrap());
+    let (value, file) = ("x".repeat(1_000_000), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, format!("value={value}")).unwrap();
+    run(async {
+        let options = deck.options().with(&["--enable-v2"]);
+        let cluster = Cluster::start(Program::Quorate, 1, options).await;
+        let port = cluster.members[0].client_port;
+        let plain = ["--http1.1", "--cert", cert, "--key", key];
+        let form = format!("@{}", file.path().display());
+        for name in 0..12 {
+            let args = [&plain[..], &["-XPUT", "--data", &form]].concat();
+            assert_eq!(curl(&deck, port, &format!("/v2/keys/d/{name}"), &args).1, "1.1 201");
+        }
+        // The listing is longer than the buffers of both sockets. The file follows on the same connection.
+        let told = "\n%{http_code} after %{num_connects} connects";
+        let listing = format!("https://127.0.0.1:{port}/v2/keys/d");
+        let args = [&plain[..], &["--limit-rate", "8M", "--write-out", told, &listing]].concat();
+        let (code, status, pages) = curl(&deck, port, "/v2/keys/d/0", &args);
+        assert_eq!((code, &*status), (0, "200 after 0 connects"));
+        let json = |page| serde_json::from_str::<serde_json::Value>(page).unwrap();
+        let (listing, file) = pages.split_once("\n200 after 1 connects").unwrap();
+        let (listing, file) = (json(listing), json(file));
+        let nodes = listing["node"]["nodes"].as_array().unwrap();
+        assert_eq!(nodes.len(), 12);
+        assert!(nodes.iter().chain([&file["node"]]).all(|node| node["value"] == *value));
+    });
+}

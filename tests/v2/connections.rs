@@ -105,3 +105,37 @@ fn a_get_sees_what_another_connection_has_written() {
         }
     }
 }
+
+#[test]
+fn a_request_that_has_begun_is_answered_when_its_connection_is_old() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(Program::Quorate, dir.path(), &["--max-connection-age=2s"]);
+    member.set("/first", "x");
+    let put = request("PUT", "k", "value=slow");
+    let (begin, end) = put.split_at(put.len() - 2);
+    let mut slow = connect(&member);
+    slow.get_mut().write_all(begin.as_bytes()).unwrap();
+    // The second of these ends when the slow connection is nearly twice as old as it may be.
+    for _ in 0..2 {
+        assert_eq!(connect(&member).read(&mut [0]).unwrap(), 0);
+    }
+    slow.get_mut().write_all(end.as_bytes()).unwrap();
+    let last = reply(&mut slow);
+    assert_eq!((last.status, &*last.headers["connection"]), (201, "close"));
+    assert_eq!(slow.read(&mut [0]).unwrap(), 0);
+    assert_eq!(member.value("/k").as_deref(), Some("slow"));
+}
+
+#[test]
+fn a_member_that_stops_does_not_wait_for_the_rest_of_a_request() {
+    let dir = tempfile::tempdir().unwrap();
+    // Open calls have longer than the test waits.
+    let flags = ["--heartbeat-interval=100", "--election-timeout=50000"];
+    let mut member = Member::start(Program::Quorate, dir.path(), &flags);
+    member.set("/k", "x");
+    let requests = request("GET", "k", "") + &request("PUT", "k", "value=slow");
+    let mut slow = connect(&member);
+    slow.get_mut().write_all(&requests.as_bytes()[..requests.len() - 2]).unwrap();
+    assert_eq!(reply(&mut slow).status, 200);
+    member.stop();
+}

@@ -214,15 +214,16 @@ where
     let mut library = pin!(builder.serve_connection_with_upgrades(stream, connection));
     let waker = Waker::from(bell.clone());
     poll_fn(|cx| {
-        let mut has_work = bell.has_rung(cx);
-        if leaves.take() {
-            library.as_mut().graceful_shutdown();
-            has_work = true;
-        }
-        let ended = match has_work {
-            true => library.as_mut().poll(&mut Context::from_waker(&waker)),
+        let (leaves, own) = (leaves.take(), &mut Context::from_waker(&waker));
+        let mut ended = match bell.has_rung(cx) || leaves {
+            true => library.as_mut().poll(own),
             false => Poll::Pending,
         };
+        // Only after a poll: a library that has not read yet would drop a request that has begun to come.
+        if leaves && ended.is_pending() {
+            library.as_mut().graceful_shutdown();
+            ended = library.as_mut().poll(own);
+        }
         beside(cx);
         ended
     })
@@ -306,12 +307,17 @@ fn answer_all(
     stream: Stream,
     connection: Connection,
     leaves: &Cell<bool>,
+    stop: watch::Receiver<bool>,
 ) -> impl Future<Output = Result<(), Box<dyn Error + Send + Sync>>> {
     let patience = Patience { first: HANDSHAKE_TIMEOUT, next: HEADER_TIMEOUT };
     async move {
         let account = connection.account.clone();
         let (stream, outlet) = gather(match &connection.served.keys {
-            Some(keys) => keys.serve(stream, &account, leaves, patience).await?,
+            Some(keys) => {
+                let rest = keys.serve(stream, &account, leaves, patience).await?;
+                // A member that stops does not wait for the rest of a request that it would refuse.
+                if *stop.borrow() { rest.ended() } else { rest }
+            }
             None => Rest::new(Vec::new(), stream),
         });
         let bell = Arc::new(Bell::default());
@@ -393,7 +399,7 @@ pub async fn serve(
     // Set when the connection is to end gracefully.
     let leaves = Cell::new(false);
     let mut answering =
-        pin!(answer_all(&builder, &rules, streams_max, stream, connection, &leaves));
+        pin!(answer_all(&builder, &rules, streams_max, stream, connection, &leaves, stop.clone()));
     let ending = pin!(end_is_due(&options, &account, &mut stop));
     let time_left = tokio::select! {
         biased;

@@ -110,10 +110,11 @@ struct Tray {
 impl Tray {
     /// Adds a reply.
     fn add(&mut self, answer: &Answer, heads: &Heads, seats: &mut Slab<Seat<'_>>) {
-        heads.write(&mut self.replies, answer);
+        let seat = &mut seats[self.seat];
+        heads.write(&mut self.replies, answer, seat.note_reply());
         // At once, so that the other requests of the group find less room.
         if self.replies.len() > KEPT_MAX {
-            seats[self.seat].charge_replies(self.replies.len());
+            seat.charge_replies(self.replies.len());
         }
     }
 }
@@ -254,8 +255,7 @@ impl<'d> Desk<'d> {
         for (tray, written) in self.written.drain(..) {
             let answer = written.answer(place, now, std::mem::take(&mut self.body));
             trays[tray].add(&answer, &self.heads, &mut self.seats);
-            self.body = answer.body;
-            self.body.clear();
+            self.body = emptied(answer.body);
         }
     }
 
@@ -287,13 +287,14 @@ impl<'d> Desk<'d> {
                 let body = std::mem::take(&mut self.body);
                 let answer = Answer { status: StatusCode::OK, index: tree.index(), place, body };
                 tray.add(&answer, &self.heads, &mut self.seats);
-                self.body = answer.body;
-                self.body.clear();
-                self.seats[tray.seat].account.note_call(now.0 / SECOND);
+                self.body = emptied(answer.body);
+                let seat = &self.seats[tray.seat];
+                seat.account.note_call(now.0 / SECOND);
                 files += 1;
                 let answered = tray.answered.get_or_insert(0);
                 *answered += length;
-                if *answered < tray.requests.len() && tray.replies.len() < REPLIES_MAX {
+                let has_room = tray.replies.len() < REPLIES_MAX && !seat.is_closing();
+                if *answered < tray.requests.len() && has_room {
                     tray.step = Step::Request;
                 }
             }
@@ -370,6 +371,11 @@ impl<'d> Desk<'d> {
         tray.requests.shrink_to(KEPT_MAX);
         tray.replies.shrink_to(KEPT_MAX);
     }
+}
+
+fn emptied(mut buffer: Vec<u8>) -> Vec<u8> {
+    buffer.clear();
+    buffer
 }
 
 /// What a request asks for. `None` if more has to be decided about it than is decided here.

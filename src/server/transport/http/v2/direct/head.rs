@@ -39,8 +39,8 @@ impl Heads {
         }
     }
 
-    /// Writes a reply with its body.
-    pub fn write(&self, out: &mut Vec<u8>, answer: &Answer) {
+    /// Writes a reply with its body. `is_last`: the connection ends behind it.
+    pub fn write(&self, out: &mut Vec<u8>, answer: &Answer, is_last: bool) {
         let Answer { status, index, place, body } = answer;
         let number = |out: &mut Vec<u8>, name: &[u8], value: u64| {
             out.extend_from_slice(name);
@@ -59,6 +59,9 @@ impl Heads {
         if let Some(Place { index, term }) = *place {
             number(out, b"\r\nx-raft-index: ", index);
             number(out, b"\r\nx-raft-term: ", term);
+        }
+        if is_last {
+            out.extend_from_slice(b"\r\nconnection: close");
         }
         number(out, b"\r\ncontent-length: ", body.len() as u64);
         out.extend_from_slice(self.common.as_bytes());

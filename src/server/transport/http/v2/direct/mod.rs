@@ -56,8 +56,8 @@ impl Direct {
     /// Answers the plain requests that a connection begins with. Answers the connection with the bytes that were read behind
     /// them: the HTTP library has to begin with these. If this is dropped, the connection is closed.
     ///
-    /// When the connection is to end, the caller sets `leaves` and polls this again. Then this ends as soon as the whole
-    /// requests that were read are answered.
+    /// When the connection is to end, the caller sets `leaves` and polls this again. The next reply is then the last, and
+    /// says so. If none is due, this ends at once.
     ///
     /// # Errors
     /// If the connection fails, or the client is silent for longer than `patience`.

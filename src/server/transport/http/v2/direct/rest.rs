@@ -12,12 +12,18 @@ pub struct Rest<IO> {
     /// Empty as soon as they were given.
     before: Vec<u8>,
     given: usize,
+    has_ended: bool,
 }
 
 impl<IO> Rest<IO> {
     /// `before`, and then what comes from `io`.
     pub fn new(before: Vec<u8>, io: IO) -> Self {
-        Rest { io, before, given: 0 }
+        Rest { io, before, given: 0, has_ended: false }
+    }
+
+    /// The connection is only to be closed: it gives no more bytes.
+    pub fn ended(self) -> Self {
+        Rest { has_ended: true, ..Rest::new(Vec::new(), self.io) }
     }
 }
 
@@ -28,6 +34,10 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Rest<IO> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if this.has_ended {
+            discard(Pin::new(&mut this.io), cx);
+            return Poll::Ready(Ok(()));
+        }
         let left = &this.before[this.given..];
         if left.is_empty() {
             return Pin::new(&mut this.io).poll_read(cx, buf);
@@ -39,6 +49,17 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Rest<IO> {
             (this.before, this.given) = (Vec::new(), 0);
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+/// Drops up to 256 KiB that have arrived. A socket that is closed with unread bytes is reset, and loses what it has not sent.
+fn discard(mut io: Pin<&mut impl AsyncRead>, cx: &mut Context<'_>) {
+    let mut room = [0; 4 << 10];
+    for _ in 0..64 {
+        let mut arrived = ReadBuf::new(&mut room);
+        if io.as_mut().poll_read(cx, &mut arrived).is_pending() || arrived.filled().is_empty() {
+            return;
+        }
     }
 }
 
@@ -86,5 +107,14 @@ mod tests {
             let read = rest.read(&mut three).await.unwrap();
             assert_eq!(&three[..read], expected);
         }
+    }
+
+    #[tokio::test]
+    async fn an_ended_connection_gives_nothing_and_leaves_nothing_unread() {
+        let mut rest = Rest::new(b"abcd".to_vec(), &[1; 10_000][..]).ended();
+        assert_eq!(rest.read(&mut [0; 3]).await.unwrap(), 0);
+        assert!(rest.io.is_empty());
+        let mut endless = Rest::new(Vec::new(), tokio::io::repeat(1)).ended();
+        assert_eq!(endless.read(&mut [0; 3]).await.unwrap(), 0);
     }
 }

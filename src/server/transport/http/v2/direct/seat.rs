@@ -58,6 +58,8 @@ pub struct Seat<'m> {
     /// It ends whenever replies have left whole: this is how the budget learns that the client reads.
     for_replies: Charge,
     call: Option<(Work<'m>, budget::Call)>,
+    /// Whether a reply has told the client that the connection ends. No request behind it is done.
+    is_closing: bool,
     back: Back,
 }
 
@@ -90,6 +92,7 @@ impl<'m> Seat<'m> {
             lacks_bytes: true,
             unsent: None,
             call: None,
+            is_closing: false,
             back,
         }
     }
@@ -141,6 +144,17 @@ impl<'m> Seat<'m> {
         Some(done)
     }
 
+    /// Notes a reply. Answers whether it is the last, because the connection is to end.
+    pub fn note_reply(&mut self) -> bool {
+        self.is_closing = self.guest.leaves();
+        self.is_closing
+    }
+
+    /// Whether the last reply was made.
+    pub fn is_closing(&self) -> bool {
+        self.is_closing
+    }
+
     /// Whether the connections of the port hold too much.
     pub fn is_crowded(&self) -> bool {
         self.account.budget().is_crowded()
@@ -169,6 +183,9 @@ impl<'m> Seat<'m> {
     /// # Errors
     /// If the seat is to leave.
     pub fn settle(&mut self, replies: &mut Vec<u8>, scratch: &mut [u8]) -> Result<(), Leaves> {
+        if self.is_closing {
+            (self.unread, self.lacks_bytes) = (Vec::new(), true);
+        }
         if !replies.is_empty() {
             self.send(replies, 0)?;
         }
@@ -226,6 +243,7 @@ impl<'m> Seat<'m> {
     /// Gives the connection back to its task, or closes it.
     pub fn leave(self, why: Leaves) {
         let back = match why {
+            Leaves::ToLibrary if self.is_closing => Ok(Rest::new(self.unread, self.stream).ended()),
             Leaves::ToLibrary => Ok(Rest::new(self.unread, self.stream)),
             Leaves::Failed(error) => Err(error),
         };

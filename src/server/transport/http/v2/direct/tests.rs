@@ -239,16 +239,43 @@ fn a_connection_comes_back_when_it_has_to_leave() {
         let (direct, (mut client, server)) = (direct(), connect().await);
         let (account, leaves) = (account(), Cell::new(false));
         let mut serving = pin!(direct.serve(server, &account, &leaves, PATIENCE));
-        // No actor answers the write.
-        let requests = "DELETE /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\nGET /v2/k";
-        client.write_all(requests.as_bytes()).await.unwrap();
+        client.write_all(b"GET /v2/k").await.unwrap();
         assert!(timeout(REQUEST_TIMEOUT / 2, serving.as_mut()).await.is_err());
         leaves.set(true);
         let mut rest = [0; 9];
         serving.await.unwrap().read_exact(&mut rest).await.unwrap();
         assert_eq!((&rest, account.held()), (b"GET /v2/k", 0));
-        assert!(response(&mut client).await.1.contains("request timed out"));
     });
+}
+
+#[test]
+fn the_last_reply_of_a_connection_says_so() {
+    // No actor answers the write. The gets wait for a client that does not read yet.
+    let write = "DELETE /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n".to_owned();
+    for (request, replies) in [(write, 1), (get("/v2/keys/_hidden/huge"), 2)] {
+        run(async {
+            let (direct, (mut client, server)) = (direct(), connect().await);
+            let (account, leaves) = (account(), Cell::new(false));
+            let mut serving = pin!(direct.serve(server, &account, &leaves, PATIENCE));
+            let requests = request.repeat(replies) + &get("/v2/keys/a").repeat(3);
+            client.write_all(requests.as_bytes()).await.unwrap();
+            assert!(timeout(REQUEST_TIMEOUT / 2, serving.as_mut()).await.is_err());
+            leaves.set(true);
+            let ends = async {
+                let rest = serving.await.unwrap().read(&mut [0]).await.unwrap();
+                assert_eq!((rest, account.held()), (0, 0), "the library gets no request");
+            };
+            let reads = async {
+                pause().await;
+                for number in 1..=replies {
+                    let (head, _) = response(&mut client).await;
+                    assert_eq!(head.contains(&"connection: close".into()), number == replies);
+                }
+                assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+            };
+            tokio::join!(ends, reads);
+        });
+    }
 }
 
 #[test]
