@@ -70,7 +70,8 @@ impl Suite {
             };
             let file = dir.join("requirements.txt");
             fs::write(&file, requirements).map_err(|error| error.to_string())?;
-            pip(&["install", "--requirement", "requirements.txt"])?;
+            // A suite imports few of the modules, and they are compiled then.
+            pip(&["install", "--no-compile", "--requirement", "requirements.txt"])?;
             let only_source =
                 ["download", "--no-deps", "--no-binary", library, "--dest", ".", release];
             pip(&only_source)?;
@@ -113,7 +114,7 @@ impl Ready {
             .current_dir(&self.sources)
             .env("PATH", std::env::join_paths(path).unwrap())
             .env("PYTHONPATH", &own)
-            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .env("PYTHONPYCACHEPREFIX", Path::new(env!("CARGO_TARGET_TMPDIR")).join("python"))
             .env("ETCDCTL_API", "3")
             .env("REAL_ETCDCTL", program("etcdctl"))
             .env("TEST_LIBRARY", self.suite.library)

@@ -3,16 +3,18 @@
 #![allow(dead_code, reason = "not each test binary needs all of it")]
 
 use std::hash::{BuildHasher, RandomState};
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::sync::Mutex;
+
+use socket2::{Domain, Socket, Type};
 
 /// A port that is this process's until it ends.
 pub fn free_port() -> u16 {
     free_address().port()
 }
 
-/// The loopback address with such a port. The port is not even bound for a check. A test that starts a process at such
-/// a moment would share the socket with its child until the child's program is loaded, and the port would be in use.
+/// The loopback address with such a port.
 pub fn free_address() -> SocketAddr {
     loop {
         let (port, hold) = held();
@@ -54,13 +56,20 @@ fn keep(hold: UdpSocket) {
     HELD.lock().expect("nothing panics with it").push(hold);
 }
 
-/// Whether a TCP socket of this machine has the port, by the system's tables.
+/// Whether a TCP socket of this machine has the port, on any address.
+///
+/// The socket that finds this out never listens. So it is in no member's way, even if a process that another test starts at
+/// this moment shares it until its program is loaded.
 fn is_taken(port: u16) -> bool {
-    let end = format!(":{port:04X}");
-    ["/proc/net/tcp", "/proc/net/tcp6"].iter().any(|table| {
-        let table = std::fs::read_to_string(table).unwrap_or_default();
-        table
-            .lines()
-            .any(|line| line.split_whitespace().nth(1).is_some_and(|own| own.ends_with(&end)))
+    let everywhere: [IpAddr; 2] = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
+    everywhere.into_iter().any(|ip| {
+        let address = SocketAddr::new(ip, port);
+        let bound =
+            Socket::new(Domain::for_address(address), Type::STREAM, None).and_then(|socket| {
+                socket.set_reuse_address(true)?;
+                socket.bind(&address.into())
+            });
+        // A machine without IPv6 has other errors.
+        bound.is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
     })
 }

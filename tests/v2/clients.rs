@@ -107,6 +107,7 @@ fn python_etcd_gets_what_it_gets_of_etcd() {
             "--disable-pip-version-check",
             "--no-input",
             "install",
+            "--no-compile",
             "--requirement",
         ]);
         output(pip.arg(&file), dir).map(drop)
