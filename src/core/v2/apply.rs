@@ -11,6 +11,9 @@ use super::tree::Listing;
 use super::value::Value;
 use crate::command::V2Request;
 
+/// The number of entries to give to [`Store::fetch`] at a time.
+pub const FETCHED: usize = 32;
+
 /// The answer of the member that proposed a request to its caller.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::io::Write;
 
 /// Writes the name of a field. Its value follows, and then a comma, which [`close`] removes behind the last field.
+// In its caller, the name is a constant, and its copy takes no call.
+#[inline]
 pub(super) fn name(out: &mut Vec<u8>, name: &str) {
     out.push(b'"');
     out.extend_from_slice(name.as_bytes());
@@ -11,6 +13,7 @@ pub(super) fn name(out: &mut Vec<u8>, name: &str) {
 }
 
 /// Writes a field with a number.
+#[inline]
 pub(super) fn number(out: &mut Vec<u8>, field: &str, value: impl itoa::Integer) {
     name(out, field);
     out.extend_from_slice(itoa::Buffer::new().format(value).as_bytes());
@@ -199,6 +202,20 @@ impl<'a> Reader<'a> {
     /// Reads `text` if exactly this comes next.
     pub fn eat_text(&mut self, text: &[u8]) -> Option<()> {
         self.data[self.at..].starts_with(text).then(|| self.at += text.len())
+    }
+
+    /// Reads `text` in quotes if exactly this comes next.
+    pub fn eat_string(&mut self, text: &str) -> Option<()> {
+        let rest = self.data[self.at..].strip_prefix(b"\"")?.strip_prefix(text.as_bytes())?;
+        rest.starts_with(b"\"").then(|| self.at += text.len() + 2)
+    }
+
+    /// Reads a text in quotes if it comes next, and all its bytes stand for themselves.
+    pub fn eat_plain(&mut self) -> Option<&'a [u8]> {
+        let rest = self.data[self.at..].strip_prefix(b"\"")?;
+        let text = &rest[..memchr::memchr(b'"', rest)?];
+        are_plain(text).then(|| self.at += text.len() + 2)?;
+        Some(text)
     }
 
     /// Reads a number if digits come next.

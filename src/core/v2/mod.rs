@@ -59,7 +59,7 @@ pub use accounts::{
     Accounts, GUEST, Need, Patterns, Permissions, ROOT, Refusal, Role, User, delete_role,
     delete_user, directories, put_enabled, put_role, put_user,
 };
-pub use apply::{Reply, expire, renumber};
+pub use apply::{FETCHED, Reply, expire, renumber};
 pub use error::{Code, Error};
 pub use event::{Action, Event, View};
 pub use history::CAPACITY as HISTORY_EVENTS;

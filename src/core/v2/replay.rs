@@ -2,6 +2,7 @@
 
 use quorate_proto::raftpb;
 
+use super::apply::FETCHED;
 use super::save::RecoverError;
 use super::store::Store;
 use super::time::Moment;
@@ -80,7 +81,10 @@ impl Store {
         now: Moment,
     ) -> Result<(), ReplayError> {
         self.tree.is_alone = true;
-        for entry in done {
+        for (at, entry) in done.iter().enumerate() {
+            if at % FETCHED == 0 {
+                self.fetch(done[at..].iter().take(FETCHED).map(|entry| &entry.data[..]));
+            }
             let index = Index(entry.index);
             if entry.r#type == raftpb::EntryType::EntryConfChange as i32 {
                 let change = confchange::decode(&entry.data)

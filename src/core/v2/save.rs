@@ -16,7 +16,7 @@ use super::json::{self, Malformed, Reader};
 use super::path::{self, Parts, Path, push};
 use super::stats::Stats;
 use super::store::{Numbering, Store};
-use super::time::{Deadline, expire_time};
+use super::time::{Deadline, NEVER, expire_time};
 use super::tree::{Node, Tree};
 use super::value::Value;
 use crate::bbolt::ReadAt;
@@ -24,6 +24,8 @@ use crate::membership::Version;
 
 /// The text is handed on in pieces of this length, or a little more. It is short enough for a processor's cache.
 const PIECE_BYTES: usize = 256 << 10;
+/// The values of so many nodes are brought into the processor's cache together.
+const GROUP: usize = 32;
 /// The end of each file in the form in which servers write it. No value has it, because quotes are escaped in values.
 const FILE_END: &[u8] = br#""Children":null}"#;
 
@@ -127,48 +129,20 @@ impl Frozen {
     }
 
     fn write_tree(&self, out: &mut Vec<u8>, hand_on: &mut HandOn<'_>) -> io::Result<()> {
-        // How many directories are not ended yet.
-        let mut open = 0;
-        let end = |out: &mut Vec<u8>| {
-            json::close(out, b'}');
-            out.extend_from_slice(b"},");
-        };
-        for (path, node) in self.tree.nodes() {
-            for _ in path.depth()..open {
-                end(out);
+        let (mut nodes, mut writer) = (self.tree.nodes(), NodeWriter::default());
+        let mut group = Vec::with_capacity(GROUP);
+        loop {
+            group.extend(nodes.by_ref().take(GROUP));
+            if group.is_empty() {
+                writer.end_directories(out, None);
+                return Ok(());
             }
-            open = path.depth();
-            if open > 0 {
-                path::write(out, path::name(path.parts()));
-                out.push(b':');
+            Value::fetch(group.iter().filter_map(|(_, node)| node.value.as_ref()));
+            for (path, node) in group.drain(..) {
+                writer.write(out, path, node);
+                hand_on(out)?;
             }
-            out.push(b'{');
-            json::name(out, "Path");
-            match path.parts() {
-                [] => out.extend_from_slice(b"\"/\""),
-                parts => path::write(out, parts),
-            }
-            out.push(b',');
-            json::number(out, "CreatedIndex", node.created);
-            json::number(out, "ModifiedIndex", node.modified);
-            json::text(out, "ExpireTime", expire_time(node.deadline).as_bytes());
-            match &node.value {
-                Some(value) => value.write(out, "Value"),
-                None => json::text(out, "Value", b""),
-            }
-            json::name(out, "Children");
-            if node.is_dir() {
-                out.push(b'{');
-                open += 1;
-            } else {
-                out.extend_from_slice(b"null},");
-            }
-            hand_on(out)?;
         }
-        for _ in 0..open {
-            end(out);
-        }
-        Ok(())
     }
 
     fn write_history(&self, out: &mut Vec<u8>, hand_on: &mut HandOn<'_>) -> io::Result<()> {
@@ -200,6 +174,64 @@ impl Frozen {
         json::close(out, b'}');
         out.extend_from_slice(b"},");
         Ok(())
+    }
+}
+
+/// Writes the nodes of a tree, which come in order.
+#[derive(Default)]
+struct NodeWriter<'t> {
+    /// The directories that are not ended yet, from the root down. Each has the length of `text` outside it.
+    open: Vec<(&'t Path, usize)>,
+    /// The JSON of the last of them, as the paths in it begin: `"/1/a/`.
+    text: Vec<u8>,
+}
+
+impl<'t> NodeWriter<'t> {
+    fn write(&mut self, out: &mut Vec<u8>, path: &'t Path, node: &Node) {
+        self.end_directories(out, Some(path));
+        // The place in `out` of what a directory adds to `text`.
+        let added = match self.open.last() {
+            Some((directory, _)) => {
+                let begin = out.len();
+                path::write(out, &path.parts()[directory.parts().len() + 1..]);
+                // Without its quotes.
+                let name = begin + 1..out.len() - 1;
+                out.extend_from_slice(br#":{"Path":"#);
+                out.extend_from_slice(&self.text);
+                out.extend_from_within(name.clone());
+                name
+            }
+            None => {
+                out.extend_from_slice(br#"{"Path":"/"#);
+                out.len() - 2..out.len() - 1
+            }
+        };
+        let mut digits = itoa::Buffer::new();
+        out.extend_from_slice(br#"","CreatedIndex":"#);
+        out.extend_from_slice(digits.format(node.created).as_bytes());
+        out.extend_from_slice(br#","ModifiedIndex":"#);
+        out.extend_from_slice(digits.format(node.modified).as_bytes());
+        out.extend_from_slice(br#","ExpireTime":""#);
+        out.extend_from_slice(expire_time(node.deadline).as_bytes());
+        out.extend_from_slice(br#"","#);
+        if let Some(value) = &node.value {
+            value.write(out, "Value");
+            return out.extend_from_slice(br#""Children":null},"#);
+        }
+        out.extend_from_slice(br#""Value":"","Children":{"#);
+        self.open.push((path, self.text.len()));
+        self.text.extend_from_slice(&out[added]);
+        self.text.push(b'/');
+    }
+
+    /// Ends the directories that `next` is not in.
+    fn end_directories(&mut self, out: &mut Vec<u8>, next: Option<&Path>) {
+        let has_next = |directory: &Path| next.is_some_and(|next| next.is_below(directory.parts()));
+        while let Some((_, outside)) = self.open.pop_if(|(directory, _)| !has_next(directory)) {
+            self.text.truncate(outside);
+            json::close(out, b'}');
+            out.extend_from_slice(b"},");
+        }
     }
 }
 
@@ -360,9 +392,12 @@ fn read_file(reader: &mut Reader<'_>) -> Option<Node> {
     ahead.eat_text(br#","ModifiedIndex":"#)?;
     let modified = ahead.eat_digits()?;
     ahead.eat_text(br#","ExpireTime":"#)?;
-    let deadline = Deadline::parse(&ahead.string().ok()?).ok()?;
+    let deadline = match ahead.eat_string(NEVER) {
+        Some(()) => None,
+        None => Deadline::parse(&ahead.string().ok()?).ok()?,
+    };
     ahead.eat_text(br#","Value":"#)?;
-    let value = Some(ahead.string().ok()?.as_bytes().into());
+    let value = Some(Value::read(&mut ahead).ok()?);
     ahead.eat_text(br#","Children":null}"#)?;
     *reader = ahead;
     Some(Node { value, created, modified, deadline })
@@ -392,7 +427,7 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 let above = path.len();
                 push(&mut path, name.as_bytes());
                 if let Some(file) = read_file(&mut reader) {
-                    tree.put(Path::from_parts(&path), file);
+                    tree.put_saved_file(Path::from_parts(&path), file);
                     path.truncate(above);
                     continue;
                 }
@@ -424,10 +459,12 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
             (None, true) => {
                 let Open { mut node, is_dir, value, above, .. } =
                     open.pop().expect("it is the top");
-                if !is_dir {
+                if is_dir {
+                    tree.put(Path::from_parts(&path), node);
+                } else {
                     node.value = Some(value.unwrap_or_default());
+                    tree.put_saved_file(Path::from_parts(&path), node);
                 }
-                tree.put(Path::from_parts(&path), node);
                 path.truncate(above);
             }
         }
@@ -540,6 +577,48 @@ mod tests {
         let listing = store.tree.get(&Path::new("/1"), true, Moment(0)).unwrap();
         assert_eq!(listing.nodes().count(), 1503);
         assert_eq!(listing.to_json().iter().filter(|byte| **byte == b'{').count(), 1505);
+    }
+
+    #[test]
+    fn each_node_has_its_whole_path() {
+        fn check(node: &serde_json::Value, path: &str) -> usize {
+            assert_eq!(node["Path"], if path.is_empty() { "/" } else { path });
+            let children = node["Children"].as_object().into_iter().flatten();
+            1 + children.map(|(name, child)| check(child, &format!("{path}/{name}"))).sum::<usize>()
+        }
+        let (mut store, mut random) = (Store::new(), fastrand::Rng::with_seed(1));
+        let names = ["a", "ab", "a\0", "\u{1}", "\"", "<\\", "\u{e4}\u{2028}"];
+        for _ in 0..300 {
+            let parts = (0..random.usize(1..6)).map(|_| random.choice(names).unwrap());
+            let path = Path::of_client(parts.collect::<Vec<_>>().join("/").as_bytes());
+            let value = (random.u8(..4) == 0).then(Value::default);
+            // Some paths are taken, or lie below a file.
+            store.create(&path, value, None, Moment(0)).ok();
+        }
+        let text: serde_json::Value = serde_json::from_slice(&store.freeze().to_json()).unwrap();
+        assert!(store.tree.size() > 3 * GROUP);
+        assert_eq!(check(&text["Root"], ""), store.tree.size());
+    }
+
+    #[test]
+    fn names_that_a_snapshot_makes_equal_leave_a_sound_tree() {
+        for keys in [[&b"\xfe/x"[..], b"\xff"], [b"\xfe", b"\xff/x"], [b"\xfe/x", b"\xff/y"]] {
+            let mut store = Store::new();
+            for key in keys {
+                let deadline = Deadline::new(1 << 60);
+                store.create(&Path::of_client(key), Some(key.into()), deadline, Moment(0)).unwrap();
+            }
+            let text = String::from_utf8(store.freeze().to_json()).unwrap();
+            // With the space, each node is read field by field.
+            for text in [text.replace(":null}", ": null}"), text] {
+                let recovered = Store::recover(text.as_bytes()).unwrap();
+                let directory = recovered.tree.node(&Path::new("/1/\u{fffd}")).unwrap();
+                assert!(directory.is_dir(), "{keys:?}");
+                assert!(recovered.tree.node(&Path::new("/1/\u{fffd}/x")).is_some(), "{keys:?}");
+                let again = Store::recover(&recovered.freeze().to_json()).unwrap();
+                assert_eq!(again.tree, recovered.tree);
+            }
+        }
     }
 
     #[test]

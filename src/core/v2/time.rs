@@ -9,7 +9,7 @@ use time::format_description::well_known::Rfc3339;
 
 const SECOND: i64 = 1_000_000_000;
 /// Go's zero time, which stands for never in a snapshot.
-const NEVER: &str = "0001-01-01T00:00:00Z";
+pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// A moment of the wall clock: nanoseconds since 1970 in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -3,8 +3,6 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use fastrand::Rng;
-
 use super::error::{Code, Error};
 use super::event::{self, Fields, Names, View};
 use super::json;
@@ -60,9 +58,9 @@ impl Place {
     const OLD_BYTES_MAX: usize = 256;
     /// In a tree with up to so many nodes, a file may have two old nodes. All of them together take 25 MB at most.
     const SMALL_TREE: usize = 1 << 15;
-    /// In a larger tree it may have one, and one of so many writes changes the map in any case. The copy of the leaf leaves
-    /// out its old nodes, so few files have one.
-    const WRITES: u8 = 6;
+    /// In a larger tree it may have one, and only one of so many files in a leaf. The next write copies the leaf without its
+    /// old nodes. They take up to some 80 bytes for each file of the tree.
+    const FILES_PER_OLD: usize = 5;
 
     fn new(node: Node) -> Self {
         Place { node, next: OnceLock::new() }
@@ -180,17 +178,30 @@ impl Tree {
         }
     }
 
+    /// Puts a file of a snapshot at a path, unless a directory is there. Its nodes would be left without a directory.
+    ///
+    /// A snapshot can have a name twice, because it has the same character for each byte that is not UTF-8.
+    pub(super) fn put_saved_file(&mut self, path: Path, file: Node) {
+        // Most names ascend, and need no search.
+        let may_be_taken = self.nodes.last().is_some_and(|last| *last >= path);
+        if !(may_be_taken && self.node(&path).is_some_and(Node::is_dir)) {
+            self.put(path, file);
+        }
+    }
+
     /// Puts a node at the path of another, as a part of the change that the tree's index counts. No clone has this
     /// index yet.
     pub(super) fn replace(&mut self, path: &Path, node: Node) {
         // A directory may keep its modified index. Earlier trees would then see the new node.
-        let olds = match () {
-            () if self.is_alone || node.modified != self.index => None,
-            () if self.nodes.len() <= Place::SMALL_TREE => Some(2),
-            // Chance decides, because clients write their keys in turn: exactly each sixth write could always miss a leaf.
-            () => (Rng::with_seed(self.index).u8(..Place::WRITES) > 0).then_some(1),
-        };
-        let place = olds.and_then(|olds| self.nodes.get(path)?.with_room(olds));
+        let may_go_beside = !self.is_alone && node.modified == self.index;
+        let found = may_go_beside.then(|| self.nodes.get_among(path)).flatten();
+        let place = found.and_then(|(place, leaf)| {
+            if self.nodes.len() <= Place::SMALL_TREE {
+                return place.with_room(2);
+            }
+            let olds = leaf.iter().filter(|place| place.next.get().is_some()).count();
+            place.with_room(1).filter(|_| olds < leaf.len() / Place::FILES_PER_OLD)
+        });
         let Some(place) = place else { return self.put(path.clone(), node) };
         // The path takes the same in both.
         self.text_bytes += node.text_bytes(0);
@@ -481,9 +492,23 @@ mod tests {
     }
 
     #[test]
+    fn few_files_of_a_large_tree_have_an_old_node() {
+        let (mut store, files) = (Store::new(), Place::SMALL_TREE);
+        (0..files).for_each(|name| set(&mut store, name, "old"));
+        for write in 0..files {
+            set(&mut store, write * 7919 % files, "new");
+            if write % 2000 == 0 {
+                let places = store.tree.nodes.from(&Path::new("/"));
+                let olds: usize = places.map(|(_, place)| place.all().count() - 1).sum();
+                assert!(olds <= files / 5, "{olds} old nodes after {write} writes");
+            }
+        }
+    }
+
+    #[test]
     fn a_file_that_is_written_again_seldom_costs_a_copy() {
         // In a large tree some have to: they free the old nodes.
-        for (files, expected) in [(1000, 50..150), (Place::SMALL_TREE, 300..750)] {
+        for (files, expected) in [(1000, 50..150), (Place::SMALL_TREE, 600..800)] {
             let mut store = Store::new();
             (0..files).for_each(|name| set(&mut store, name, "old"));
             let mut copies = 0;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use super::json;
+use super::json::{self, Malformed, Reader};
 
 /// The content of a file. Clones share the bytes.
 ///
@@ -14,6 +14,20 @@ use super::json;
 pub struct Value(Arc<[u8]>);
 
 impl Value {
+    fn new(bytes: &[u8], is_plain: bool) -> Self {
+        let mut held: Arc<[u8]> = std::iter::repeat_n(is_plain.into(), 1 + bytes.len()).collect();
+        Arc::get_mut(&mut held).expect("it has no clone yet")[1..].copy_from_slice(bytes);
+        Value(held)
+    }
+
+    /// Reads a text of JSON.
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+        match reader.eat_plain() {
+            Some(bytes) => Ok(Value::new(bytes, true)),
+            None => Ok(reader.string()?.as_bytes().into()),
+        }
+    }
+
     fn is_plain(&self) -> bool {
         self.0[0] != 0
     }
@@ -54,10 +68,7 @@ impl Value {
 
 impl From<&[u8]> for Value {
     fn from(bytes: &[u8]) -> Self {
-        let mark = u8::from(json::are_plain(bytes));
-        let mut held: Arc<[u8]> = std::iter::repeat_n(mark, 1 + bytes.len()).collect();
-        Arc::get_mut(&mut held).expect("it has no clone yet")[1..].copy_from_slice(bytes);
-        Value(held)
+        Value::new(bytes, json::are_plain(bytes))
     }
 }
 
@@ -96,6 +107,18 @@ mod tests {
             json::text(&mut expected, "value", &text);
             assert_eq!(written, expected);
             assert_eq!(value.text_bytes(), json::length(&text));
+        }
+    }
+
+    #[test]
+    fn a_value_is_read_like_any_other_text() {
+        let texts = (0..=u8::MAX).map(|byte| vec![b'"', b'a', byte, b'"', b'"']);
+        let others =
+            [&b"\"\""[..], b"\"a", b"a\"", b" \"a\"", br#""\u003c""#, "\"\u{e4}\"".as_bytes()];
+        for text in texts.chain(others.map(Vec::from)) {
+            let (mut reader, mut other) = (Reader::new(&text), Reader::new(&text));
+            let expected = other.string().map(|text| Value::from(text.as_bytes()));
+            assert_eq!((Value::read(&mut reader), reader.done()), (expected, other.done()));
         }
     }
 }

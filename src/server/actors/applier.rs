@@ -60,6 +60,7 @@ use crate::core::mvcc::compact::Compaction;
 use crate::core::mvcc::saved::Basis;
 use crate::core::quota::Quota;
 use crate::core::types::{Index, Term};
+use crate::core::v2::FETCHED;
 use crate::metrics::Metrics;
 use crate::storage::install::Installer;
 
@@ -118,9 +119,6 @@ pub struct Options {
 
 /// The time between the removal of this member and its stop.
 const REMOVED_STOPS_AFTER: Duration = Duration::from_secs(1);
-
-/// The entries whose keys of the v2 API are fetched into the processor's cache together.
-const FETCHED: usize = 32;
 
 /// Callers by the IDs of their requests.
 type Waiters = HashMap<u64, Waiter<Answer>, BuildHasherDefault<FxHasher>>;

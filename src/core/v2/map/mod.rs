@@ -146,7 +146,11 @@ impl<V: Counted> Child<V> {
             }
             Child::Branch(page) => {
                 let page = Arc::make_mut(page);
-                let at = page.child_of(&key);
+                let mut at = page.child_of(&key);
+                if let Some(second) = Child::relief(page, at, &key) {
+                    Child::join(page, second);
+                    at = page.child_of(&key);
+                }
                 let ends = is_last && at + 1 == page.items.len();
                 let (old, new) = page.items[at].insert(key, value, ends);
                 // A branch has two children at least.
@@ -156,6 +160,20 @@ impl<V: Counted> Child<V> {
                 (old, second.map(|page| Child::Branch(Arc::new(page))))
             }
         }
+    }
+
+    /// If `key` would cut the leaf at `at` in two, and a neighbour has room: the place of the second of both. With cuts
+    /// alone, keys that come evenly would leave all leaves half empty at the same time.
+    fn relief(branch: &Page<Self>, at: usize, key: &Path) -> Option<usize> {
+        let Child::Leaf(leaf) = &branch.items[at] else { return None };
+        if leaf.keys.len() < ROOM || leaf.get(key).is_some() {
+            return None;
+        }
+        let has_room = |child: &Self| child.keys().len() <= ROOM - FEW;
+        if branch.items.get(at + 1).is_some_and(has_room) {
+            return Some(at + 1);
+        }
+        branch.items[..at].last().is_some_and(has_room).then_some(at)
     }
 
     fn remove(&mut self, key: &Path) -> Option<V> {
@@ -217,10 +235,20 @@ impl<V: Counted> Map<V> {
     }
 
     pub fn get(&self, key: &Path) -> Option<&V> {
+        self.leaf_of(key).get(key)
+    }
+
+    /// The value of `key`, and all values of its leaf. A change of one clones all of these.
+    pub fn get_among(&self, key: &Path) -> Option<(&V, &[V])> {
+        let leaf = self.leaf_of(key);
+        Some((leaf.get(key)?, &leaf.items))
+    }
+
+    fn leaf_of(&self, key: &Path) -> &Page<V> {
         let mut child = &self.root;
         loop {
             match child {
-                Child::Leaf(page) => return page.get(key),
+                Child::Leaf(page) => return page,
                 Child::Branch(page) => child = &page.items[page.child_of(key)],
             }
         }
@@ -251,8 +279,30 @@ impl<V: Counted> Map<V> {
         child.keys().last()
     }
 
+    /// The leaf with the greatest key, which no clone shares.
+    fn last_leaf(&mut self) -> &mut Page<V> {
+        let mut child = &mut self.root;
+        loop {
+            child = match child {
+                Child::Leaf(page) => return Arc::make_mut(page),
+                Child::Branch(page) => {
+                    Arc::make_mut(page).items.last_mut().expect("a branch has children")
+                }
+            };
+        }
+    }
+
     /// Answers the value that `key` had.
     pub fn insert(&mut self, key: Path, value: V) -> Option<V> {
+        // The keys of a snapshot ascend, and need no search.
+        if self.last().is_some_and(|last| *last < key)
+            && let leaf = self.last_leaf()
+            && leaf.keys.len() < ROOM
+        {
+            leaf.insert(leaf.keys.len(), key, value, ROOM);
+            self.len += 1;
+            return None;
+        }
         let (old, second) = self.root.insert(key, value, true);
         if let Some(second) = second {
             let mut keys = Keys::default();
@@ -418,5 +468,9 @@ mod tests {
         assert_eq!(leaves(&mut (0..1600)), 1600 / ROOM);
         assert!(leaves(&mut (0..1600).rev()) <= 1600 / (ROOM / 2));
         assert!(leaves(&mut (0..16).chain((16..1600).rev())) <= 1600 / (ROOM / 2) + 1);
+        for count in (1000..3000).step_by(100) {
+            let evenly = leaves(&mut (0..count).map(|number| number * 7919 % count));
+            assert!(evenly <= count as usize / 11, "{evenly} leaves for {count} keys");
+        }
     }
 }
