@@ -121,6 +121,18 @@ pub fn outline(
     Ok(snapshot.filter(is_sound).map(|snapshot| (snapshot, data)))
 }
 
+/// The place of the data in a file, by its first bytes alone. Only [`outline`] says whether the file is sound.
+///
+/// # Errors
+/// The errors of `file`.
+pub fn place_of_data(file: &(impl ReadAt + ?Sized)) -> io::Result<Option<Range<u64>>> {
+    // Three keys and three numbers.
+    let mut head = [0; 3 + 3 * 10];
+    let read = file.read_at(&mut head, 0)?;
+    let size = file.size()?;
+    Ok(read_head(&head[..read]).map(|(_, _, data)| data).filter(|data| data.end <= size))
+}
+
 /// Reads what is before the data of a file: the checksum, the bytes that it covers, and the data among them.
 fn read_head(file: &[u8]) -> Option<(u32, Range<u64>, Range<u64>)> {
     let mut rest = file;
@@ -457,6 +469,8 @@ mod tests {
         assert_eq!(decode(bytes.clone().into()), Ok(snapshot()));
         assert_eq!(decode(Bytes::new()), Err(SnapDamage::Empty));
         let (outlined, data) = outline(&&bytes[..]).unwrap().unwrap();
+        assert_eq!(place_of_data(&&bytes[..]).unwrap(), Some(data.clone()));
+        assert_eq!(place_of_data(&&bytes[..data.end as usize - 1]).unwrap(), None);
         let data = Bytes::copy_from_slice(&bytes[data.start as usize..data.end as usize]);
         assert_eq!(raftpb::Snapshot { data, ..outlined }, snapshot());
         for at in 0..bytes.len() {

@@ -1,6 +1,11 @@
 //! What a data directory holds of the v2 API: it outlives restarts, releases, engines, and the API being switched off.
 
+use std::path::{Path, PathBuf};
 use std::process::Command;
+
+use quorate_core::snap::{SnapName, encode};
+use quorate_core::v2::Store;
+use quorate_proto::raftpb;
 
 use super::member::{Call, Member, Program};
 use crate::peers::release;
@@ -157,7 +162,7 @@ fn keys_are_kept_while_the_api_is_switched_off() {
 }
 
 /// The `.snap` files of a member, from the newest on.
-fn snapshots(member: &Member) -> Vec<std::path::PathBuf> {
+fn snapshots(member: &Member) -> Vec<PathBuf> {
     let files = std::fs::read_dir(member.dir.join("data/member/snap")).unwrap();
     let files = files.map(|file| file.unwrap().path());
     let mut files: Vec<_> =
@@ -190,4 +195,38 @@ fn keys_outlive_the_loss_of_snapshot_files() {
     member.run();
     member.wait_ready();
     check(&member, &before);
+}
+
+/// A start reads the newest file before it knows whether this file counts.
+#[test]
+fn a_snapshot_file_counts_only_with_its_checksum_and_its_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut member = Member::start(Program::Quorate, dir.path(), &["--snapshot-count=20"]);
+    fill(&member);
+    for n in 0..60 {
+        member.set("/counter", &n.to_string());
+    }
+    let before = tree(&member);
+    let faults: [fn(&Path); 2] = [
+        |newest| {
+            let mut bytes = std::fs::read(newest).unwrap();
+            let at = bytes.windows(15).position(|text| text == br#""Value":"first""#).unwrap();
+            bytes[at + 9] = b'F';
+            std::fs::write(newest, bytes).unwrap();
+        },
+        |newest| {
+            let (term, index) = (0xff, 0xffff);
+            let metadata = Some(raftpb::SnapshotMetadata { conf_state: None, index, term });
+            let data = Store::new().freeze().to_json().into();
+            let path = newest.with_file_name(SnapName { term, index }.to_string());
+            std::fs::write(path, encode(&raftpb::Snapshot { data, metadata })).unwrap();
+        },
+    ];
+    for fault in faults {
+        member.stop();
+        fault(&snapshots(&member)[0]);
+        member.run();
+        member.wait_ready();
+        check(&member, &before);
+    }
 }

@@ -77,6 +77,8 @@ pub struct Shared {
     pub nospace_raised: AtomicBool,
     /// The index of the newest snapshot that this member has recorded since its start.
     pub snapshot: AtomicU64,
+    /// The index of the newest snapshot that the applier has asked for.
+    pub snapshot_asked: AtomicU64,
     /// The entry that lowered the cluster's version last. A server of that version can start from a later snapshot.
     pub lowered: AtomicU64,
     /// `None` unless calls are traced.
@@ -138,6 +140,7 @@ impl Shared {
             lifted_live: AtomicU64::new(0),
             nospace_raised: AtomicBool::new(false),
             snapshot: AtomicU64::new(0),
+            snapshot_asked: AtomicU64::new(0),
             lowered: AtomicU64::new(0),
             tracer: None,
             defragmenting: AtomicBool::new(false),

@@ -215,6 +215,10 @@ impl Handler<TakeSnapshot> for Snapshotter {
 
     fn handle(&mut self, snapshot: TakeSnapshot, ctx: &mut Self::Context) {
         let is_large = snapshot.v2.text_bytes() > TEXT_HERE_MAX;
+        // A disk may be too slow for all snapshots. Each that waits holds a tree in memory, and the log grows meanwhile.
+        if is_large && snapshot.index.0 < self.shared.snapshot_asked.load(Ordering::Acquire) {
+            return;
+        }
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics);
         let write = move || snapshot.write(&snapshots, metrics);
         let go_on = |this: &mut Self, written: Written, ctx: &mut Context<Self>| match written {
@@ -238,7 +242,45 @@ impl Handler<TakeSnapshot> for Snapshotter {
 mod tests {
     use super::*;
     use crate::actors::rig::{Rig, put};
+    use crate::core::v2::{Moment, Path, Store};
     use crate::storage::disk::OsDisk;
+
+    #[test]
+    fn a_long_snapshot_is_left_out_if_a_newer_one_waits() {
+        let dir = tempfile::tempdir().unwrap();
+        actix::System::new().block_on(async {
+            let mut rig = Rig::start(dir.path(), true);
+            rig.found();
+            rig.requests(vec![put("k", "v")]);
+            rig.applied().await;
+            let options = Options {
+                wal_dir: dir.path().join("wal"),
+                max_snapshots: 0,
+                max_wals: 0,
+                persistent: true,
+                start: Index(0),
+            };
+            let (shared, wal) = (rig.shared.clone(), rig.wal.clone());
+            let (exit, _reasons) = Exit::new();
+            let snapshots = rig.snapshots.clone();
+            let snapshotter =
+                Snapshotter::new(Arc::new(OsDisk), snapshots, shared, wal, exit, options).start();
+            let (mut store, value) = (Store::new(), vec![b'x'; TEXT_HERE_MAX as usize]);
+            store.create(&Path::of_client(b"k"), Some(value[..].into()), None, Moment(0)).unwrap();
+            let (last, now) = (rig.last().0, rig.shared.published.load_full());
+            rig.shared.snapshot_asked.store(last, Ordering::Release);
+            for index in [last - 1, last].map(Index) {
+                let (members, v2) = (now.members.clone(), store.freeze());
+                snapshotter.do_send(TakeSnapshot { index, term: now.term, members, v2 });
+            }
+            // The answer to any message comes after both.
+            snapshotter.send(Installed(Index(0))).await.unwrap();
+            let newest = rig.snapshots.open_newest_unchecked().unwrap().unwrap();
+            assert_eq!(newest.name.index, last);
+            assert_eq!(rig.snapshots.purge(1, last).unwrap(), Vec::<PathBuf>::new());
+            rig.stop().await;
+        });
+    }
 
     #[test]
     fn a_received_database_that_raft_has_not_taken_goes_when_its_entry_is_applied() {

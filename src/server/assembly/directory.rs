@@ -139,18 +139,19 @@ pub fn read_directory(
     if let Some(birth) = birth {
         log::create(config, ground, birth, applied)?;
     }
-    // Both take long if there is much to read, and neither needs the other.
+    // All three take long if there is much to read, and none needs another.
     let index_file = ground.installer.index_file();
     let (blank, ttl_min) = (blank(config), min_ttl(config.raft.election_ms));
     let engine = &*judged.engine;
-    let (read, opened) = together(
+    let (read, (opened, ahead)) = together(
         || read_engine(engine, index_file.as_ref(), blank, ttl_min),
-        || log::open(config, ground, applied),
+        || together(|| log::open(config, ground, applied), || v2_state::read_ahead(ground)),
     );
     let mut state = State::new(judged, read?);
     let log::Opened { log, recovered, mut snapshot, data } = opened?;
     // Before the engine is replaced: the file may be damaged.
-    let v2 = v2_state::read(config, ground, &snapshot, data.as_ref(), &state.machine.members)?;
+    let v2 =
+        v2_state::read(config, ground, &snapshot, data.as_ref(), ahead, &state.machine.members)?;
     if data.is_some() || !snapshot.data.is_empty() {
         // From here on, only the members in the snapshot are needed.
         snapshot.data = v2.members_to_json().into();

@@ -13,9 +13,17 @@ use quorate_proto::{raftpb, walpb};
 
 use super::FileError;
 use crate::core::bbolt::ReadAt;
-use crate::core::snap::{SnapDamage, SnapName, db_name, decode, frame, outline, parse_db_name};
+use crate::core::snap::{
+    SnapDamage, SnapName, db_name, decode, frame, outline, parse_db_name, place_of_data,
+};
 use crate::metrics::Metrics;
 use crate::storage::disk::{DiskFile, Open, SharedDisk, read_file};
+
+/// Longer data goes to the disk piece by piece, past the system's cache. Otherwise its sync would write all of it at once,
+/// and each sync of the log would wait for that.
+const CACHED_MAX: u64 = 1 << 20;
+/// The bytes in such a piece, of data that is in memory.
+const PIECE: usize = 256 << 10;
 
 /// Why snapshots cannot be kept or read.
 #[derive(thiserror::Error, Clone, Debug)]
@@ -47,6 +55,7 @@ pub type Data<'d> = dyn Fn(&mut dyn FnMut(&[u8]) -> io::Result<()>) -> io::Resul
 /// The data of a snapshot in its file.
 #[derive(Debug)]
 pub struct SavedData {
+    pub name: SnapName,
     file: Box<dyn DiskFile>,
     place: Range<u64>,
 }
@@ -97,7 +106,8 @@ impl SnapDir {
     /// If the snapshot has no metadata.
     pub fn save(&self, snapshot: &raftpb::Snapshot) -> Result<Saved, SnapError> {
         let metadata = snapshot.metadata.as_ref().expect("a snapshot has an index and a term");
-        self.save_data(metadata, snapshot.data.len() as u64, &|add| add(&snapshot.data))
+        let data = &snapshot.data;
+        self.save_data(metadata, data.len() as u64, &|add| data.chunks(PIECE).try_for_each(add))
     }
 
     /// As [`SnapDir::save`], without the data in memory as a whole. It has about `length` bytes.
@@ -153,7 +163,20 @@ impl SnapDir {
         let file = self.disk.open(&path, Open::Read).map_err(FileError::at("open", &path))?;
         let outlined = outline(&file).map_err(FileError::at("read", &path))?;
         let found = outlined.filter(|(snapshot, _)| is_of(snapshot, record));
-        Ok(found.map(|(snapshot, place)| (snapshot, SavedData { file, place })))
+        Ok(found.map(|(snapshot, place)| (snapshot, SavedData { name, file, place })))
+    }
+
+    /// The data in the newest file. Nothing is checked: the file may be damaged, or have no record in the log.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn open_newest_unchecked(&self) -> Result<Option<SavedData>, SnapError> {
+        let newest = self.names(".snap")?.iter().rev().find_map(|name| SnapName::parse(name));
+        let Some(name) = newest else { return Ok(None) };
+        let path = self.dir.join(name.to_string());
+        let file = self.disk.open(&path, Open::Read).map_err(FileError::at("open", &path))?;
+        let place = place_of_data(&file).map_err(FileError::at("read", &path))?;
+        Ok(place.map(|place| SavedData { name, file, place }))
     }
 
     /// The newest snapshot among `valid`, the WAL's valid snapshot records. A damaged file is renamed to
@@ -297,13 +320,22 @@ fn write_all(
     length: u64,
     data: &Data<'_>,
 ) -> io::Result<()> {
-    // The place of the data follows from the data: before it are its length, twice, and a checksum, which nearly always
-    // has 5 bytes. If the place was wrong, all is written again.
+    // The place of the data follows from the data: before it are its length, twice, and a checksum, which has 5 bytes
+    // in 15 of 16 files. If the place was wrong, all is written again.
     let mut begin = 8 + 2 * encoded_len_varint(length) as u64;
+    let is_long = length > CACHED_MAX;
     loop {
+        if is_long {
+            // An append needs a file that ends where it begins.
+            file.set_size(0)?;
+            file.append_at(&[], 0, begin)?;
+        }
         let (mut crc, mut at) = (0, begin);
         data(&mut |piece| {
-            file.write_at(piece, at)?;
+            match is_long {
+                true => file.append_at(piece, at, 0)?,
+                false => file.write_at(piece, at)?,
+            }
             crc = crc32c::crc32c_append(crc, piece);
             at += piece.len() as u64;
             Ok(())
@@ -388,7 +420,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::storage::disk::{Disk, Fault, MemDisk};
+    use crate::core::snap::encode;
+    use crate::storage::disk::{Disk, Fault, MemDisk, OsDisk};
 
     fn snapshot(term: u64, index: u64) -> raftpb::Snapshot {
         raftpb::Snapshot {
@@ -445,6 +478,26 @@ mod tests {
             assert!(snaps.load_newest(&[record(1, index)]).unwrap().snapshot == Some(saved));
         }
         assert!(snaps.open_record(&record(2, 1)).unwrap().is_none());
+    }
+
+    #[test]
+    fn data_that_passes_the_cache_makes_the_same_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let snaps = SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap();
+        // With the last two lengths, the head is shorter and longer than expected. Then all is written again.
+        for (index, length) in (1..).zip([(1 << 20) + 7, 300, (2 << 20) + 4096]) {
+            let mut random = fastrand::Rng::with_seed(index);
+            let data = std::iter::repeat_with(|| random.u8(1..)).take(length).collect();
+            let saved = raftpb::Snapshot { data, ..snapshot(1, index) };
+            let data = |add: &mut dyn FnMut(&[u8]) -> io::Result<()>| {
+                saved.data.chunks(100_003).try_for_each(add)
+            };
+            let metadata = saved.metadata.as_ref().unwrap();
+            let path = snaps.save_data(metadata, CACHED_MAX + 1, &data).unwrap().path;
+            assert!(std::fs::read(path).unwrap() == encode(&saved), "{length} bytes");
+            let newest = snaps.open_newest_unchecked().unwrap().unwrap();
+            assert_eq!((newest.name.index, newest.size().unwrap()), (index, length as u64));
+        }
     }
 
     #[test]

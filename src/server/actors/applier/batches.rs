@@ -228,6 +228,7 @@ impl Handler<Committed> for Applier {
                 self.snapshot_wanted = false;
                 self.snapshot_index = committed.index;
                 let (index, term) = (committed.index, done.term);
+                self.links.shared.snapshot_asked.store(index.0, Ordering::Release);
                 self.links.snapshotter.do_send(TakeSnapshot { index, term, members, v2 });
             }
         }

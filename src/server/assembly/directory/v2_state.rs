@@ -11,14 +11,31 @@ use crate::core::snap::{SnapName, V2Membership};
 use crate::core::v2::{Moment, ReplayError, Store};
 use crate::storage::snap_dir::SavedData;
 
-/// The state in a snapshot, whose data may still be in its file.
+/// The state in a file that nobody has checked yet.
+pub(super) struct Unchecked {
+    name: SnapName,
+    store: Store,
+}
+
+/// Reads the newest file, before the log has said which file counts. It is nearly always this one. A failure is told by
+/// [`read`], if it matters.
+pub(super) fn read_ahead(ground: &Ground) -> Option<Unchecked> {
+    let data = ground.snapshots.open_newest_unchecked().ok()??;
+    Some(Unchecked { name: data.name, store: Store::recover_from(&data).ok()? })
+}
+
+/// The state in a snapshot, whose data may still be in its file. This file is sound.
 pub(super) fn read(
     config: &Config,
     ground: &Ground,
     snapshot: &raftpb::Snapshot,
     data: Option<&SavedData>,
+    ahead: Option<Unchecked>,
     members: &Membership,
 ) -> Result<Store, DirectoryError> {
+    if let Some(ahead) = ahead.filter(|ahead| data.is_some_and(|data| data.name == ahead.name)) {
+        return Ok(ahead.store);
+    }
     let failed = |source| DirectoryError::V2 { dir: config.member.data_dir.clone(), source };
     let found = match data {
         Some(data) => Store::of_data(snapshot, data),

@@ -1,7 +1,7 @@
 //! Appends to a file past the system's cache (`O_DIRECT`).
 //!
-//! A log is written once, and read only at the next start. In the cache, each of its pages has to be allocated, filled,
-//! found again by the sync, and freed, and it pushes out pages of the engine.
+//! A log or a snapshot is written once, and read only at the next start. In the cache, each page has to be allocated,
+//! filled, found again by the sync, and freed, and it pushes out pages of the engine.
 //!
 //! Such a write covers whole blocks. So it repeats the bytes that its first block already has, and fills its last block with
 //! zeros. The cache writes the same bytes to the disk.
