@@ -507,12 +507,15 @@ mod tests {
 
     #[test]
     fn a_file_that_is_written_again_seldom_costs_a_copy() {
-        // In a large tree some have to: they free the old nodes.
-        for (files, expected) in [(1000, 50..150), (Place::SMALL_TREE, 600..800)] {
+        // In a large tree some have to: they free the old nodes. That is each third or fourth write to a leaf.
+        let large = Place::SMALL_TREE;
+        for (files, writes, expected) in
+            [(1000, 3000, 50..150), (large, large, large / 5..large / 3)]
+        {
             let mut store = Store::new();
             (0..files).for_each(|name| set(&mut store, name, "old"));
             let mut copies = 0;
-            for name in 0..3000 {
+            for name in 0..writes {
                 let reader = store.tree().clone();
                 set(&mut store, name % files, "new");
                 copies += usize::from(!store.tree().nodes.is_same(&reader.nodes));
