@@ -59,8 +59,8 @@ impl Place {
     /// In a tree with up to so many nodes, a file may have two old nodes. All of them together take 25 MB at most.
     const SMALL_TREE: usize = 1 << 15;
     /// In a larger tree it may have one, and only one of so many files in a leaf. The next write copies the leaf without its
-    /// old nodes. They take up to some 80 bytes for each file of the tree.
-    const FILES_PER_OLD: usize = 5;
+    /// old nodes. They take up to some 50 bytes for each file of the tree.
+    const FILES_PER_OLD: usize = 8;
 
     fn new(node: Node) -> Self {
         Place { node, next: OnceLock::new() }
@@ -500,17 +500,17 @@ mod tests {
             if write % 2000 == 0 {
                 let places = store.tree.nodes.from(&Path::new("/"));
                 let olds: usize = places.map(|(_, place)| place.all().count() - 1).sum();
-                assert!(olds <= files / 5, "{olds} old nodes after {write} writes");
+                assert!(olds <= files / 8, "{olds} old nodes after {write} writes");
             }
         }
     }
 
     #[test]
     fn a_file_that_is_written_again_seldom_costs_a_copy() {
-        // In a large tree some have to: they free the old nodes. That is each third or fourth write to a leaf.
+        // In a large tree some have to: they free the old nodes. That is each second or third write to a leaf.
         let large = Place::SMALL_TREE;
         for (files, writes, expected) in
-            [(1000, 3000, 50..150), (large, large, large / 5..large / 3)]
+            [(1000, 3000, 50..150), (large, large, large / 3..large / 2)]
         {
             let mut store = Store::new();
             (0..files).for_each(|name| set(&mut store, name, "old"));
