@@ -245,6 +245,17 @@ mod tests {
     use crate::core::v2::{Moment, Path, Store};
     use crate::storage::disk::OsDisk;
 
+    /// A snapshotter for the rig that keeps all `.snap` files.
+    fn start(rig: &Rig, wal_dir: PathBuf, max_wals: usize) -> (Addr<Snapshotter>, Exit) {
+        let options =
+            Options { wal_dir, max_snapshots: 0, max_wals, persistent: true, start: Index(0) };
+        let (snapshots, shared, wal) = (rig.snapshots.clone(), rig.shared.clone(), rig.wal.clone());
+        let (exit, _reasons) = Exit::new();
+        let snapshotter =
+            Snapshotter::new(Arc::new(OsDisk), snapshots, shared, wal, exit.clone(), options);
+        (snapshotter.start(), exit)
+    }
+
     #[test]
     fn a_long_snapshot_is_left_out_if_a_newer_one_waits() {
         let dir = tempfile::tempdir().unwrap();
@@ -253,18 +264,7 @@ mod tests {
             rig.found();
             rig.requests(vec![put("k", "v")]);
             rig.applied().await;
-            let options = Options {
-                wal_dir: dir.path().join("wal"),
-                max_snapshots: 0,
-                max_wals: 0,
-                persistent: true,
-                start: Index(0),
-            };
-            let (shared, wal) = (rig.shared.clone(), rig.wal.clone());
-            let (exit, _reasons) = Exit::new();
-            let snapshots = rig.snapshots.clone();
-            let snapshotter =
-                Snapshotter::new(Arc::new(OsDisk), snapshots, shared, wal, exit, options).start();
+            let (snapshotter, _) = start(&rig, dir.path().join("wal"), 0);
             let (mut store, value) = (Store::new(), vec![b'x'; TEXT_HERE_MAX as usize]);
             store.create(&Path::of_client(b"k"), Some(value[..].into()), None, Moment(0)).unwrap();
             let (last, now) = (rig.last().0, rig.shared.published.load_full());
@@ -294,18 +294,7 @@ mod tests {
             for index in [applied - 1, applied, applied + 1] {
                 rig.snapshots.receive_db(index).unwrap().finish().unwrap();
             }
-            let options = Options {
-                wal_dir: dir.path().join("wal"),
-                max_snapshots: 0,
-                max_wals: 0,
-                persistent: true,
-                start: Index(0),
-            };
-            let (shared, wal) = (rig.shared.clone(), rig.wal.clone());
-            let (exit, _reasons) = Exit::new();
-            let snapshots = rig.snapshots.clone();
-            let snapshotter =
-                Snapshotter::new(Arc::new(OsDisk), snapshots, shared, wal, exit, options).start();
+            let (snapshotter, _) = start(&rig, dir.path().join("wal"), 0);
             // The answer to any message comes after the first purge.
             snapshotter.send(Installed(Index(0))).await.unwrap();
             let left = |index| rig.snapshots.received_db(index).unwrap().is_some();
@@ -335,19 +324,7 @@ mod tests {
             std::fs::create_dir(rig.snapshots.dir().join("0000000000000000.snap.db")).unwrap();
             let gone = dir.path().join("gone");
             for (wal_dir, ends) in [(full, false), (sound.clone(), false), (gone, true)] {
-                let options = Options {
-                    wal_dir,
-                    max_snapshots: 0,
-                    max_wals: 1,
-                    persistent: true,
-                    start: Index(0),
-                };
-                let (shared, wal) = (rig.shared.clone(), rig.wal.clone());
-                let (exit, _reasons) = Exit::new();
-                let snapshots = rig.snapshots.clone();
-                let disk = Arc::new(OsDisk);
-                let snapshotter =
-                    Snapshotter::new(disk, snapshots, shared, wal, exit.clone(), options).start();
+                let (snapshotter, exit) = start(&rig, wal_dir, 1);
                 // The answer to any message comes after the first purge.
                 snapshotter.send(Installed(Index(0))).await.unwrap();
                 assert_eq!(exit.failed(), ends);
