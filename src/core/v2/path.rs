@@ -261,7 +261,7 @@ pub(super) fn parent(parts: &[u8]) -> Option<&[u8]> {
 }
 
 /// The last part, as it stands in the path.
-pub(super) fn name(parts: &[u8]) -> &[u8] {
+fn name(parts: &[u8]) -> &[u8] {
     parent(parts).map_or(&[], |parent| &parts[parent.len() + 1..])
 }
 

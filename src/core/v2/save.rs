@@ -206,12 +206,10 @@ impl<'t> NodeWriter<'t> {
                 out.len() - 2..out.len() - 1
             }
         };
-        let mut digits = itoa::Buffer::new();
-        out.extend_from_slice(br#"","CreatedIndex":"#);
-        out.extend_from_slice(digits.format(node.created).as_bytes());
-        out.extend_from_slice(br#","ModifiedIndex":"#);
-        out.extend_from_slice(digits.format(node.modified).as_bytes());
-        out.extend_from_slice(br#","ExpireTime":""#);
+        out.extend_from_slice(br#"","#);
+        json::number(out, "CreatedIndex", node.created);
+        json::number(out, "ModifiedIndex", node.modified);
+        out.extend_from_slice(br#""ExpireTime":""#);
         out.extend_from_slice(expire_time(node.deadline).as_bytes());
         out.extend_from_slice(br#"","#);
         if let Some(value) = &node.value {
