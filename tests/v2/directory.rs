@@ -48,6 +48,14 @@ fn fill(member: &Member) {
     etcdctl(member, &["put", "key", "of v3"]);
 }
 
+/// As [`fill`], and then so many writes that a member with `--snapshot-count=20` has the keys in snapshots.
+fn fill_beyond_snapshots(member: &Member) {
+    fill(member);
+    for n in 0..60 {
+        member.set("/counter", &n.to_string());
+    }
+}
+
 /// Whether a member has what [`fill`] has put into it, and `before` as its tree.
 fn check(member: &Member, before: &str) {
     assert_eq!(tree(member), before);
@@ -98,10 +106,7 @@ fn keys_outlive_crashes_and_snapshots_on_every_kind_of_engine() {
         let engine = format!("--engine={engine}");
         let mut member =
             Member::start(Program::Quorate, dir.path(), &[&engine, "--snapshot-count=20"]);
-        fill(&member);
-        for n in 0..60 {
-            member.set("/counter", &n.to_string());
-        }
+        fill_beyond_snapshots(&member);
         let before = tree(&member);
         for _ in 0..2 {
             member.kill();
@@ -176,10 +181,7 @@ fn snapshots(member: &Member) -> Vec<PathBuf> {
 fn keys_outlive_the_loss_of_snapshot_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = Member::start(Program::Quorate, dir.path(), &["--snapshot-count=20"]);
-    fill(&member);
-    for n in 0..60 {
-        member.set("/counter", &n.to_string());
-    }
+    fill_beyond_snapshots(&member);
     let before = tree(&member);
     member.stop();
     let files = snapshots(&member);
@@ -202,10 +204,7 @@ fn keys_outlive_the_loss_of_snapshot_files() {
 fn a_snapshot_file_counts_only_with_its_checksum_and_its_record() {
     let dir = tempfile::tempdir().unwrap();
     let mut member = Member::start(Program::Quorate, dir.path(), &["--snapshot-count=20"]);
-    fill(&member);
-    for n in 0..60 {
-        member.set("/counter", &n.to_string());
-    }
+    fill_beyond_snapshots(&member);
     let before = tree(&member);
     let faults: [fn(&Path); 2] = [
         |newest| {

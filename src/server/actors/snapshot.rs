@@ -245,6 +245,15 @@ mod tests {
     use crate::core::v2::{Moment, Path, Store};
     use crate::storage::disk::OsDisk;
 
+    /// A member that has applied a put.
+    async fn rig_with_a_key(dir: &std::path::Path) -> Rig {
+        let mut rig = Rig::start(dir, true);
+        rig.found();
+        rig.requests(vec![put("k", "v")]);
+        rig.applied().await;
+        rig
+    }
+
     /// A snapshotter for the rig that keeps all `.snap` files.
     fn start(rig: &Rig, wal_dir: PathBuf, max_wals: usize) -> (Addr<Snapshotter>, Exit) {
         let options =
@@ -260,10 +269,7 @@ mod tests {
     fn a_long_snapshot_is_left_out_if_a_newer_one_waits() {
         let dir = tempfile::tempdir().unwrap();
         actix::System::new().block_on(async {
-            let mut rig = Rig::start(dir.path(), true);
-            rig.found();
-            rig.requests(vec![put("k", "v")]);
-            rig.applied().await;
+            let rig = rig_with_a_key(dir.path()).await;
             let (snapshotter, _) = start(&rig, dir.path().join("wal"), 0);
             let (mut store, value) = (Store::new(), vec![b'x'; TEXT_HERE_MAX as usize]);
             store.create(&Path::of_client(b"k"), Some(value[..].into()), None, Moment(0)).unwrap();
@@ -286,10 +292,7 @@ mod tests {
     fn a_received_database_that_raft_has_not_taken_goes_when_its_entry_is_applied() {
         let dir = tempfile::tempdir().unwrap();
         actix::System::new().block_on(async {
-            let mut rig = Rig::start(dir.path(), true);
-            rig.found();
-            rig.requests(vec![put("k", "v")]);
-            rig.applied().await;
+            let rig = rig_with_a_key(dir.path()).await;
             let applied = rig.last().0;
             for index in [applied - 1, applied, applied + 1] {
                 rig.snapshots.receive_db(index).unwrap().finish().unwrap();
@@ -317,10 +320,7 @@ mod tests {
             std::fs::write(sound.join(name), "").unwrap();
         }
         actix::System::new().block_on(async {
-            let mut rig = Rig::start(&dir.path().join("member"), true);
-            rig.found();
-            rig.requests(vec![put("k", "v")]);
-            rig.applied().await;
+            let rig = rig_with_a_key(&dir.path().join("member")).await;
             std::fs::create_dir(rig.snapshots.dir().join("0000000000000000.snap.db")).unwrap();
             let gone = dir.path().join("gone");
             for (wal_dir, ends) in [(full, false), (sound.clone(), false), (gone, true)] {

@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_passes_the_cache_makes_the_same_file() {
+    fn data_that_is_written_past_the_cache_makes_the_same_file() {
         let dir = tempfile::tempdir().unwrap();
         let snaps = SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap();
         // With the last two lengths, the head is shorter and longer than expected. Then all is written again.
