@@ -87,6 +87,8 @@ pub struct Access {
     pub member: Arc<Member>,
     /// A permit for each long read that may run beside the transport threads.
     pub long_reads: Arc<Semaphore>,
+    /// The same for long chunks of a range. Otherwise a stream would wait for a whole range with each of its chunks.
+    pub long_chunks: Arc<Semaphore>,
     tokens: Arc<Tokens>,
     passwords: Passwords,
     /// Refusals that the log names.
@@ -98,8 +100,9 @@ impl Access {
     pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
         let (passwords, refusals) = (Passwords::new(bcrypt_cost), Refusals::default());
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let long_reads = Arc::new(Semaphore::new(processors.min(LONG_READS_MAX)));
-        Arc::new(Access { member, long_reads, tokens, passwords, refusals })
+        let permits = || Arc::new(Semaphore::new(processors.min(LONG_READS_MAX)));
+        let (long_reads, long_chunks) = (permits(), permits());
+        Arc::new(Access { member, long_reads, long_chunks, tokens, passwords, refusals })
     }
 
     /// Lets a request in and answers who makes it, or refuses it.

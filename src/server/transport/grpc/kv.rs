@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::stream;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
 use super::apart::apart;
 use super::call::{self, Origin, Replied, answer, open_stream, response, unary};
+use super::chunks::{self, InChunks, Reader};
 use super::deadline::{self, Deadline, within};
 use super::reply::{complete, propose};
 use super::slow;
@@ -28,7 +27,7 @@ use crate::core::mvcc::range::Ranged;
 use crate::core::mvcc::txn;
 use crate::metrics::{Method, RequestKind};
 use crate::spans;
-use crate::transport::access::{Access, Checked, CheckedAt};
+use crate::transport::access::{Access, Checked};
 use crate::transport::identity::{Credentials, Who};
 use crate::transport::status;
 
@@ -37,14 +36,14 @@ use crate::transport::status;
 pub struct Kv(pub Arc<Access>);
 
 /// A range with the header of its reply.
-struct Seen {
-    range: Ranged,
-    header: Option<pb::ResponseHeader>,
+pub(super) struct Seen {
+    pub range: Ranged,
+    pub header: Option<pb::ResponseHeader>,
 }
 
 impl Kv {
     /// `counted`: the count is wanted even if there are more keys than the limit.
-    fn read_range<'c>(
+    pub(super) fn read_range<'c>(
         &self,
         request: &pb::RangeRequest,
         who: &Who,
@@ -100,7 +99,7 @@ impl Kv {
     }
 
     /// Looks for faults in a request. As in etcd, this comes after the check of the quota.
-    fn check<Q: Checked>(&self, request: &Q) -> Result<(), Status> {
+    pub(super) fn check<Q: Checked>(&self, request: &Q) -> Result<(), Status> {
         request.check(self.0.member.limits().txn_ops_max)
     }
 
@@ -249,30 +248,6 @@ impl Kv {
         }
         Ok(complete(member, result?))
     }
-
-    async fn start_range_stream(
-        &self,
-        request: InChunks,
-        who: Who,
-        credentials: Credentials<String>,
-    ) -> Result<Chunks, Status> {
-        self.check(&request)?;
-        let InChunks(request) = request;
-        if !request.serializable {
-            self.0.member.read_index().await?;
-        }
-        Ok(Chunks {
-            kv: self.clone(),
-            left: (request.limit > 0).then_some(request.limit),
-            request,
-            who,
-            credentials,
-            chunk_keys: FIRST_CHUNK_KEYS,
-            sent: 0,
-            header: None,
-            done: false,
-        })
-    }
 }
 
 /// Waits while clients tie up too much memory. This comes right before a short read: no other call runs between the two
@@ -282,105 +257,6 @@ async fn room(origin: Origin<'_>) -> Result<(), Status> {
         Some(account) => account.room().await.map_err(|_| status::crowded()),
         None => Ok(()),
     }
-}
-
-/// A range whose answer is to come in chunks.
-struct InChunks(pb::RangeRequest);
-
-impl Checked for InChunks {
-    fn checked_at(&self) -> CheckedAt<'_> {
-        self.0.checked_at()
-    }
-
-    fn check(&self, ops_max: usize) -> Result<(), Status> {
-        let InChunks(request) = self;
-        request.check(ops_max)?;
-        let ascending = request.sort_order == SortOrder::None as i32
-            || (request.sort_order == SortOrder::Ascend as i32
-                && request.sort_target == SortTarget::Key as i32);
-        if !ascending {
-            return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
-        }
-        if request.min_mod_revision != 0
-            || request.max_mod_revision != 0
-            || request.min_create_revision != 0
-            || request.max_create_revision != 0
-        {
-            return Err(Status::unimplemented("RangeStream does not support revision filters"));
-        }
-        Ok(())
-    }
-}
-
-/// Keys in the first chunk of a range stream.
-const FIRST_CHUNK_KEYS: i64 = 10;
-
-/// A range that is sent in chunks. All chunks show the same revision.
-struct Chunks {
-    kv: Kv,
-    request: pb::RangeRequest,
-    who: Who,
-    credentials: Credentials<String>,
-    /// The number of keys that are still wanted. `None` for all keys.
-    left: Option<i64>,
-    chunk_keys: i64,
-    sent: i64,
-    /// The header of the last chunk. It is about the state that the first chunk was read from.
-    header: Option<pb::ResponseHeader>,
-    done: bool,
-}
-
-impl Chunks {
-    fn next(&mut self) -> Result<Option<pb::RangeStreamResponse>, Status> {
-        if self.done {
-            return Ok(None);
-        }
-        let mut request = self.request.clone();
-        if !request.count_only {
-            request.limit = self.left.map_or(self.chunk_keys, |left| left.min(self.chunk_keys));
-        }
-        // Only the last chunk needs a count. A chunk that the limit cannot end is the last only if it has seen every key,
-        // and then it knows the count.
-        let counted = self.left.is_some_and(|left| left <= self.chunk_keys);
-        let credentials = || self.credentials.borrowed();
-        let seen = self.kv.read_range(&request, &self.who, credentials, counted)?;
-        if self.header.is_none() {
-            self.header = seen.header;
-            if self.request.revision <= 0 {
-                self.request.revision = seen.header.map_or(0, |header| header.revision);
-            }
-        }
-        let mut reply = pb::RangeResponse { kvs: seen.range.kvs, ..Default::default() };
-        let keys = reply.kvs.len() as i64;
-        let exhausted = self.left.is_some_and(|left| left <= keys);
-        if let Some(left) = &mut self.left {
-            *left -= keys;
-        }
-        if request.count_only || !seen.range.more || exhausted {
-            self.done = true;
-            reply.header = self.header;
-            reply.more = seen.range.more;
-            reply.count = self.sent + seen.range.count;
-        } else {
-            self.sent += keys;
-            let last = reply.kvs.last().ok_or_else(status::compacted)?;
-            let last = last.parse().map_err(|error| Status::internal(error.to_string()))?;
-            self.request.key = successor(&last.key);
-            let bytes = reply.encoded_len();
-            let max = self.kv.0.member.limits().request_bytes_max;
-            if bytes < max / 2 {
-                self.chunk_keys = self.chunk_keys.saturating_mul(2);
-            } else if bytes > 2 * max {
-                self.chunk_keys = (self.chunk_keys / 2).max(1);
-            }
-        }
-        Ok(Some(pb::RangeStreamResponse { range_response: Some(reply) }))
-    }
-}
-
-/// The smallest key above `key`.
-fn successor(key: &[u8]) -> Bytes {
-    [key, &[0]].concat().into()
 }
 
 /// The calls that come most often. `direct.rs` calls them without the service's trait, which would put each call into
@@ -465,18 +341,14 @@ impl pb::kv_server::Kv for Kv {
         let deadline = Deadline::of(request.metadata());
         let credentials = Credentials::of(request.metadata(), request.extensions()).to_owned();
         let remote = call::remote(request.extensions());
+        let account = request.extensions().get().cloned();
         let request = request.into_inner();
         let asked = slow::Excerpt::of(&request.0);
         call.received(request.0.encoded_len());
-        let starting = self.start_range_stream(request, who, credentials.clone());
-        match within(timeout, starting).await {
+        let reader = Reader { kv: self.clone(), who, credentials: credentials.clone(), account };
+        match within(timeout, chunks::start(reader, request)).await {
             Ok(chunks) => {
-                let stream = stream::unfold(chunks, |mut chunks| {
-                    let next = chunks.next();
-                    chunks.done |= next.is_err();
-                    std::future::ready(next.transpose().map(|item| (item, chunks)))
-                });
-                let stream = Ending::new(stream, leaderless);
+                let stream = Ending::new(Box::pin(chunks), leaderless);
                 Ok(Response::new(Box::pin(Counted::new(stream, deadline, call))))
             }
             Err(status) => {
@@ -525,12 +397,13 @@ impl pb::kv_server::Kv for Kv {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::pin::pin;
     use std::time::Duration;
 
     use engine_memory::Memory;
     use futures_util::FutureExt;
+    use quorate_proto::etcdserverpb::range_request::SortTarget;
     use quorate_proto::raftpb;
     use tonic::Extensions;
     use tonic::metadata::MetadataMap;
@@ -546,12 +419,12 @@ mod tests {
     use crate::transport::access::tests::door;
     use crate::transport::member::tests::silent_over;
 
-    /// The keys `0000` to `1000`, which are one more than a short read has.
-    fn many_keys() -> Machine {
+    /// So many keys, from `0000` on.
+    pub fn with_keys(count: usize) -> Machine {
         let members = Membership::new(ClusterId(1), MemberId(1), 1);
         let mut machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
         let engine = Memory::new();
-        for n in 0..=SHORT_KEYS_MAX as u64 {
+        for n in 0..count as u64 {
             let data = Logged::new(1, crate::actors::rig::put(&format!("{n:04}"), "v")).encode();
             let entry = raftpb::Entry { index: n + 1, term: 1, data, ..Default::default() };
             let (values, effects) = (Values::new(&engine), &mut Effects::default());
@@ -564,7 +437,8 @@ mod tests {
     #[test]
     fn only_long_reads_leave_the_thread() {
         actix::System::new().block_on(async {
-            let kv = Kv(door(silent_over(&many_keys(), Duration::from_secs(60)).member));
+            let machine = with_keys(SHORT_KEYS_MAX + 1);
+            let kv = Kv(door(silent_over(&machine, Duration::from_secs(60)).member));
             let origin = Origin { metadata: &MetadataMap::new(), extensions: &Extensions::new() };
             let (key, range_end) = (Bytes::from("0"), Bytes::from("2"));
             let all = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
@@ -606,32 +480,5 @@ mod tests {
                 assert_eq!(kv.0.long_reads.available_permits(), permits);
             }
         });
-    }
-
-    /// A refused caller gets the error of the request's check before the error of its credentials.
-    #[test]
-    fn the_request_itself_says_whether_it_can_be_answered_in_chunks() {
-        let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
-        let told = |request: pb::RangeRequest| {
-            InChunks(request).check(0).map_err(|status| status.message().to_string())
-        };
-        assert_eq!(told(range.clone()), Ok(()));
-        assert_eq!(told(pb::RangeRequest { sort_order: 1, ..range.clone() }), Ok(()));
-        assert_eq!(
-            told(pb::RangeRequest { sort_order: 2, ..range.clone() }),
-            Err("RangeStream does not support custom sort orders".into())
-        );
-        assert_eq!(
-            told(pb::RangeRequest { max_create_revision: 7, ..range }),
-            Err("RangeStream does not support revision filters".into())
-        );
-        let keyless = pb::RangeRequest { sort_order: 2, ..Default::default() };
-        assert_eq!(told(keyless), Err("etcdserver: key is not provided".into()));
-    }
-
-    #[test]
-    fn the_successor_is_the_next_key_of_all() {
-        assert_eq!(successor(b"a"), Bytes::from_static(b"a\0"));
-        assert!(successor(b"a")[..] > b"a"[..] && successor(b"a")[..] < b"a\x01"[..]);
     }
 }

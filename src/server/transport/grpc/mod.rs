@@ -7,6 +7,7 @@
 mod apart;
 pub mod auth;
 mod call;
+mod chunks;
 pub mod cluster;
 mod concurrency;
 pub mod deadline;
