@@ -2,10 +2,12 @@
 //!
 //! It receives each request, writes as many bytes to a log, syncs the log, and answers. Later it writes as many bytes to
 //! another file, as an engine has to. It decodes, copies and indexes nothing. A single client's put stays on a single thread.
+//! A request about a lease gets a fixed answer at once.
 //!
 //! `limits --serve DIRECTORY` prints its port, and serves until it is ended. With `--actors`, each put also passes as many
 //! threads as in a member. `scripts/bench-etcd limits` compiles this file alone, and loads it by turns with both servers.
 
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -46,11 +48,18 @@ const WINDOW_UPDATE: u8 = 8;
 const END: u8 = 1;
 const END_HEADERS: u8 = 4;
 
+/// The first byte of a message that begins with a number. Requests about leases do, and puts do not.
+const NUMBER_FIRST: u8 = 0x08;
+/// A response that has nothing but an empty header, behind its prefix.
+const EMPTY: &[u8] = &[0, 0, 0, 0, 2, 0x0a, 0];
+/// The same with the lease 1, which has 60 seconds left.
+const LEASE: &[u8] = &[0, 0, 0, 0, 6, 0x0a, 0, 0x10, 1, 0x18, 60];
+
 fn main() -> io::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     // `cargo test` passes on the name of a test, which is no directory.
     let Some(dir) = std::env::args().skip_while(|word| word != "--serve").nth(1) else {
-        return answers_a_put(&listener);
+        return answers_calls(&listener);
     };
     let log = Log::create(Path::new(&dir), SEGMENT)?;
     println!("{}", listener.local_addr()?.port());
@@ -91,17 +100,23 @@ fn through_actors(log: Arc<Log>) -> impl Fn(u64) -> io::Result<()> {
 }
 
 /// `cargo test` and `cargo bench` only want to see that it runs.
-fn answers_a_put(listener: &TcpListener) -> io::Result<()> {
+fn answers_calls(listener: &TcpListener) -> io::Result<()> {
     let mut client = TcpStream::connect(listener.local_addr()?)?;
     let (log, (socket, _)) = (Log::create(&std::env::temp_dir(), 0)?, listener.accept()?);
-    let (mut put, mut expected, mut answer) = (PREFACE.to_vec(), Vec::new(), Vec::new());
-    frame(&mut put, DATA, END, 1, &[0; 300]);
-    client.write_all(&put)?;
+    let (mut calls, mut expected, mut answer) = (PREFACE.to_vec(), Vec::new(), Vec::new());
+    frame(&mut calls, DATA, END, 1, &[0; 300]);
+    for _keep_alive in 0..2 {
+        frame(&mut calls, DATA, 0, 3, &[0, 0, 0, 0, 2, NUMBER_FIRST, 1]);
+    }
+    client.write_all(&calls)?;
     client.shutdown(std::net::Shutdown::Write)?;
     serve(&socket, &through_actors(log.clone()))?;
     drop(socket);
     client.read_to_end(&mut answer)?;
-    reply(&mut expected, 1);
+    reply(&mut expected, 1, EMPTY);
+    head(&mut expected, 3);
+    frame(&mut expected, DATA, 0, 3, LEASE);
+    frame(&mut expected, DATA, 0, 3, LEASE);
     assert!(answer.ends_with(&expected));
     assert_eq!(log.ends.lock().expect("no thread panics").synced, 300);
     Ok(())
@@ -214,14 +229,19 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, content: &[u8]) {
     out.extend(content);
 }
 
-/// A response of gRPC that has nothing but an empty header.
-fn reply(out: &mut Vec<u8>, stream: u32) {
+/// What comes before the first response of a call.
+fn head(out: &mut Vec<u8>, stream: u32) {
     frame(out, HEADERS, END_HEADERS, stream, b"\x88\x0f\x10\x10application/grpc");
-    frame(out, DATA, 0, stream, &[0, 0, 0, 0, 2, 0x0a, 0]);
+}
+
+/// The whole answer to a call with a single response.
+fn reply(out: &mut Vec<u8>, stream: u32, response: &[u8]) {
+    head(out, stream);
+    frame(out, DATA, 0, stream, response);
     frame(out, HEADERS, END_HEADERS | END, stream, b"\x00\x0bgrpc-status\x010");
 }
 
-/// Answers each call of a connection as a put. `append` waits until so many more bytes are on disk.
+/// Answers the calls of a connection. `append` waits until so many more bytes are on disk.
 fn serve(mut socket: &TcpStream, append: &dyn Fn(u64) -> io::Result<()>) -> io::Result<()> {
     socket.set_nodelay(true)?;
     socket.read_exact(&mut [0; PREFACE.len()])?;
@@ -231,6 +251,8 @@ fn serve(mut socket: &TcpStream, append: &dyn Fn(u64) -> io::Result<()>) -> io::
     frame(&mut out, WINDOW_UPDATE, 0, 0, &(1u32 << 30).to_be_bytes());
     // The bytes of requests since the last sync, and since the window last grew.
     let (mut unsynced, mut taken) = (0, 0);
+    // The streams of keep-alives that have had a response.
+    let mut answered = HashSet::new();
     loop {
         socket.write_all(&out)?;
         out.clear();
@@ -246,11 +268,23 @@ fn serve(mut socket: &TcpStream, append: &dyn Fn(u64) -> io::Result<()>) -> io::
             && let Some((content, behind)) = behind.split_at_checked(length as usize)
         {
             rest = behind;
+            let stream = u32::from_be_bytes(*stream);
+            let is_of_lease = matches!(content, [0, 0, 0, 0, _, NUMBER_FIRST, ..]);
+            if kind == DATA {
+                taken += length;
+            }
             match (kind, flags & END != 0) {
+                (DATA, true) if is_of_lease => reply(&mut out, stream, LEASE),
+                (DATA, false) if is_of_lease => {
+                    if answered.insert(stream) {
+                        head(&mut out, stream);
+                    }
+                    frame(&mut out, DATA, 0, stream, LEASE);
+                }
                 (DATA, ends) => {
-                    (unsynced, taken) = (unsynced + u64::from(length), taken + length);
+                    unsynced += u64::from(length);
                     if ends {
-                        reply(&mut out, u32::from_be_bytes(*stream));
+                        reply(&mut out, stream, EMPTY);
                         has_request = true;
                     }
                 }
