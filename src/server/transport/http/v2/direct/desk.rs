@@ -15,6 +15,7 @@ use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use http::{Method, StatusCode};
@@ -24,12 +25,13 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::Direct;
+use super::crowd::Crowd;
 use super::guest::{Visit, Woken};
 use super::head::Heads;
 use super::request::{self, Known, Next, Request};
 use super::rest::Rest;
 use super::seat::{Arrival, Brought, Done, Leaves, Seat, Work};
-use crate::actors::spawn::task;
+use crate::actors::spawn::{nap_when_idle, task};
 use crate::core::v2::{Code, Error, Event, Guard, Moment, Path};
 use crate::transport::budget::Account;
 use crate::transport::http::v2::call::{Call, Operation};
@@ -141,6 +143,7 @@ enum Asked {
 struct Desk<'d> {
     direct: &'d Direct,
     seats: Slab<Seat<'d>>,
+    crowd: Crowd,
     trays: Vec<Tray>,
     known: Known,
     heads: Heads,
@@ -162,6 +165,7 @@ impl<'d> Desk<'d> {
         Desk {
             direct,
             seats: Slab::new(),
+            crowd: Crowd::new(Instant::now()),
             trays: Vec::new(),
             known: Known::default(),
             heads: Heads::new(direct.access.member.cluster_id()),
@@ -192,13 +196,17 @@ impl<'d> Desk<'d> {
             if !has_seats.await {
                 return;
             }
+            let mut took = Duration::ZERO;
             for group in seats.chunks(GROUP) {
+                let began = Instant::now();
                 work += self.serve(group);
+                took += began.elapsed();
                 if work >= WORK_MAX {
                     work = 0;
                     tokio::task::yield_now().await;
                 }
             }
+            nap_when_idle(self.crowd.turn(seats.len(), took, Instant::now()));
         }
     }
 
@@ -231,7 +239,10 @@ impl<'d> Desk<'d> {
         tray.seat = seat;
         match found.bring(&mut tray.requests, &mut self.scratch) {
             Ok(Brought::Nothing) => {}
-            Ok(Brought::Requests) => (tray.answered, tray.step) = (Some(0), Step::Request),
+            Ok(Brought::Requests) => {
+                self.crowd.visit(&mut found.seen);
+                (tray.answered, tray.step) = (Some(0), Step::Request);
+            }
             Ok(Brought::Done(done)) => self.take(tray, number, done),
             Err(why) => tray.step = Step::Leaves(why),
         }

@@ -6,8 +6,9 @@
 //!
 //! HTTP/1.1 has one request at a time on a connection. So a single task of each thread serves all such connections, and
 //! their requests share what they can (`desk.rs`). `seat.rs` reads and writes a connection, `guest.rs` is what its own task
-//! tells the desk, and `head.rs` writes the head of a reply.
+//! tells the desk, and `head.rs` writes the head of a reply. `crowd.rs` lets requests gather under a high load.
 
+mod crowd;
 mod desk;
 mod guest;
 mod head;
