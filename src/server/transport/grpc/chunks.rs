@@ -11,7 +11,6 @@ use tonic::Status;
 
 use super::apart::apart;
 use super::kv::{Kv, Seen};
-use crate::core::auth::access::Asked;
 use crate::transport::access::{Checked, CheckedAt};
 use crate::transport::budget::Account;
 use crate::transport::identity::{Credentials, Who};
@@ -64,10 +63,7 @@ impl Reader {
         request: pb::RangeRequest,
         counted: bool,
     ) -> Result<Seen, Status> {
-        let access = &self.kv.0;
-        // A caller without the permission should not wait for a turn on the other thread.
-        let is_apart = access.member.published().store.is_long(&request)
-            && access.permit(&self.who, Asked::Range(&request)).is_ok();
+        let is_apart = self.kv.goes_apart(&request, &self.who);
         let read = move |Reader { kv, who, credentials, .. }: &Reader| {
             kv.read_range(&request, who, || credentials.borrowed(), counted)
         };
@@ -82,7 +78,7 @@ impl Reader {
             Ok((seen, reader.account.as_ref().map(|account| account.hold(bytes))))
         };
         // It waits for no room: the chunk before may still take that, and a slow client must not lose its stream.
-        let (seen, _charge) = apart(access.long_chunks.clone(), None, charged).await?;
+        let (seen, _charge) = apart(self.kv.0.long_chunks.clone(), None, charged).await?;
         Ok(seen)
     }
 }

@@ -86,7 +86,13 @@ impl Kv {
         result
     }
 
-    /// Does a long read on another thread. A caller without the permission for it should not wait for a turn there.
+    /// Whether a range is read on another thread. A caller without the permission for it should not wait for a turn there.
+    pub(super) fn goes_apart(&self, request: &pb::RangeRequest, who: &Who) -> bool {
+        self.0.member.published().store.is_long(request)
+            && self.0.permit(who, Asked::Range(request)).is_ok()
+    }
+
+    /// Does a long read on another thread.
     async fn apart<T: Send + 'static>(
         &self,
         origin: Origin<'_>,
@@ -114,8 +120,7 @@ impl Kv {
         if !request.serializable {
             member.read_index().await?;
         }
-        let is_long = member.published().store.is_long(&request);
-        let seen = if is_long && self.0.permit(&who, Asked::Range(&request)).is_ok() {
+        let seen = if self.goes_apart(&request, &who) {
             let read = move |kv: &Kv, credentials: Credentials<&str>| {
                 kv.read_range(&request, &who, || credentials, true)
             };
@@ -339,9 +344,9 @@ impl pb::kv_server::Kv for Kv {
         let leaderless = leaderless(&self.0.member, request.metadata());
         let timeout = deadline::timeout(request.metadata());
         let deadline = Deadline::of(request.metadata());
-        let credentials = Credentials::of(request.metadata(), request.extensions()).to_owned();
+        let origin = Origin { metadata: request.metadata(), extensions: request.extensions() };
+        let (credentials, account) = (origin.credentials().to_owned(), origin.account().cloned());
         let remote = call::remote(request.extensions());
-        let account = request.extensions().get().cloned();
         let request = request.into_inner();
         let asked = slow::Excerpt::of(&request.0);
         call.received(request.0.encoded_len());

@@ -26,9 +26,9 @@ const LONG_TURN: usize = 48;
 
 /// How often a connection has brought requests, in the last window in which it has.
 #[derive(Default)]
-pub struct Seen {
+pub struct Tally {
     window: Option<Instant>,
-    visits: u32,
+    times: u32,
 }
 
 /// The load of a desk.
@@ -38,7 +38,7 @@ pub struct Crowd {
     /// The connections that have brought requests in it.
     connections: u32,
     /// How often the quickest of them has.
-    visits: u32,
+    times: u32,
     busy: Duration,
     /// What the window before allows.
     nap: Duration,
@@ -47,17 +47,17 @@ pub struct Crowd {
 impl Crowd {
     /// A desk that has had no load until `now`.
     pub fn new(now: Instant) -> Self {
-        Crowd { since: now, connections: 0, visits: 0, busy: Duration::ZERO, nap: Duration::ZERO }
+        Crowd { since: now, connections: 0, times: 0, busy: Duration::ZERO, nap: Duration::ZERO }
     }
 
     /// A connection has brought requests.
-    pub fn visit(&mut self, seen: &mut Seen) {
-        if seen.window != Some(self.since) {
-            *seen = Seen { window: Some(self.since), visits: 0 };
+    pub fn count(&mut self, tally: &mut Tally) {
+        if tally.window != Some(self.since) {
+            *tally = Tally { window: Some(self.since), times: 0 };
             self.connections += 1;
         }
-        seen.visits += 1;
-        self.visits = self.visits.max(seen.visits);
+        tally.times += 1;
+        self.times = self.times.max(tally.times);
     }
 
     /// A turn with so many seats has ended at `now`, after so much `work`. Answers the nap after it, which may be zero.
@@ -74,7 +74,7 @@ impl Crowd {
         if self.connections < CONNECTIONS_MIN || self.busy < window / BUSY_PART {
             return Duration::ZERO;
         }
-        let nap = window / self.visits / NAP_PART;
+        let nap = window / self.times / NAP_PART;
         if nap < NAP_MIN { Duration::ZERO } else { nap.min(NAP_MAX) }
     }
 }
@@ -99,14 +99,14 @@ mod tests {
 
         /// For three windows, a request comes every `gap` microseconds, and takes `work`. Answers the last nap.
         fn run(&mut self, connections: usize, gap: u32, work: u32) -> Duration {
-            let mut seats: Vec<_> = (0..connections).map(|_| Seen::default()).collect();
+            let mut seats: Vec<_> = (0..connections).map(|_| Tally::default()).collect();
             let (end, mut nap) = (self.now + 3 * WINDOW, None);
             for at in (0..connections).cycle() {
                 if self.now >= end {
                     break;
                 }
                 self.now += gap * US;
-                self.crowd.visit(&mut seats[at]);
+                self.crowd.count(&mut seats[at]);
                 nap = Some(self.crowd.turn(1, work * US, self.now));
             }
             nap.unwrap()
@@ -131,10 +131,10 @@ mod tests {
 
     #[test]
     fn a_single_quick_client_among_many_slow_ones_waits_for_no_nap() {
-        let (mut crowd, mut quick) = (Crowd::new(Instant::now()), Seen::default());
-        for (visits, nap) in [(8, NAP_MAX), (400, Duration::ZERO)] {
-            (0..1000).for_each(|_| crowd.visit(&mut Seen::default()));
-            (0..visits).for_each(|_| crowd.visit(&mut quick));
+        let (mut crowd, mut quick) = (Crowd::new(Instant::now()), Tally::default());
+        for (times, nap) in [(8, NAP_MAX), (400, Duration::ZERO)] {
+            (0..1000).for_each(|_| crowd.count(&mut Tally::default()));
+            (0..times).for_each(|_| crowd.count(&mut quick));
             assert_eq!(crowd.turn(1, WINDOW / 2, crowd.since + WINDOW), nap);
         }
     }

@@ -240,7 +240,7 @@ impl<'d> Desk<'d> {
         match found.bring(&mut tray.requests, &mut self.scratch) {
             Ok(Brought::Nothing) => {}
             Ok(Brought::Requests) => {
-                self.crowd.visit(&mut found.seen);
+                self.crowd.count(&mut found.tally);
                 (tray.answered, tray.step) = (Some(0), Step::Request);
             }
             Ok(Brought::Done(done)) => self.take(tray, number, done),

@@ -12,7 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
-use super::crowd::Seen;
+use super::crowd::Tally;
 use super::guest::Guest;
 use super::rest::Rest;
 use crate::transport::budget::{self, Account, Charge};
@@ -49,7 +49,7 @@ pub struct Seat<'m> {
     guest: Arc<Guest>,
     waker: Waker,
     pub account: Arc<Account>,
-    pub seen: Seen,
+    pub tally: Tally,
     /// The bytes that were read and are not answered yet, between two turns.
     unread: Vec<u8>,
     for_unread: Charge,
@@ -90,7 +90,7 @@ impl<'m> Seat<'m> {
             for_unread: account.hold(0),
             for_replies: account.hold(0),
             account,
-            seen: Seen::default(),
+            tally: Tally::default(),
             unread: Vec::new(),
             lacks_bytes: true,
             unsent: None,
