@@ -139,6 +139,8 @@ const SLICE: usize = 100_000;
 /// So many changes are put into the index at a time, in the order of their keys. In the order of their revisions, each
 /// would come upon another leaf, which is not in the processor's cache.
 const GATHERED: usize = 1 << 18;
+/// The first part has only so many changes, because the index waits for it. Parts grow with the changes that came before.
+const GATHERED_FIRST: usize = 1 << 14;
 /// The changes go into the index earlier if their keys take so many bytes, as each change has a copy of its key.
 const GATHERED_BYTES: usize = 32 << 20;
 
@@ -168,6 +170,8 @@ struct Reader {
     attached: Attached,
     /// The changes that are not handed over yet.
     part: Part,
+    /// The number of changes that are handed over.
+    handed: usize,
 }
 
 /// Stored changes on their way into an index.
@@ -198,7 +202,8 @@ impl Reader {
         let mut read = Ok(());
         view.scan(Table::Key, from, Bound::Unbounded, &mut |key, value| {
             read = self.read(key, value);
-            let goes_on = read.is_ok() && (!self.part.is_full() || pass_on(self.take_part()));
+            let goes_on =
+                read.is_ok() && (!self.part.is_full(self.handed) || pass_on(self.take_part()));
             if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         read?;
@@ -208,6 +213,7 @@ impl Reader {
 
     fn take_part(&mut self) -> Part {
         let mut part = std::mem::take(&mut self.part);
+        self.handed += part.changes.len();
         part.sort();
         part
     }
@@ -249,8 +255,10 @@ impl Reader {
 }
 
 impl Part {
-    fn is_full(&self) -> bool {
-        self.changes.len() >= GATHERED || self.keys.len() >= GATHERED_BYTES
+    /// `before`: the changes in all earlier parts.
+    fn is_full(&self, before: usize) -> bool {
+        self.changes.len() >= (before / 2).clamp(GATHERED_FIRST, GATHERED)
+            || self.keys.len() >= GATHERED_BYTES
     }
 
     /// Puts the changes into the order of their keys.
