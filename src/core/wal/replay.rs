@@ -16,7 +16,7 @@ pub struct SnapshotScan {
 }
 
 impl SnapshotScan {
-    /// Takes the next record of the log, from its very first segment on.
+    /// Takes the next record of the log, from the beginning of a segment on.
     ///
     /// # Errors
     /// If a snapshot or state record does not decode.

@@ -452,17 +452,20 @@ mod tests {
         (dir, config, snapshots, index)
     }
 
-    fn read(config: &Config, snapshots: &SnapDir) -> Result<Found, DirectoryError> {
+    fn ground(config: &Config, snapshots: &SnapDir) -> Ground {
         let disk: SharedDisk = Arc::new(OsDisk);
-        let installer = installer(config, &disk, snapshots)?;
-        let ground = Ground {
+        let installer = installer(config, &disk, snapshots).unwrap();
+        Ground {
             disk,
             snapshots: snapshots.clone(),
             installer,
             wal: WalOptions::default(),
             now: v2::Moment(0),
-        };
-        read_directory(config, &ground, None)
+        }
+    }
+
+    fn read(config: &Config, snapshots: &SnapDir) -> Result<Found, DirectoryError> {
+        read_directory(config, &ground(config, snapshots), None)
     }
 
     fn check(found: &mut Found, index: u64) {
@@ -516,6 +519,34 @@ mod tests {
         let blank = Membership::new(ClusterId(0), MemberId(0), 1);
         let stored = Stored::read(&*found.engine.view().unwrap(), blank).unwrap();
         assert_eq!(stored.members.conf_state(), right.conf_state());
+    }
+
+    #[test]
+    fn old_segments_are_read_only_if_the_newest_snapshot_file_is_damaged() {
+        let (_dir, config, snapshots, older) = received(engines::DEFAULT);
+        let wal = WalOptions { segment_bytes: 4096, prepare_ahead: false, ..WalOptions::default() };
+        let ground = Ground { wal, ..ground(&config, &snapshots) };
+        let newest = older + 30;
+        let open = || log::open(&config, &ground, Index(newest)).unwrap();
+        let log::Opened { mut log, recovered, mut snapshot, .. } = open();
+        let term = recovered.start.term();
+        for index in older + 2..=newest {
+            let entry = raftpb::Entry { term, index, data: vec![1; 500].into(), r#type: 0 };
+            log.append(&[entry], Some(&raftpb::HardState { term, vote: 0, commit: index }))
+                .unwrap();
+        }
+        snapshot.metadata.as_mut().unwrap().index = newest;
+        snapshot.data = "{}".into();
+        snapshots.save(&snapshot).unwrap();
+        log.save_snapshot(&walpb::Snapshot { index: Some(newest), ..recovered.start }).unwrap();
+        log.close().unwrap();
+
+        let Recovered { start, snapshots: records, .. } = open().recovered;
+        assert_eq!((start.index(), records.len()), (newest, 1));
+        let file = snapshots.dir().join(SnapName { term, index: newest }.to_string());
+        std::fs::write(file, "damaged").unwrap();
+        let Recovered { start, entries, .. } = open().recovered;
+        assert_eq!((start.index(), entries.len()), (older, 30));
     }
 
     #[test]

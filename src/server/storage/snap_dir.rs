@@ -166,13 +166,20 @@ impl SnapDir {
         Ok(found.map(|(snapshot, place)| (snapshot, SavedData { name, file, place })))
     }
 
+    /// The name of the newest file, which may be damaged, or have no record in the log.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn newest_name(&self) -> Result<Option<SnapName>, SnapError> {
+        Ok(self.names(".snap")?.iter().rev().find_map(|name| SnapName::parse(name)))
+    }
+
     /// The data in the newest file. Nothing is checked: the file may be damaged, or have no record in the log.
     ///
     /// # Errors
     /// `Io`.
     pub fn open_newest_unchecked(&self) -> Result<Option<SavedData>, SnapError> {
-        let newest = self.names(".snap")?.iter().rev().find_map(|name| SnapName::parse(name));
-        let Some(name) = newest else { return Ok(None) };
+        let Some(name) = self.newest_name()? else { return Ok(None) };
         let path = self.dir.join(name.to_string());
         let file = self.disk.open(&path, Open::Read).map_err(FileError::at("open", &path))?;
         let place = place_of_data(&file).map_err(FileError::at("read", &path))?;

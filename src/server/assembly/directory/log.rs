@@ -72,11 +72,17 @@ pub(super) fn open(
     applied: Index,
 ) -> Result<Opened, DirectoryError> {
     let Ground { disk, snapshots, wal, .. } = ground;
-    let (log, recovered) = open_newest(config, ground, applied)?;
-    let newest = &recovered.start;
-    if let Some((snapshot, data)) = snapshots.open_record(newest)? {
+    let (log, mut recovered) = open_newest(config, ground, applied)?;
+    if let Some((snapshot, data)) = snapshots.open_record(&recovered.start)? {
         return Ok(Opened { log, recovered, snapshot, data: Some(data) });
     }
+    let wal_dir = config.member.wal_dir();
+    if recovered.start.index() > 0 {
+        // An older file counts only with its record, which may be in a segment that was not read.
+        let start = recovered.start.clone();
+        recovered.snapshots = wal_log::read(&**disk, &wal_dir, |_| start)?.snapshots;
+    }
+    let newest = &recovered.start;
     let snapshot = snapshots.of_record(newest, &recovered.snapshots)?;
     if newest.index() == 0 || !snapshot.data.is_empty() {
         return Ok(Opened { log, recovered, snapshot, data: None });
@@ -85,7 +91,6 @@ pub(super) fn open(
     let index = loaded.metadata.as_ref().map_or(0, |metadata| metadata.index);
     let known = recovered.snapshots.iter().find(|record| record.index() == index);
     let older = known.cloned().unwrap_or_default();
-    let wal_dir = config.member.wal_dir();
     // An entry with the index and the term of the newest snapshot proves that all entries before it are the cluster's:
     // a snapshot that a leader has sent may have replaced others.
     let leads_there = |read: Recovered| {
@@ -108,15 +113,16 @@ pub(super) fn open(
     Ok(Opened { log, recovered, snapshot: loaded, data: None })
 }
 
-/// Reads the log from the newest snapshot on whose database is there.
+/// Reads the log from the newest snapshot on whose database is there. Older segments and their records may be left out.
 fn open_newest(
     config: &Config,
     ground: &Ground,
     applied: Index,
 ) -> Result<(WalLog, Recovered), DirectoryError> {
-    let Ground { disk, installer, wal, .. } = ground;
+    let Ground { disk, installer, snapshots, wal, .. } = ground;
+    let near = snapshots.newest_name()?.map_or(0, |name| name.index);
     let (log, recovered) =
-        WalLog::open_with(disk.clone(), &config.member.wal_dir(), *wal, |valid| {
+        WalLog::open_near(disk.clone(), &config.member.wal_dir(), *wal, near, |valid| {
             let newest = newest(valid);
             // An engine in memory always begins where the log begins.
             let received = installer.is_persistent()

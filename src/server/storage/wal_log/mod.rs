@@ -269,11 +269,27 @@ impl WalLog {
         options: WalOptions,
         choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
     ) -> Result<(Self, Recovered), WalError> {
+        Self::open_near(disk, dir, options, 0, choose)
+    }
+
+    /// As [`WalLog::open_with`], for a log whose newest snapshot record is expected at the index `near`. Then the older
+    /// segments are not read: `choose` does not get their records, and their damage is not found. All segments are read
+    /// if `near` is 0, or if the newest record needs an older segment after all.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn open_near(
+        disk: SharedDisk,
+        dir: &Path,
+        options: WalOptions,
+        near: u64,
+        choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
+    ) -> Result<(Self, Recovered), WalError> {
         let mut segments = open_segments(&*disk, dir, Open::Write)?;
         for segment in &segments {
             lock(&*segment.file, &segment.path)?;
         }
-        let reading = read_segments(dir, &segments, Box::new(choose), &|tail, at| {
+        let reading = read_segments(dir, &segments, near, Box::new(choose), &|tail, at| {
             repair(&*disk, dir, tail, at)
         })?;
         segments.drain(..reading.first);

@@ -26,7 +26,8 @@ pub struct Recovered {
     pub hard_state: raftpb::HardState,
     /// The entries after `start`, without holes, committed or not.
     pub entries: Vec<raftpb::Entry>,
-    /// Snapshot records that may be started from, in the order of the log.
+    /// Snapshot records that may be started from, in the order of the log. Older ones may be missing after
+    /// [`WalLog::open_near`](super::WalLog::open_near).
     pub snapshots: Vec<walpb::Snapshot>,
     /// The chosen snapshot record.
     pub start: walpb::Snapshot,
@@ -65,7 +66,7 @@ pub fn read(
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
 ) -> Result<Recovered, WalError> {
     let segments = open_segments(disk, dir, Open::Read)?;
-    Ok(read_segments(dir, &segments, Box::new(choose), &|_, _| Ok(None))?.recovered)
+    Ok(read_segments(dir, &segments, 0, Box::new(choose), &|_, _| Ok(None))?.recovered)
 }
 
 /// A record, as [`dump`] shows it.
@@ -223,22 +224,38 @@ pub(super) struct Reading {
     pub(super) tail_at: u64,
 }
 
-/// Reads twice, as etcd does: first all segments for the snapshot records, then the segments needed for the entries. If
-/// the last segment is torn, `repair` gets this segment and the end of its sound part.
+/// The snapshot records in `segments` that may be started from, and the end of the log.
+fn scan(segments: &[Segment]) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
+    let mut scan = SnapshotScan::default();
+    let tail =
+        read_all(segments, &mut Decoder::default(), |record| scan.take(record.kind, record.data))?;
+    Ok((scan.valid(), tail))
+}
+
+/// As [`scan`], but without the segments before the one at `from` if the newest record does not need them.
+fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
+    let (snapshots, tail) = scan(&segments[from..])?;
+    // An earlier segment has no newer record to start from: a start at such an index reads only from `from` on.
+    let is_enough = snapshots.iter().any(|record| record.index() >= segments[from].name.index);
+    if is_enough || from == 0 { Ok((snapshots, tail)) } else { scan(segments) }
+}
+
+/// Reads twice: first for the snapshot records, then for the entries. `near` as for
+/// [`WalLog::open_near`](super::WalLog::open_near). If the last segment is torn, `repair` gets this segment and the end of
+/// its sound part.
 pub(super) fn read_segments(
     dir: &Path,
     segments: &[Segment],
+    near: u64,
     choose: Box<dyn FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot + '_>,
     repair: &dyn Fn(&Segment, u64) -> Result<Option<PathBuf>, WalError>,
 ) -> Result<Reading, WalError> {
     let tail_segment = segments.last().expect("a log has a segment");
-    let mut scan = SnapshotScan::default();
-    let tail =
-        read_all(segments, &mut Decoder::default(), |record| scan.take(record.kind, record.data))?;
-    let snapshots = scan.valid();
+    let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
+    let from = if near == 0 { 0 } else { first_segment(&names, near).unwrap_or(0) };
+    let (snapshots, tail) = scan_from(segments, from)?;
     let start = choose(&snapshots);
 
-    let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
     let first = first_segment(&names, start.index())
         .map_err(|source| WalError::Segments { dir: dir.to_path_buf(), source })?;
     let mut decoder = Decoder::default();

@@ -199,6 +199,89 @@ fn a_log_that_went_on_without_a_received_snapshot_opens() {
 }
 
 #[test]
+fn a_log_opens_alike_near_any_index() {
+    let highest = |valid: &[walpb::Snapshot]| {
+        valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
+    };
+    let mut spared = 0;
+    for seed in 0..40 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (_, disk) = mem();
+        let mut log = WalLog::create_with(disk.clone(), dir(), &metadata(), SMALL).unwrap();
+        // `applied`: indexes at which the member may still take a snapshot.
+        let (mut commit, mut applied) = (0, Vec::new());
+        for _ in 0..80 {
+            let last = log.last_index();
+            match random.u8(..16) {
+                // A member's own snapshot is recorded late, also behind one that it has received.
+                0 | 1 if !applied.is_empty() => {
+                    let index =
+                        applied.drain(..=random.usize(..applied.len())).next_back().unwrap();
+                    log.save_snapshot(&snapshot(index, 1)).unwrap();
+                }
+                2 => {
+                    commit = last + random.u64(1..9);
+                    log.save_snapshot(&snapshot(commit, 1)).unwrap();
+                    log.append(&[], Some(&state(1, commit))).unwrap();
+                }
+                // The member stops while it receives one.
+                3 => {
+                    log.save_snapshot(&snapshot(last + random.u64(1..9), 1)).unwrap();
+                    log.close().unwrap();
+                    log = WalLog::open_with(disk.clone(), dir(), SMALL, highest).unwrap().0;
+                    let next = entry(1, log.last_index() + 1, 100);
+                    log.append(&[next], None).unwrap();
+                }
+                _ => {
+                    let index = random.u64(commit + 1..=last + 1);
+                    if random.bool() {
+                        commit = random.u64(commit + 1..=index);
+                        applied.push(commit);
+                    }
+                    let entries = [entry(1, index, random.usize(..1500))];
+                    log.append(&entries, Some(&state(1, commit))).unwrap();
+                }
+            }
+        }
+        log.close().unwrap();
+        let open = |near| WalLog::open_near(disk.clone(), dir(), SMALL, near, highest).unwrap().1;
+        let whole = open(0);
+        for near in 1..whole.last_index + 10 {
+            let found = open(near);
+            assert!(whole.snapshots.ends_with(&found.snapshots), "seed {seed}, near {near}");
+            spared += usize::from(found.snapshots.len() < whole.snapshots.len());
+            assert_eq!(
+                (&found.start, &found.entries, found.hard_state, found.last_index),
+                (&whole.start, &whole.entries, whole.hard_state, whole.last_index),
+                "seed {seed}, near {near}"
+            );
+        }
+    }
+    assert!(spared > 100, "{spared}");
+}
+
+#[test]
+fn damage_counts_only_in_segments_that_are_read() {
+    let (mem, disk) = mem();
+    let mut log = WalLog::create_with(disk.clone(), dir(), &metadata(), SMALL).unwrap();
+    for index in 1..=40 {
+        log.append(&[entry(1, index, 500)], Some(&state(1, index))).unwrap();
+    }
+    log.save_snapshot(&snapshot(30, 1)).unwrap();
+    log.close().unwrap();
+    let oldest = disk.open(&dir().join(&segments(&mem)[0]), Open::Write).unwrap();
+    oldest.write_at(b"damage", 300).unwrap();
+
+    let open = |near, choose: fn(&[walpb::Snapshot]) -> walpb::Snapshot| {
+        WalLog::open_near(disk.clone(), dir(), SMALL, near, choose).map(|(_, found)| found)
+    };
+    assert_eq!(open(30, newest).unwrap().entries.len(), 10);
+    for refused in [open(30, beginning), open(0, newest), open(99, newest)] {
+        assert!(matches!(refused, Err(WalError::Corrupt { .. })), "{refused:?}");
+    }
+}
+
+#[test]
 fn a_commit_index_alone_asks_for_no_sync() {
     let (_, disk) = mem();
     let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
