@@ -183,11 +183,17 @@ impl Index {
         self.changes += 1;
     }
 
+    /// As [`Index::put`], if that copies no leaf. Otherwise it answers `None` and changes nothing.
+    fn append_put(&mut self, key: &[u8], revision: Revision) -> Option<Option<Born>> {
+        let before = self.root.leaf_of(key).append(key, revision, false)?;
+        self.live += usize::from(before.is_none());
+        self.count_change();
+        Some(before)
+    }
+
     /// Adds a put. Answers where the change of the key before it stands in the key's life, if the key existed.
     pub fn put(&mut self, key: &[u8], revision: Revision) -> Option<Born> {
-        if let Some(before) = self.root.leaf_of(key).append(key, revision, false) {
-            self.live += usize::from(before.is_none());
-            self.count_change();
+        if let Some(before) = self.append_put(key, revision) {
             return before;
         }
         let (mut is_new, mut before) = (false, None);
@@ -252,6 +258,16 @@ impl Index {
         revision: Revision,
         born: Option<Born>,
     ) -> Result<bool, DiesTwice> {
+        let next = |before: Option<Born>| match before {
+            Some(Born { created, version }) => Born { created, version: version + 1 },
+            None => Born { created: revision.main, version: 1 },
+        };
+        // A key that this put creates is mostly not there, and would be searched twice.
+        if born.is_some_and(|born| born.version > 1)
+            && let Some(before) = self.append_put(key, revision)
+        {
+            return Ok(born == Some(next(before)));
+        }
         // What a reader of the newest revision sees; `Some(None)` for a dead key.
         let mut newest: Option<Option<Found>> = None;
         self.edit(key, |was| {
@@ -289,10 +305,9 @@ impl Index {
         let follows = match (born, newest.flatten()) {
             (None, _) if newest == Some(None) => return Err(DiesTwice),
             (None, _) => newest.is_some(),
-            (Some(born), Some(before)) => {
-                born == Born { created: before.created, version: before.version + 1 }
+            (Some(born), before) => {
+                born == next(before.map(|Found { created, version, .. }| Born { created, version }))
             }
-            (Some(born), None) => born == Born { created: revision.main, version: 1 },
         };
         self.keys += usize::from(newest.is_none());
         self.live = self.live + usize::from(born.is_some()) - usize::from(is_alive);

@@ -479,6 +479,24 @@ fn changes_of_keys_that_exist_share_a_copy_of_their_leaf() {
 }
 
 #[test]
+fn restored_puts_to_keys_that_exist_share_a_copy_of_their_leaf() {
+    let mut index = Index::default();
+    for n in 0..20 {
+        index.put(&[n], Revision::main(1));
+    }
+    let mut copies = 0;
+    for n in 0..20 {
+        let before = index.clone();
+        // Each second put does not follow.
+        let born = Born { created: 1, version: 2 + i64::from(n % 2) };
+        assert_eq!(index.restore(&[n], Revision::main(2), Some(born)), Ok(n % 2 == 0));
+        copies += usize::from(!Arc::ptr_eq(&index.root, &before.root));
+    }
+    assert_eq!(copies, 20 / (amendments::AMENDMENTS + 1));
+    assert_eq!((index.len(), index.live(), index.revisions()), (20, 20, 40));
+}
+
+#[test]
 fn what_an_engine_holds_makes_the_same_index() {
     let mut index = Index::default();
     let born = |created, version| Some(Born { created, version });
