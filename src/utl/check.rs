@@ -12,7 +12,7 @@ use quorate_core::mvcc::Store;
 use quorate_core::snap::{SnapName, decode};
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal_log;
+use quorate_server::storage::wal_log::{self, WalError};
 
 use super::directory::agreement::{Agreement, Place, agree};
 use super::error::UtlError;
@@ -125,11 +125,19 @@ fn lost_engine(log_is_whole: bool) -> String {
     format!("{}.{log}", another_member())
 }
 
-/// Reads the whole log; answers whether it can be used.
+fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
+    valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
+}
+
+/// Whether the newest snapshot file in `snap` and the log behind it are sound. A start reads no more.
+fn starts_from_snapshot(wal: &Path, snap: &Path) -> bool {
+    let near = snapshot_names(snap).ok().and_then(|names| Some(names.last()?.index));
+    wal_log::read_near(&OsDisk, wal, near.unwrap_or(0), newest)
+        .is_ok_and(|log| !snapshot_of(snap, &log.start).data.is_empty())
+}
+
+/// Reads the whole log; answers whether all of it is sound.
 fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> bool {
-    let newest = |valid: &[walpb::Snapshot]| {
-        valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
-    };
     match wal_log::read(&OsDisk, wal, newest) {
         Ok(log) => {
             let begin = log.start.index();
@@ -149,6 +157,16 @@ fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> bool {
                 ));
             }
             true
+        }
+        Err(error @ WalError::Corrupt { .. })
+            if starts_from_snapshot(wal, &dir.join("member").join("snap")) =>
+        {
+            report.problem(
+                error,
+                "no data is lost, because the newest snapshot does not need this file. Move it and all older files of the log \
+                 out of their directory, and check again",
+            );
+            false
         }
         Err(error) => {
             report.problem(
@@ -215,4 +233,53 @@ fn check_engine(subject: &Subject, engine: &str) -> Result<String, UtlError> {
         hash.revision,
         hash.hash
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use quorate_server::storage::disk::SharedDisk;
+    use quorate_server::storage::snap_dir::SnapDir;
+    use quorate_server::storage::wal_log::{WalLog, WalOptions};
+
+    use super::*;
+
+    #[test]
+    fn damage_before_a_sound_snapshot_needs_no_backup() {
+        let dir = tempfile::tempdir().unwrap();
+        let (wal, snap) = (dir.path().join("member/wal"), dir.path().join("member/snap"));
+        let disk: SharedDisk = Arc::new(OsDisk);
+        let snapshots = SnapDir::open(disk.clone(), &snap).unwrap();
+        let small = WalOptions { segment_bytes: 4096, prepare_ahead: false, ..Default::default() };
+        let mut log = WalLog::create_with(disk, &wal, &walpb::Metadata::default(), small).unwrap();
+        for index in 1..=30 {
+            let entry = raftpb::Entry { term: 1, index, data: vec![1; 500].into(), r#type: 0 };
+            let state = raftpb::HardState { term: 1, vote: 0, commit: index };
+            log.append(&[entry], Some(&state)).unwrap();
+        }
+        let conf_state = Some(raftpb::ConfState::default());
+        let record = walpb::Snapshot { index: Some(30), term: Some(1), conf_state };
+        let snapshot = raftpb::Snapshot { data: "{}".into(), ..snapshot_of(&snap, &record) };
+        let file = snapshots.save(&snapshot).unwrap().path;
+        log.save_snapshot(&record).unwrap();
+        log.close().unwrap();
+        let oldest = wal.join("0000000000000000-0000000000000000.wal");
+        let mut bytes = fs::read(&oldest).unwrap();
+        bytes[300] ^= 1;
+        fs::write(&oldest, bytes).unwrap();
+
+        let remedy = || {
+            let mut report = Report::default();
+            check_log(&wal, dir.path(), &mut report);
+            report.problems.pop().map(|problem| problem.remedy)
+        };
+        assert!(remedy().unwrap().starts_with("no data is lost"));
+        let sound = fs::read(&file).unwrap();
+        fs::write(&file, "damaged").unwrap();
+        assert!(remedy().unwrap().starts_with("remove this member"));
+        fs::write(&file, sound).unwrap();
+        fs::remove_file(oldest).unwrap();
+        assert_eq!(remedy(), None);
+    }
 }

@@ -65,8 +65,21 @@ pub fn read(
     dir: &Path,
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
 ) -> Result<Recovered, WalError> {
+    read_near(disk, dir, 0, choose)
+}
+
+/// As [`read`], with `near` as for [`WalLog::open_near`](super::WalLog::open_near).
+///
+/// # Errors
+/// As [`read`].
+pub fn read_near(
+    disk: &dyn Disk,
+    dir: &Path,
+    near: u64,
+    choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
+) -> Result<Recovered, WalError> {
     let segments = open_segments(disk, dir, Open::Read)?;
-    Ok(read_segments(dir, &segments, 0, Box::new(choose), &|_, _| Ok(None))?.recovered)
+    Ok(read_segments(dir, &segments, near, Box::new(choose), &|_, _| Ok(None))?.recovered)
 }
 
 /// A record, as [`dump`] shows it.
@@ -235,7 +248,8 @@ fn scan(segments: &[Segment]) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> 
 /// As [`scan`], but without the segments before the one at `from` if the newest record does not need them.
 fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
     let (snapshots, tail) = scan(&segments[from..])?;
-    // An earlier segment has no newer record to start from: a start at such an index reads only from `from` on.
+    // A segment is named after the index that follows the log before it, snapshots included. So an earlier segment has no
+    // valid record that is newer than this one.
     let is_enough = snapshots.iter().any(|record| record.index() >= segments[from].name.index);
     if is_enough || from == 0 { Ok((snapshots, tail)) } else { scan(segments) }
 }
