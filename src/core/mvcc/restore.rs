@@ -136,10 +136,10 @@ impl Store {
 /// Revisions that are dropped from a saved index at a time, and keys that are looked at for it.
 const SLICE: usize = 100_000;
 
-/// So many changes are put into the index at a time, in the order of their keys. In the order of their revisions, each
+/// Up to so many changes are put into the index at a time, in the order of their keys. In the order of their revisions, each
 /// would come upon another leaf, which is not in the processor's cache.
 const GATHERED: usize = 1 << 18;
-/// The first part has only so many changes, because the index waits for it. Parts grow with the changes that came before.
+/// The first parts have only so many changes, because the index waits for them. Later parts grow.
 const GATHERED_FIRST: usize = 1 << 14;
 /// The changes go into the index earlier if their keys take so many bytes, as each change has a copy of its key.
 const GATHERED_BYTES: usize = 32 << 20;

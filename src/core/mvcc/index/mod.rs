@@ -183,7 +183,8 @@ impl Index {
         self.changes += 1;
     }
 
-    /// As [`Index::put`], if that copies no leaf. Otherwise it answers `None` and changes nothing.
+    /// Adds a put without a copy of its leaf, and wraps the answer of [`Index::put`]. `None`: it takes a copy, and nothing has
+    /// changed.
     fn append_put(&mut self, key: &[u8], revision: Revision) -> Option<Option<Born>> {
         let before = self.root.leaf_of(key).append(key, revision, false)?;
         self.live += usize::from(before.is_none());
@@ -262,7 +263,7 @@ impl Index {
             Some(Born { created, version }) => Born { created, version: version + 1 },
             None => Born { created: revision.main, version: 1 },
         };
-        // A key that this put creates is mostly not there, and would be searched twice.
+        // Version 1 creates its key, which is mostly not in the index. The attempt would be a wasted search.
         if born.is_some_and(|born| born.version > 1)
             && let Some(before) = self.append_put(key, revision)
         {

@@ -113,7 +113,7 @@ pub(super) fn open(
     Ok(Opened { log, recovered, snapshot: loaded, data: None })
 }
 
-/// Reads the log from the newest snapshot on whose database is there. Older segments and their records may be left out.
+/// Reads the log behind the newest snapshot, if its database is there. Older segments and their records may be left out.
 fn open_newest(
     config: &Config,
     ground: &Ground,
