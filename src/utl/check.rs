@@ -12,7 +12,7 @@ use quorate_core::mvcc::Store;
 use quorate_core::snap::{SnapName, decode};
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal_log::{self, WalError};
+use quorate_server::storage::wal_log::{self, WalError, newest};
 
 use super::directory::agreement::{Agreement, Place, agree};
 use super::error::UtlError;
@@ -123,10 +123,6 @@ fn lost_engine(log_is_whole: bool) -> String {
     let log =
         if log_is_whole { " The log is whole: keep the directory for an examination." } else { "" };
     format!("{}.{log}", another_member())
-}
-
-fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
-    valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
 }
 
 /// Whether the newest snapshot file in `snap` and the log behind it are sound. A start reads no more.

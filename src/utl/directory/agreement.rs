@@ -60,10 +60,7 @@ pub fn agree(
              starts on this"
         ))
     };
-    let newest = |valid: &[walpb::Snapshot]| {
-        valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
-    };
-    let log = wal_log::read(&OsDisk, wal, newest)?;
+    let log = wal_log::read(&OsDisk, wal, wal_log::newest)?;
     let begin = log.start.index();
     let received = dir.join("member").join("snap").join(db_name(begin));
     if begin > applied && !received.exists() {

@@ -7,12 +7,7 @@ use crate::bootstrap::Birth;
 use crate::config::Config;
 use crate::core::types::Index;
 use crate::storage::snap_dir::SavedData;
-use crate::storage::wal_log::{self, Recovered, WalLog};
-
-/// The record to start from: the log before it may have been replaced.
-fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
-    valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
-}
+use crate::storage::wal_log::{self, Recovered, WalLog, newest};
 
 /// Refuses a log that begins behind a snapshot if the engine's files are gone. Without a snapshot, the log fills a new
 /// engine. With a snapshot that a leader has sent, its database does.

@@ -29,7 +29,7 @@ use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
 use self::prepare::{Preparer, prepare};
-pub use self::read::{Record, Recovered, Torn, dump, has_log, read, read_near};
+pub use self::read::{Record, Recovered, Torn, dump, has_log, newest, read, read_near};
 use self::read::{clear_tail, open_segments, read_segments, repair};
 use super::FileError;
 use crate::core::wal::{Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, must_sync};

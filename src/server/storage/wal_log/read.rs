@@ -47,6 +47,11 @@ pub struct Torn {
     pub copy: Option<PathBuf>,
 }
 
+/// The record to start from: the log before it may have been replaced.
+pub fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
+    valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
+}
+
 /// Whether `dir` holds a segment.
 ///
 /// # Errors

@@ -200,9 +200,6 @@ fn a_log_that_went_on_without_a_received_snapshot_opens() {
 
 #[test]
 fn a_log_opens_alike_near_any_index() {
-    let highest = |valid: &[walpb::Snapshot]| {
-        valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
-    };
     let mut spared = 0;
     for seed in 0..40 {
         let mut random = fastrand::Rng::with_seed(seed);
@@ -228,7 +225,7 @@ fn a_log_opens_alike_near_any_index() {
                 3 => {
                     log.save_snapshot(&snapshot(last + random.u64(1..9), 1)).unwrap();
                     log.close().unwrap();
-                    log = WalLog::open_with(disk.clone(), dir(), SMALL, highest).unwrap().0;
+                    log = WalLog::open_with(disk.clone(), dir(), SMALL, super::newest).unwrap().0;
                     let next = entry(1, log.last_index() + 1, 100);
                     log.append(&[next], None).unwrap();
                 }
@@ -244,7 +241,8 @@ fn a_log_opens_alike_near_any_index() {
             }
         }
         log.close().unwrap();
-        let open = |near| WalLog::open_near(disk.clone(), dir(), SMALL, near, highest).unwrap().1;
+        let open =
+            |near| WalLog::open_near(disk.clone(), dir(), SMALL, near, super::newest).unwrap().1;
         let whole = open(0);
         for near in 1..whole.last_index + 10 {
             let found = open(near);
