@@ -8,6 +8,7 @@ use super::error::{Code, Error};
 use super::event::{Action, Event, View};
 use super::history::History;
 use super::json;
+use super::map::Way;
 use super::path::Path;
 use super::shown::{Guard, Shown};
 use super::stats::{Stats, count};
@@ -247,12 +248,12 @@ impl Store {
             let old = self.tree.find(path)?;
             value = value.map(|value| old.value.clone().unwrap_or(value));
         }
-        let old = match self.tree.node(path) {
+        let old = match self.tree.locate(path) {
             _ if path.is_read_only() => None,
-            Some(node) if node.is_dir() => {
+            Some((node, _)) if node.is_dir() => {
                 return Err(self.tree.refuse(Code::NotAFile, path.text()));
             }
-            old => old.map(|node| View::new(path, node, now)),
+            old => old.map(|(node, way)| (View::new(path, node, now), way)),
         };
         let event = self.place(Action::Set, path, value, expiry.deadline, old, now)?;
         Ok(self.publish(event, expiry.refresh))
@@ -432,7 +433,7 @@ impl Store {
         path: &Path,
         value: Option<Value>,
         deadline: Option<Deadline>,
-        old: Option<View>,
+        old: Option<(View, Way)>,
         now: Moment,
     ) -> Result<Event, Error> {
         self.check_writable(path)?;
@@ -446,10 +447,10 @@ impl Store {
         }
         let node = Node { value, created: index, modified: index, deadline };
         let view = View::new(path, &node, now);
-        if old.is_some() {
-            self.tree.replace(path, node);
-        } else {
-            self.tree.put(path.clone(), node);
+        let (old, way) = old.unzip();
+        match way {
+            Some(way) => self.tree.replace(&way, node),
+            None => self.tree.put(path.clone(), node),
         }
         self.move_deadline(path, old.as_ref().and_then(|old| old.deadline), deadline);
         Ok(Event { action, node: view, prev_node: old, is_refresh: false })
@@ -466,8 +467,8 @@ impl Store {
     ) -> Arc<Event> {
         self.tree.index += 1;
         let index = self.tree.index;
-        let mut node = self.tree.node(path).expect("the node was found before").clone();
-        let old = View::new(path, &node, now);
+        let (node, way) = self.tree.locate(path).expect("the node was found before");
+        let (old, mut node) = (View::new(path, node, now), node.clone());
         if let Some(current) = &mut node.value {
             if !expiry.refresh {
                 *current = value;
@@ -477,7 +478,7 @@ impl Store {
         }
         node.deadline = expiry.deadline;
         let view = View { modified: index, ..View::new(path, &node, now) };
-        self.tree.replace(path, node);
+        self.tree.replace(&way, node);
         self.move_deadline(path, old.deadline, expiry.deadline);
         let event = Event { action, node: view, prev_node: Some(old), is_refresh: false };
         self.publish(event, expiry.refresh)

@@ -1,12 +1,13 @@
 //! The nodes, in one persistent map: a clone shares them, costs the same whatever the size, and never changes.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+
+use once_cell::race::OnceBox;
 
 use super::error::{Code, Error};
 use super::event::{self, Fields, Names, View};
 use super::json;
-use super::map::{Counted, Map};
+use super::map::{Counted, Map, Way};
 use super::path::{self, Path, end_of, parent};
 use super::time::{Deadline, Moment};
 use super::value::Value;
@@ -50,7 +51,7 @@ impl Node {
 struct Place {
     node: Node,
     /// What came after `node`.
-    next: OnceLock<Arc<Place>>,
+    next: OnceBox<Place>,
 }
 
 impl Place {
@@ -59,16 +60,16 @@ impl Place {
     /// In a tree with up to so many nodes, a file may have two old nodes. All of them together take 25 MB at most.
     const SMALL_TREE: usize = 1 << 15;
     /// In a larger tree it may have one, and only one of so many files in a leaf. The next write copies the leaf without its
-    /// old nodes. They take up to some 50 bytes for each file of the tree.
-    const FILES_PER_OLD: usize = 8;
+    /// old nodes. They take up to some 70 bytes for each file of the tree.
+    const FILES_PER_OLD: usize = 5;
 
     fn new(node: Node) -> Self {
-        Place { node, next: OnceLock::new() }
+        Place { node, next: OnceBox::new() }
     }
 
     /// This place and those that came after it.
     fn all(&self) -> impl Iterator<Item = &Place> {
-        std::iter::successors(Some(self), |place| place.next.get().map(|next| &**next))
+        std::iter::successors(Some(self), |place| place.next.get())
     }
 
     /// The node in the tree at this index.
@@ -164,6 +165,11 @@ impl Tree {
         self.nodes.get(path).map(|place| place.at(self.index))
     }
 
+    /// The node at a path, and the way to it for [`Tree::replace`].
+    pub(super) fn locate(&self, path: &Path) -> Option<(&Node, Way)> {
+        self.nodes.find(path).map(|(place, way)| (place.at(self.index), way))
+    }
+
     /// The node at the path with these parts.
     fn node_of(&self, parts: &[u8]) -> Option<&Node> {
         self.node(&Path::from_parts(parts))
@@ -189,24 +195,27 @@ impl Tree {
         }
     }
 
-    /// Puts a node at the path of another, as a part of the change that the tree's index counts. No clone has this
-    /// index yet.
-    pub(super) fn replace(&mut self, path: &Path, node: Node) {
-        // A directory may keep its modified index. Earlier trees would then see the new node.
-        let may_go_beside = !self.is_alone && node.modified == self.index;
-        let found = may_go_beside.then(|| self.nodes.get_among(path)).flatten();
-        let place = found.and_then(|(place, leaf)| {
-            if self.nodes.len() <= Place::SMALL_TREE {
-                return place.with_room(2);
-            }
-            let olds = leaf.iter().filter(|place| place.next.get().is_some()).count();
-            place.with_room(1).filter(|_| olds < leaf.len() / Place::FILES_PER_OLD)
-        });
-        let Some(place) = place else { return self.put(path.clone(), node) };
+    /// Puts a node in the place of another, as a part of the change that the tree's index counts. No clone has this
+    /// index yet, and no node has come or gone since the way was found.
+    pub(super) fn replace(&mut self, way: &Way, node: Node) {
+        let (place, leaf) = self.nodes.among(way);
         // The path takes the same in both.
         self.text_bytes += node.text_bytes(0);
-        self.text_bytes -= place.node.text_bytes(0);
-        place.next.set(Arc::new(Place::new(node))).expect("the place has taken no other node");
+        self.text_bytes -= place.newest().text_bytes(0);
+        // A directory may keep its modified index. Earlier trees would then see the new node.
+        let room = if self.is_alone || node.modified != self.index {
+            None
+        } else if self.nodes.len() <= Place::SMALL_TREE {
+            place.with_room(2)
+        } else {
+            let olds = leaf.iter().filter(|place| place.next.get().is_some()).count();
+            place.with_room(1).filter(|_| olds < leaf.len() / Place::FILES_PER_OLD)
+        };
+        let new = Place::new(node);
+        match room {
+            Some(old) => old.next.set(Box::new(new)).expect("the place has taken no other node"),
+            None => *self.nodes.own(way) = new,
+        }
     }
 
     /// Removes the node at a path, if there is one.
@@ -487,8 +496,8 @@ mod tests {
 
     #[test]
     fn a_leaf_fits_a_size_of_the_allocator() {
-        // The next size is 1792 bytes, which costs each key some 30 bytes more.
-        const { assert!(Map::<Place>::LEAF_BYTES <= 1536) };
+        // The next size is 1536 bytes, which costs each key some 20 bytes more.
+        const { assert!(Map::<Place>::LEAF_BYTES <= 1280) };
     }
 
     #[test]
@@ -500,17 +509,17 @@ mod tests {
             if write % 2000 == 0 {
                 let places = store.tree.nodes.from(&Path::new("/"));
                 let olds: usize = places.map(|(_, place)| place.all().count() - 1).sum();
-                assert!(olds <= files / 8, "{olds} old nodes after {write} writes");
+                assert!(olds <= files / 5, "{olds} old nodes after {write} writes");
             }
         }
     }
 
     #[test]
     fn a_file_that_is_written_again_seldom_costs_a_copy() {
-        // In a large tree some have to: they free the old nodes. That is each second or third write to a leaf.
+        // In a large tree some have to: they free the old nodes. That is each third or fourth write to a leaf.
         let large = Place::SMALL_TREE;
         for (files, writes, expected) in
-            [(1000, 3000, 50..150), (large, large, large / 3..large / 2)]
+            [(1000, 3000, 50..150), (large, large, large / 4..large / 3)]
         {
             let mut store = Store::new();
             (0..files).for_each(|name| set(&mut store, name, "old"));

@@ -2,22 +2,22 @@
 
 use std::fmt;
 use std::ops::Deref;
-use std::sync::Arc;
+
+use triomphe::ThinArc;
 
 use super::json::{self, Malformed, Reader};
 
 /// The content of a file. Clones share the bytes.
 ///
-/// Replies, events and snapshots write a value as JSON, and each write counts the bytes of this text. So a first byte
-/// says whether the value needs no escapes, and nobody has to read it again for that.
+/// Replies, events and snapshots write a value as JSON, and each write counts the bytes of this text. So a header
+/// says whether the value needs no escapes, and nobody has to read it again for that. The length is there too, so that a
+/// value takes a single word in a leaf of the tree.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Value(Arc<[u8]>);
+pub struct Value(ThinArc<bool, u8>);
 
 impl Value {
     fn new(bytes: &[u8], is_plain: bool) -> Self {
-        let mut held: Arc<[u8]> = std::iter::repeat_n(is_plain.into(), 1 + bytes.len()).collect();
-        Arc::get_mut(&mut held).expect("it has no clone yet")[1..].copy_from_slice(bytes);
-        Value(held)
+        Value(ThinArc::from_header_and_slice(is_plain, bytes))
     }
 
     /// Reads a text of JSON.
@@ -29,21 +29,26 @@ impl Value {
     }
 
     fn is_plain(&self) -> bool {
-        self.0[0] != 0
+        self.0.header.header
     }
 
     /// How many clones share the bytes.
     pub(super) fn owners(&self) -> usize {
-        Arc::strong_count(&self.0)
+        ThinArc::strong_count(&self.0)
     }
 
     /// Brings the begins of values into the processor's cache. They lie scattered in memory. The processor waits here for
     /// all of them together, and their copies would wait for one after the other.
-    pub(super) fn fetch<'v>(values: impl Iterator<Item = &'v Value>) {
+    pub(super) fn fetch<'v>(values: impl Iterator<Item = &'v Value> + Clone) {
+        const LINE: usize = 64;
+        // The lengths first, because they decide what is read next.
+        std::hint::black_box(values.clone().map(|value| value.len()).sum::<usize>());
         let mut sum = 0;
-        for Value(bytes) in values {
-            for line in bytes.chunks(64).take(8) {
-                sum ^= line[0];
+        for value in values {
+            let begin = &value[..value.len().min(8 * LINE)];
+            // A value begins within a line, so its last byte may lie in a further one.
+            for byte in begin.iter().step_by(LINE).chain(begin.last()) {
+                sum ^= byte;
             }
         }
         std::hint::black_box(sum);
@@ -82,7 +87,7 @@ impl Deref for Value {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        &self.0[1..]
+        &self.0.slice
     }
 }
 

@@ -30,9 +30,14 @@ impl Keys {
         if !key.begins_like(first, self.common) {
             return Err(if key < first { 0 } else { self.paths.len() });
         }
-        let (wanted, hints) = (key.four_at(self.common), &self.hints[..self.paths.len()]);
-        let from = hints.partition_point(|hint| *hint < wanted);
-        let alike = hints[from..].iter().take_while(|hint| **hint == wanted).count();
+        let (wanted, used) = (key.four_at(self.common), self.paths.len() as u32);
+        // Without a branch, so that the processor compares several hints at a time.
+        let (mut lower, mut alike) = (0, 0);
+        for (at, hint) in (0..).zip(self.hints) {
+            lower += u32::from((at < used) & (hint < wanted));
+            alike += u32::from((at < used) & (hint == wanted));
+        }
+        let (from, alike) = (lower as usize, alike as usize);
         let found = self.paths[from..from + alike].binary_search(key);
         found.map(|at| from + at).map_err(|at| from + at)
     }

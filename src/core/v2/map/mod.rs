@@ -10,9 +10,10 @@
 mod keys;
 
 use std::hint::black_box;
-use std::sync::Arc;
 
 use smallvec::SmallVec;
+// Without weak references, a plain read tells that a page has a single owner.
+use triomphe::Arc;
 
 use self::keys::Keys;
 use super::path::Path;
@@ -80,6 +81,10 @@ impl<T> Page<T> {
     /// The place of the child of a branch that has `key`, if any has it.
     fn child_of(&self, key: &Path) -> usize {
         self.keys.search(key).unwrap_or_else(|behind| behind - 1)
+    }
+
+    fn last_child(&self) -> usize {
+        self.items.len() - 1
     }
 
     /// Adds an entry. A full page is cut in two first, and the answer is the second part. If the entry goes to the end of a
@@ -212,6 +217,24 @@ impl<V: Counted> Child<V> {
     }
 }
 
+/// The way from the root to an entry. It spares further searches, until a key is added or removed.
+pub(super) struct Way {
+    /// The place of the child in each branch.
+    children: SmallVec<[u8; 16]>,
+    /// The place of the entry in its leaf.
+    at: usize,
+}
+
+impl Way {
+    /// Names the child of one branch after the other.
+    fn chooser<T>(&self) -> impl FnMut(&Page<T>) -> usize + use<'_, T> {
+        let mut children = self.children.iter();
+        move |_| {
+            usize::from(*children.next().expect("the map is as deep as when the way was found"))
+        }
+    }
+}
+
 /// Values by their paths. A clone costs the same whatever the size, and changes of either leave the other as it is.
 #[derive(Clone)]
 pub(super) struct Map<V> {
@@ -226,30 +249,62 @@ impl<V> Default for Map<V> {
 }
 
 impl<V: Counted> Map<V> {
-    /// The bytes of a leaf, with its two counters.
+    /// The bytes of a leaf, with its counter.
     #[cfg(test)]
-    pub const LEAF_BYTES: usize = size_of::<Page<V>>() + 2 * size_of::<usize>();
+    pub const LEAF_BYTES: usize = size_of::<Page<V>>() + size_of::<usize>();
 
     pub fn len(&self) -> usize {
         self.len
     }
 
     pub fn get(&self, key: &Path) -> Option<&V> {
-        self.leaf_of(key).get(key)
+        self.leaf_by(|branch| branch.child_of(key)).get(key)
     }
 
-    /// The value of `key`, and all values of its leaf. A change of one clones all of these.
-    pub fn get_among(&self, key: &Path) -> Option<(&V, &[V])> {
-        let leaf = self.leaf_of(key);
-        Some((leaf.get(key)?, &leaf.items))
+    /// The value of `key`, and the way to it.
+    pub fn find(&self, key: &Path) -> Option<(&V, Way)> {
+        let mut children = SmallVec::new();
+        let leaf = self.leaf_by(|branch| {
+            let at = branch.child_of(key);
+            children.push(at as u8);
+            at
+        });
+        let at = leaf.keys.search(key).ok()?;
+        Some((&leaf.items[at], Way { children, at }))
     }
 
-    fn leaf_of(&self, key: &Path) -> &Page<V> {
+    /// The value at the end of a way, and all values of its leaf. A change of one clones all of these.
+    pub fn among(&self, way: &Way) -> (&V, &[V]) {
+        let leaf = self.leaf_by(way.chooser());
+        (&leaf.items[way.at], &leaf.items)
+    }
+
+    /// The value at the end of a way, which no clone shares.
+    pub fn own(&mut self, way: &Way) -> &mut V {
+        &mut self.own_leaf_by(way.chooser()).items[way.at]
+    }
+
+    /// The leaf below the children that `choose` names, from the root down.
+    fn leaf_by(&self, mut choose: impl FnMut(&Page<Child<V>>) -> usize) -> &Page<V> {
         let mut child = &self.root;
         loop {
             match child {
                 Child::Leaf(page) => return page,
-                Child::Branch(page) => child = &page.items[page.child_of(key)],
+                Child::Branch(page) => child = &page.items[choose(page)],
+            }
+        }
+    }
+
+    /// The same leaf, which no clone shares.
+    fn own_leaf_by(&mut self, mut choose: impl FnMut(&Page<Child<V>>) -> usize) -> &mut Page<V> {
+        let mut child = &mut self.root;
+        loop {
+            match child {
+                Child::Leaf(page) => return Arc::make_mut(page),
+                Child::Branch(page) => {
+                    let at = choose(page);
+                    child = &mut Arc::make_mut(page).items[at];
+                }
             }
         }
     }
@@ -272,31 +327,14 @@ impl<V: Counted> Map<V> {
 
     /// The greatest key.
     pub fn last(&self) -> Option<&Path> {
-        let mut child = &self.root;
-        while let Child::Branch(page) = child {
-            child = page.items.last().expect("a branch has children");
-        }
-        child.keys().last()
-    }
-
-    /// The leaf with the greatest key, which no clone shares.
-    fn last_leaf(&mut self) -> &mut Page<V> {
-        let mut child = &mut self.root;
-        loop {
-            child = match child {
-                Child::Leaf(page) => return Arc::make_mut(page),
-                Child::Branch(page) => {
-                    Arc::make_mut(page).items.last_mut().expect("a branch has children")
-                }
-            };
-        }
+        self.leaf_by(Page::last_child).keys.last()
     }
 
     /// Answers the value that `key` had.
     pub fn insert(&mut self, key: Path, value: V) -> Option<V> {
         // The keys of a snapshot ascend, and need no search.
         if self.last().is_some_and(|last| *last < key)
-            && let leaf = self.last_leaf()
+            && let leaf = self.own_leaf_by(Page::last_child)
             && leaf.keys.len() < ROOM
         {
             leaf.insert(leaf.keys.len(), key, value, ROOM);
@@ -422,6 +460,8 @@ mod tests {
         assert_eq!((map.len(), map.last()), (model.len(), model.keys().next_back()));
         for (probe, found) in probes.iter().zip(map.get_all(probes)) {
             assert_eq!((found, map.get(probe)), (model.get(probe), model.get(probe)));
+            let by_way = map.find(probe).map(|(value, way)| (value, map.among(&way).0));
+            assert_eq!(by_way, found.zip(found));
             assert!(map.from(probe).take(40).eq(model.range(probe.clone()..).take(40)));
         }
     }
@@ -439,6 +479,10 @@ mod tests {
                 for number in (0..rng.u32(..=keys)).map(|n| (first + n * step) % keys) {
                     let (key, value) = (path(number), rng.u32(..));
                     match inserts {
+                        true if let Some((_, way)) = map.find(&key).filter(|_| rng.bool()) => {
+                            let old = std::mem::replace(map.own(&way), value);
+                            assert_eq!(Some(old), model.insert(key, value));
+                        }
                         true => {
                             assert_eq!(map.insert(key.clone(), value), model.insert(key, value))
                         }
