@@ -46,14 +46,15 @@ const ENTRIES_PER_V2_NODE: u64 = 10;
 /// A start applies so many entries of the v2 API again in some tenths of a second. etcd 3.4 has as many between two
 /// snapshots.
 const V2_ENTRIES: u64 = 100_000;
-/// With millions of nodes, a start takes little longer for this part of them in entries.
-const PART_OF_V2: u64 = 16;
+/// A larger tree waits for this part of its nodes in entries. So an entry pays for writing so many nodes at most, and a
+/// start spends most of its time on the snapshot.
+const PART_OF_V2: u64 = 6;
 
 /// The number of entries between two snapshots. A snapshot has all nodes of the v2 API, however few have changed. So
 /// with many nodes, it waits for more entries than `snapshot_count`.
 fn entries_between(snapshot_count: u64, v2_nodes: u64) -> u64 {
-    let many = v2_nodes.saturating_sub(FEW_V2_NODES) * ENTRIES_PER_V2_NODE;
-    snapshot_count.max(many.min(V2_ENTRIES)).max(v2_nodes / PART_OF_V2)
+    let further = v2_nodes.saturating_sub(FEW_V2_NODES);
+    snapshot_count.max((further * ENTRIES_PER_V2_NODE).min(V2_ENTRIES)).max(further / PART_OF_V2)
 }
 
 /// A batch that waits for the committer.
@@ -276,8 +277,8 @@ mod tests {
             (100, 1000, 100),
             (10_000, 10_000, 80_000),
             (10_000, 100_000, 100_000),
-            (10_000, 1_000_000, 100_000),
-            (10_000, 3_200_000, 200_000),
+            (10_000, 600_000, 100_000),
+            (10_000, 1_202_000, 200_000),
             (500_000, 1_000_000, 500_000),
             (u64::MAX, 1_000_000, u64::MAX),
         ] {
