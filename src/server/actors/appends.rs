@@ -1,8 +1,10 @@
 //! How many appends this member has received and sent, and how long its followers take to answer them: the statistics of
 //! the v2 API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
+use prost::Message as _;
 use quorate_proto::raftpb::Message;
 use tokio::time::Instant;
 
@@ -12,10 +14,56 @@ use crate::core::types::MemberId;
 /// The counters since the start. The raft actor owns them, and has none unless the v2 API is served.
 #[derive(Clone, Default, Debug)]
 pub struct Appends {
-    pub received: u64,
-    pub sent: u64,
+    pub received: Flow,
+    pub sent: Flow,
     /// By ID.
     pub followers: BTreeMap<u64, Follower>,
+}
+
+/// The appends in one direction.
+#[derive(Clone, Default, Debug)]
+pub struct Flow {
+    count: u64,
+    /// The time and the bytes of the last ones.
+    recent: VecDeque<(Instant, usize)>,
+}
+
+impl Flow {
+    /// Rates are those of so many appends, as in etcd.
+    const RECENT: usize = 200;
+    /// After so long without an append, there are no rates.
+    const SILENCE: Duration = Duration::from_secs(1);
+
+    fn add(&mut self, append: &Message) {
+        if self.recent.len() == Self::RECENT {
+            self.recent.pop_front();
+        }
+        self.count += 1;
+        self.recent.push_back((Instant::now(), append.encoded_len()));
+    }
+
+    /// Forgets the last appends if a silence has followed them. As in etcd, only a reader does this. Otherwise rare writes
+    /// would show the rate within the few appends of each.
+    fn note_silence(&mut self) {
+        if self.recent.back().is_some_and(|(at, _)| at.elapsed() > Self::SILENCE) {
+            self.recent.clear();
+        }
+    }
+
+    /// Appends and bytes a second.
+    fn rates(&self) -> Option<[f64; 2]> {
+        let time = self.recent.back()?.0 - self.recent.front()?.0;
+        let amounts = [self.recent.len(), self.recent.iter().map(|(_, bytes)| bytes).sum()];
+        (!time.is_zero()).then(|| amounts.map(|amount| amount as f64 / time.as_secs_f64()))
+    }
+
+    /// The fields of `/v2/stats/self` whose names begin with `way`.
+    pub fn to_fields(&self, way: &str) -> String {
+        let rates = self.rates().map_or_else(String::new, |[appends, bytes]| {
+            format!(",\"{way}PkgRate\":{appends},\"{way}BandwidthRate\":{bytes}")
+        });
+        format!("\"{way}AppendRequestCnt\":{}{rates}", self.count)
+    }
 }
 
 /// The answers of a follower. Times are in milliseconds.
@@ -49,11 +97,18 @@ impl Default for Follower {
 }
 
 impl Appends {
+    /// The counters for a client.
+    pub fn read(&mut self) -> Self {
+        self.received.note_silence();
+        self.sent.note_silence();
+        self.clone()
+    }
+
     /// Notes messages from other members: appends of the leader, and answers of followers.
     pub fn received(&mut self, messages: &[Message]) {
         for message in messages {
             match message.r#type {
-                MSG_APP => self.received += 1,
+                MSG_APP => self.received.add(message),
                 MSG_APP_RESP => self.answered(MemberId(message.from)),
                 _ => {}
             }
@@ -63,7 +118,7 @@ impl Appends {
     /// Notes the appends among messages that leave for followers.
     pub fn sent(&mut self, messages: &[Message]) {
         for message in messages.iter().filter(|message| message.r#type == MSG_APP) {
-            self.sent += 1;
+            self.sent.add(message);
             let follower = self.followers.entry(message.to).or_default();
             follower.asked.get_or_insert_with(Instant::now);
         }
@@ -135,19 +190,42 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn rates_are_those_of_the_last_appends_until_a_silence() {
+        let (mut flow, append) = (Flow::default(), Message { to: 2, ..Message::default() });
+        flow.add(&append);
+        assert_eq!(flow.to_fields("send"), r#""sendAppendRequestCnt":1"#, "no time has passed");
+        for _ in 0..3 {
+            tokio::time::advance(Duration::from_millis(500)).await;
+            (0..100).for_each(|_| flow.add(&append));
+        }
+        flow.note_silence();
+        let bytes = 400 * append.encoded_len();
+        let told = r#""sendAppendRequestCnt":301,"sendPkgRate":400,"sendBandwidthRate":"#;
+        assert_eq!(flow.to_fields("send"), format!("{told}{bytes}"));
+        tokio::time::advance(Duration::from_millis(1001)).await;
+        flow.note_silence();
+        assert_eq!(flow.rates(), None);
+        flow.add(&append);
+        assert_eq!(flow.rates(), None, "appends before the silence do not count");
+        tokio::time::advance(Duration::from_secs(4)).await;
+        flow.add(&append);
+        assert_eq!(flow.rates().unwrap()[0], 0.5, "nobody has asked during this one");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn an_answer_is_to_the_oldest_append() {
         let mut appends = Appends::default();
         let append = [Message { r#type: MSG_APP, to: 2, ..Message::default() }];
         let answer = [Message { r#type: MSG_APP_RESP, from: 2, ..Message::default() }];
         appends.received(&answer);
         appends.sent(&append);
-        tokio::time::advance(std::time::Duration::from_millis(5)).await;
+        tokio::time::advance(Duration::from_millis(5)).await;
         appends.sent(&append);
         appends.received(&answer);
         appends.received(&answer);
         appends.sent(&append);
         appends.lost(MemberId(2));
-        assert_eq!((appends.received, appends.sent), (0, 3));
+        assert_eq!((appends.received.count, appends.sent.count), (0, 3));
         let told = appends.followers[&2].to_json();
         assert!(
             told.contains("\"current\":5,") && told.contains("\"fail\":1,\"success\":1"),

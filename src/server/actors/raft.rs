@@ -638,7 +638,7 @@ impl Handler<GetAppends> for RaftActor {
     type Result = Option<Appends>;
 
     fn handle(&mut self, _: GetAppends, _: &mut Self::Context) -> Self::Result {
-        self.counts.clone()
+        self.counts.as_mut().map(Appends::read)
     }
 }
 

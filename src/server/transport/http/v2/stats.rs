@@ -41,15 +41,14 @@ pub async fn of_member(member: &Arc<Member>, method: &Method) -> Response {
     };
     let body = format!(
         "{{\"name\":{},\"id\":\"{}\",\"state\":\"{state}\",\"startTime\":\"{}\",\"leaderInfo\":{{\
-         \"leader\":\"{leader}\",\"uptime\":\"{}\",\"startTime\":\"{}\"}},\
-         \"recvAppendRequestCnt\":{},\"sendAppendRequestCnt\":{}}}",
+         \"leader\":\"{leader}\",\"uptime\":\"{}\",\"startTime\":\"{}\"}},{},{}}}",
         json_string(name),
         member.id(),
         time(member.started(), Duration::ZERO),
         GoDuration::from(uptime),
         time(member.started(), elected),
-        appends.received,
-        appends.sent,
+        appends.received.to_fields("recv"),
+        appends.sent.to_fields("send"),
     );
     json(StatusCode::OK, body)
 }
@@ -72,9 +71,11 @@ pub async fn of_leader(member: &Arc<Member>, method: &Method) -> Response {
         Ok(appends) => appends,
         Err(error) => return failed(&error),
     };
+    let now = member.published();
     let followers: Vec<String> = appends
         .followers
         .iter()
+        .filter(|(id, _)| now.members.get(MemberId(**id)).is_some())
         .map(|(id, follower)| format!("\"{}\":{}", MemberId(*id), follower.to_json()))
         .collect();
     let leader = member.id();
