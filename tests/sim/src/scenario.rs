@@ -164,8 +164,8 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
         .collect();
     // Apart from the others' random numbers, so that their lives stay what they were.
     let mut own = random.clone();
-    let v2 = (own.u32(0..3) == 0)
-        .then(|| tokio::task::spawn_local(v2::Client::new(&world, own).run(end)));
+    let v2 =
+        (own.u32(0..3) == 0).then(|| tokio::task::spawn_local(v2::run(world.clone(), own, end)));
     if !peace {
         faults(&world, &mut random, end).await;
     }
