@@ -175,3 +175,38 @@ fn a_slow_reader_gets_long_replies_of_the_v2_api_whole() {
         assert!(nodes.iter().chain([&file["node"]]).all(|node| node["value"] == *value));
     });
 }
+
+#[test]
+fn a_certificate_names_a_user_of_the_v2_api() {
+    let deck = Deck::new();
+    let [user, stranger] =
+        ["user", "stranger"].map(|name| deck.write(&deck.signer.issue(&Leaf::client(name)), name));
+    run(async {
+        let options = deck.options().with(&["--enable-v2"]);
+        let cluster = Cluster::start(Program::Quorate, 1, options).await;
+        let role = r#"{"role":"r","permissions":{"kv":{"read":[],"write":["/own"]}}}"#;
+        for (who, path, args, status) in [
+            (&user, "auth/roles/r", ["-d", role], 201),
+            (&user, "auth/roles/guest", ["-d", r#"{"role":"guest"}"#], 201),
+            (&user, "auth/users/root", ["-d", r#"{"user":"root","password":"p"}"#], 201),
+            (
+                &user,
+                "auth/users/user",
+                ["-d", r#"{"user":"user","password":"p","roles":["r"]}"#],
+                200,
+            ),
+            (&user, "auth/enable", ["-d", ""], 200),
+            (&user, "keys/own", ["-d", "value=1"], 201),
+            (&user, "keys/other", ["-d", "value=1"], 401),
+            (&stranger, "keys/own", ["-d", "value=1"], 401),
+            // A password goes before the certificate.
+            (&user, "keys/own", ["--user", "user:wrong"], 401),
+            (&stranger, "keys/other", ["--user", "root:p"], 201),
+        ] {
+            let (cert, key) = (who.cert.to_str().unwrap(), who.key.to_str().unwrap());
+            let args = [&["--http1.1", "-XPUT", "--cert", cert, "--key", key], &args[..]].concat();
+            let told = curl(&deck, cluster.members[0].client_port, &format!("/v2/{path}"), &args);
+            assert_eq!(told.1, format!("1.1 {status}"), "{path} {args:?}: {told:?}");
+        }
+    });
+}

@@ -3,7 +3,7 @@
 use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 
-use super::member::{Member, Program, Reply, head};
+use super::member::{Member, Program, Reply, whole};
 use crate::process::PATIENCE;
 
 const CONNECTIONS: usize = 80;
@@ -24,10 +24,7 @@ fn request(method: &str, target: &str, form: &str) -> String {
 }
 
 fn reply(from: &mut BufReader<TcpStream>) -> Reply {
-    let mut reply = head(from).unwrap();
-    let length = reply.headers["content-length"].parse().unwrap();
-    from.take(length).read_to_string(&mut reply.body).unwrap();
-    reply
+    whole(from).unwrap()
 }
 
 #[test]

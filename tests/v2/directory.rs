@@ -101,7 +101,7 @@ fn a_directory_of_etcd_3_5_is_taken_over() {
 
 #[test]
 fn keys_outlive_crashes_and_snapshots_on_every_kind_of_engine() {
-    for engine in ["redb", "bbolt", "memory"] {
+    for engine in ["redb", "lmdb", "fjall", "bbolt", "memory"] {
         let dir = tempfile::tempdir().unwrap();
         let engine = format!("--engine={engine}");
         let mut member =

@@ -127,11 +127,10 @@ impl Generator {
 fn timeless(value: Json) -> Json {
     match value {
         Json::Object(fields) => {
-            let fields =
-                fields.into_iter().filter(|(name, _)| name != "ttl").map(|(name, field)| {
-                    let field = if name == "expiration" { json!(true) } else { timeless(field) };
-                    (name, field)
-                });
+            let fields = fields.into_iter().map(|(name, field)| {
+                let is_time = name == "expiration" || name == "ttl";
+                (name, if is_time { json!(true) } else { timeless(field) })
+            });
             Json::Object(fields.collect())
         }
         Json::Array(items) => items.into_iter().map(timeless).collect(),
@@ -235,8 +234,8 @@ fn random_calls_have_the_replies_of_etcd() {
     let mut generator = Generator(Random::new(seed));
     let pair = Pair::start();
     let (mut calls, mut index) = (Vec::new(), 0);
-    for _ in 0..env_number("V2_CALLS", 1500) {
-        let call = generator.call(index);
+    for _ in 0..env_number("V2_CALLS", 3000) {
+        let call = Call { version: generator.of(&["1.0", "1.1"]), ..generator.call(index) };
         calls.push(call.clone());
         match pair.call(&call) {
             Ok(now) => index = index.max(now),
@@ -256,6 +255,17 @@ fn random_calls_have_the_replies_of_etcd() {
         let value = metrics.lines().find_map(|found| found.strip_prefix(&line));
         assert!(value.is_some_and(|value| value != "0"), "{line}{value:?}");
     }
+}
+
+#[test]
+fn a_form_beyond_the_limit_is_refused_as_by_etcd() {
+    let pair = Pair::start();
+    let form = format!("value={}", "x".repeat((10 << 20) - 5));
+    let call = Call::new("PUT", "/v2/keys/long").form(&form);
+    let [etcd, quorate] = pair.members.each_ref().map(|one| seen(one, &call, &one.call(&call)));
+    assert!(etcd.contains("POST too large"));
+    assert_eq!(quorate, etcd);
+    assert_eq!(pair.members[1].value("/long"), None);
 }
 
 #[test]

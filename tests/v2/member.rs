@@ -21,12 +21,14 @@ pub struct Call {
     pub target: String,
     pub headers: Vec<(String, String)>,
     pub body: String,
+    /// Of HTTP. Quorate answers plain requests in 1.1 without its HTTP library, and all in 1.0 with it.
+    pub version: &'static str,
 }
 
 impl Call {
     pub fn new(method: &str, target: &str) -> Self {
         let (method, target) = (method.to_owned(), target.to_owned());
-        Call { method, target, headers: Vec::new(), body: String::new() }
+        Call { method, target, headers: Vec::new(), body: String::new(), version: "1.1" }
     }
 
     pub fn with(mut self, name: &str, value: &str) -> Self {
@@ -44,12 +46,22 @@ impl Call {
         self.with("Content-Type", "application/x-www-form-urlencoded").body(body)
     }
 
+    /// The body of a request that adds or changes a member.
+    pub fn peer_at(self, address: SocketAddr) -> Self {
+        let urls = format!(r#"{{"peerURLs":["http://{address}"]}}"#);
+        self.with("Content-Type", "application/json").body(&urls)
+    }
+
     /// Sends the request on a connection of its own, which the server closes behind the response.
     pub fn send(&self, to: SocketAddr) -> std::io::Result<BufReader<TcpStream>> {
+        // To HTTP/1.0 no body is sent in chunks.
+        self.send_in("1.0", to)
+    }
+
+    fn send_in(&self, version: &str, to: SocketAddr) -> std::io::Result<BufReader<TcpStream>> {
         let mut stream = TcpStream::connect(to)?;
         stream.set_read_timeout(Some(PATIENCE))?;
-        // To HTTP/1.0 no body is sent in chunks.
-        let mut head = format!("{} {} HTTP/1.0\r\nHost: {to}\r\n", self.method, self.target);
+        let mut head = format!("{} {} HTTP/{version}\r\nHost: {to}\r\n", self.method, self.target);
         for (name, value) in &self.headers {
             head += &format!("{name}: {value}\r\n");
         }
@@ -60,7 +72,10 @@ impl Call {
 
     /// Sends the request and reads the response.
     pub fn reply(&self, to: SocketAddr) -> std::io::Result<Reply> {
-        let mut from = self.send(to)?;
+        let mut from = self.send_in(self.version, to)?;
+        if self.version == "1.1" {
+            return if self.method == "HEAD" { head(&mut from) } else { whole(&mut from) };
+        }
         let mut reply = head(&mut from)?;
         from.read_to_string(&mut reply.body)?;
         Ok(reply)
@@ -100,6 +115,31 @@ pub fn head(from: &mut BufReader<TcpStream>) -> std::io::Result<Reply> {
         headers.insert(name.to_lowercase(), value.to_owned());
     }
     Ok(Reply { status, headers, body: String::new() })
+}
+
+/// A response with its body.
+pub fn whole(from: &mut BufReader<TcpStream>) -> std::io::Result<Reply> {
+    let (mut reply, mut body) = (head(from)?, Vec::new());
+    if let Some(length) = reply.headers.get("content-length") {
+        body.resize(length.parse().map_err(std::io::Error::other)?, 0);
+        from.read_exact(&mut body)?;
+    } else if reply.headers.contains_key("transfer-encoding") {
+        while read_chunk(from, &mut body)? > 0 {}
+    } else if reply.status != 204 {
+        from.read_to_end(&mut body)?;
+    }
+    reply.body = String::from_utf8(body).map_err(std::io::Error::other)?;
+    Ok(reply)
+}
+
+/// Adds a chunk to `body`, and answers its length.
+fn read_chunk(from: &mut BufReader<TcpStream>, body: &mut Vec<u8>) -> std::io::Result<u64> {
+    let mut line = String::new();
+    from.read_line(&mut line)?;
+    let length = u64::from_str_radix(line.trim_end(), 16).map_err(std::io::Error::other)?;
+    from.take(length).read_to_end(body)?;
+    from.read_line(&mut line)?;
+    Ok(length)
 }
 
 /// Which program a member runs.
@@ -197,6 +237,21 @@ impl Member {
 
     pub fn get(&self, target: &str) -> Reply {
         self.call(&Call::new("GET", target))
+    }
+
+    /// Repeats a call until its reply has this status.
+    pub fn until(&self, call: &Call, status: u16) {
+        wait_for(&format!("{status} to {call:?}"), || match self.call(call) {
+            reply if reply.status == status => Ok(()),
+            reply => Err(format!("{reply:?}")),
+        });
+    }
+
+    /// The ID of the member with this name.
+    pub fn id_of(&self, name: &str) -> String {
+        let listed = self.get("/v2/members").json();
+        let found = listed["members"].as_array().unwrap().iter().find(|one| one["name"] == name);
+        found.unwrap()["id"].as_str().unwrap().to_owned()
     }
 
     /// Sets a key.

@@ -8,7 +8,7 @@ use super::member::{Call, Member, Program};
 use crate::peers::release;
 use crate::process::wait_for;
 
-fn cluster(programs: [Program; 3], dir: &std::path::Path) -> Vec<Member> {
+pub fn cluster(programs: [Program; 3], dir: &std::path::Path) -> Vec<Member> {
     // A busy machine holds no leader up for so long that the others elect another one, which would lose a request.
     let flags = ["--snapshot-count=50", "--election-timeout=3000"];
     let member = |(at, program)| {
@@ -24,6 +24,13 @@ fn cluster(programs: [Program; 3], dir: &std::path::Path) -> Vec<Member> {
     }
     members.iter_mut().for_each(Member::wait_ready);
     members
+}
+
+/// Stops all these members, and starts them again.
+fn restart(members: &mut [Member]) {
+    members.iter_mut().for_each(Member::stop);
+    members.iter_mut().for_each(Member::run);
+    members.iter_mut().for_each(Member::wait_ready);
 }
 
 /// Waits until all members have the same tree at the same index.
@@ -87,7 +94,7 @@ fn a_cluster_is_changed_member_by_member_and_loses_nothing() {
     assert!(lost.is_empty(), "{lost:?} of {}", written.len());
 }
 
-/// A TTL is a matter of the leader's clock, whoever leads; and a member that was away gets the tree in a snapshot.
+/// A TTL is a matter of the leader's clock, whoever leads; and a member that was away catches up.
 fn keep_equal_trees(etcd: Program) {
     let dir = tempfile::tempdir().unwrap();
     let programs = [Program::Quorate, etcd, Program::Quorate];
@@ -95,11 +102,7 @@ fn keep_equal_trees(etcd: Program) {
     for away in 0..3 {
         members[away].stop();
         let there = &members[(away + 1) % 3];
-        let leader = || there.get("/v2/members/leader").status;
-        wait_for("a leader", || match leader() {
-            200 => Ok(()),
-            status => Err(status.to_string()),
-        });
+        there.until(&Call::new("GET", "/v2/members/leader"), 200);
         for n in 0..300 {
             there.set(&format!("/{away}/{n}"), &"v".repeat(100));
         }
@@ -124,6 +127,60 @@ fn members_of_both_kinds_keep_equal_trees() {
 fn members_keep_equal_trees_beside_etcd_3_5() {
     let Some(programs) = release("3.5.18") else { return };
     keep_equal_trees(Program::Etcd(programs.join("etcd")));
+}
+
+/// The third member gets keys, deadlines and history in a snapshot from the others, and keeps them.
+fn a_snapshot_travels(from: Program, to: Program) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut members = cluster([from.clone(), from, to], dir.path());
+    members[2].stop();
+    members[0].wait_ready();
+    let lock = members[0].call(&Call::new("PUT", "/v2/keys/_lock?value=me&ttl=1000"));
+    for n in 0..200 {
+        members[0].set(&format!("/{}/{n}", n % 7), "%3C%C3%A9%22");
+    }
+    // After a start, a member has no entries before its newest snapshot.
+    restart(&mut members[..2]);
+    restart(&mut members[2..]);
+    wait_for("a snapshot", || {
+        let page = members[2].get("/metrics").body;
+        let is_counted = |line: &str| {
+            line.starts_with("etcd_network_snapshot_receive_success") && !line.ends_with(" 0")
+        };
+        if page.lines().any(is_counted) { Ok(()) } else { Err("none is counted".to_owned()) }
+    });
+    let check = |members: &[Member]| {
+        agree(members);
+        for query in [String::new(), format!("?wait=true&waitIndex={}", lock.index())] {
+            let found = members[2].get(&format!("/v2/keys/_lock{query}")).json();
+            for field in ["value", "expiration", "modifiedIndex"] {
+                assert_eq!(found["node"].get(field), Some(&lock.json()["node"][field]), "{query}");
+            }
+        }
+    };
+    check(&members);
+    restart(&mut members[2..]);
+    check(&members);
+}
+
+#[test]
+fn a_snapshot_of_etcd_brings_the_keys() {
+    a_snapshot_travels(Program::etcd(), Program::Quorate);
+}
+
+#[test]
+fn a_snapshot_brings_the_keys_to_etcd() {
+    a_snapshot_travels(Program::Quorate, Program::etcd());
+}
+
+#[test]
+fn snapshots_travel_to_and_from_etcd_3_5() {
+    let Some(programs) = release("3.5.18") else { return };
+    let etcd = || Program::Etcd(programs.join("etcd"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| a_snapshot_travels(etcd(), Program::Quorate));
+        a_snapshot_travels(Program::Quorate, etcd());
+    });
 }
 
 /// Starts members that need not serve the v2 API yet, and waits until they have a leader.
@@ -158,6 +215,7 @@ fn members_that_do_not_apply_the_api_are_named_and_live_on() {
     members[2].flags.clear();
     start(&mut members);
     let put = Call::new("PUT", "/v2/keys/a?value=1&ttl=1");
+    let mut causes = Vec::new();
     for member in &members[..2] {
         let refused = member.call(&put);
         let cause = refused.json()["cause"].as_str().unwrap_or_default().to_owned();
@@ -165,6 +223,7 @@ fn members_that_do_not_apply_the_api_are_named_and_live_on() {
             refused.status == 500 && cause.contains("do not apply the v2 API: "),
             "{refused:?}"
         );
+        causes.push(cause);
     }
     let lives = |member: &Member| {
         let reply = member.get("/health");
@@ -189,27 +248,21 @@ fn members_that_do_not_apply_the_api_are_named_and_live_on() {
     members[2].program = Program::Etcd(programs.join("etcd"));
     members[2].flags.retain(|flag| !flag.starts_with("--enable-v2"));
     std::fs::remove_dir_all(members[2].dir.join("data")).unwrap();
-    let listed = members[0].get("/v2/members").json();
-    let old = listed["members"].as_array().unwrap().iter().find(|member| member["name"] == "m2");
-    let old = old.unwrap()["id"].as_str().unwrap().to_owned();
-    wait_for("the removal", || {
-        let reply = members[0].call(&Call::new("DELETE", &format!("/v2/members/{old}")));
-        if reply.status == 204 { Ok(()) } else { Err(format!("{reply:?}")) }
-    });
-    let added = format!(r#"{{"peerURLs":["http://{}"]}}"#, members[2].peer);
-    let added =
-        Call::new("POST", "/v2/members").with("Content-Type", "application/json").body(&added);
+    let old = members[0].id_of("m2");
+    assert!(causes.iter().all(|cause| cause.contains(&old)), "{causes:?}");
+    members[0].until(&Call::new("DELETE", &format!("/v2/members/{old}")), 204);
     // It is refused until the others have been connected for 5 s.
-    wait_for("a new member", || {
-        let reply = members[0].call(&added);
-        if reply.status == 201 { Ok(()) } else { Err(format!("{reply:?}")) }
-    });
+    members[0].until(&Call::new("POST", "/v2/members").peer_at(members[2].peer), 201);
     members[2].flags.push("--initial-cluster-state=existing".to_owned());
     members[2].run();
     for n in 0..20 {
         members[n % 2].set("/kept", &n.to_string());
         std::thread::sleep(Duration::from_millis(50));
     }
+    wait_for("the refusal of the new member", || {
+        let log = std::fs::read_to_string(members[0].dir.join("log")).unwrap();
+        if log.contains("rejected a member") { Ok(()) } else { Err(log) }
+    });
     assert!(members[2].is_running(), "it has applied an entry of the v2 API");
     agree(&members[..2]);
 
@@ -225,11 +278,7 @@ fn nodes_expire_while_a_member_is_down() {
     let mut members = cluster([(); 3].map(|()| Program::Quorate), dir.path());
     members[0].set("/kept", "1");
     members[2].stop();
-    for member in &mut members[..2] {
-        member.stop();
-    }
-    members[..2].iter_mut().for_each(Member::run);
-    members[..2].iter_mut().for_each(Member::wait_ready);
+    restart(&mut members[..2]);
     let lock = Call::new("PUT", "/v2/keys/lock?value=me&ttl=1");
     assert_eq!(members[0].call(&lock).status, 201);
     wait_for("the end of a TTL", || match members[1].value("/lock") {

@@ -1,8 +1,9 @@
-//! `.snap` files and the membership in them.
+//! `.snap` files and the v2 store in them.
 
 use bytes::Bytes;
 use prost::Message;
 use quorate::core::snap::{self, V2Membership};
+use quorate::core::v2::Store;
 use quorate_proto::snappb;
 
 use super::heap::bounded;
@@ -24,11 +25,16 @@ pub fn snap(data: &[u8]) {
     }
 }
 
-/// A v2 store, of which the membership is read.
+/// A v2 store, of which the membership is read, and then the whole tree.
 pub fn v2_store(data: &[u8]) {
     let read = bounded(data, 256, || V2Membership::from_v2_store(data));
     if let Ok(membership) = read {
         let again = V2Membership::from_v2_store(&membership.to_v2_store());
         assert_eq!(again.expect("it was just written"), membership);
+    }
+    // Not bounded: each node holds its whole path, which the text need not repeat.
+    if let Ok(store) = Store::recover(data) {
+        let again = Store::recover(&store.freeze().to_json()).expect("it was just written");
+        assert_eq!(again.tree(), store.tree());
     }
 }
