@@ -282,6 +282,11 @@ async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
     let serve = async {
         for at in 0..size {
             while !client.put_at(at).await {
+                // Only its own member lifts an alarm by itself. That of a removed member is left to the operator.
+                let now = world.process(at).map(|process| process.access.member.now());
+                for removed in now.iter().flat_map(|now| now.members.removed()) {
+                    disarm(world, at, Some(removed.0)).await;
+                }
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 if world.is_down(at) && !world.start(at).await {
                     return;
@@ -485,19 +490,19 @@ fn exceed_quota(world: &Rc<World>, random: &mut fastrand::Rng, at: usize) {
     tokio::task::spawn_local(async move {
         tokio::time::sleep(wait).await;
         if by_hand {
-            disarm(&world, at).await;
+            disarm(&world, at, None).await;
         }
         world.machines.borrow()[at].load(0);
     });
 }
 
-/// Somebody lifts the member's alarm by hand, whether it has space or not.
-async fn disarm(world: &World, at: usize) {
+/// Somebody lifts the member's alarm by hand, whether it has space or not. `of` names another member's alarm instead.
+async fn disarm(world: &World, at: usize, of: Option<u64>) {
     let user = if world.users.get() { User::Root } else { User::Anyone };
     let disarmed = world.call(at, |access| async move {
         let request = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Deactivate as i32,
-            member_id: access.member.id().0,
+            member_id: of.unwrap_or(access.member.id().0),
             alarm: pb::AlarmType::Nospace as i32,
         };
         let maintenance = Maintenance::new(access, PathBuf::new());
