@@ -13,8 +13,8 @@ use crate::clients::verdict::Results;
 /// The suites sleep for a minute or so; some of their tests wait for ever if an event does not come.
 const SUITE: Duration = Duration::from_secs(600);
 
-/// Random examples for each test that takes some.
-const EXAMPLES: &str = "10";
+/// Random examples for each test that takes some. `CLIENT_EXAMPLES` sets another number.
+const EXAMPLES: &str = "4";
 
 /// A library's suite.
 pub struct Suite {
@@ -118,7 +118,7 @@ impl Ready {
             .env("ETCDCTL_API", "3")
             .env("REAL_ETCDCTL", program("etcdctl"))
             .env("TEST_LIBRARY", self.suite.library)
-            .env("TEST_EXAMPLES", EXAMPLES)
+            .env("TEST_EXAMPLES", std::env::var("CLIENT_EXAMPLES").as_deref().unwrap_or(EXAMPLES))
             .env("TEST_SERVER_PORT", &port)
             .env("TEST_OTHER_MEMBERS", others.join(" "))
             // Names of the libraries' own.

@@ -196,9 +196,9 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
         return eprintln!("left out: go tool pprof is not here");
     }
     let url = format!("http://{}/debug/pprof/profile?seconds=2", setup.client);
-    let mut tool = Command::new("go");
+    let mut tool = crate::peers::pprof();
     // A debug build takes its time to name functions.
-    tool.args(["tool", "pprof", "-top", "-symbolize=none", "-timeout=60", &url]);
+    tool.args(["-top", "-symbolize=none", "-timeout=60", &url]);
     tool.env("PPROF_TMPDIR", setup.temp.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut tool = Process(tool.spawn().unwrap());
     runtime().block_on(async {

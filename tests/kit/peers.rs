@@ -3,6 +3,7 @@
 
 use std::env;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::LazyLock;
 
 /// The release whose behaviour Quorate has.
@@ -46,8 +47,23 @@ pub fn mixin() -> Option<PathBuf> {
     Some(file)
 }
 
+/// `go tool pprof`. Go would compile it and its libraries first, unless `scripts/peers` has built it.
+pub fn pprof() -> Command {
+    let program = built().join("pprof");
+    if program.is_file() {
+        return Command::new(program);
+    }
+    let mut go = Command::new("go");
+    go.args(["tool", "pprof"]);
+    go
+}
+
+fn built() -> PathBuf {
+    let usual = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/peers");
+    env::var_os("QUORATE_PEERS").map_or(usual, PathBuf::from)
+}
+
 fn folder(release: &str) -> Option<PathBuf> {
-    let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/peers");
-    let folder = env::var_os("QUORATE_PEERS").map_or(built, PathBuf::from).join(release);
+    let folder = built().join(release);
     folder.join("etcd").is_file().then_some(folder)
 }

@@ -24,6 +24,8 @@ rm -f "$folder"/root/etc/systemd/system/*.wants/* "$folder"/root/etc/rc?.d/*
 # make each installation slower.
 rm -f "$folder"/root/usr/sbin/policy-rc.d "$folder"/root/etc/apt/apt.conf.d/{docker-clean,20packagekit,50appstream} \
     "$folder"/root/var/lib/man-db/auto-update
+# The copy has no network, so apt would read the lists of a distribution in vain.
+rm -f "$folder"/root/var/lib/apt/lists/*_* "$folder"/root/var/cache/apt/*.bin
 # The service stays off beside the data of an etcd.
 rm -rf "$folder"/root/var/lib/etcd/{,*/}member
 : >"$folder/root/etc/machine-id"
