@@ -18,17 +18,25 @@ end() {
 }
 trap end EXIT
 
+# From outside, a link such as /var/lib/etcd -> /data/etcd would lead out of the copy, to the files of this machine. A link to a
+# file of this test shows whether that happens.
+mkdir "$folder/outside" && touch "$folder/outside/file"
+chroot "$folder/root" ln -s "$(realpath "$folder/outside")" /etc/systemd/system/outside.wants
+chroot "$folder/root" bash -euo pipefail <<'CLEAR'
 # Only what every machine runs, and what the package brings.
-rm -f "$folder"/root/etc/systemd/system/*.wants/* "$folder"/root/etc/rc?.d/*
+rm -f /etc/systemd/system/*.wants/* /etc/rc?.d/*
 # Images of containers have the first two: packages start no service, and apt reads all its lists each time. The others
 # make each installation slower.
-rm -f "$folder"/root/usr/sbin/policy-rc.d "$folder"/root/etc/apt/apt.conf.d/{docker-clean,20packagekit,50appstream} \
-    "$folder"/root/var/lib/man-db/auto-update
+rm -f /usr/sbin/policy-rc.d /etc/apt/apt.conf.d/{docker-clean,20packagekit,50appstream} \
+    /var/lib/man-db/auto-update
 # The copy has no network, so apt would read the lists of a distribution in vain.
-rm -f "$folder"/root/var/lib/apt/lists/*_* "$folder"/root/var/cache/apt/*.bin
+rm -f /var/lib/apt/lists/*_* /var/cache/apt/*.bin
 # The service stays off beside the data of an etcd.
-rm -rf "$folder"/root/var/lib/etcd/{,*/}member
-: >"$folder/root/etc/machine-id"
+rm -rf /var/lib/etcd/{,*/}member
+: >/etc/machine-id
+rm /etc/systemd/system/outside.wants
+CLEAR
+[[ -e $folder/outside/file ]] || { echo "FAILED: a file outside the copy is deleted"; exit 1; }
 mkdir -p "$folder/root/packages"
 cp "$package" "$folder/root/packages/quorate.deb"
 if [[ $older ]]; then
