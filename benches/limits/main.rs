@@ -43,15 +43,15 @@ fn main() -> io::Result<()> {
     loop {
         let (log, watchers, (socket, _)) = (log.clone(), watchers.clone(), listener.accept()?);
         thread::spawn(move || match has_actors {
-            true => serve(&socket, &watchers, &through_actors(log)),
+            true => serve(&socket, &watchers, &through_actors(log, watchers.clone())),
             false => serve(&socket, &watchers, &|bytes| log.append(bytes)),
         });
     }
 }
 
 /// Appends on the way that a put takes in a member: to raft, to the log, back to raft, and through the applier to the caller.
-/// These threads do nothing but pass it on.
-fn through_actors(log: Arc<Log>) -> impl Fn(u64) -> io::Result<()> {
+/// With watchers, the watch hub follows the applier. These threads do nothing but pass it on.
+fn through_actors(log: Arc<Log>, watchers: Arc<Mutex<Watchers>>) -> impl Fn(u64) -> io::Result<()> {
     enum ToRaft {
         Propose(u64),
         Persisted(io::Result<()>),
@@ -68,7 +68,15 @@ fn through_actors(log: Arc<Log>) -> impl Fn(u64) -> io::Result<()> {
     thread::spawn(move || {
         wal.iter().all(|bytes| back.send(ToRaft::Persisted(log.append(bytes))).is_ok())
     });
-    thread::spawn(move || applier.iter().all(|result| to_caller.send(result).is_ok()));
+    let ((to_hub, hub), from_hub) = (channel(), to_caller.clone());
+    thread::spawn(move || {
+        applier.iter().all(|result| {
+            let is_watched = !watchers.lock().expect("no thread panics").is_empty();
+            let next = if is_watched { &to_hub } else { &to_caller };
+            next.send(result).is_ok()
+        })
+    });
+    thread::spawn(move || hub.iter().all(|result| from_hub.send(result).is_ok()));
     move |bytes| {
         to_raft.send(ToRaft::Propose(bytes)).expect("no thread panics");
         caller.recv().expect("no thread panics")
@@ -90,8 +98,9 @@ fn answers_calls(listener: &TcpListener) -> io::Result<()> {
     }
     client.write_all(&calls)?;
     client.shutdown(std::net::Shutdown::Write)?;
-    serve(&socket, &Mutex::default(), &through_actors(log.clone()))?;
-    drop(socket);
+    let watchers = Arc::new(Mutex::default());
+    serve(&socket, &watchers, &through_actors(log.clone(), watchers.clone()))?;
+    socket.shutdown(std::net::Shutdown::Write)?;
     client.read_to_end(&mut answer)?;
     reply(&mut expected, 1, EMPTY);
     head(&mut expected, 3);

@@ -6,6 +6,12 @@ use std::sync::{Arc, Mutex};
 
 use crate::frames::{DATA, frame, head};
 
+/// The header that the API wants in each response, and that a client decodes for each event: cluster and member, whose IDs
+/// are long, revision and term.
+const HEADER: &[u8] = b"\x0a\x18\
+    \x08\xff\xff\xff\xff\xff\xff\xff\xff\x7f\x10\xff\xff\xff\xff\xff\xff\xff\xff\x7f\x18\x01\x20\x02";
+const _: () = assert!(HEADER[1] as usize == HEADER.len() - 2);
+
 /// The sending side of a connection. The thread of a put writes to those of all watchers, so that it has to wake nobody.
 pub type Outlet = Arc<Mutex<TcpStream>>;
 
@@ -26,6 +32,10 @@ pub struct Watchers {
 }
 
 impl Watchers {
+    pub fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
     /// Adds a watcher to the stream `id` of a connection, and writes the confirmation to `out`.
     pub fn add(&mut self, outlet: &Outlet, id: u32, out: &mut Vec<u8>) {
         let is_same = |stream: &Stream| Arc::ptr_eq(&stream.outlet, outlet) && stream.id == id;
@@ -43,7 +53,9 @@ impl Watchers {
     /// Sends an event to each watcher, with a single write for each stream.
     pub fn tell(&mut self, key: &[u8], value: &[u8]) {
         self.revision += 1;
-        let pair = [&field(1, key)[..], &[0x18], &number(self.revision), &field(5, value)].concat();
+        // The revisions of the key's creation and of this change, and its version.
+        let numbers = [&[0x10, 1, 0x18][..], &number(self.revision), &[0x20, 1]].concat();
+        let pair = [field(1, key), numbers, field(5, value)].concat();
         let event = field(11, &field(2, &pair));
         let (mut responses, mut out) = (Vec::new(), Vec::new());
         self.streams.retain(|stream| {
@@ -78,7 +90,8 @@ fn field(tag: u8, content: &[u8]) -> Vec<u8> {
 /// Writes a response with these fields to a watcher, behind its prefix.
 fn response(out: &mut Vec<u8>, watcher: u32, fields: &[u8]) {
     out.push(0);
-    out.extend((4 + fields.len() as u32).to_be_bytes());
+    out.extend(((HEADER.len() + 4 + fields.len()) as u32).to_be_bytes());
+    out.extend(HEADER);
     out.push(0x10);
     out.extend(number(watcher));
     out.extend(fields);
