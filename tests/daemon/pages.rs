@@ -192,11 +192,8 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
     let daemon = setup.start();
     assert_eq!(daemon.http("/debug/pprof/").status, 200);
     assert!(daemon.http("/debug/pprof/goroutine?debug=2").body.contains("(raft):"));
-    if Command::new("go").arg("version").output().is_err() {
-        return eprintln!("left out: go tool pprof is not here");
-    }
+    let Some(mut tool) = crate::peers::pprof() else { return };
     let url = format!("http://{}/debug/pprof/profile?seconds=2", setup.client);
-    let mut tool = crate::peers::pprof();
     // A debug build takes its time to name functions.
     tool.args(["-top", "-symbolize=none", "-timeout=60", &url]);
     tool.env("PPROF_TMPDIR", setup.temp.path()).stdout(Stdio::piped()).stderr(Stdio::piped());

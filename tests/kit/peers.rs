@@ -47,15 +47,20 @@ pub fn mixin() -> Option<PathBuf> {
     Some(file)
 }
 
-/// `go tool pprof`. Go would compile it and its libraries first, unless `scripts/peers` has built it.
-pub fn pprof() -> Command {
+/// `go tool pprof`. Go would compile it and its libraries first, unless `scripts/peers` has built it. `None`, and a
+/// line that says so, where there is neither.
+pub fn pprof() -> Option<Command> {
     let program = built().join("pprof");
     if program.is_file() {
-        return Command::new(program);
+        return Some(Command::new(program));
+    }
+    if Command::new("go").arg("version").output().is_err() {
+        eprintln!("left out: go tool pprof is not here");
+        return None;
     }
     let mut go = Command::new("go");
     go.args(["tool", "pprof"]);
-    go
+    Some(go)
 }
 
 fn built() -> PathBuf {
