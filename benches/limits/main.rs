@@ -49,24 +49,26 @@ fn main() -> io::Result<()> {
     }
 }
 
-/// Appends on the way that a put takes in a member: to raft, to the log, back to raft, and through the applier to the caller.
-/// With watchers, the watch hub follows the applier. These threads do nothing but pass it on.
+/// Appends on the way that a put takes in a member without others: to raft, to the log, and through the applier to the caller.
+/// The log also wakes raft. With watchers, the watch hub follows the applier. These threads do nothing but pass it on.
 fn through_actors(log: Arc<Log>, watchers: Arc<Mutex<Watchers>>) -> impl Fn(u64) -> io::Result<()> {
     enum ToRaft {
         Propose(u64),
-        Persisted(io::Result<()>),
+        Persisted,
     }
     let ((to_raft, raft), (to_wal, wal)) = (channel(), channel());
     let ((to_applier, applier), (to_caller, caller)) = (channel(), channel());
     thread::spawn(move || {
         raft.iter().all(|message| match message {
             ToRaft::Propose(bytes) => to_wal.send(bytes).is_ok(),
-            ToRaft::Persisted(result) => to_applier.send(result).is_ok(),
+            ToRaft::Persisted => true,
         })
     });
     let back = to_raft.clone();
     thread::spawn(move || {
-        wal.iter().all(|bytes| back.send(ToRaft::Persisted(log.append(bytes))).is_ok())
+        wal.iter().all(|bytes| {
+            to_applier.send(log.append(bytes)).is_ok() && back.send(ToRaft::Persisted).is_ok()
+        })
     });
     let ((to_hub, hub), from_hub) = (channel(), to_caller.clone());
     thread::spawn(move || {
