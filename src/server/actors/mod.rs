@@ -7,6 +7,7 @@
 //! transport ══ clients' requests (a queue, see raft/queue.rs) ══► raft
 //! applier ══ answers (a message to each thread, see inbox.rs) ══► transport
 //!                                   raft ── Apply ───► applier ── Applied, ConfChanged ──► raft
+//! raft ══ Apply of a member without others (see raft/relay.rs) ══► wal ──► applier
 //! applier ── Commit ──► committer ── Committed ──► applier
 //! applier ── Events ──► watch ── responses ──► transport
 //! applier ── LeaseChanges, Promoted ──► lease ── AsLeader (revokes) ──► raft
@@ -30,7 +31,7 @@
 //! This order may never change:
 //!
 //! - **Persist, then send messages that depend on it.** The raft node holds such messages back until `Persisted`.
-//! - **Apply in index order, once.** A single raft actor sends `Apply`, and a single applier skips the entries that the
+//! - **Apply in index order, once.** A single raft actor makes each `Apply`, and a single applier skips the entries that the
 //!   engine holds.
 //! - **The applied index and its data are in the same engine commit.** A batch is cut with its index inside.
 //!

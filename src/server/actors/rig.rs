@@ -69,21 +69,19 @@ pub struct Rig {
 #[rtype(result = "()")]
 pub struct Hang(oneshot::Receiver<()>);
 
-impl Handler<Hang> for WalWriter {
-    type Result = ();
+macro_rules! may_hang {
+    ($($actor:ty),*) => {$(
+        impl Handler<Hang> for $actor {
+            type Result = ();
 
-    fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
-        ctx.wait(async { drop(until.await) }.into_actor(self));
-    }
+            fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
+                ctx.wait(async { drop(until.await) }.into_actor(self));
+            }
+        }
+    )*};
 }
 
-impl Handler<Hang> for BatchCommitter {
-    type Result = ();
-
-    fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
-        ctx.wait(async { drop(until.await) }.into_actor(self));
-    }
-}
+may_hang!(RaftActor, WalWriter, Applier, BatchCommitter);
 
 /// Lets `actor` act on nothing that it is sent from now on, until the answer is dropped.
 pub fn hang<A: Actor<Context = Context<A>> + Handler<Hang>>(

@@ -1,16 +1,19 @@
 //! The WAL writer: appends the entries from raft, and syncs all waiting entries together.
 //!
 //! in:  `Append`, `SyncCommit` from actors/raft.rs, `SaveSnapshot` and `Release` from actors/snapshot.rs
-//! out: `Persisted` to actors/raft.rs
+//! out: `Persisted` to actors/raft.rs; the `Apply` that raft has left in a `Relay` to actors/applier.rs
 //!
 //! The writer is alone on its thread, because it blocks in fdatasync. Entries that arrive during a sync are written
 //! and synced together afterwards: group commit without a cap.
+
+use std::sync::Arc;
 
 use actix::prelude::*;
 use failpoint::failpoint;
 use quorate_proto::{raftpb, walpb};
 
 use crate::actors::exit::Exit;
+use crate::actors::raft::Relay;
 use crate::actors::snapshot;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
@@ -28,6 +31,8 @@ pub struct Append {
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     pub hard_state: Option<raftpb::HardState>,
+    /// Learns before raft that this message is on disk.
+    pub relay: Option<Arc<Relay>>,
 }
 
 /// Brings the commit index to the disk, with everything before it. An [`Append`] does not sync for the sake of a commit
@@ -84,6 +89,7 @@ pub struct WalWriter {
     sync: bool,
     /// The last number appended and not yet answered.
     waiting: Option<u64>,
+    relay: Option<Arc<Relay>>,
     entries_waiting: usize,
     flush_due: bool,
     /// Index of the newest snapshot recorded by this process.
@@ -107,6 +113,7 @@ impl WalWriter {
             metrics: Metrics::global(),
             sync,
             waiting: None,
+            relay: None,
             entries_waiting: 0,
             flush_due: false,
             recorded: 0,
@@ -141,6 +148,7 @@ impl WalWriter {
         self.metrics.wal_write_seconds.record(started.elapsed());
         self.entries_waiting += append.entries.len();
         self.waiting = append.number.or(self.waiting);
+        self.relay = append.relay;
         Ok(())
     }
 
@@ -163,6 +171,9 @@ impl WalWriter {
         self.metrics.wal_batch_entries.record(self.entries_waiting as f64);
         self.entries_waiting = 0;
         if let Some(number) = self.waiting.take() {
+            if let Some(relay) = self.relay.take() {
+                relay.persisted(number);
+            }
             // At most APPENDS_IN_FLIGHT of these are ever on their way.
             self.raft.do_send(Persisted(number));
         }
@@ -279,7 +290,6 @@ impl Handler<Close> for WalWriter {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
-    use std::sync::Arc;
 
     use tokio::sync::mpsc;
 
@@ -348,6 +358,7 @@ mod tests {
                 snapshot,
                 entries: vec![entry],
                 hard_state: Some(raftpb::HardState { term: 1, vote: 1, commit }),
+                relay: None,
             });
         }
     }

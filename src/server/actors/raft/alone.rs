@@ -23,7 +23,7 @@ pub(super) fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
 }
 
 /// Lets the other member leave, and this member lead.
-async fn go_on_alone(rig: &mut Rig) {
+pub(super) async fn go_on_alone(rig: &mut Rig) {
     rig.remove_leader();
     rig.applied().await;
     assert!(!rig.shared.is_current(), "nobody has voted for it");
@@ -36,7 +36,7 @@ async fn go_on_alone(rig: &mut Rig) {
 }
 
 /// Adds voter `id`.
-fn join(id: u64) -> raftpb::ConfChange {
+pub(super) fn join(id: u64) -> raftpb::ConfChange {
     let peer_urls = vec![format!("http://h:{id}")];
     let member = MemberRecord { id, peer_urls, ..MemberRecord::default() };
     let context = ChangeContext { member, is_promote: false };
@@ -71,8 +71,8 @@ fn only_its_own_quorum_is_up_to_date_without_a_question() {
 /// Lets raft tick, on time or after a pause.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Tick {
-    is_late: bool,
+pub(super) struct Tick {
+    pub(super) is_late: bool,
 }
 
 impl Handler<Tick> for RaftActor {
@@ -177,7 +177,7 @@ fn a_leader_proposes_together_what_comes_while_its_log_writes() {
 }
 
 /// A request that the applier can read.
-fn command(id: u64) -> (Proposal, oneshot::Receiver<Answer>) {
+pub(super) fn command(id: u64) -> (Proposal, oneshot::Receiver<Answer>) {
     let (request, answer) = proposal(id);
     (Proposal { data: Logged::new(id, rig::put("k", "v")).encode(), ..request }, answer)
 }

@@ -67,6 +67,7 @@ impl RaftActor {
     /// Proposes all requests that wait, and first those that other members have passed on. None may stay behind:
     /// proposals that do not gather could keep the log writing for as long as they come.
     pub(super) fn propose_all(&mut self) {
+        self.empty_relay();
         for message in std::mem::take(&mut self.forwarded) {
             self.step(message);
         }
@@ -100,6 +101,7 @@ impl RaftActor {
 
     /// Proposes the conf changes that wait for a leader, or for the end of another change.
     pub(super) fn propose_changes(&mut self) {
+        self.empty_relay();
         while let Some(next) = self.parked_changes.pop_front() {
             if next.reply.is_closed() {
                 continue;
