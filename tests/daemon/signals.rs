@@ -10,7 +10,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::process::{BINARY, Client, Daemon, PATIENCE, Setup, runtime, wait_for};
+use crate::process::{BINARY, Client, Daemon, PATIENCE, Setup, heed_signals, runtime, wait_for};
 
 #[test]
 fn a_signal_drains_and_the_next_start_replays_nothing() {
@@ -178,7 +178,10 @@ fn a_second_signal_changes_nothing_and_a_client_that_hangs_is_not_waited_for_wit
 #[test]
 fn a_hang_up_ends_it_at_once_and_loses_nothing() {
     let setup = Setup::new(&[]);
-    let mut daemon = setup.start();
+    let mut command = setup.command();
+    heed_signals(&mut command);
+    let mut daemon = Daemon::of(command, setup.client);
+    daemon.wait_ready();
     runtime().block_on(async { daemon.client().put("a", "1").await.unwrap() });
     daemon.signal(Signal::SIGHUP);
     assert_eq!(daemon.wait().signal(), Some(Signal::SIGHUP as i32));

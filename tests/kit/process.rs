@@ -11,7 +11,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -69,7 +69,6 @@ pub struct Setup {
 pub fn limit_file_bytes(command: &mut Command, bytes: u64) {
     let limit = move || {
         use nix::sys::resource::{Resource, setrlimit};
-        use nix::sys::signal::{SigHandler, signal};
         setrlimit(Resource::RLIMIT_FSIZE, bytes, bytes)?;
         // SAFETY: an ignored signal runs no handler.
         unsafe { signal(Signal::SIGXFSZ, SigHandler::SigIgn) }?;
@@ -77,6 +76,19 @@ pub fn limit_file_bytes(command: &mut Command, bytes: u64) {
     };
     // SAFETY: only system calls are made between fork and exec.
     unsafe { command.pre_exec(limit) };
+}
+
+/// A program inherits the signals that `nohup`, or a shell's `&`, lets the tests ignore. This undoes that.
+pub fn heed_signals(command: &mut Command) {
+    let heed = || {
+        for ignored in [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT] {
+            // SAFETY: the default action runs no handler.
+            unsafe { signal(ignored, SigHandler::SigDfl) }?;
+        }
+        Ok(())
+    };
+    // SAFETY: only system calls are made between fork and exec.
+    unsafe { command.pre_exec(heed) };
 }
 
 impl Setup {
