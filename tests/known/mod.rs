@@ -126,7 +126,7 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
 
 #[test]
 fn the_test_of_every_patch_exists() {
-    for Patch { name, test, .. } in patches() {
+    for Patch { name, test, says, .. } in patches() {
         let arguments: Vec<&str> = test.iter().map(String::as_str).collect();
         let wanted = arguments.last().and_then(|path| path.rsplit("::").next()).unwrap();
         let has = |path: &PathBuf| {
@@ -134,6 +134,9 @@ fn the_test_of_every_patch_exists() {
             ["(", "<"].iter().any(|next| source.contains(&format!("fn {wanted}{next}")))
         };
         assert!(sources(&arguments).iter().any(has), "{name}: there is no test {wanted}");
+        if let Some(file) = says.strip_prefix("panicked at ") {
+            assert!(has(&root().join(file)), "{name}: {wanted} is not in {file}");
+        }
     }
 }
 

@@ -160,3 +160,26 @@ fn a_late_answer_confirms_no_later_read() {
         assert!(cluster.answered(old, read), "the new one has told the index");
     }
 }
+
+/// The leader is cut off and gets no ticks, as in a stopped process. Meanwhile, its successor commits a put.
+#[test]
+fn a_paused_leader_that_was_replaced_answers_no_read() {
+    let mut cluster = Cluster::new(3, 11);
+    let old = cluster.elect();
+    cluster.put(old, "a");
+    cluster.cut.insert(old);
+    for _ in 0..200 {
+        for id in cluster.ids().into_iter().filter(|id| *id != old) {
+            cluster.node(id).tick();
+        }
+        cluster.quiet();
+    }
+    let new = cluster.leader().expect("the others elect");
+    cluster.put(new, "b");
+    assert_eq!(cluster.applied_data(), ["a", "b"]);
+
+    assert!(cluster.node(old).is_leader(), "nobody has told it");
+    let read = cluster.read(old);
+    cluster.quiet();
+    assert!(!cluster.answered(old, read));
+}
