@@ -252,6 +252,12 @@ impl Rig {
         sent
     }
 
+    /// Waits until the applier has handled the messages in its mailbox.
+    pub async fn applier_caught_up(&self) {
+        let (_, over) = oneshot::channel();
+        self.applier.send(Hang(over)).await.expect("an applier");
+    }
+
     /// Has the leader append `entries` after all before, and commit them.
     pub fn append(&mut self, entries: Vec<raftpb::Entry>) {
         let index = self.next - 1;

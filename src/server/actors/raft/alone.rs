@@ -36,7 +36,7 @@ pub(super) async fn go_on_alone(rig: &mut Rig) {
 }
 
 /// Adds voter `id`.
-pub(super) fn join(id: u64) -> raftpb::ConfChange {
+fn join(id: u64) -> raftpb::ConfChange {
     let peer_urls = vec![format!("http://h:{id}")];
     let member = MemberRecord { id, peer_urls, ..MemberRecord::default() };
     let context = ChangeContext { member, is_promote: false };
@@ -48,11 +48,16 @@ pub(super) fn join(id: u64) -> raftpb::ConfChange {
     }
 }
 
-/// Lets member 3 join.
-async fn let_join(rig: &Rig) {
+/// Proposes that member 3 joins.
+pub(super) fn add_member(rig: &Rig) -> oneshot::Receiver<Answer> {
     let (reply, joined) = oneshot::channel();
     rig.raft.do_send(ChangeConf { change: join(3), allowed: Box::new(|| Ok(())), reply });
-    assert!(joined.await.unwrap().is_ok());
+    joined
+}
+
+/// Lets member 3 join.
+async fn let_join(rig: &Rig) {
+    assert!(add_member(rig).await.unwrap().is_ok());
 }
 
 #[test]

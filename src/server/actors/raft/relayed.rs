@@ -2,7 +2,7 @@
 
 use tokio::sync::oneshot;
 
-use super::alone::{Tick, command, go_on_alone, join, push, with_member, written};
+use super::alone::{Tick, add_member, command, go_on_alone, push, with_member, written};
 use super::*;
 use crate::actors::rig::{LOCAL, PATIENCE, Rig, hang};
 use crate::core::raft::MSG_HEARTBEAT;
@@ -73,19 +73,13 @@ fn put_as_leader(rig: &Rig) -> oneshot::Receiver<Answer> {
     answer
 }
 
-fn add_member(rig: &Rig) -> oneshot::Receiver<Answer> {
-    let (reply, answer) = oneshot::channel();
-    rig.raft.do_send(ChangeConf { change: join(3), allowed: Box::new(|| Ok(())), reply });
-    answer
-}
-
 #[test]
 fn a_put_waits_for_the_log_and_not_for_raft() {
     alone(async |rig| {
         let before = rig.shared.published.load_full();
         for count in 1..=10 {
             let (log, mut answer) = fill(rig, 100 + count).await;
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            rig.applier_caught_up().await;
             assert!(answer.try_recv().is_err(), "answered while the log hangs");
             let _raft = hang(&rig.raft);
             drop(log);
