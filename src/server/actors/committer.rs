@@ -13,8 +13,13 @@ use failpoint::failpoint;
 
 use crate::actors::exit::Exit;
 use crate::actors::shared::Shared;
+use crate::actors::spawn::blocks_here;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
+
+/// The log's thread interrupts a commit to begin a write. Linux lets it interrupt again only after the committer has had its
+/// share of the processor. At an equal priority, the write ends before that, and its sync waits for the rest of the commit.
+const NICE: i32 = 5;
 
 /// A batch for the engine.
 #[derive(Message)]
@@ -54,8 +59,10 @@ impl Actor for BatchCommitter {
     type Context = Context<Self>;
 
     fn started(&mut self, _: &mut Self::Context) {
-        // No caller waits for a batch. But a request would wait for all of it, if its thread woke up on the same processor.
-        engine_shared::priority::patient();
+        // Writes wait for a batch only if the engine falls behind. The simulator's thread is not the committer's alone.
+        if !blocks_here() {
+            engine_shared::priority::patient(NICE);
+        }
     }
 }
 
@@ -99,6 +106,22 @@ mod tests {
         fn handle(&mut self, committed: Committed, _: &mut Self::Context) {
             self.0.send(committed).expect("the test listens");
         }
+    }
+
+    #[test]
+    fn the_committer_has_a_lower_priority_than_it_was_started_with() {
+        // SAFETY: the call takes a number alone.
+        let nice = || unsafe { libc::nice(0) };
+        let thread = std::thread::spawn(move || {
+            actix::System::new().block_on(async {
+                let (before, (sender, _told)) = (nice(), mpsc::unbounded_channel());
+                let probe = Probe(sender).start().recipient();
+                let mut committer = BatchCommitter::new(probe, Bench::new().shared, Exit::new().0);
+                committer.started(&mut Context::new());
+                assert_eq!(nice(), (before + NICE).min(19));
+            });
+        });
+        thread.join().unwrap();
     }
 
     /// The log before a durable commit may be removed.
