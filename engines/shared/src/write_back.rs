@@ -24,6 +24,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{OnceLock, mpsc};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
@@ -39,6 +40,10 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// The few bytes of a sync of a file in use are sent in so many shorter pieces. Under a steady load of puts, some
 /// hundredths of all syncs of the log wait for a piece, so its length is a part of their 99th percentile.
 const SHORT_PIECES: u64 = 32;
+
+/// Syncs are rare if the pause between them is so many times as long as they are. Long pieces then delay less than a
+/// hundredth of a steady load. Short pieces would delay more puts, because a client with one put at a time meets each piece.
+const RARE: u32 = 100;
 
 /// A shorter piece takes the disk hardly less time.
 const SHORT_PIECE_MIN: u64 = 128 << 10;
@@ -75,6 +80,8 @@ pub struct WriteBack {
     begun: Mutex<Range<u64>>,
     /// Locked while pieces are sent, so that one is on its way at a time.
     sending: Mutex<()>,
+    /// When [`WriteBack::send_gently`] last sent more than a short piece.
+    sent: Mutex<Option<Range<Instant>>>,
     /// In a hurry: the bytes written since the disk last began to write.
     hurry: OnceLock<AtomicU64>,
 }
@@ -95,6 +102,7 @@ impl WriteBack {
             written: Mutex::default(),
             begun: Mutex::default(),
             sending: Mutex::default(),
+            sent: Mutex::default(),
             hurry: OnceLock::new(),
         })
     }
@@ -203,14 +211,20 @@ impl WriteBack {
         self.send_in(PIECE_BYTES);
     }
 
-    /// The same before a sync of the file that a member works with, which is no copy. Few bytes go in shorter pieces.
-    /// Long pages go in long pieces if the commit before had such pages too.
+    /// The same before a sync of the file that a member works with, which is no copy. Few bytes go in shorter pieces,
+    /// unless syncs are rare. Long pages go in long pieces if the commit before had such pages too.
     pub fn send_gently(&self) {
         let had_long_pages = !self.begun.lock().is_empty();
         if had_long_pages && self.has_long_pages() {
             self.begin_long();
         }
-        self.send_in(piece_bytes(self.waiting()));
+        let (all, now) = (self.waiting(), Instant::now());
+        let last = self.sent.lock().clone().unwrap_or(now..now);
+        self.send_in(piece_bytes(all, last.end - last.start, now - last.end));
+        // A commit may end with a sync of its header alone.
+        if all > SHORT_PIECE_MIN {
+            *self.sent.lock() = Some(now..Instant::now());
+        }
     }
 
     /// Sends the noted writes in pieces of at most so many bytes.
@@ -240,8 +254,11 @@ struct Piece {
     bytes: u64,
 }
 
-/// The most bytes in a piece if so many are to be sent.
-fn piece_bytes(all: u64) -> u64 {
+/// The most bytes in a piece if so many are to be sent. Those of the last sync `took` some time, and a `pause` followed.
+fn piece_bytes(all: u64, took: Duration, pause: Duration) -> u64 {
+    if pause > RARE * took {
+        return PIECE_BYTES;
+    }
     (all / SHORT_PIECES).next_multiple_of(SHORT_PIECE_MIN).clamp(SHORT_PIECE_MIN, PIECE_BYTES)
 }
 
@@ -332,9 +349,16 @@ mod tests {
     }
 
     #[test]
-    fn few_bytes_go_in_shorter_pieces_of_whole_pages() {
-        let kib = [0, 3000, 5000, 20_000, 1 << 20].map(|all| piece_bytes(all << 10) >> 10);
-        assert_eq!(kib, [128, 128, 256, 640, 1024]);
+    fn few_bytes_go_in_shorter_pieces_of_whole_pages_unless_syncs_are_rare() {
+        let kib = |took, pause| {
+            let [took, pause] = [took, pause].map(Duration::from_millis);
+            [0, 3000, 5000, 20_000, 1 << 20].map(|all| piece_bytes(all << 10, took, pause) >> 10)
+        };
+        // The first sync, a high load, and a slow disk.
+        for (took, pause) in [(0, 0), (20, 250), (50, 3500)] {
+            assert_eq!(kib(took, pause), [128, 128, 256, 640, 1024]);
+        }
+        assert_eq!(kib(20, 3500), [1024; 5]);
     }
 
     #[test]
