@@ -11,12 +11,15 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use engine_shared::files::write_parts;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
 /// Place, length and memory of a write are multiples of this. A disk with longer blocks refuses the write.
-const BLOCK: usize = 4096;
-/// The longest write.
+pub const BLOCK: usize = 4096;
+/// The longest write of copied bytes.
 const PIECE_MAX: usize = 2 << 20;
+/// Fewer bytes are always copied.
+const IN_PLACE_MIN: usize = 4 * BLOCK;
 
 thread_local! {
     /// Holds the blocks of a write, at any address. The number counts the bytes of its last data: zeros follow them.
@@ -68,7 +71,7 @@ impl Uncached {
 
     fn write(&mut self, file: &File, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
         let before = (at % BLOCK as u64) as usize;
-        let mut from = at - before as u64;
+        let from = at - before as u64;
         if self.end.take() != Some(at) {
             self.begun.resize(before, 0);
             if before > 0 {
@@ -78,13 +81,16 @@ impl Uncached {
         }
         self.switch(file, true)?;
         let end = at + bytes.len() as u64;
-        let to = (end + zeros).next_multiple_of(BLOCK as u64);
-        let (mut begun, mut rest) = (&self.begun[..], bytes);
-        while from < to {
-            let length = (to - from).min(PIECE_MAX as u64) as usize;
-            let (part, later) = rest.split_at(rest.len().min(length - begun.len()));
-            write_blocks(file, begun, part, length, from)?;
-            (begun, rest, from) = (&[], later, from + length as u64);
+        if zeros == 0 && bytes.len() >= IN_PLACE_MIN && bytes.as_ptr().addr() % BLOCK == before {
+            write_in_place(file, &self.begun, bytes, from)?;
+        } else {
+            write_copy(
+                file,
+                &self.begun,
+                bytes,
+                from,
+                (end + zeros).next_multiple_of(BLOCK as u64),
+            )?;
         }
         let kept = (end % BLOCK as u64) as usize;
         if let Some(last) = bytes.len().checked_sub(kept) {
@@ -98,24 +104,47 @@ impl Uncached {
     }
 }
 
-/// Writes `length` bytes at `at`: `first`, `second`, and zeros.
-fn write_blocks(
+/// Writes `begun` and `bytes` at `from`, and zeros up to the end of a block. Only the first and the last block are copied.
+fn write_in_place(file: &File, begun: &[u8], bytes: &[u8], from: u64) -> io::Result<()> {
+    let (head, rest) = bytes.split_at(BLOCK - begun.len());
+    // The tail has 1 to `BLOCK` bytes.
+    let (middle, tail) = rest.split_at((rest.len() - 1) / BLOCK * BLOCK);
+    with_blocks(&[begun, head, tail], 2 * BLOCK, |blocks| {
+        write_parts(file, &[&blocks[..BLOCK], middle, &blocks[BLOCK..]], from)
+    })
+}
+
+/// Writes `begun` and `bytes` at `from`, and zeros up to `to`.
+fn write_copy(
     file: &File,
-    first: &[u8],
-    second: &[u8],
-    length: usize,
-    at: u64,
+    mut begun: &[u8],
+    mut bytes: &[u8],
+    mut from: u64,
+    to: u64,
 ) -> io::Result<()> {
+    while from < to {
+        let length = (to - from).min(PIECE_MAX as u64) as usize;
+        let (part, later) = bytes.split_at(bytes.len().min(length - begun.len()));
+        with_blocks(&[begun, part], length, |blocks| file.write_all_at(blocks, from))?;
+        (begun, bytes, from) = (&[], later, from + length as u64);
+    }
+    Ok(())
+}
+
+/// Gives `write` whole blocks of memory with `length` bytes: `parts`, and zeros.
+fn with_blocks<T>(parts: &[&[u8]], length: usize, write: impl FnOnce(&[u8]) -> T) -> T {
     MEMORY.with_borrow_mut(|(memory, used)| {
         if memory.len() < length + BLOCK {
             (*memory, *used) = (vec![0; length.next_power_of_two() + BLOCK], 0);
         }
         let start = memory.as_ptr().addr().wrapping_neg() % BLOCK;
-        let (blocks, end) = (&mut memory[start..], first.len() + second.len());
-        blocks[..first.len()].copy_from_slice(first);
-        blocks[first.len()..end].copy_from_slice(second);
+        let (blocks, mut end) = (&mut memory[start..], 0);
+        for part in parts {
+            blocks[end..][..part.len()].copy_from_slice(part);
+            end += part.len();
+        }
         blocks[end..end.max(std::mem::replace(used, end))].fill(0);
-        file.write_all_at(&blocks[..length], at)
+        write(&blocks[..length])
     })
 }
 
@@ -170,6 +199,33 @@ mod tests {
                 let mut whole = expected.clone();
                 whole.resize(found.len(), 0);
                 assert!(found == whole, "seed {seed}, step {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn of_bytes_that_lie_as_in_the_file_only_the_ends_are_copied() {
+        let mut random = fastrand::Rng::with_seed(0);
+        let memory: Vec<u8> = (0..2 * IN_PLACE_MIN).map(|_| random.u8(1..)).collect();
+        let memory = &memory[memory.as_ptr().addr().wrapping_neg() % BLOCK..];
+        let places = [1, BLOCK - 1, BLOCK, 0];
+        for (from, to) in places.into_iter().flat_map(|from| places.map(|to| (from, to))) {
+            let (file, mut uncached) =
+                (tempfile::NamedTempFile::new().unwrap(), Uncached::default());
+            let mut append = |from: usize, to: usize| {
+                uncached.append(file.as_file(), &memory[from..to], from as u64, 0).unwrap()
+            };
+            if !append(0, from) {
+                return eprintln!("skipped: the temporary directory has no O_DIRECT");
+            }
+            let to = IN_PLACE_MIN + BLOCK + to;
+            // The second append repeats the last block of the first.
+            for (from, to) in [(from, to), (to, to + 9)] {
+                assert!(append(from, to), "{from} to {to} was refused");
+                assert!(MEMORY.with_borrow(|(_, copied)| *copied <= 2 * BLOCK), "{from} to {to}");
+                let mut expected = memory[..to].to_vec();
+                expected.resize(to.next_multiple_of(BLOCK), 0);
+                assert!(std::fs::read(file.path()).unwrap() == expected, "{from} to {to}");
             }
         }
     }

@@ -13,6 +13,7 @@
 //! After any I/O error the log is poisoned, because the state of the tail is unknown. Each further call returns the
 //! first error. Opening the log again finds everything that was synced.
 
+mod buffer;
 mod prepare;
 mod read;
 #[cfg(test)]
@@ -28,18 +29,17 @@ use failpoint::failpoint;
 use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
+use self::buffer::Buffer;
 use self::prepare::{Preparer, prepare};
 pub use self::read::{Record, Recovered, Torn, dump, has_log, newest, read, read_near};
 use self::read::{clear_tail, open_segments, read_segments, repair};
 use super::FileError;
 use crate::core::wal::{Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, must_sync};
-use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk, append_cached};
+use crate::storage::disk::{BLOCK, Disk, DiskFile, LockKind, Open, SharedDisk, append_cached};
 
 /// The buffer is written without waiting for a sync when it has grown to this. Each write waits for the disk, so there
 /// are few of them.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Memory that the buffer keeps.
-const BUFFER_KEPT: usize = 2 << 20;
 /// Bytes in a sync from which zeros cost more than they save. A buffer that is written before the sync has more.
 const LONG_SYNC_BYTES: u64 = 256 << 10;
 
@@ -75,6 +75,7 @@ pub struct WalOptions {
     /// Bytes after which a segment ends, and that are allocated for each.
     pub segment_bytes: u64,
     /// How far zeros are written ahead of the data, in a segment that is not filled with zeros. 0 writes no zeros.
+    /// With `prepare_ahead`, a log of small writes goes twice as far.
     pub zero_ahead_bytes: u64,
     /// Whether a thread makes the next segment ahead of time. Otherwise the segment is made when it is needed,
     /// without zeros.
@@ -119,7 +120,7 @@ pub struct WalLog {
     tail_at: u64,
     /// Up to here the tail is known to be made of written zeros.
     tail_zeroed: u64,
-    buffer: Vec<u8>,
+    buffer: Buffer,
     /// Bytes of the tail that no sync covers.
     unsynced: u64,
     /// The time that the disk has taken for the writes of the next sync.
@@ -220,7 +221,6 @@ impl WalLog {
         disk.sync_dir(above).map_err(FileError::at("sync", above))?;
 
         let tail_at = buffer.len() as u64;
-        buffer.clear();
         Ok(WalLog {
             preparer: Preparer::start(&disk, dir, &options)?,
             segments: VecDeque::from([Segment { name, path: dir.join(name.to_string()), file }]),
@@ -231,7 +231,7 @@ impl WalLog {
             encoder,
             tail_at,
             tail_zeroed: 0,
-            buffer,
+            buffer: Buffer::default(),
             unsynced: 0,
             waited: Duration::ZERO,
             unmatched: 0,
@@ -311,7 +311,7 @@ impl WalLog {
             encoder: Encoder::new(reading.crc),
             tail_at: reading.tail_at,
             tail_zeroed: reading.tail_at,
-            buffer: Vec::new(),
+            buffer: Buffer::default(),
             unsynced: 0,
             waited: Duration::ZERO,
             // Otherwise the first append would ask for zeros for all of them in a single run.
@@ -354,9 +354,13 @@ impl WalLog {
                 entry.index,
                 self.last_index
             );
-            self.encoder.entry(entry, &mut self.buffer);
+            // For a shorter entry, this may cost more than its copy.
+            if entry.data.len() >= BLOCK {
+                self.buffer.align(self.tail_at);
+            }
+            self.encoder.entry(entry, self.buffer.end());
             self.last_index = entry.index;
-            if self.buffer.len() >= BUFFER_BYTES {
+            if self.buffer.records().len() >= BUFFER_BYTES {
                 let outcome = self.flush_for_sync();
                 self.keep(outcome)?;
             }
@@ -365,13 +369,14 @@ impl WalLog {
         if let Some(state) = hard_state.filter(|state| **state != raftpb::HardState::default()) {
             self.sync_needed |= must_sync(&self.hard_state, state, entries.len());
             self.hard_state = *state;
-            self.encoder.hard_state(state, &mut self.buffer);
+            self.encoder.hard_state(state, self.buffer.end());
         }
-        let outcome = if self.tail_at + self.buffer.len() as u64 >= self.options.segment_bytes {
-            self.cut()
-        } else {
-            Ok(())
-        };
+        let outcome =
+            if self.tail_at + self.buffer.records().len() as u64 >= self.options.segment_bytes {
+                self.cut()
+            } else {
+                Ok(())
+            };
         self.keep(outcome)
     }
 
@@ -399,7 +404,7 @@ impl WalLog {
             "a snapshot record has a configuration"
         );
         self.check()?;
-        self.encoder.snapshot(snapshot, &mut self.buffer);
+        self.encoder.snapshot(snapshot, self.buffer.end());
         self.last_index = self.last_index.max(snapshot.index());
         let outcome = self.sync_tail();
         self.keep(outcome)
@@ -416,12 +421,12 @@ impl WalLog {
     pub fn replace(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
         assert!(snapshot.conf_state.is_some(), "a snapshot record has a configuration");
         self.check()?;
-        self.encoder.snapshot(snapshot, &mut self.buffer);
+        self.encoder.snapshot(snapshot, self.buffer.end());
         self.last_index = snapshot.index();
         self.sync_needed = true;
         if self.hard_state.commit < snapshot.index() {
             self.hard_state.commit = snapshot.index();
-            self.encoder.hard_state(&self.hard_state, &mut self.buffer);
+            self.encoder.hard_state(&self.hard_state, self.buffer.end());
         }
         Ok(())
     }
@@ -467,7 +472,7 @@ impl WalLog {
 
     /// Bytes of records appended since the log was opened, with their frames.
     pub fn written_bytes(&self) -> u64 {
-        self.written_bytes + self.buffer.len() as u64
+        self.written_bytes + self.buffer.records().len() as u64
     }
 
     /// The directory.
@@ -491,10 +496,10 @@ impl WalLog {
     }
 
     fn header(&mut self) {
-        self.encoder.crc_record(&mut self.buffer);
-        self.encoder.metadata(&self.metadata, &mut self.buffer);
+        self.encoder.crc_record(self.buffer.end());
+        self.encoder.metadata(&self.metadata, self.buffer.end());
         if self.hard_state != raftpb::HardState::default() {
-            self.encoder.hard_state(&self.hard_state, &mut self.buffer);
+            self.encoder.hard_state(&self.hard_state, self.buffer.end());
         }
     }
 
@@ -503,32 +508,32 @@ impl WalLog {
     /// # Errors
     /// `Io`, as [`WalLog::append`].
     pub fn flush(&mut self) -> Result<(), WalError> {
-        if self.buffer.is_empty() {
+        if self.buffer.records().is_empty() {
             return Ok(());
         }
-        let data_bytes = self.buffer.len() as u64;
+        let data_bytes = self.buffer.records().len() as u64;
         let end = self.tail_at + data_bytes;
         let unsynced = self.unsynced + data_bytes;
         let is_long = unsynced >= LONG_SYNC_BYTES;
         let mut zeros = 0;
         if !is_long && end > self.tail_zeroed && self.options.zero_ahead_bytes > 0 {
-            let ahead = (end + self.options.zero_ahead_bytes).next_multiple_of(4096);
+            let are_small = self.preparer.as_ref().is_some_and(Preparer::has_small_writes);
+            let run = self.options.zero_ahead_bytes * if are_small { 2 } else { 1 };
+            let ahead = (end + run).next_multiple_of(4096);
             self.tail_zeroed = ahead.min(self.options.segment_bytes).max(end);
             zeros = self.tail_zeroed - end;
         }
         let tail = self.segments.back().expect("a log has a tail");
-        let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
+        let outcome = self.options.append(&*tail.file, self.buffer.records(), self.tail_at, zeros);
         outcome.map_err(FileError::at("write", &tail.path))?;
         self.buffer.clear();
-        // A huge entry must not hold its memory for ever.
-        self.buffer.shrink_to(BUFFER_KEPT);
         self.tail_at = end;
         self.written_bytes += data_bytes;
         self.unsynced = unsynced;
         if is_long {
             self.unmatched += data_bytes;
         }
-        if let Some(preparer) = &self.preparer {
+        if let Some(preparer) = &mut self.preparer {
             preparer.advance(end - self.unmatched);
         }
         Ok(())
@@ -575,10 +580,10 @@ impl WalLog {
             Some(prepared) => prepared,
             None => prepare(&*self.disk, &self.dir.join("0.tmp"), self.options.segment_bytes)?,
         };
-        debug_assert!(self.buffer.is_empty());
+        debug_assert!(self.buffer.records().is_empty());
         self.header();
-        let header_bytes = self.buffer.len() as u64;
-        let write = self.options.append(&*prepared.file, &self.buffer, 0, 0);
+        let header_bytes = self.buffer.records().len() as u64;
+        let write = self.options.append(&*prepared.file, self.buffer.records(), 0, 0);
         write.map_err(FileError::at("write", &prepared.path))?;
         self.buffer.clear();
         prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;

@@ -10,11 +10,15 @@ use super::{WalError, WalOptions};
 use crate::storage::FileError;
 use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk};
 
-/// Zeros are written in slices of this size, because a sync of the log waits for the slice that the disk is writing.
+/// Zeros mostly go in slices of this size, because a sync of the log waits for the slice that the disk is writing.
 const SLICE_BYTES: u64 = 256 << 10;
 
 /// Zeros are synced after so many bytes. Where they go through the cache, the disk gets them only then.
 const SYNC_BYTES: u64 = 4 * SLICE_BYTES;
+
+/// If the log takes at least so many writes for [`SLICE_BYTES`], slices have [`SYNC_BYTES`]. About one sync in a thousand then
+/// waits for zeros. With short slices, such syncs would be a large part of the slowest hundredth.
+const SMALL_WRITES: u64 = 256;
 
 /// A segment to be: empty, allocated, locked, under a temporary name.
 #[derive(Debug)]
@@ -49,6 +53,8 @@ pub(super) struct Preparer {
     go: Option<SyncSender<()>>,
     shared: Arc<PreparerShared>,
     thread: Option<JoinHandle<()>>,
+    /// The writes of the log since it last passed a multiple of [`SLICE_BYTES`].
+    writes: u64,
 }
 
 #[derive(Default, Debug)]
@@ -62,6 +68,8 @@ struct PreparerShared {
     /// What the same number was at the end of the segment before that; `u64::MAX` if this process has ended none. After a
     /// segment of long syncs, few zeros are written ahead, because more long syncs are likely.
     used_before: AtomicU64,
+    /// See [`SMALL_WRITES`].
+    has_small_writes: AtomicBool,
     stop: AtomicBool,
 }
 
@@ -74,6 +82,12 @@ impl PreparerShared {
     fn zeros_wanted(&self) -> u64 {
         let ahead = PREPARE_AHEAD_BYTES.min(self.used_before.load(Ordering::Relaxed));
         self.used.load(Ordering::Relaxed) + ahead
+    }
+
+    /// The end of the slice that begins at `from`. No slice goes beyond the place of a sync.
+    fn slice_end(&self, from: u64) -> u64 {
+        let has_small_writes = self.has_small_writes.load(Ordering::Relaxed);
+        (from + 1).next_multiple_of(if has_small_writes { SYNC_BYTES } else { SLICE_BYTES })
     }
 }
 
@@ -100,8 +114,14 @@ impl Preparer {
             .name("wal-prepare".to_owned())
             .spawn(move || worker.run(&go_receiver, &ready_sender))
             .map_err(FileError::at("start the preparing thread for", dir))?;
-        let mut preparer =
-            Preparer { ready, disk: Arc::clone(disk), go: Some(go), shared, thread: Some(thread) };
+        let mut preparer = Preparer {
+            ready,
+            disk: Arc::clone(disk),
+            go: Some(go),
+            shared,
+            thread: Some(thread),
+            writes: 0,
+        };
         preparer.proceed();
         Ok(Some(preparer))
     }
@@ -116,12 +136,20 @@ impl Preparer {
         }
     }
 
-    /// Tells how many bytes of the current segment are used, without `WalLog::unmatched`.
-    pub(super) fn advance(&self, used: u64) {
+    /// Tells after each write how many bytes of the current segment are used, without `WalLog::unmatched`.
+    pub(super) fn advance(&mut self, used: u64) {
         let before = self.shared.used.swap(used, Ordering::Relaxed);
+        self.writes += u64::from(used != before);
         if before / SLICE_BYTES != used / SLICE_BYTES {
+            let are_small = std::mem::take(&mut self.writes) >= SMALL_WRITES;
+            self.shared.has_small_writes.store(are_small, Ordering::Relaxed);
             self.wake();
         }
+    }
+
+    /// Whether zeros are better written rarely and in long runs: see [`SMALL_WRITES`].
+    pub(super) fn has_small_writes(&self) -> bool {
+        self.shared.has_small_writes.load(Ordering::Relaxed)
     }
 
     #[cfg(test)]
@@ -206,15 +234,38 @@ impl Worker {
                 std::thread::park();
                 continue;
             }
-            let slice = SLICE_BYTES.min(self.options.segment_bytes - prepared.zeroed);
+            let end = self.shared.slice_end(prepared.zeroed).min(self.options.segment_bytes);
+            let slice = end - prepared.zeroed;
             let written = self.options.append(&*prepared.file, &[], prepared.zeroed, slice);
             written.map_err(FileError::at("write", path))?;
-            prepared.zeroed += slice;
+            prepared.zeroed = end;
             // The rest is synced with the segment's header.
             if prepared.zeroed.is_multiple_of(SYNC_BYTES) {
                 prepared.file.sync_data().map_err(FileError::at("sync", path))?;
             }
         }
         Ok(prepared)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::disk::MemDisk;
+
+    #[test]
+    fn slices_are_long_after_small_writes_of_the_log() {
+        let disk: SharedDisk = Arc::new(MemDisk::new());
+        let options = WalOptions { segment_bytes: 4096, ..WalOptions::default() };
+        let mut preparer = Preparer::start(&disk, Path::new("/"), &options).unwrap().unwrap();
+        let mut ends_after_writes_of = |bytes: u64| {
+            for _ in 0..2 * SLICE_BYTES / bytes {
+                preparer.advance(preparer.used() + bytes);
+            }
+            [0, 1, 4].map(|from| preparer.shared.slice_end(from * SLICE_BYTES) / SLICE_BYTES)
+        };
+        assert_eq!(ends_after_writes_of(16 << 10), [1, 2, 5]);
+        assert_eq!(ends_after_writes_of(400), [4, 4, 8]);
+        assert_eq!(ends_after_writes_of(2 << 10), [1, 2, 5]);
     }
 }
