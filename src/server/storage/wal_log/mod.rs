@@ -519,7 +519,7 @@ impl WalLog {
         if !is_long && end > self.tail_zeroed && self.options.zero_ahead_bytes > 0 {
             let are_small = self.preparer.as_ref().is_some_and(Preparer::has_small_writes);
             let run = self.options.zero_ahead_bytes * if are_small { 2 } else { 1 };
-            let ahead = (end + run).next_multiple_of(4096);
+            let ahead = (end + run).next_multiple_of(BLOCK as u64);
             self.tail_zeroed = ahead.min(self.options.segment_bytes).max(end);
             zeros = self.tail_zeroed - end;
         }
