@@ -24,8 +24,7 @@ pub(crate) struct DiskState {
     in_use: AtomicBool,
     /// Set once another file has taken the place of this file.
     retired: AtomicBool,
-    /// Set once no view reads the retired file any more. Writes then fail, so redb closes the file without further
-    /// work.
+    /// Set if redb is to close the file without a last commit. Writes then fail.
     abandoned: AtomicBool,
     #[cfg(test)]
     pub(crate) faults: faults::Faults,
@@ -73,19 +72,27 @@ impl DiskState {
         self.retired.store(true, Ordering::Release);
     }
 
-    /// Lets writes fail from now on if the file is retired.
-    pub(crate) fn abandon_if_retired(&self) {
-        self.abandoned.store(self.retired(), Ordering::Release);
+    /// Lets writes fail from now on.
+    pub(crate) fn abandon(&self) {
+        self.abandoned.store(true, Ordering::Release);
+    }
+
+    /// Sends the writes to this file, or to its file of values, before a sync.
+    pub(crate) fn send(&self, written: &WriteBack) {
+        match self.in_use.load(Ordering::Relaxed) {
+            true => written.send_gently(),
+            false => written.send(),
+        }
     }
 
     fn check_abandoned(&self) -> io::Result<()> {
         if self.abandoned.load(Ordering::Acquire) {
-            return Err(io::Error::other("the file has been replaced"));
+            return Err(io::Error::other("the file has been given up"));
         }
         Ok(())
     }
 
-    fn retired(&self) -> bool {
+    pub(crate) fn retired(&self) -> bool {
         self.retired.load(Ordering::Acquire)
     }
 }
@@ -130,10 +137,7 @@ impl StorageBackend for Disk {
             return Ok(());
         }
         self.state.gathered.flush(&self.state.write_back)?;
-        match self.state.in_use.load(Ordering::Relaxed) {
-            true => self.state.write_back.send_gently(),
-            false => self.state.write_back.send(),
-        }
+        self.state.send(&self.state.write_back);
         self.file.sync_data()?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::Sync);
@@ -193,12 +197,17 @@ pub(crate) mod faults {
     use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
     thread_local! {
-        static NEXT_FILE: Cell<i64> = const { Cell::new(-1) };
+        static NEXT_FILES: Cell<[i64; 2]> = const { Cell::new([-1; 2]) };
     }
 
     /// The next file that this thread opens has room for `writes` writes only.
     pub(crate) fn fill_disk_of_next_file_after(writes: u32) {
-        NEXT_FILE.set(writes.into());
+        NEXT_FILES.set([writes.into(), -1]);
+    }
+
+    /// The file behind the next, which has the values, has no room.
+    pub(crate) fn fill_disk_of_next_values() {
+        NEXT_FILES.set([-1, 0]);
     }
 
     #[derive(Clone, Debug)]
@@ -218,8 +227,10 @@ pub(crate) mod faults {
 
     impl Default for Faults {
         fn default() -> Self {
+            let [next, later] = NEXT_FILES.get();
+            NEXT_FILES.set([later, -1]);
             Faults {
-                writes_left: AtomicI64::new(NEXT_FILE.replace(-1)),
+                writes_left: AtomicI64::new(next),
                 sync_fails: AtomicBool::new(false),
                 record: Mutex::new(None),
             }
@@ -235,6 +246,11 @@ pub(crate) mod faults {
         /// Fails each sync from now on.
         pub(crate) fn fail_syncs(&self) {
             self.sync_fails.store(true, Ordering::Release);
+        }
+
+        /// Lets syncs succeed again, as the system does once it has told of a failure.
+        pub(crate) fn pass_syncs(&self) {
+            self.sync_fails.store(false, Ordering::Release);
         }
 
         /// Starts to record.
@@ -258,7 +274,7 @@ pub(crate) mod faults {
             }
         }
 
-        pub(super) fn check_write(&self) -> io::Result<()> {
+        pub(crate) fn check_write(&self) -> io::Result<()> {
             let next = |left: i64| (left > 0).then(|| left - 1);
             match self.writes_left.fetch_update(Ordering::AcqRel, Ordering::Acquire, next) {
                 Err(0) => Err(io::Error::from(io::ErrorKind::StorageFull)),
@@ -266,7 +282,7 @@ pub(crate) mod faults {
             }
         }
 
-        pub(super) fn check_sync(&self) -> io::Result<()> {
+        pub(crate) fn check_sync(&self) -> io::Result<()> {
             if self.sync_fails.load(Ordering::Acquire) {
                 return Err(io::Error::other("a failed sync was asked for"));
             }

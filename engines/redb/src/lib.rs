@@ -1,10 +1,11 @@
-//! The default engine: redb, a copy-on-write B-tree in a single file.
+//! The default engine: redb, a copy-on-write B-tree in a single file. Long values lie in a second file.
 //!
 //! In `dir`:
 //!
 //! | file | holds |
 //! |---|---|
-//! | `data.redb` | the tables, under their bbolt names, the later parts of long values, and the engine's own table |
+//! | `data.redb` | the tables, under their bbolt names, and the engine's own tables |
+//! | `values-N` | long values. `data.redb` has the number N; files with other numbers are removed on opening |
 //! | `data.redb.new` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
@@ -19,9 +20,11 @@
 
 mod disk;
 mod gathered;
+mod own;
 mod parts;
 mod reclaim;
 mod store;
+mod values;
 mod write;
 
 use std::fs;
@@ -49,7 +52,7 @@ const CACHE_BYTES: &str = "cache-bytes";
 /// The promises and options of the engine.
 pub const ABOUT: About = About {
     name: "redb",
-    summary: "copy-on-write B-tree in one file; the default",
+    summary: "copy-on-write B-tree, with long values beside it; the default",
     buffered_survives: Survives::OrderlyEnd,
     durable_survives: Survives::PowerLoss,
     reclaim: Reclaim::Online,
@@ -57,7 +60,8 @@ pub const ABOUT: About = About {
     value_bytes_max: None,
     memory: "pages read and not yet written, up to cache-bytes, and up to 32 MiB more during a durable commit; during \
              reclaim 8 MiB more and up to 64 MiB of changed keys, at its end as much again as cache-bytes",
-    files: "one file, which grows by doubling; only the blocks in use are occupied",
+    files: "a file that grows by doubling, of which only the blocks in use are occupied; a second one for values of \
+            16 KiB or more, which never shrinks but by reclaim",
     options: &[
         OptionSpec {
             name: CACHE_BYTES,
@@ -105,15 +109,20 @@ impl Redb {
         let (data, new) = (dir.join(DATA), dir.join(NEW));
         remove_if_there(&new)?;
         if !exists(&data)? {
+            refuse_lone_values(dir)?;
             // under another name first: a crash leaves either no file or a complete one
-            drop(Store::create(&new, cache_bytes)?);
+            drop(Store::create(&new, 0, cache_bytes)?);
             fs::rename(&new, &data).map_err(|error| failed("rename", &new, error))?;
             sync_new_dir(dir)?;
         }
         let store = Arc::new(Store::open(&data, &data, cache_bytes)?);
+        // A reclaim has left them. The store has synced the directory, so no crash brings their redb file back.
+        for path in values::paths(dir)?.iter().filter(|path| *path != store.values().file.path()) {
+            remove_if_there(path)?;
+        }
         store.disk().put_in_use();
         if options.is_alone() {
-            store.disk().hurry();
+            store.hurry();
         }
         Ok(Redb {
             dir: dir.to_path_buf(),
@@ -177,11 +186,11 @@ impl Engine for Redb {
         drop(outdated);
         drop(changes);
         // A durable commit has to write all that has spilled before it, and the applier waits for a commit that takes long.
-        store.disk().write_back.send_early();
+        store.send_early();
         Ok(())
     }
 
-    /// The blocks that the file occupies. Its length can be more, since redb doubles the length when it
+    /// The blocks that both files occupy. The length of redb's file can be more, since redb doubles it when it
     /// needs room.
     fn size(&self) -> Result<u64, EngineError> {
         // Committed rows in memory will soon be in the file, so a quota must count them.
@@ -206,6 +215,13 @@ impl Engine for Redb {
     fn cancel_reclaim(&self) {
         self.reclaiming.cancel();
     }
+}
+
+/// A new engine would overwrite values whose redb file may only have been moved away.
+fn refuse_lone_values(dir: &Path) -> Result<(), EngineError> {
+    let Some(path) = values::any_filled(dir)? else { return Ok(()) };
+    let what = format!("the file is missing, but {} has its long values", path.display());
+    Err(EngineError::Corrupt { at: dir.join(DATA).display().to_string(), what })
 }
 
 /// The space in a file for rows of this many bytes. It is never 0, because clients take a size of 0 for a missing

@@ -3,6 +3,7 @@
 //!
 //! Once the copy has caught up with the commits, commits wait for a last small slice and for the rename. The new file
 //! is complete and synced before the rename. A crash before the rename leaves the old file, which no step has changed.
+//! Each of the two names its own file of values, so the rename replaces that too.
 
 use std::fs;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use engine_shared::reclaim::{ALONE, Changes, Committed, Copier};
 use failpoint::failpoint;
 
 use crate::store::Store;
-use crate::{DATA, NEW, Redb, Shared};
+use crate::{DATA, NEW, Redb, Shared, values};
 
 /// Memory for pages of the new file while it is filled. Half of it holds pages back until a sync, so this also bounds
 /// the work of a sync.
@@ -27,22 +28,26 @@ impl Redb {
         self.poison.check()?;
         let before = self.store().size()?;
         let new = self.dir.join(NEW);
-        remove_if_there(&new)?;
-        let result = self.copy_and_switch(rate);
+        let number = self.store().values().number.wrapping_add(1);
+        let remove_copy =
+            || remove_if_there(&new).and(remove_if_there(&values::path(&self.dir, number)));
+        remove_copy()?;
+        let result = self.copy_and_switch(number, rate);
         self.writer.lock().end();
-        if result.is_err() {
+        // After the rename, the new values have to stay.
+        if result.is_err() && new.exists() {
             // a file that cannot be removed now is removed on opening
-            let _ = remove_if_there(&new);
+            let _ = remove_copy();
         }
         Ok(Reclaimed { before, after: result? })
     }
 
-    /// Answers the size of the new file.
-    fn copy_and_switch(&self, rate: u64) -> Result<u64, EngineError> {
+    /// `values` is the number of the new file of values. Answers the size of the new files.
+    fn copy_and_switch(&self, values: u64, rate: u64) -> Result<u64, EngineError> {
         let (data, new) = (self.dir.join(DATA), self.dir.join(NEW));
-        let target = Store::create(&new, self.cache_bytes.min(COPY_CACHE_BYTES))?;
+        let target = Store::create(&new, values, self.cache_bytes.min(COPY_CACHE_BYTES))?;
         if rate == ALONE {
-            target.disk().hurry();
+            target.hurry();
         }
         self.writer.lock().begin();
         let live = self.store().live_bytes();
@@ -50,7 +55,7 @@ impl Redb {
         let mut next = || self.committed(&mut self.writer.lock());
         let mut newer =
             || self.writer.try_lock().map(|mut now| self.committed(&mut now)).transpose();
-        target.disk().write_back.send_meanwhile(|written| {
+        target.send_meanwhile(|written| {
             copier.copy_all(&mut next, &mut newer, &mut |batch, durability| {
                 target.commit(batch, durability)?;
                 written();
@@ -89,7 +94,9 @@ impl Redb {
             std::mem::replace(&mut *shared, Shared { store: Arc::new(target), snapshot: None });
         drop(shared);
         drop(changes);
-        // closes the old file, unless a view has it open
+        // a file that cannot be removed now is removed on opening
+        let _ = fs::remove_file(replaced.store.values().file.path());
+        // closes the old files, unless a view has them open
         drop(replaced);
         Ok(size)
     }

@@ -10,26 +10,18 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use engine_api::{Batch, Durability, EngineError, Table, View, is_empty_range};
-use engine_shared::files::private_file;
+use engine_shared::files::{own_like, private_file};
 use failpoint::failpoint;
 use redb::{
     CommitError, Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase,
-    ReadableTable, StorageError, TableDefinition, TableError, TableHandle, TransactionError,
+    ReadableTable, StorageError, TableDefinition, TableError, TransactionError,
 };
 
 use crate::disk::{Disk, DiskState};
+use crate::own::{self, Own};
 use crate::parts;
-use crate::write::{Applied, apply};
-
-/// Our own table: `format` marks the file as ours, `live_bytes` is [`Store::live_bytes`].
-const OWN: TableDefinition<'static, &str, u64> = TableDefinition::new("quorate");
-const FORMAT: &str = "format";
-const LIVE_BYTES: &str = "live_bytes";
-
-/// The format of a file that has never had a value in parts. Release 0.2.0 reads only this one.
-const WHOLE_VALUES: u64 = 1;
-/// The format of any other file.
-const VALUES_IN_PARTS: u64 = 2;
+use crate::values::{Hold, Pointer, Values};
+use crate::write::apply;
 
 /// First bytes of every redb file.
 const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
@@ -39,6 +31,10 @@ const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
 pub(crate) struct Place(Arc<PathBuf>);
 
 impl Place {
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
     fn io(&self, doing: &str, source: io::Error) -> EngineError {
         EngineError::Io { what: format!("{doing} {}", self.0.display()), source }
     }
@@ -112,13 +108,23 @@ impl Place {
 struct Inner {
     database: Database,
     disk: Arc<DiskState>,
+    values: Values,
     place: Place,
+}
+
+impl Inner {
+    fn sync_values(&self) -> Result<(), EngineError> {
+        self.values.file.sync(|written| self.disk.send(written))
+    }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // redb commits and trims when it closes a file, which is wasted work for a replaced file
-        self.disk.abandon_if_retired();
+        // redb makes all commits durable when it closes a file. That is wasted work for a replaced file, and must not
+        // happen without their values.
+        if self.disk.retired() || self.sync_values().is_err() {
+            self.disk.abandon();
+        }
     }
 }
 
@@ -130,8 +136,12 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Creates `path`, which must not exist; it is durable but not yet its directory entry.
-    pub(crate) fn create(path: &Path, cache_bytes: usize) -> Result<Store, EngineError> {
+    /// Creates `path`, which must not exist, and beside it the file of values with this number. Both are durable.
+    pub(crate) fn create(
+        path: &Path,
+        values: u64,
+        cache_bytes: usize,
+    ) -> Result<Store, EngineError> {
         let place = Place(Arc::new(path.to_path_buf()));
         let file = private_file()
             .read(true)
@@ -139,17 +149,12 @@ impl Store {
             .create_new(true)
             .open(path)
             .map_err(|error| place.io("create", error))?;
-        let store = Store::over(file, path, place, cache_bytes)?;
-        let place = &store.inner.place;
-        let write = store.inner.database.begin_write().map_err(|error| place.begin(error))?;
-        {
-            let mut own = write.open_table(OWN).map_err(|error| place.table("create", error))?;
-            for (key, value) in [(FORMAT, WHOLE_VALUES), (LIVE_BYTES, 0)] {
-                own.insert(key, value).map_err(|error| place.storage("create", error))?;
-            }
-        }
-        write.commit().map_err(|error| place.commit(error))?;
-        Ok(store)
+        own_like(&file, &path.with_file_name(crate::DATA));
+        Store::over(file, path, place.clone(), cache_bytes, |database| {
+            let write = database.begin_write().map_err(|error| place.begin(error))?;
+            own::create(&write, values, &place)?;
+            write.commit().map_err(|error| place.commit(error))
+        })
     }
 
     /// Opens `path`, which must exist. Errors call it `name`, which is `path` unless it is about to be
@@ -165,9 +170,7 @@ impl Store {
             .open(path)
             .map_err(|error| place.io("open", error))?;
         check_magic(&file, &place)?;
-        let mut store = Store::over(file, path, place, cache_bytes)?;
-        store.live_bytes = AtomicU64::new(store.read_own()?);
-        Ok(store)
+        Store::over(file, path, place, cache_bytes, |_| Ok(()))
     }
 
     fn over(
@@ -175,6 +178,7 @@ impl Store {
         path: &Path,
         place: Place,
         cache_bytes: usize,
+        prepare: impl FnOnce(&Database) -> Result<(), EngineError>,
     ) -> Result<Store, EngineError> {
         let repaired = Arc::new(AtomicBool::new(false));
         let opened = Disk::new(file, path).and_then(|(backend, disk)| {
@@ -186,40 +190,15 @@ impl Store {
             Ok((database, disk))
         });
         let (database, disk) = opened.map_err(|error| place.open(error))?;
+        prepare(&database)?;
+        let read = database.begin_read().map_err(|error| place.begin(error))?;
+        let Own { live_bytes, values } = own::read(&read, &place)?;
+        let values = Values::open(path, values, &read, &place)?;
         Ok(Store {
-            inner: Arc::new(Inner { database, disk, place }),
-            live_bytes: AtomicU64::new(0),
+            inner: Arc::new(Inner { database, disk, values, place }),
+            live_bytes: AtomicU64::new(live_bytes),
             repaired: repaired.load(Ordering::Acquire),
         })
-    }
-
-    /// Checks that the file is ours and answers the number of live bytes that is stored in it.
-    fn read_own(&self) -> Result<u64, EngineError> {
-        let place = &self.inner.place;
-        let read = self.inner.database.begin_read().map_err(|error| place.begin(error))?;
-        let own = match read.open_table(OWN) {
-            Ok(own) => own,
-            Err(TableError::TableDoesNotExist(_)) => {
-                return Err(EngineError::Unusable(format!(
-                    "{} is a redb file of another program: it has no table {:?}",
-                    place.0.display(),
-                    OWN.name()
-                )));
-            }
-            Err(error) => return Err(place.table("read", error)),
-        };
-        let number = |key| {
-            let value = own.get(key).map_err(|error| place.storage("read", error))?;
-            let missing = || place.corrupt(format!("no {key:?} in table {:?}", OWN.name()));
-            Ok::<_, EngineError>(value.ok_or_else(missing)?.value())
-        };
-        match number(FORMAT)? {
-            WHOLE_VALUES | VALUES_IN_PARTS => number(LIVE_BYTES),
-            other => Err(EngineError::Unusable(format!(
-                "{} has format {other}; this version reads {WHOLE_VALUES} and {VALUES_IN_PARTS}",
-                place.0.display()
-            ))),
-        }
     }
 
     /// Whether opening had to walk the whole file, because the last process that had it open ended before its first
@@ -228,12 +207,41 @@ impl Store {
         self.repaired
     }
 
-    /// Bytes that the file occupies.
+    /// Bytes that both files occupy.
     ///
     /// # Errors
     /// `Io` if it cannot be examined.
     pub(crate) fn size(&self) -> Result<u64, EngineError> {
-        self.inner.disk.size().map_err(|error| self.inner.place.io("examine", error))
+        let size = self.inner.disk.size().map_err(|error| self.inner.place.io("examine", error))?;
+        Ok(size + self.values().file.length())
+    }
+
+    /// From now on, nobody else waits for the disk.
+    pub(crate) fn hurry(&self) {
+        self.disk().hurry();
+        self.values().file.write_back.hurry();
+    }
+
+    /// Sends writes to the disk if the next durable commit would take long with them.
+    pub(crate) fn send_early(&self) {
+        self.disk().write_back.send_early();
+        self.values().file.write_back.send_early();
+    }
+
+    /// Does `work`, which calls its argument after each commit. Other threads send its writes to the disk meanwhile.
+    pub(crate) fn send_meanwhile<T>(&self, work: impl FnOnce(&dyn Fn()) -> T) -> T {
+        self.disk().write_back.send_meanwhile(|pages| {
+            self.values().file.write_back.send_meanwhile(|values| {
+                work(&|| {
+                    pages();
+                    values();
+                })
+            })
+        })
+    }
+
+    pub(crate) fn values(&self) -> &Values {
+        &self.inner.values
     }
 
     pub(crate) fn disk(&self) -> &DiskState {
@@ -249,9 +257,11 @@ impl Store {
     /// Applies `batch` and commits.
     ///
     /// `Durable` also records which pages are free ("quick repair") and commits in two phases, so that
-    /// opening after a crash reads that record instead of the whole file.
+    /// opening after a crash reads that record instead of the whole file. With two phases, redb also never goes back to
+    /// the commit before, whose long values may be overwritten by then.
     pub(crate) fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
         let place = &self.inner.place;
+        self.values().file.check()?;
         failpoint!("beforeStartDBTxn");
         let mut write = self.inner.database.begin_write().map_err(|error| place.begin(error))?;
         failpoint!("afterStartDBTxn");
@@ -261,8 +271,9 @@ impl Store {
                 .expect("only savepoints forbid a change of durability, and there are none"),
             Durability::Durable => write.set_quick_repair(true),
         }
-        let Applied { change, has_cut } = match apply(&write, batch, place) {
-            Ok(applied) => applied,
+        let mut values = self.values().edit();
+        let change = match apply(&write, batch, &mut values, place) {
+            Ok(change) => change,
             Err(error) => {
                 // an abort that fails has met the same broken disk; the first error says more
                 let _ = write.abort();
@@ -272,19 +283,19 @@ impl Store {
         let live_bytes = self.live_bytes().checked_add_signed(change).ok_or_else(|| {
             place.corrupt(format!("{} live bytes changed by {change}", self.live_bytes()))
         })?;
-        if change != 0 || has_cut {
-            let mut own = write.open_table(OWN).map_err(|error| place.table("write", error))?;
-            let format = has_cut.then_some((FORMAT, VALUES_IN_PARTS));
-            for (key, value) in format.into_iter().chain([(LIVE_BYTES, live_bytes)]) {
-                own.insert(key, value).map_err(|error| place.storage("write", error))?;
-            }
+        if change != 0 || values.has_added() {
+            own::update(&write, live_bytes, values.has_added(), place)?;
         }
         let (committed, written) = match durability {
             Durability::Buffered => (write.commit(), Ok(())),
-            Durability::Durable => self.inner.disk.in_runs(|| write.commit()),
+            Durability::Durable => {
+                self.inner.sync_values()?;
+                self.inner.disk.in_runs(|| write.commit())
+            }
         };
         committed.map_err(|error| place.commit(error))?;
         written.map_err(|error| place.io("write", error))?;
+        values.committed(durability);
         self.live_bytes.store(live_bytes, Ordering::Release);
         Ok(())
     }
@@ -292,8 +303,9 @@ impl Store {
     /// The state after the last commit.
     pub(crate) fn snapshot(&self) -> Result<Snapshot, EngineError> {
         let inner = Arc::clone(&self.inner);
+        let _hold = inner.values.hold();
         let read = inner.database.begin_read().map_err(|error| inner.place.begin(error))?;
-        Ok(Snapshot { tables: Default::default(), parts: Default::default(), read, inner })
+        Ok(Snapshot { tables: Default::default(), parts: Default::default(), read, _hold, inner })
     }
 }
 
@@ -322,6 +334,7 @@ pub(crate) struct Snapshot {
     tables: [Slot; Table::ALL.len()],
     parts: [Slot; Table::ALL.len()],
     read: ReadTransaction,
+    _hold: Hold,
     inner: Arc<Inner>,
 }
 
@@ -349,6 +362,9 @@ impl Snapshot {
         key: &[u8],
         stored: &'v [u8],
     ) -> Result<Cow<'v, [u8]>, EngineError> {
+        if let Some(pointer) = Pointer::decode(stored) {
+            return self.inner.values.file.read(pointer).map(Cow::Owned);
+        }
         if !parts::may_go_on(key, stored) {
             return Ok(stored.into());
         }

@@ -6,11 +6,14 @@ use std::path::Path;
 
 use engine_api::Table;
 use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, undisturbed};
-use redb::{ReadableDatabase, ReadableTableMetadata, StorageBackend};
+use redb::StorageBackend;
 
 use super::*;
 use crate::disk::Disk;
 use crate::disk::faults::{self, DiskOp};
+
+mod formats;
+mod long_values;
 
 mod conformance {
     engine_conformance::suite!(|dir: &std::path::Path| crate::tests::open(dir),
@@ -95,7 +98,9 @@ fn power_loss_keeps_what_was_durable() {
         let mut batch = numbered(n);
         if rng.one_in(50) {
             // beyond the cache, so that buffered pages spill into the file
-            batch.put(Table::Lease, n.to_be_bytes().to_vec(), rng.bytes(900_000));
+            for row in 0..60 {
+                batch.put(Table::Lease, vec![n as u8, row], rng.bytes(15_000));
+            }
         }
         let durability = if rng.one_in(6) { Durability::Durable } else { Durability::Buffered };
         engine.commit(&batch, durability).unwrap();
@@ -220,6 +225,10 @@ fn reclaim_on_a_full_disk_leaves_the_engine_as_it_was() {
                 assert!(what.contains(NEW), "{what}");
                 assert_eq!(source.kind(), ErrorKind::StorageFull, "{what}: {source}");
                 assert!(!dir.path().join(NEW).exists(), "the copy is left");
+                assert_eq!(
+                    values::paths(dir.path()).unwrap(),
+                    [engine.store().values().file.path()]
+                );
             }
             // the file had room enough, or only redb's closing had not, which redb hides; then
             // opening has repaired it
@@ -335,36 +344,6 @@ fn truncated_and_overwritten_files_are_corrupt() {
     }
 }
 
-/// The byte that fills a long value in this write.
-fn long_value(op: &DiskOp) -> Option<u8> {
-    let DiskOp::Write { data, .. } = op else { return None };
-    let middle = data.get(1000..30_000)?;
-    middle.iter().all(|byte| *byte == middle[0]).then_some(middle[0])
-}
-
-#[test]
-fn a_long_value_is_written_once_whatever_comes_behind_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path());
-    let store = engine.store();
-    for n in 1..=3_u8 {
-        let mut batch = Batch::default();
-        let (long, short) = ([1, 2, 3, 9], 4..9);
-        for row in 1..=9 {
-            let (byte, len) = (10 * n + row, if short.contains(&row) { 100 } else { 40_000 });
-            batch.put(Table::Key, vec![byte], vec![byte; len]);
-        }
-        store.disk().faults.record();
-        engine.commit(&batch, Durability::Durable).unwrap();
-        let record = store.disk().faults.take_record();
-        let mut written: Vec<u8> = record.iter().filter_map(long_value).collect();
-        // the page that says which pages are free may be as long
-        written.retain(|byte| (10..40).contains(byte));
-        written.sort_unstable();
-        assert_eq!(written, long.map(|row| 10 * n + row));
-    }
-}
-
 /// A durable commit, and one that makes the file longer, waits for everything that was written before it.
 #[test]
 fn buffered_commits_leave_little_for_the_next_sync() {
@@ -373,115 +352,15 @@ fn buffered_commits_leave_little_for_the_next_sync() {
     for n in 0..60_u8 {
         let mut batch = Batch::default();
         batch.put(Table::Key, vec![n], vec![7; 1_000_000]);
-        engine.commit(&batch, Durability::Buffered).unwrap();
-        let waiting = engine.store().disk().write_back.waiting();
-        assert!(waiting < 16 << 20, "{waiting} bytes after {n} values");
-    }
-}
-
-/// Whole, a value of 64 KiB and its key would take a page of 128 KiB.
-#[test]
-fn long_values_are_written_with_few_other_bytes() {
-    for length in [17_000_usize, 40_000, 64 << 10, 100_000, 1 << 20] {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path());
-        let (store, rows) = (engine.store(), (8 << 20) / length);
-        let mut batch = Batch::default();
-        for row in 0..rows {
-            batch.put(Table::Key, row.to_be_bytes().to_vec(), vec![7; length]);
-        }
-        store.disk().faults.record();
-        engine.commit(&batch, Durability::Durable).unwrap();
-        let bytes = |op: &DiskOp| if let DiskOp::Write { data, .. } = op { data.len() } else { 0 };
-        let written: usize = store.disk().faults.take_record().iter().map(bytes).sum();
-        let allowed = rows * (length + length / 10) + (256 << 10);
-        assert!(written < allowed, "{written} bytes for {rows} values of {length}");
-    }
-}
-
-/// The rows of a table of the file itself; `None` if it has no such table.
-fn stored_rows(dir: &Path, table: &str) -> Option<u64> {
-    let file = redb::Database::open(dir.join(DATA)).unwrap();
-    let rows = file.begin_read().unwrap().open_table(Rows::new(table));
-    Some(rows.ok()?.len().unwrap())
-}
-
-fn format(dir: &Path) -> u64 {
-    let file = redb::Database::open(dir.join(DATA)).unwrap();
-    let own = file.begin_read().unwrap().open_table(OWN).unwrap();
-    own.get("format").unwrap().unwrap().value()
-}
-
-type Rows<'n> = redb::TableDefinition<'n, &'static [u8], &'static [u8]>;
-const OWN: redb::TableDefinition<&str, u64> = redb::TableDefinition::new("quorate");
-
-#[test]
-fn values_in_parts_match_a_model_and_leave_no_part_behind() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = Mirror::new(open(dir.path()), Model::default());
-    let mut rng = Rng::new(1);
-    // Some are others with the number of a part behind them.
-    let keys: [&[u8]; 5] = [b"a", b"a\x01", b"a\x01\x01", b"a\x02", b"b"];
-    let tables = [Table::Key, Table::AuthUsers];
-    for _ in 0..200 {
-        let mut batch = Batch::default();
-        for _ in 0..=rng.below(4) {
-            let (table, key) = (tables[rng.below(2) as usize], keys[rng.below(5) as usize]);
-            // Around the lengths at which the first, second or third part fills its page.
-            let pages = rng.below(8);
-            let length = ((pages << 14) + 2).saturating_sub(rng.below(48));
-            match rng.one_in(5) {
-                true => batch.delete(table, key.to_vec()),
-                false => batch.put(table, key.to_vec(), rng.bytes(length as usize)),
-            }
+        for row in 0..60 {
+            batch.put(Table::Key, vec![n, row], vec![7; 15_000]);
         }
         engine.commit(&batch, Durability::Buffered).unwrap();
-        let view = engine.view().unwrap();
-        for table in tables {
-            let all = Bound::Unbounded;
-            view.scan(table, all, all, &mut |_, _| ControlFlow::Continue(())).unwrap();
-            view.last(table).unwrap();
-            view.get(table, keys[rng.below(5) as usize]).unwrap();
+        let store = engine.store();
+        for waiting in [store.disk().write_back.waiting(), store.values().file.write_back.waiting()]
+        {
+            assert!(waiting < 16 << 20, "{waiting} bytes after {n} commits");
         }
-    }
-    let mut batch = Batch::default();
-    for (table, key) in tables.into_iter().flat_map(|table| keys.map(|key| (table, key))) {
-        batch.delete(table, key.to_vec());
-    }
-    engine.commit(&batch, Durability::Durable).unwrap();
-    drop(engine);
-    assert_eq!(open(dir.path()).store().live_bytes(), 0);
-    for table in tables {
-        assert_eq!(stored_rows(dir.path(), &parts::name(table)), Some(0));
-    }
-}
-
-#[test]
-fn a_file_of_the_first_format_keeps_it_until_a_value_is_cut() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(open(dir.path()));
-    // As releases up to 0.2.0 have stored them. The first fills its page.
-    let whole = [(b"a", vec![1; (32 << 10) - 13]), (b"b", vec![2; 70_000])];
-    let file = redb::Database::open(dir.path().join(DATA)).unwrap();
-    let write = file.begin_write().unwrap();
-    for (key, value) in &whole {
-        write.open_table(Rows::new("key")).unwrap().insert(&key[..], &value[..]).unwrap();
-    }
-    let live: usize = whole.iter().map(|(_, value)| value.len() + 9).sum();
-    write.open_table(OWN).unwrap().insert("live_bytes", live as u64).unwrap();
-    write.commit().unwrap();
-    drop(file);
-
-    for (length, expected) in [(16_000, 1), (70_000, 2), (100, 2)] {
-        let engine = open(dir.path());
-        let mut batch = Batch::default();
-        batch.put(Table::Key, b"c".to_vec(), vec![3; length]);
-        engine.commit(&batch, Durability::Durable).unwrap();
-        for (key, value) in &whole {
-            assert!(engine.view().unwrap().get(Table::Key, *key).unwrap().unwrap() == *value);
-        }
-        drop(engine);
-        assert_eq!(format(dir.path()), expected, "after a value of {length} bytes");
     }
 }
 

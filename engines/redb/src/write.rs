@@ -8,6 +8,7 @@ use redb::{CursorError, ReadableTable, StorageError, TableDefinition, WriteTrans
 
 use crate::parts::{self, Rows};
 use crate::store::Place;
+use crate::values::{Edit, Pointer};
 
 /// The least number of ascending puts that are worth moving a cursor to the table's end.
 const APPEND_MIN: usize = 4;
@@ -15,21 +16,13 @@ const APPEND_MIN: usize = 4;
 /// Bytes that redb adds to a row in a leaf: the ends of key and value.
 const ROW_OVERHEAD: usize = 8;
 
-/// What a batch has done to a file.
-#[derive(Default)]
-pub(crate) struct Applied {
-    /// By how much the live bytes change.
-    pub change: i64,
-    /// Whether a value was stored in parts.
-    pub has_cut: bool,
-}
-
-/// Applies the operations of each table in their order.
-pub(crate) fn apply(
+/// Applies the operations of each table in their order. Answers by how much the live bytes change.
+pub(crate) fn apply<'b>(
     write: &WriteTransaction,
-    batch: &Batch,
+    batch: &'b Batch,
+    values: &mut Edit<'b>,
     place: &Place,
-) -> Result<Applied, EngineError> {
+) -> Result<i64, EngineError> {
     let table_of = |op: &Op| match op {
         Op::Put { table, .. } | Op::Delete { table, .. } => *table,
     };
@@ -37,15 +30,17 @@ pub(crate) fn apply(
     for op in &batch.ops {
         touched[table_of(op) as usize] = true;
     }
-    let mut applied = Applied::default();
+    let mut change = 0;
     let mut ops = Vec::new();
     for table in Table::ALL.into_iter().filter(|table| touched[*table as usize]) {
         ops.clear();
         ops.extend(batch.ops.iter().filter(|op| table_of(op) == table));
         let rows = open(write, table.name(), place)?;
-        Writer { write, place, table, rows, parts: None, applied: &mut applied }.apply(&ops)?;
+        Writer { write, place, table, rows, parts: None, values, change: &mut change }
+            .apply(&ops)?;
     }
-    Ok(applied)
+    values.complete(write, place)?;
+    Ok(change)
 }
 
 fn open<'w>(
@@ -61,28 +56,25 @@ fn row_bytes(key: &[u8], value: &[u8]) -> i64 {
 }
 
 /// Changes a table.
-struct Writer<'w> {
+struct Writer<'w, 'b> {
     write: &'w WriteTransaction,
     place: &'w Place,
     table: Table,
     rows: Rows<'w>,
     /// The later parts of its values, once they are needed.
     parts: Option<Rows<'w>>,
-    applied: &'w mut Applied,
+    values: &'w mut Edit<'b>,
+    /// Of the live bytes.
+    change: &'w mut i64,
 }
 
-impl<'w> Writer<'w> {
-    fn apply(&mut self, mut ops: &[&Op]) -> Result<(), EngineError> {
+impl<'w, 'b> Writer<'w, 'b> {
+    fn apply(&mut self, mut ops: &[&'b Op]) -> Result<(), EngineError> {
         // no key of the table is above it; deletes may leave it too high, which only costs speed
-        let mut highest: Option<Bytes> = None;
-        // A cursor copies its rows into a buffer first, and rewrites the page that it begins behind.
-        let mut is_behind_long = false;
-        if let Some((key, value)) = self.rows.last().map_err(failed(self.place))? {
-            highest = Some(Bytes::copy_from_slice(key.value()));
-            is_behind_long = parts::is_long(key.value(), value.value());
-        }
+        let last = self.rows.last().map_err(failed(self.place))?;
+        let mut highest = last.map(|(key, _)| Bytes::copy_from_slice(key.value()));
         while let [op, rest @ ..] = ops {
-            let run = if is_behind_long { Vec::new() } else { append_run(ops, highest.as_ref()) };
+            let run = append_run(ops, highest.as_ref());
             if run.len() >= APPEND_MIN {
                 self.append(&run)?;
                 highest = run.last().map(|(key, _)| Bytes::clone(key));
@@ -94,7 +86,6 @@ impl<'w> Writer<'w> {
                     self.change(key, Some(value))?;
                     if highest.as_ref().is_none_or(|highest| key > highest) {
                         highest = Some(key.clone());
-                        is_behind_long = parts::is_long(key, value);
                     }
                 }
                 Op::Delete { key, .. } => self.change(key, None)?,
@@ -105,40 +96,43 @@ impl<'w> Writer<'w> {
     }
 
     /// Puts rows behind all others.
-    fn append(&mut self, run: &[(&Bytes, &Bytes)]) -> Result<(), EngineError> {
+    fn append(&mut self, run: &[(&Bytes, &'b Bytes)]) -> Result<(), EngineError> {
         let (place, table) = (self.place, self.table);
         let end: Bound<&[u8]> = Bound::Unbounded;
         let mut cursor = self.rows.upper_bound_mut(end).map_err(failed(place))?;
         for (key, value) in run {
-            cursor.insert_before(&key[..], &value[..]).map_err(|error| match error {
+            let stored = self.values.store(value)?;
+            cursor.insert_before(&key[..], &*stored).map_err(|error| match error {
                 CursorError::Storage(error) => failed(place)(error),
                 other => place.corrupt(format!("append to table {table}: {other}")),
             })?;
-            self.applied.change += row_bytes(key, value);
+            *self.change += row_bytes(key, value);
         }
         cursor.close().map_err(failed(place))
     }
 
     /// Puts a row, or deletes it if `value` is `None`.
-    fn change(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), EngineError> {
+    fn change(&mut self, key: &[u8], value: Option<&'b [u8]>) -> Result<(), EngineError> {
         let failed = failed(self.place);
-        let (first, rest) = parts::cut(key, value.unwrap_or_default());
-        let old = match value {
-            Some(_) => self.rows.insert(key, first),
-            None => self.rows.remove(key),
-        };
-        let old = old.map_err(&failed)?;
-        let old = old.map(|old| (row_bytes(key, old.value()), parts::may_go_on(key, old.value())));
-        if let Some((bytes, may_go_on)) = old {
-            self.applied.change -= bytes;
-            if may_go_on {
-                self.applied.change -= parts::remove(self.parts()?, key).map_err(&failed)? as i64;
+        *self.change += value.map_or(0, |value| row_bytes(key, value));
+        let may_go_on = {
+            let old = match value {
+                Some(value) => self.rows.insert(key, &*self.values.store(value)?),
+                None => self.rows.remove(key),
+            };
+            let Some(old) = old.map_err(&failed)? else { return Ok(()) };
+            if let Some(pointer) = Pointer::decode(old.value()) {
+                // A damaged length is noticed when the edit is completed.
+                *self.change =
+                    (*self.change - row_bytes(key, &[])).wrapping_sub_unsigned(pointer.length);
+                self.values.remove(pointer);
+                return Ok(());
             }
-        }
-        self.applied.change += value.map_or(0, |value| row_bytes(key, value));
-        if !rest.is_empty() {
-            parts::insert(self.parts()?, key, rest).map_err(&failed)?;
-            self.applied.has_cut = true;
+            *self.change -= row_bytes(key, old.value());
+            parts::may_go_on(key, old.value())
+        };
+        if may_go_on {
+            *self.change -= parts::remove(self.parts()?, key).map_err(&failed)? as i64;
         }
         Ok(())
     }
@@ -155,7 +149,7 @@ fn failed(place: &Place) -> impl Fn(StorageError) -> EngineError {
     |error| place.storage("write", error)
 }
 
-/// The puts at the start of `ops` whose rows are not long, and whose keys rise from above `highest`.
+/// The puts at the start of `ops` whose keys rise from above `highest`.
 fn append_run<'ops: 'h, 'h>(
     ops: &[&'ops Op],
     mut highest: Option<&'h Bytes>,
@@ -163,9 +157,7 @@ fn append_run<'ops: 'h, 'h>(
     let mut run = Vec::new();
     for op in ops {
         match op {
-            Op::Put { key, value, .. }
-                if !parts::is_long(key, value) && highest.is_none_or(|highest| key > highest) =>
-            {
+            Op::Put { key, value, .. } if highest.is_none_or(|highest| key > highest) => {
                 run.push((key, value));
                 highest = Some(key);
             }

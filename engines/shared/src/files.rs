@@ -4,7 +4,7 @@ use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, IoSlice};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use engine_api::EngineError;
@@ -27,6 +27,14 @@ pub fn private_file() -> OpenOptions {
     let mut options = File::options();
     options.mode(0o600);
     options
+}
+
+/// Gives a new file the owner of `other`, if this exists and the user may. Otherwise a tool that the administrator runs
+/// would leave a file that the member cannot open.
+pub fn own_like(file: &File, other: &Path) {
+    if let Ok(other) = fs::metadata(other) {
+        let _ = fchown(file, Some(other.uid()), Some(other.gid()));
+    }
 }
 
 /// Creates `dir` and its missing parent directories, with access for the owner alone. Existing directories stay as they

@@ -1,0 +1,81 @@
+//! The engine's own table, which marks a file as ours and has the facts about its content.
+
+use engine_api::EngineError;
+use redb::{ReadTransaction, TableDefinition, TableError, TableHandle, WriteTransaction};
+
+use crate::store::Place;
+
+const OWN: TableDefinition<'static, &str, u64> = TableDefinition::new("quorate");
+const FORMAT: &str = "format";
+const LIVE_BYTES: &str = "live_bytes";
+const VALUES: &str = "values";
+
+/// The format of a file whose rows have always had their whole values. Release 0.2.0 reads only this one.
+const WHOLE_VALUES: u64 = 1;
+/// The format of a file that has had a pointer. Format 2 had values in parts, but no pointers.
+const POINTERS: u64 = 3;
+
+pub(crate) struct Own {
+    pub live_bytes: u64,
+    /// The number of the file of values.
+    pub values: u64,
+}
+
+/// Checks that the file is ours, and of a known format.
+pub(crate) fn read(read: &ReadTransaction, place: &Place) -> Result<Own, EngineError> {
+    let (path, name) = (place.path().display(), OWN.name());
+    let own = match read.open_table(OWN) {
+        Ok(own) => own,
+        Err(TableError::TableDoesNotExist(_)) => {
+            return Err(EngineError::Unusable(format!(
+                "{path} is a redb file of another program: it has no table {name:?}"
+            )));
+        }
+        Err(error) => return Err(place.table("read", error)),
+    };
+    let number = |key, default: Option<u64>| {
+        let value = own.get(key).map_err(|error| place.storage("read", error))?;
+        let missing = || place.corrupt(format!("no {key:?} in table {name:?}"));
+        value.map(|value| value.value()).or(default).ok_or_else(missing)
+    };
+    match number(FORMAT, None)? {
+        WHOLE_VALUES..=POINTERS => {
+            Ok(Own { live_bytes: number(LIVE_BYTES, None)?, values: number(VALUES, Some(0))? })
+        }
+        other => Err(EngineError::Unusable(format!(
+            "{path} has format {other}; this version reads {WHOLE_VALUES} to {POINTERS}"
+        ))),
+    }
+}
+
+/// Fills the table of a new file.
+pub(crate) fn create(
+    write: &WriteTransaction,
+    values: u64,
+    place: &Place,
+) -> Result<(), EngineError> {
+    insert(write, [(FORMAT, WHOLE_VALUES), (LIVE_BYTES, 0), (VALUES, values)], place)
+}
+
+/// Enters what a batch has changed.
+pub(crate) fn update(
+    write: &WriteTransaction,
+    live_bytes: u64,
+    has_pointers: bool,
+    place: &Place,
+) -> Result<(), EngineError> {
+    let format = has_pointers.then_some((FORMAT, POINTERS));
+    insert(write, format.into_iter().chain([(LIVE_BYTES, live_bytes)]), place)
+}
+
+fn insert(
+    write: &WriteTransaction,
+    rows: impl IntoIterator<Item = (&'static str, u64)>,
+    place: &Place,
+) -> Result<(), EngineError> {
+    let mut own = write.open_table(OWN).map_err(|error| place.table("write", error))?;
+    for (key, value) in rows {
+        own.insert(key, value).map_err(|error| place.storage("write", error))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! Knows which bytes of the file of values are free. It does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The gaps between values, and the end of the last value. No gap adjoins another, or the end.
+#[derive(Default, Debug)]
+pub(super) struct Space {
+    /// Start and length.
+    gaps: BTreeMap<u64, u64>,
+    /// Length and start.
+    by_length: BTreeSet<(u64, u64)>,
+    end: u64,
+}
+
+impl Space {
+    /// Where the last value ends.
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Takes these bytes, which lie behind all others.
+    pub(super) fn take_behind(&mut self, bytes: Range<u64>) {
+        assert!(self.end <= bytes.start);
+        self.add_gap(self.end..bytes.start);
+        self.end = bytes.end;
+    }
+
+    /// Takes so many bytes from the shortest gap that has them, or else from the end. Answers their start.
+    pub(super) fn take(&mut self, bytes: u64) -> u64 {
+        let Some(&(_, start)) = self.by_length.range((bytes, 0)..).next() else {
+            self.end += bytes;
+            return self.end - bytes;
+        };
+        let end = self.remove_gap(start);
+        self.add_gap(start + bytes..end);
+        start
+    }
+
+    /// Frees bytes that were taken.
+    pub(super) fn free(&mut self, Range { mut start, mut end }: Range<u64>) {
+        assert!(end <= self.end, "these bytes are free");
+        if let Some((&before, &length)) = self.gaps.range(..end).next_back() {
+            assert!(before + length <= start, "these bytes are free");
+            if before + length == start {
+                self.remove_gap(before);
+                start = before;
+            }
+        }
+        end = self.remove_gap(end);
+        match end == self.end {
+            true => self.end = start,
+            false => self.add_gap(start..end),
+        }
+    }
+
+    fn add_gap(&mut self, Range { start, end }: Range<u64>) {
+        if start < end {
+            self.gaps.insert(start, end - start);
+            self.by_length.insert((end - start, start));
+        }
+    }
+
+    /// Answers the end of the gap, or `start` if none begins there.
+    fn remove_gap(&mut self, start: u64) -> u64 {
+        let length = self.gaps.remove(&start).unwrap_or(0);
+        self.by_length.remove(&(length, start));
+        start + length
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_conformance::Rng;
+
+    use super::*;
+
+    #[test]
+    fn values_never_overlap_and_gaps_stay_few_and_exact() {
+        let (mut rng, mut space, mut taken) = (Rng::new(1), Space::default(), Vec::new());
+        for _ in 0..300 {
+            while taken.len() < 200 {
+                let length = 1 + rng.below(100);
+                let start = space.take(length);
+                taken.push(start..start + length);
+            }
+            let used: u64 = taken.iter().map(|bytes| bytes.end - bytes.start).sum();
+            assert!(space.end() < used * 3 / 2, "{} bytes for {used}", space.end());
+            for _ in 0..rng.below(100) {
+                space.free(taken.swap_remove(rng.below(taken.len() as u64) as usize));
+            }
+            taken.sort_by_key(|bytes| bytes.start);
+            let mut rebuilt = Space::default();
+            taken.iter().for_each(|bytes| rebuilt.take_behind(bytes.clone()));
+            assert_eq!(format!("{space:?}"), format!("{rebuilt:?}"));
+        }
+        taken.into_iter().for_each(|bytes| space.free(bytes));
+        assert_eq!((space.end(), space.gaps.len(), space.by_length.len()), (0, 0, 0));
+    }
+}
