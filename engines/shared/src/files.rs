@@ -1,9 +1,7 @@
 //! Files, directories and the names in them. Every error names the operation and the path.
 
-use std::ffi::CString;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, IoSlice};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
@@ -163,13 +161,7 @@ pub fn exists(path: &Path) -> Result<bool, EngineError> {
 
 /// The bytes that the file system of `path` has left for this user; `None` if that is not known.
 pub fn free_bytes(path: &Path) -> Option<u64> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: all zeros are a value of the type; the path ends with a zero, and both outlive the call.
-    unsafe {
-        let mut found: libc::statvfs = std::mem::zeroed();
-        let known = libc::statvfs(path.as_ptr(), &raw mut found) == 0;
-        known.then(|| found.f_bavail.saturating_mul(found.f_frsize))
-    }
+    rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Removes a file, unless it is absent.

@@ -5,7 +5,7 @@
 //! and every write of a member waits for them.
 //!
 //! A purge of the log may remove a hundred files at once. A single thread frees all files of the process in turn, so a
-//! sync waits for one piece, and not for a piece of each file.
+//! sync waits for one piece, and not for a piece of each file. Files that cannot wait for their turn are freed at once.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -18,17 +18,20 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Bytes given back at a time: less than a millisecond in which others wait.
+/// The least bytes given back at a time: less than a millisecond in which others wait.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// A piece grows by [`PIECE_BYTES`] for so many files that wait. On a busy disk, each piece waits for long writes. Pieces
-/// of a fixed length would free less than the log writes then, and the disk would fill up.
-const FILES_PER_PIECE: usize = 16;
+/// A piece grows by [`PIECE_BYTES`] for so many bytes in the files that wait. On a busy disk, each piece waits for long
+/// writes. Pieces of a fixed length would free less than the log writes then.
+const WAITING_PER_PIECE: u64 = 1 << 30;
+
+/// The most files that wait. Each takes a descriptor.
+const FILES_MAX: usize = 100;
 
 /// The wait for other users of the file: handles of this process that are just being closed.
 const OTHERS_END_WITHIN: Duration = Duration::from_secs(1);
 
-static REMOVED: Queue = Queue::new();
+static REMOVED: Queue = Queue::new(free_bytes);
 
 /// The handle of a file that outlives all others of it in this process.
 ///
@@ -75,12 +78,35 @@ fn is_removed(file: &File) -> bool {
     file.metadata().is_ok_and(|of| of.nlink() == 0 && of.blocks() * 512 > PIECE_BYTES)
 }
 
-/// Removed files that wait to be freed, each with the end of its wait for other users. `None` while no thread works.
-struct Queue(Mutex<Option<VecDeque<(File, Instant)>>>);
+/// The bytes that the disk of a file has left for this user.
+fn free_bytes(file: &File) -> u64 {
+    rustix::fs::fstatvfs(file).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// A file that waits for its turn.
+struct Removed {
+    file: File,
+    bytes: u64,
+    /// What its disk had left when it came.
+    free_bytes: u64,
+    /// The end of the wait for its other users.
+    deadline: Instant,
+}
+
+/// The files that are to be freed, oldest first.
+struct Queue {
+    /// `None` while no thread works.
+    waiting: Mutex<Option<VecDeque<Removed>>>,
+    free_bytes: fn(&File) -> u64,
+}
+
+fn bytes_of<'a>(files: impl IntoIterator<Item = &'a Removed>) -> u64 {
+    files.into_iter().map(|removed| removed.bytes).sum()
+}
 
 impl Queue {
-    const fn new() -> Self {
-        Queue(Mutex::new(None))
+    const fn new(free_bytes: fn(&File) -> u64) -> Self {
+        Queue { waiting: Mutex::new(None), free_bytes }
     }
 
     fn free(&'static self, file: File) {
@@ -94,32 +120,47 @@ impl Queue {
 
     /// Adds a file. Answers whether the caller has to start a thread.
     fn push(&self, file: File) -> bool {
-        let mut files = self.0.lock();
-        let is_idle = files.is_none();
-        files.get_or_insert_default().push_back((file, Instant::now() + OTHERS_END_WITHIN));
+        let removed = Removed {
+            bytes: file.metadata().map_or(0, |of| of.len()),
+            free_bytes: (self.free_bytes)(&file),
+            deadline: Instant::now() + OTHERS_END_WITHIN,
+            file,
+        };
+        let mut waiting = self.waiting.lock();
+        let is_idle = waiting.is_none();
+        waiting.get_or_insert_default().push_back(removed);
         is_idle
     }
 
     /// The next file. Without one, the thread has to end.
-    fn pop(&self) -> Option<(File, Instant)> {
-        let mut files = self.0.lock();
-        files.take_if(|files| files.is_empty());
-        files.as_mut()?.pop_front()
+    fn pop(&self) -> Option<Removed> {
+        let mut waiting = self.waiting.lock();
+        waiting.take_if(|files| files.is_empty());
+        waiting.as_mut()?.pop_front()
+    }
+
+    /// A file that cannot wait: there are too many, or they hold more space than its disk has left. A full disk stops
+    /// the member, which is worse than a slow sync.
+    fn pop_urgent(&self) -> Option<Removed> {
+        let mut waiting = self.waiting.lock();
+        let files = waiting.as_mut()?;
+        let (are_many, held) = (files.len() > FILES_MAX, bytes_of(&*files));
+        files.remove(files.iter().rposition(|removed| are_many || held > removed.free_bytes)?)
     }
 
     fn piece_bytes(&self) -> u64 {
-        let waiting = self.0.lock().as_ref().map_or(0, VecDeque::len);
-        PIECE_BYTES * (1 + waiting / FILES_PER_PIECE) as u64
+        PIECE_BYTES * (1 + bytes_of(self.waiting.lock().iter().flatten()) / WAITING_PER_PIECE)
     }
 
     /// Empties files until none is left. After each piece, `pause` gets the time that it took.
     fn work(&self, mut pause: impl FnMut(Duration)) {
-        while let Some((file, deadline)) = self.pop() {
+        while let Some(Removed { file, mut bytes, deadline, .. }) = self.pop() {
             if !is_alone_by(&file, deadline) {
                 continue;
             }
-            let mut bytes = file.metadata().map_or(0, |of| of.len());
             while bytes > 0 {
+                // Closing a file frees it.
+                while self.pop_urgent().is_some() {}
                 let began = Instant::now();
                 bytes = bytes.next_multiple_of(PIECE_BYTES).saturating_sub(self.piece_bytes());
                 if file.set_len(bytes).is_err() {
@@ -142,7 +183,7 @@ fn is_alone_by(file: &File, deadline: Instant) -> bool {
     true
 }
 
-/// Whether no other process has the file open: only then does the system grant a lease for writing.
+/// Whether nobody else has opened the file: only then does the system grant a lease for writing.
 fn is_alone(file: &File) -> bool {
     use std::os::fd::AsRawFd;
 
@@ -173,7 +214,7 @@ mod tests {
 
     /// A clone is the same open file, so it counts as no other user.
     fn release(file: &File) {
-        let queue = Queue::new();
+        let queue = roomy();
         queue.push(file.try_clone().unwrap());
         queue.work(|_| ());
     }
@@ -188,25 +229,58 @@ mod tests {
         file.metadata().unwrap().len()
     }
 
-    #[test]
-    fn files_are_freed_in_turn_and_in_longer_pieces_while_many_wait() {
-        let queue = Queue::new();
-        let files: Vec<_> = (0..=2 * FILES_PER_PIECE).map(|_| nameless(6 * PIECE_BYTES)).collect();
+    fn roomy() -> Queue {
+        Queue::new(|_| u64::MAX)
+    }
+
+    /// Adds files of these lengths to an idle queue.
+    fn queued(queue: &Queue, lengths: &[u64]) -> Vec<File> {
+        let files: Vec<_> = lengths.iter().copied().map(nameless).collect();
         let threads = files.iter().filter(|file| queue.push(file.try_clone().unwrap())).count();
         assert_eq!(threads, 1);
+        files
+    }
+
+    /// The places of the files that are closed before the first piece, and so are not emptied.
+    fn closed_at_once(queue: &Queue, lengths: &[u64]) -> Vec<usize> {
+        let (files, mut waiting) = (queued(queue, lengths), None);
+        queue.work(|_| waiting = waiting.or(queue.waiting.lock().as_ref().map(VecDeque::len)));
+        let closed: Vec<_> = (0..files.len()).filter(|at| length(&files[*at]) > 0).collect();
+        assert_eq!(waiting, Some(files.len() - closed.len() - 1));
+        closed
+    }
+
+    #[test]
+    fn files_are_freed_in_turn_and_in_longer_pieces_while_much_waits() {
+        let queue = roomy();
+        let files = queued(&queue, &[6 * PIECE_BYTES, WAITING_PER_PIECE, WAITING_PER_PIECE]);
         let (mut left, mut pieces) = (files.iter().map(length).sum::<u64>(), Vec::new());
         queue.work(|_| {
             assert!(files.iter().map(length).is_sorted());
             let before = std::mem::replace(&mut left, files.iter().map(length).sum());
             pieces.push((before - left) / PIECE_BYTES);
         });
-        let expected = [vec![3; 2], vec![2; 3 * FILES_PER_PIECE], vec![1; 6 * FILES_PER_PIECE]];
-        assert_eq!(pieces, expected.concat());
+        assert_eq!(pieces, [vec![3; 2], vec![2; 512], vec![1; 1024]].concat());
+    }
+
+    #[test]
+    fn files_do_not_wait_with_more_space_than_their_disk_has_left() {
+        let queue = Queue::new(|_| 25);
+        assert_eq!(closed_at_once(&queue, &[100, 10, 15]), []);
+        assert_eq!(closed_at_once(&queue, &[100, 10, 15, 1, 1]), [3, 4]);
+        let two_disks = Queue::new(|file| if length(file) == 7 { 0 } else { u64::MAX });
+        assert_eq!(closed_at_once(&two_disks, &[10, 10, 7, 10]), [2]);
+        assert!(free_bytes(&nameless(0)) > 0);
+    }
+
+    #[test]
+    fn only_so_many_files_wait() {
+        assert_eq!(closed_at_once(&roomy(), &[1; FILES_MAX + 2]), [FILES_MAX + 1]);
     }
 
     #[test]
     fn a_file_needs_a_new_thread_only_if_the_last_has_ended() {
-        let (queue, late) = (Queue::new(), nameless(1));
+        let (queue, late) = (roomy(), nameless(1));
         queue.push(nameless(1));
         let mut coming = late.try_clone().ok();
         queue.work(|_| assert!(!coming.take().is_some_and(|file| queue.push(file))));
@@ -248,8 +322,11 @@ mod tests {
         let (dir, file) = filled();
         let reader = File::open(dir.path().join("file")).unwrap();
         fs::remove_file(dir.path().join("file")).unwrap();
-        release(&file);
-        assert_eq!(reader.metadata().unwrap().len(), BYTES as u64);
+        let (queue, next) = (roomy(), nameless(1));
+        queue.push(file);
+        queue.push(next.try_clone().unwrap());
+        queue.work(|_| ());
+        assert_eq!([&reader, &next].map(length), [BYTES as u64, 0]);
     }
 
     /// A backup may be a second name.
