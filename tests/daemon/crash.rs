@@ -405,21 +405,14 @@ fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
         }
         client.put("last", "one").await.unwrap();
     });
-    daemon.wait_logged("saved snapshot to disk");
-    let hash = runtime.block_on(async { daemon.client().hash_kv(0).await.unwrap() });
-    daemon.kill();
-
     let first = setup.wal_dir().join("0000000000000000-0000000000000000.wal");
-    // A member purges every 30 s too. A slow disk may take that long for the writes.
-    let is_left = first.exists();
-    let mut daemon = setup.start();
-    if is_left {
-        daemon.wait_logged("purged");
-    }
     crate::process::wait_for("the first segment to go", || {
         if first.exists() { Err("it is there".to_string()) } else { Ok(()) }
     });
+    daemon.wait_logged("purged");
+    let hash = runtime.block_on(async { daemon.client().hash_kv(0).await.unwrap() });
     daemon.kill();
+
     let daemon = setup.start();
     let snapshots: Vec<_> = files(&setup.member_dir().join("snap"))
         .into_keys()

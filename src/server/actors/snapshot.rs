@@ -7,7 +7,8 @@
 //! This order may never change: engine on disk, then `.snap` file on disk, then its WAL record, then release. A `.snap`
 //! file without a record is harmless. A record without its file is not.
 //!
-//! It also purges old files, at start and every 30 s.
+//! It also purges old files, at start and every 30 s. Segments of the log also go after each release, because long
+//! values fill gigabytes in 30 s.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -130,6 +131,7 @@ impl Snapshotter {
             if released.is_ok() && !this.exit.failed() {
                 this.recorded = this.recorded.max(log);
                 this.shared.snapshot.fetch_max(log.0, Ordering::AcqRel);
+                this.purge_log();
             }
         }));
         self.purged(self.snapshots.release_dbs(databases.0));
@@ -137,7 +139,7 @@ impl Snapshotter {
 
     /// Removes the old files of each kind, even if a file of another kind cannot be removed.
     fn purge(&mut self, _: &mut Context<Self>) {
-        let Options { wal_dir, max_snapshots, max_wals, persistent, .. } = &self.options;
+        let Options { max_snapshots, persistent, .. } = &self.options;
         if *persistent {
             // Raft has not taken the snapshots of these databases, because the log was faster. It takes no snapshot of
             // an entry that is applied already.
@@ -147,9 +149,12 @@ impl Snapshotter {
         if *max_snapshots > 0 {
             self.purged(self.snapshots.purge(*max_snapshots, self.recorded.0));
         }
-        if *max_wals > 0 {
-            self.purged(wal_log::purge(&*self.disk, wal_dir, *max_wals));
-        }
+        self.purge_log();
+    }
+
+    fn purge_log(&self) {
+        let Options { wal_dir, max_wals, .. } = &self.options;
+        self.purged(wal_log::purge(&*self.disk, wal_dir, *max_wals, self.recorded.0));
     }
 
     /// Names the removed files in the log. Old files that stay do no harm, and the next purge tries again. But if a
@@ -245,6 +250,10 @@ mod tests {
     use crate::core::v2::{Moment, Path, Store};
     use crate::storage::disk::OsDisk;
 
+    /// No start from a snapshot needs the first.
+    const SEGMENTS: [&str; 2] =
+        ["0000000000000000-0000000000000000.wal", "0000000000000001-0000000000000000.wal"];
+
     /// A member that has applied a put.
     async fn rig_with_a_key(dir: &std::path::Path) -> Rig {
         let mut rig = Rig::start(dir, true);
@@ -257,7 +266,7 @@ mod tests {
     /// A snapshotter for the rig that keeps all `.snap` files.
     fn start(rig: &Rig, wal_dir: PathBuf, max_wals: usize) -> (Addr<Snapshotter>, Exit) {
         let options =
-            Options { wal_dir, max_snapshots: 0, max_wals, persistent: true, start: Index(0) };
+            Options { wal_dir, max_snapshots: 0, max_wals, persistent: true, start: Index(1) };
         let (snapshots, shared, wal) = (rig.snapshots.clone(), rig.shared.clone(), rig.wal.clone());
         let (exit, _reasons) = Exit::new();
         let snapshotter =
@@ -307,16 +316,45 @@ mod tests {
     }
 
     #[test]
+    fn old_segments_go_with_the_next_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let wal_dir = dir.path().join("old");
+        std::fs::create_dir(&wal_dir).unwrap();
+        actix::System::new().block_on(async {
+            let rig = rig_with_a_key(&dir.path().join("member")).await;
+            let (snapshotter, _) = start(&rig, wal_dir.clone(), 1);
+            let (now, last) = (rig.shared.published.load_full(), rig.last().0);
+            // Only the first round can meet the purge of the start.
+            for index in [last - 1, last].map(Index) {
+                let files = SEGMENTS.map(|name| wal_dir.join(name));
+                for file in &files {
+                    std::fs::write(file, "").unwrap();
+                }
+                let (members, v2) = (now.members.clone(), Store::new().freeze());
+                snapshotter.do_send(TakeSnapshot { index, term: now.term, members, v2 });
+                let recorded = async {
+                    while rig.shared.snapshot.load(Ordering::Acquire) < index.0 {
+                        tokio::time::sleep(Duration::from_millis(1)).await;
+                    }
+                };
+                tokio::time::timeout(Duration::from_secs(60), recorded).await.unwrap();
+                assert_eq!(files.map(|file| file.exists()), [false, true]);
+            }
+            rig.stop().await;
+        });
+    }
+
+    #[test]
     fn an_old_file_that_cannot_be_removed_ends_no_member_and_a_missing_directory_does() {
         let dir = tempfile::tempdir().unwrap();
         // Directories cannot be opened for writing, whoever asks.
         let full = dir.path().join("full");
-        for name in ["0.wal", "1.wal"] {
+        for name in SEGMENTS {
             std::fs::create_dir_all(full.join(name)).unwrap();
         }
         let sound = dir.path().join("sound");
         std::fs::create_dir(&sound).unwrap();
-        for name in ["0.wal", "1.wal"] {
+        for name in SEGMENTS {
             std::fs::write(sound.join(name), "").unwrap();
         }
         actix::System::new().block_on(async {
@@ -329,7 +367,10 @@ mod tests {
                 snapshotter.send(Installed(Index(0))).await.unwrap();
                 assert_eq!(exit.failed(), ends);
             }
-            assert!(!sound.join("0.wal").exists(), "a received database that stays is no reason");
+            assert!(
+                !sound.join(SEGMENTS[0]).exists(),
+                "a received database that stays is no reason"
+            );
             rig.stop().await;
         });
     }

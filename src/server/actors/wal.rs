@@ -238,9 +238,10 @@ impl Handler<SaveSnapshot> for WalWriter {
     type Result = ();
 
     fn handle(&mut self, SaveSnapshot(record): SaveSnapshot, _: &mut Self::Context) {
-        // A received snapshot has overtaken this member's own snapshot: the log begins behind it.
+        // A received snapshot has overtaken this member's own snapshot: the log begins behind it. Its record may still
+        // wait for a sync, and old segments go next.
         if record.index() <= self.recorded {
-            return;
+            return self.guarded(Self::flush);
         }
         self.recorded = record.index();
         self.guarded(|this| {
@@ -456,8 +457,47 @@ mod tests {
             assert!(bench.exits.recv().await.is_some(), "the member stops");
             bench.writer.send(Release(Index(190))).await.unwrap();
             bench.disk.heal();
-            let purged = wal_log::purge(&bench.disk, Path::new(WAL), 1).unwrap();
+            let purged = wal_log::purge(&bench.disk, Path::new(WAL), 1, 190).unwrap();
             assert!(purged.is_empty(), "the next start needs {purged:?}");
+        });
+    }
+
+    /// Purges, and loses the power, between two messages of the writer.
+    #[derive(Message)]
+    #[rtype(result = "u64")]
+    struct StartAfterPurge(MemDisk, u64);
+
+    impl Handler<StartAfterPurge> for WalWriter {
+        type Result = u64;
+
+        fn handle(
+            &mut self,
+            StartAfterPurge(disk, at): StartAfterPurge,
+            _: &mut Self::Context,
+        ) -> u64 {
+            assert!(!wal_log::purge(&disk, Path::new(WAL), 1, at).unwrap().is_empty());
+            disk.sync_dir(Path::new(WAL)).unwrap();
+            recovered(&disk.crash(0)).0.start.index()
+        }
+    }
+
+    #[test]
+    fn an_overtaken_snapshot_releases_nothing_before_the_received_one_is_on_record() {
+        actix::System::new().block_on(async {
+            let mut bench = Bench::new();
+            for index in 1..=200 {
+                bench.append(index, index, None);
+            }
+            while bench.persisted.recv().await != Some(200) {}
+            let conf_state = Some(raftpb::ConfState { voters: vec![1], ..Default::default() });
+            let own =
+                walpb::Snapshot { index: Some(190), term: Some(1), conf_state: conf_state.clone() };
+            let metadata = Some(raftpb::SnapshotMetadata { conf_state, index: 300, term: 1 });
+            bench.append(301, 300, Some(raftpb::Snapshot { metadata, ..Default::default() }));
+            bench.writer.do_send(SaveSnapshot(own));
+            bench.writer.do_send(Release(Index(190)));
+            let start = bench.writer.send(StartAfterPurge(bench.disk.clone(), 190)).await;
+            assert_eq!(start, Ok(300));
         });
     }
 

@@ -60,15 +60,22 @@ fn purge(
     keep: usize,
     matches: impl Fn(&str) -> bool,
 ) -> Result<Vec<PathBuf>, FileError> {
-    let mut removed = Vec::new();
     if keep == 0 {
-        return Ok(removed);
+        return Ok(Vec::new());
     }
     let mut names = disk.list(dir).map_err(FileError::at("list", dir))?;
     names.retain(|name| matches(name));
     let surplus = names.len().saturating_sub(keep);
-    for name in &names[..surplus] {
-        let path = dir.join(name);
+    remove_until_locked(disk, names[..surplus].iter().map(|name| dir.join(name)))
+}
+
+/// Returns the removed files.
+fn remove_until_locked(
+    disk: &dyn Disk,
+    paths: impl Iterator<Item = PathBuf>,
+) -> Result<Vec<PathBuf>, FileError> {
+    let mut removed = Vec::new();
+    for path in paths {
         let file = match disk.open(&path, Open::Write) {
             Ok(file) => file,
             // Another process has removed the file.

@@ -610,10 +610,25 @@ pub fn unfinished(dir: &Path) -> PathBuf {
 
 /// Removes the oldest segments that no log holds locked, until `keep` remain; 0 keeps all. Returns the removed files.
 ///
+/// `recorded` is the index of a snapshot whose record is on disk. The segments that a start reads from there on stay in
+/// any case. Locks alone do not protect them, because a member that stops closes its log while other threads still run.
+///
 /// # Errors
 /// `Io`.
-pub fn purge(disk: &dyn Disk, dir: &Path, keep: usize) -> Result<Vec<PathBuf>, WalError> {
-    Ok(super::purge(disk, dir, keep, |name| name.ends_with(".wal"))?)
+pub fn purge(
+    disk: &dyn Disk,
+    dir: &Path,
+    keep: usize,
+    recorded: u64,
+) -> Result<Vec<PathBuf>, WalError> {
+    if keep == 0 {
+        return Ok(Vec::new());
+    }
+    let names = disk.list(dir).map_err(FileError::at("list", dir))?;
+    let segments: Vec<_> = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
+    let surplus = segments.windows(2).take(segments.len().saturating_sub(keep));
+    let old = surplus.take_while(|pair| pair[1].index < recorded);
+    Ok(super::remove_until_locked(disk, old.map(|pair| dir.join(pair[0].to_string())))?)
 }
 
 fn lock(file: &dyn DiskFile, path: &Path) -> Result<(), WalError> {

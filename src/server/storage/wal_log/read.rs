@@ -137,18 +137,31 @@ pub(super) fn open_segments(
     dir: &Path,
     how: Open,
 ) -> Result<Vec<Segment>, WalError> {
-    let names = segment_names(disk, dir)?;
-    if names.is_empty() {
-        return Err(WalError::Missing { dir: dir.to_path_buf() });
+    open_listed(disk, dir, segment_names(disk, dir)?, how)
+}
+
+/// A tool may read beside a running member, which may have purged some of `names` since they were listed.
+pub(super) fn open_listed(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut names: Vec<SegmentName>,
+    how: Open,
+) -> Result<Vec<Segment>, WalError> {
+    let open = |name: &SegmentName| {
+        let path = dir.join(name.to_string());
+        let file = disk.open(&path, how).map_err(FileError::at("open", &path))?;
+        Ok(Segment { name: *name, path, file })
+    };
+    while let Some(&first) = names.first() {
+        let opened: Result<_, WalError> = names.iter().map(open).collect();
+        if opened.is_err() {
+            names = segment_names(disk, dir)?;
+        }
+        if names.contains(&first) {
+            return opened;
+        }
     }
-    names
-        .into_iter()
-        .map(|name| {
-            let path = dir.join(name.to_string());
-            let file = disk.open(&path, how).map_err(FileError::at("open", &path))?;
-            Ok(Segment { name, path, file })
-        })
-        .collect()
+    Err(WalError::Missing { dir: dir.to_path_buf() })
 }
 
 /// A segment read in pieces from the front.

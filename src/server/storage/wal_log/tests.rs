@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use super::read::only_zeros;
+use super::read::{only_zeros, open_listed};
 use super::*;
 use crate::storage::disk::{Fault, MemDisk, OsDisk};
 
@@ -308,8 +308,8 @@ fn a_second_opener_is_told_that_the_log_is_locked() {
     ));
 }
 
-#[test]
-fn released_segments_are_purged_and_the_rest_still_opens() {
+/// A log of many segments with the entries up to 60, and a snapshot at 50.
+fn log_with_old_segments() -> (MemDisk, WalLog) {
     let (mem, disk) = mem();
     let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
     for index in 1..=60 {
@@ -317,12 +317,42 @@ fn released_segments_are_purged_and_the_rest_still_opens() {
     }
     log.sync().unwrap();
     log.save_snapshot(&snapshot(50, 1)).unwrap();
-    let before = segments(&mem);
-    assert_eq!(purge(&mem, dir(), 1).unwrap(), Vec::<PathBuf>::new());
+    (mem, log)
+}
+
+#[test]
+fn a_purge_of_a_closed_log_leaves_what_a_start_needs() {
+    let (mem, log) = log_with_old_segments();
+    log.close().unwrap();
+    assert_eq!(purge(&mem, dir(), 1, 0).unwrap(), Vec::<PathBuf>::new());
+    assert!(!purge(&mem, dir(), 1, 50).unwrap().is_empty());
+    let found = read(&mem, dir(), newest).unwrap();
+    assert_eq!((found.start.index(), found.entries.len()), (50, 10));
+}
+
+#[test]
+fn a_reader_goes_on_if_a_purge_follows_its_look_at_the_directory() {
+    let (mem, mut log) = log_with_old_segments();
+    let listed = segments(&mem).iter().filter_map(|name| SegmentName::parse(name)).collect();
     log.release_to(50);
-    assert_eq!(purge(&mem, dir(), 0).unwrap(), Vec::<PathBuf>::new());
-    assert_eq!(purge(&mem, dir(), before.len() - 1).unwrap(), [dir().join(&before[0])]);
-    purge(&mem, dir(), 1).unwrap();
+    assert!(!purge(&mem, dir(), 1, 50).unwrap().is_empty());
+    let opened = open_listed(&mem, dir(), listed, Open::Read).unwrap();
+    let mut names: Vec<_> = opened.iter().map(|segment| segment.name).collect();
+    assert_eq!(names.iter().map(SegmentName::to_string).collect::<Vec<_>>(), segments(&mem));
+    // No purge explains that a later segment is gone.
+    names.push(SegmentName { seq: 99, index: 99 });
+    assert!(open_listed(&mem, dir(), names, Open::Read).is_err());
+}
+
+#[test]
+fn released_segments_are_purged_and_the_rest_still_opens() {
+    let (mem, mut log) = log_with_old_segments();
+    let before = segments(&mem);
+    assert_eq!(purge(&mem, dir(), 1, 50).unwrap(), Vec::<PathBuf>::new());
+    log.release_to(50);
+    assert_eq!(purge(&mem, dir(), 0, 50).unwrap(), Vec::<PathBuf>::new());
+    assert_eq!(purge(&mem, dir(), before.len() - 1, 50).unwrap(), [dir().join(&before[0])]);
+    purge(&mem, dir(), 1, 50).unwrap();
     let left: Vec<_> =
         segments(&mem).iter().map(|name| SegmentName::parse(name).unwrap()).collect();
     assert!(left.len() < before.len() && left[0].index <= 50 && left[1].index > 46);
