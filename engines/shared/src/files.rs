@@ -161,7 +161,11 @@ pub fn exists(path: &Path) -> Result<bool, EngineError> {
 
 /// The bytes that the file system of `path` has left for this user; `None` if that is not known.
 pub fn free_bytes(path: &Path) -> Option<u64> {
-    rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    rustix::fs::statvfs(path).ok().map(available)
+}
+
+pub(crate) fn available(disk: rustix::fs::StatVfs) -> u64 {
+    disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
 /// Removes a file, unless it is absent.

@@ -4,7 +4,7 @@
 //! Every sync of any file waits for this change, above all on ext4 with discards. The write-ahead log's syncs wait too,
 //! and every write of a member waits for them.
 //!
-//! A purge of the log may remove a hundred files at once. A single thread frees all files of the process in turn, so a
+//! A purge of the log removes several files at once. A single thread frees all files of the process in turn, so a
 //! sync waits for one piece, and not for a piece of each file. Files that cannot wait for their turn are freed at once.
 
 use std::collections::VecDeque;
@@ -21,9 +21,9 @@ use parking_lot::Mutex;
 /// The least bytes given back at a time: less than a millisecond in which others wait.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// A piece grows by [`PIECE_BYTES`] for so many bytes in the files that wait. On a busy disk, each piece waits for long
+/// A piece grows by [`PIECE_BYTES`] for so many files that wait. On a busy disk, each piece waits for long
 /// writes. Pieces of a fixed length would free less than the log writes then.
-const WAITING_PER_PIECE: u64 = 1 << 30;
+const WAITING_PER_PIECE: usize = 2;
 
 /// The most files that wait. Each takes a descriptor.
 const FILES_MAX: usize = 100;
@@ -80,7 +80,7 @@ fn is_removed(file: &File) -> bool {
 
 /// The bytes that the disk of a file has left for this user.
 fn free_bytes(file: &File) -> u64 {
-    rustix::fs::fstatvfs(file).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    rustix::fs::fstatvfs(file).map_or(0, crate::files::available)
 }
 
 /// A file that waits for its turn.
@@ -98,10 +98,6 @@ struct Queue {
     /// `None` while no thread works.
     waiting: Mutex<Option<VecDeque<Removed>>>,
     free_bytes: fn(&File) -> u64,
-}
-
-fn bytes_of<'a>(files: impl IntoIterator<Item = &'a Removed>) -> u64 {
-    files.into_iter().map(|removed| removed.bytes).sum()
 }
 
 impl Queue {
@@ -144,12 +140,14 @@ impl Queue {
     fn pop_urgent(&self) -> Option<Removed> {
         let mut waiting = self.waiting.lock();
         let files = waiting.as_mut()?;
-        let (are_many, held) = (files.len() > FILES_MAX, bytes_of(&*files));
+        let are_many = files.len() > FILES_MAX;
+        let held: u64 = files.iter().map(|removed| removed.bytes).sum();
         files.remove(files.iter().rposition(|removed| are_many || held > removed.free_bytes)?)
     }
 
     fn piece_bytes(&self) -> u64 {
-        PIECE_BYTES * (1 + bytes_of(self.waiting.lock().iter().flatten()) / WAITING_PER_PIECE)
+        let files = self.waiting.lock().as_ref().map_or(0, VecDeque::len);
+        PIECE_BYTES * (1 + files / WAITING_PER_PIECE) as u64
     }
 
     /// Empties files until none is left. After each piece, `pause` gets the time that it took.
@@ -251,16 +249,16 @@ mod tests {
     }
 
     #[test]
-    fn files_are_freed_in_turn_and_in_longer_pieces_while_much_waits() {
+    fn files_are_freed_in_turn_and_in_longer_pieces_while_many_wait() {
         let queue = roomy();
-        let files = queued(&queue, &[6 * PIECE_BYTES, WAITING_PER_PIECE, WAITING_PER_PIECE]);
+        let files = queued(&queue, &[6 * PIECE_BYTES; 5]);
         let (mut left, mut pieces) = (files.iter().map(length).sum::<u64>(), Vec::new());
         queue.work(|_| {
             assert!(files.iter().map(length).is_sorted());
             let before = std::mem::replace(&mut left, files.iter().map(length).sum());
             pieces.push((before - left) / PIECE_BYTES);
         });
-        assert_eq!(pieces, [vec![3; 2], vec![2; 512], vec![1; 1024]].concat());
+        assert_eq!(pieces, [vec![3; 2], vec![2; 6], vec![1; 12]].concat());
     }
 
     #[test]
