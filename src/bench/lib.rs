@@ -27,6 +27,7 @@ mod process;
 mod report;
 mod servers;
 mod session;
+mod steal;
 mod tally;
 mod watch;
 mod wire;

@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::process::Usage;
 use super::report::table::aligned;
 use super::session::SliceResult;
+use super::steal::Ticks;
 use super::tally::Tally;
 use super::work::Work;
 
@@ -22,6 +23,7 @@ pub struct Column {
     pub tally: Tally,
     pub elapsed: Duration,
     pub client_cpu: Duration,
+    ticks: Ticks,
     slices: Vec<Slice>,
     pub created: Histogram<u64>,
     /// What the server's processes have used before the first round and after each. Empty if they are not known.
@@ -42,6 +44,7 @@ impl Column {
             tally: Tally::new(kinds),
             elapsed: Duration::ZERO,
             client_cpu: Duration::ZERO,
+            ticks: Ticks::default(),
             slices: Vec::new(),
             created,
             usages: Vec::new(),
@@ -55,6 +58,7 @@ impl Column {
         self.tally.merge(&slice.tally);
         self.elapsed += slice.elapsed;
         self.client_cpu += slice.client_cpu;
+        self.ticks += slice.ticks;
     }
 
     fn rounds(&self) -> Vec<Round> {
@@ -194,6 +198,8 @@ pub struct Outcome {
     pub watchers_created: Option<Created>,
     /// CPU time of this program, all threads. `null` if no request succeeded.
     pub client_cpu_us_per_request: Option<f64>,
+    /// The share of this machine's processor time that its host took in the server's turns. `null` if it is not known.
+    pub steal_percent: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_usage: Option<Server>,
 }
@@ -229,6 +235,7 @@ impl Outcome {
                 latency_us: Latency::of(&column.created),
             }),
             client_cpu_us_per_request: each(us(column.client_cpu), requests),
+            steal_percent: column.ticks.stolen_percent(),
             server_usage: Server::over(&column.usages, requests),
         }
     }
@@ -407,6 +414,9 @@ fn rows(servers: &[Outcome]) -> Vec<Row> {
         ));
     }
     rows.push(row("client CPU/request", us, true, &|o| o.client_cpu_us_per_request));
+    if servers.iter().any(|outcome| outcome.steal_percent > Some(0.0)) {
+        rows.push(row("steal time", |share| format!("{share:.1} %"), false, &|o| o.steal_percent));
+    }
     rows
 }
 
@@ -465,6 +475,7 @@ mod tests {
             tally,
             elapsed: Duration::from_secs(2),
             client_cpu: Duration::from_millis(1),
+            ticks: Ticks { stolen: 10, all: 400 },
         };
         let empty = super::super::tally::latencies();
         let mut column = Column::new("a:1".into(), "3.7.1".into(), empty, 1);
@@ -493,6 +504,17 @@ mod tests {
             (Some(2.5), Some(10.0))
         );
         assert!((outcome.kinds[0].latency_us.p50 - 1000.0).abs() < 1.0);
+    }
+
+    #[test]
+    fn steal_time_has_a_line_only_if_there_is_some() {
+        let mut servers = [outcome(Duration::from_millis(1))];
+        let last = |servers: &[Outcome]| rows(servers).pop().unwrap().cells();
+        assert_eq!(last(&servers), ["steal time", "2.5 %"]);
+        for share in [None, Some(0.0)] {
+            servers[0].steal_percent = share;
+            assert_eq!(last(&servers)[0], "client CPU/request");
+        }
     }
 
     #[test]

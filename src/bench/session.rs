@@ -21,6 +21,7 @@ use self::thread::Context;
 use super::BenchError;
 use super::pace::Slice;
 use super::process;
+use super::steal::Ticks;
 use super::tally::{Tally, latencies};
 use super::watch::Delivery;
 use super::work::{Load, Work};
@@ -105,6 +106,7 @@ pub struct SliceResult {
     pub elapsed: Duration,
     /// CPU time of this process in that time.
     pub client_cpu: Duration,
+    pub ticks: Ticks,
 }
 
 enum Command {
@@ -271,6 +273,7 @@ impl Session {
         result.tally.merge(&second.tally);
         result.elapsed += second.elapsed;
         result.client_cpu += second.client_cpu;
+        result.ticks += second.ticks;
         Ok(result)
     }
 
@@ -283,7 +286,7 @@ impl Session {
         // Populating goes as fast as it can: its latencies are not of interest.
         let rate = self.shape.rate.filter(|_| phase != Phase::Populate);
         let completed = self.completed.load(Ordering::Relaxed);
-        let cpu = process::own_cpu();
+        let (ticks, cpu) = (Ticks::now(), process::own_cpu());
         let start = Instant::now();
         let (count, deadline) = match budget {
             Budget::Requests(count) => (count, None),
@@ -358,6 +361,7 @@ impl Session {
             tally,
             elapsed: end - start,
             client_cpu: process::own_cpu().saturating_sub(cpu),
+            ticks: Ticks::between(ticks, Ticks::now()),
         })
     }
 

@@ -1,0 +1,74 @@
+//! Steal time: a processor of a virtual machine has work, but its host runs something else.
+//!
+//! Each wake-up of a thread may then wait for milliseconds, in any server. So a report shows it beside the latencies.
+
+use std::fs;
+use std::ops::AddAssign;
+
+/// The time of all processors, in ticks of the kernel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ticks {
+    pub stolen: u64,
+    pub all: u64,
+}
+
+impl Ticks {
+    /// The time since the machine started. `None` if the system does not tell.
+    pub fn now() -> Option<Self> {
+        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
+    }
+
+    fn parse(stat: &str) -> Option<Self> {
+        let fields = stat.lines().next()?.strip_prefix("cpu ")?.split_ascii_whitespace();
+        // Later fields have the time of this machine's own guests, which the first two include.
+        let times: Vec<u64> =
+            fields.take(8).map(|time| time.parse().ok()).collect::<Option<_>>()?;
+        Some(Ticks { stolen: *times.get(7)?, all: times.iter().sum() })
+    }
+
+    /// No time at all if an end is unknown, or if the counts have gone back, as after a move to another host.
+    pub fn between(before: Option<Self>, after: Option<Self>) -> Self {
+        let passed = before.zip(after).and_then(|(before, after)| {
+            let stolen = after.stolen.checked_sub(before.stolen)?;
+            Some(Ticks { stolen, all: after.all.checked_sub(before.all)? })
+        });
+        passed.unwrap_or_default()
+    }
+
+    /// `None` if no tick was counted.
+    pub fn stolen_percent(self) -> Option<f64> {
+        (self.all > 0).then(|| 100.0 * self.stolen as f64 / self.all as f64)
+    }
+}
+
+impl AddAssign for Ticks {
+    fn add_assign(&mut self, other: Self) {
+        self.stolen += other.stolen;
+        self.all += other.all;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn percent(before: &str, after: &str) -> Option<f64> {
+        Ticks::between(Ticks::parse(before), Ticks::parse(after)).stolen_percent()
+    }
+
+    const BEFORE: &str = "cpu  100 0 100 100 0 0 0 50 70 0\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
+    const AFTER: &str = "cpu  150 1 130 200 4 2 3 60 99 1\ncpu0 2 2 2 2 2 2 2 2 2 2\n";
+
+    #[test]
+    fn steal_time_is_a_share_of_the_time_of_all_processors() {
+        assert_eq!(percent(BEFORE, AFTER), Some(5.0));
+        assert!(Ticks::now().is_some());
+    }
+
+    #[test]
+    fn doubtful_counts_give_no_figure() {
+        for before in [AFTER, "", "cpu  1 2 3 4", "cpu  1 2 3 x 5 6 7 8", "cpu  0 0 0 0 0 0 0 61"] {
+            assert_eq!(percent(before, AFTER), None, "{before}");
+        }
+    }
+}
