@@ -350,6 +350,16 @@ mod tests {
             Bench { disk, writer: writer.start(), raft, persisted, exits }
         }
 
+        /// The entries up to 200 are committed and on disk, in several segments.
+        async fn with_segments() -> Bench {
+            let mut bench = Bench::new();
+            for index in 1..=200 {
+                bench.append(index, index, None);
+            }
+            while bench.persisted.recv().await != Some(200) {}
+            bench
+        }
+
         /// Appends an entry, with a hard state whose commit index is `commit`, and with `snapshot` if it is given.
         fn append(&self, index: u64, commit: u64, snapshot: Option<raftpb::Snapshot>) {
             let entry =
@@ -445,11 +455,7 @@ mod tests {
     #[test]
     fn a_snapshot_that_is_not_on_record_releases_nothing() {
         actix::System::new().block_on(async {
-            let mut bench = Bench::new();
-            for index in 1..=200 {
-                bench.append(index, index, None);
-            }
-            while bench.persisted.recv().await != Some(200) {}
+            let mut bench = Bench::with_segments().await;
             bench.disk.fail_from(bench.disk.changes(), Fault::Io);
             let conf_state = Some(raftpb::ConfState { voters: vec![1], ..Default::default() });
             let record = walpb::Snapshot { index: Some(190), term: Some(1), conf_state };
@@ -484,11 +490,7 @@ mod tests {
     #[test]
     fn an_overtaken_snapshot_releases_nothing_before_the_received_one_is_on_record() {
         actix::System::new().block_on(async {
-            let mut bench = Bench::new();
-            for index in 1..=200 {
-                bench.append(index, index, None);
-            }
-            while bench.persisted.recv().await != Some(200) {}
+            let bench = Bench::with_segments().await;
             let conf_state = Some(raftpb::ConfState { voters: vec![1], ..Default::default() });
             let own =
                 walpb::Snapshot { index: Some(190), term: Some(1), conf_state: conf_state.clone() };
