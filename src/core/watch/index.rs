@@ -1,20 +1,17 @@
 //! Finds the watchers of a key: a hash map for single keys, an interval tree for ranges.
 
+use std::collections::HashMap;
 use std::collections::hash_map::{DefaultHasher, Entry};
-use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, Hasher};
 
 use bytes::Bytes;
 
 use fastrand::Rng;
 
-use super::StreamId;
+use super::audience::{Audience, Listed};
 
 /// A watcher's place in the hub's table.
 pub(super) type Slot = u32;
-
-/// A watcher in the index. The watchers of a stream are neighbours, so that the hub can tell them together.
-type Listed = (StreamId, Slot);
 
 /// The keys a watcher follows.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,7 +54,7 @@ impl BuildHasher for Seeded {
 /// Watchers by their keys and ranges.
 #[derive(Debug)]
 pub(super) struct Index {
-    keys: HashMap<Bytes, BTreeSet<Listed>, Seeded>,
+    keys: HashMap<Bytes, Audience, Seeded>,
     ranges: Ranges,
 }
 
@@ -71,10 +68,7 @@ impl Index {
 
     pub(super) fn insert(&mut self, keys: &Keys, watcher: Listed) {
         let new = match keys {
-            Keys::One(key) => match self.keys.entry(key.clone()) {
-                Entry::Occupied(mut watchers) => watchers.get_mut().insert(watcher),
-                Entry::Vacant(none) => none.insert(BTreeSet::new()).insert(watcher),
-            },
+            Keys::One(key) => self.keys.entry(key.clone()).or_default().insert(watcher),
             Keys::Range(from, end) => self.ranges.insert(from, end, watcher),
         };
         assert!(new, "a watcher is in an index once");
@@ -99,8 +93,13 @@ impl Index {
 
     /// Calls `visit` with every watcher that follows `key`, once.
     pub(super) fn matching(&self, key: &[u8], visit: &mut dyn FnMut(Slot)) {
+        self.audiences(key, &mut |audience| audience.slots().for_each(&mut *visit));
+    }
+
+    /// The same, with all watchers of a key or a range at once.
+    pub(super) fn audiences(&self, key: &[u8], visit: &mut dyn FnMut(&Audience)) {
         if let Some(watchers) = self.keys.get(key) {
-            watchers.iter().for_each(|(_, slot)| visit(*slot));
+            visit(watchers);
         }
         self.ranges.matching(self.ranges.root, key, visit);
     }
@@ -129,7 +128,7 @@ struct Node {
     from: Bytes,
     end: End,
     /// Never empty for a node of the tree.
-    watchers: BTreeSet<Listed>,
+    watchers: Audience,
     /// The priority of a parent is at least that of its children, which keeps the tree balanced in expectation.
     priority: u64,
     left: u32,
@@ -184,7 +183,7 @@ impl Ranges {
         let node = Node {
             from: from.clone(),
             end: end.clone(),
-            watchers: BTreeSet::from([watcher]),
+            watchers: Audience::default(),
             priority: self.random.u64(..),
             left: NIL,
             right: NIL,
@@ -204,7 +203,7 @@ impl Ranges {
         let (left, right) = self.split(self.root, from, end);
         let left = self.merge(left, at);
         self.root = self.merge(left, right);
-        true
+        self.node_mut(at).watchers.insert(watcher)
     }
 
     /// Answers whether `watcher` was in the range.
@@ -285,7 +284,7 @@ impl Ranges {
         self.node_mut(at).furthest = furthest;
     }
 
-    fn matching(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(Slot)) {
+    fn matching(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(&Audience)) {
         if at == NIL || !self.node(self.node(at).furthest).end.is_above(key) {
             return;
         }
@@ -293,7 +292,7 @@ impl Ranges {
         self.matching(node.left, key, visit);
         if &node.from[..] <= key {
             if node.end.is_above(key) {
-                node.watchers.iter().for_each(|(_, slot)| visit(*slot));
+                visit(&node.watchers);
             }
             self.matching(node.right, key, visit);
         }
@@ -303,6 +302,7 @@ impl Ranges {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::watch::StreamId;
 
     fn bytes(n: u64) -> Bytes {
         Bytes::from(format!("{n:02}"))
@@ -369,7 +369,7 @@ mod tests {
         }
         assert!(depth(&ranges, ranges.root) < 60);
         let mut found = Vec::new();
-        ranges.matching(ranges.root, b"/registry/000700/x", &mut |slot| found.push(slot));
+        ranges.matching(ranges.root, b"/registry/000700/x", &mut |all| found.extend(all.slots()));
         assert_eq!(found, [700]);
     }
 }

@@ -27,6 +27,7 @@
 //! **Invariant.** An unsynced watcher was sent everything below its `next`, a synced watcher everything up to the hub's
 //! revision. Responses of a stream leave in the order in which they were decided, whatever their kind.
 
+mod audience;
 mod catch_up;
 mod index;
 mod progress;
@@ -41,6 +42,7 @@ use fastrand::Rng;
 use quorate_proto::etcdserverpb::WatchResponse;
 use rustc_hash::FxHashMap;
 
+use self::audience::Group;
 use self::index::{Index, Keys, Slot};
 use self::response::{Changes, compacted_response, fragments};
 pub use self::response::{EncodedEvents, Response};
@@ -130,7 +132,7 @@ pub struct Hub {
     /// Responses that were not drained yet.
     out: Vec<(StreamId, Response)>,
     /// Watchers touched by the revision at hand; empty between calls.
-    touched: Vec<Slot>,
+    touched: Vec<Group>,
     events_sent: u64,
     pending_events: u64,
 }
@@ -201,7 +203,7 @@ struct Watcher {
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
-    /// Whether no event was sent since the last progress tick.
+    /// Whether no event was sent since the last progress tick. Only kept with `progress_notify`.
     quiet: bool,
     /// The matching changes for this watcher; empty between calls.
     matched: Vec<u32>,
@@ -360,82 +362,56 @@ impl Hub {
         history: &dyn History,
     ) -> Result<(), HistoryError> {
         let mut touched = std::mem::take(&mut self.touched);
-        let only = if let [event] = events { Some(event) } else { None };
-        if let Some(event) = only {
-            self.synced.matching(&event.key, &mut |slot| touched.push(slot));
-        } else {
-            for (at, event) in events.iter().enumerate() {
-                let watchers = &mut self.watchers;
-                self.synced.matching(&event.key, &mut |slot| {
-                    let watcher =
-                        watchers[slot as usize].as_mut().expect("an indexed slot is in use");
-                    if watcher.wants(event) {
-                        if watcher.matched.is_empty() {
-                            touched.push(slot);
+        for (at, event) in events.iter().enumerate() {
+            let watchers = &mut self.watchers;
+            self.synced.audiences(&event.key, &mut |audience| {
+                for group in audience.groups(watchers, main) {
+                    let first =
+                        watchers[group.first as usize].as_mut().expect("an indexed slot is in use");
+                    if first.wants(event) {
+                        if first.matched.is_empty() {
+                            touched.push(group.clone());
                         }
-                        watcher.matched.push(at as u32);
+                        first.matched.push(at as u32);
                     }
-                });
-            }
+                }
+            });
         }
         let mut changes = Changes::new(events);
-        let mut rest = &touched[..];
-        while let [slot, later @ ..] = rest {
-            let slot = *slot;
-            if let Some(event) = only {
-                if let told @ 1.. = self.tell_again(rest, event, &changes) {
-                    rest = &rest[told..];
-                    continue;
-                }
-                let watcher = self.watchers[slot as usize].as_mut().expect("touched just now");
-                if !watcher.wants(event) {
-                    rest = later;
-                    continue;
-                }
-                watcher.matched.push(0);
+        for group in touched.drain(..) {
+            if self.tell(group.first, main, &mut changes, history)? {
+                self.tell_others(&group);
+                continue;
             }
-            rest = later;
-            if !self.tell(slot, main, &mut changes, history)? {
-                let watcher = self.watchers[slot as usize].as_mut().expect("told just now");
+            for slot in group.slots() {
+                let watcher = self.watchers[slot as usize].as_mut().expect("touched just now");
                 watcher.matched.clear();
                 watcher.next = main;
                 self.synced.remove(&watcher.keys, (watcher.stream, slot));
                 self.block(slot);
             }
         }
-        touched.clear();
         self.touched = touched;
         Ok(())
     }
 
-    /// Adds the first of these watchers to the last response of their stream, as far as it has the only change of a revision
-    /// in the form that they want. Answers their number. Most events to many watchers go this way, so it looks at the stream
-    /// once for all of them.
-    fn tell_again(&mut self, slots: &[Slot], event: &Event, changes: &Changes) -> usize {
-        let first = self.watchers[slots[0] as usize].as_ref().expect("an indexed slot is in use");
-        let (to, prev_kv) = (first.stream, first.prev_kv);
-        let Some(events) = changes.last(prev_kv) else { return 0 };
-        let stream = self.streams.get_mut(&to).expect("a watcher's stream is open");
-        let last = self.out.get_mut(stream.last_out);
-        let Some((_, last)) = last.filter(|(of, last)| *of == to && last.events.is(events)) else {
-            return 0;
-        };
-        let before = last.others.len();
-        for slot in slots {
-            let watcher =
-                self.watchers[*slot as usize].as_mut().expect("an indexed slot is in use");
-            let is_alike = watcher.stream == to && watcher.prev_kv == prev_kv && !watcher.fragment;
-            if !is_alike || !watcher.wants(event) {
-                break;
+    /// Adds the other watchers of a group to the response that its first watcher has just got.
+    fn tell_others(&mut self, group: &Group) {
+        let Some(others) = &group.others else { return };
+        let first = self.watchers[group.first as usize].as_ref().expect("told just now");
+        let stream = self.streams.get_mut(&first.stream).expect("a watcher's stream is open");
+        let (_, last) = &mut self.out[stream.last_out];
+        last.others.extend(&others.ids);
+        let events = others.ids.len() * last.events.count();
+        stream.count(events, size_of_val(&others.ids[..]));
+        self.events_sent += events as u64;
+        self.pending_events += events as u64;
+        if first.progress_notify {
+            for slot in &others.slots {
+                self.watchers[*slot as usize].as_mut().expect("an indexed slot is in use").quiet =
+                    false;
             }
-            watcher.quiet = false;
-            last.others.push_back(watcher.id);
         }
-        let told = last.others.len() - before;
-        stream.count(told, told * size_of::<i64>());
-        self.events_sent += told as u64;
-        self.pending_events += told as u64;
-        told
     }
 
     /// Sends a watcher its matching changes, which are of revision `main`. Answers whether there was room for them.

@@ -188,11 +188,6 @@ impl<'a> Changes<'a> {
         self.last.0 == places && self.last.1 == prev_kv
     }
 
-    /// The encoding of the last watcher's changes, if it was sent them as a watcher with this `prev_kv` wants them.
-    pub(super) fn last(&self, prev_kv: bool) -> Option<&EncodedEvents> {
-        (!self.last.0.is_empty() && self.last.1 == prev_kv).then_some(&self.last.2)
-    }
-
     /// The encoding of the changes at `places`, which are taken out. Watchers of the same keys mostly come one after
     /// the other, and share it.
     pub(super) fn encoded(

@@ -700,6 +700,43 @@ fn ten_thousand_watchers_of_one_key_share_the_value() {
     assert_eq!(count, 10_000);
 }
 
+#[test]
+fn watchers_of_the_same_keys_get_what_each_would_get_alone() {
+    let plain = WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let kinds = [
+        plain.clone(),
+        WatchCreateRequest { prev_kv: true, ..plain.clone() },
+        WatchCreateRequest { filters: vec![0], ..plain.clone() },
+        WatchCreateRequest { filters: vec![1], ..plain.clone() },
+        WatchCreateRequest { start_revision: 3, ..plain.clone() },
+        WatchCreateRequest { progress_notify: true, ..plain.clone() },
+    ];
+    let told = |watchers: &[(i64, &WatchCreateRequest)]| {
+        let (mut past, mut hub) = (Past::new(), Hub::new(HubOptions::default(), 1, 7));
+        hub.open(StreamId(1), Uptime(0));
+        for &(watch_id, kind) in watchers {
+            let create =
+                RequestUnion::CreateRequest(WatchCreateRequest { watch_id, ..kind.clone() });
+            hub.request(StreamId(1), union(create), Ok(()), &past, Uptime(0));
+        }
+        let put = || Op::Put("k".into(), "v".into());
+        for op in [put(), put(), Op::Delete("k".into())] {
+            let changes = past.apply(&[op]);
+            hub.events(past.revision, &changes, &past).unwrap();
+            hub.tick(hub.next_deadline().unwrap_or(Uptime(0)));
+        }
+        let mut messages = drain(&mut hub);
+        let events: usize = messages.iter().map(|(_, message)| message.events.len()).sum();
+        assert_eq!(hub.stats().events_sent, events as u64);
+        messages.sort_by_key(|(_, message)| message.watch_id);
+        messages
+    };
+    for (a, b) in kinds.iter().flat_map(|a| kinds.iter().map(move |b| (a, b))) {
+        let all = [(1, a), (2, a), (3, b), (4, b)];
+        assert_eq!(told(&all), all.map(|watcher| told(&[watcher])).concat(), "{a:?} and {b:?}");
+    }
+}
+
 /// The events that a client may still expect from a watcher.
 struct Expect {
     keys: Keys,
@@ -832,7 +869,11 @@ impl Model {
 
     fn create(&mut self) {
         let Some(stream) = self.stream() else { return };
-        let (key, range_end, keys) = self.keys();
+        // Half of the runs have many watchers of the same keys, which the hub puts into groups.
+        let (key, range_end, keys) = match self.seed / 25 % 2 {
+            0 => self.keys(),
+            _ => ("b".into(), "\0".into(), Keys::Range("b".into(), End::Open)),
+        };
         let current = self.past.revision;
         let start = match self.random.u64(..6) {
             0 => self.random.u64(..current as u64 + 5) as i64,
@@ -1075,7 +1116,7 @@ impl Model {
 fn every_watcher_is_sent_what_the_whole_history_holds_for_it() {
     let seeds = match std::env::var("WATCH_SEED") {
         Ok(seed) => vec![seed.parse().expect("WATCH_SEED is a number")],
-        Err(_) => (0..25).collect(),
+        Err(_) => (0..50).collect(),
     };
     let many = seeds.len() > 1;
     let mut reached = [0; 6];

@@ -101,8 +101,6 @@ struct CatchUp;
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 /// How many revisions a single pass over the history may read, so that a long history does not hold up live events.
 const CATCH_UP_BUDGET: usize = 10_000;
-/// Metrics are refreshed when something happens, but not more often.
-const STATS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A stream as its client sees it.
 struct Stream {
@@ -120,7 +118,6 @@ pub struct WatchHub {
     streams: FxHashMap<StreamId, Stream>,
     catch_up_due: bool,
     tick_due: bool,
-    stats_due: bool,
     events_counted: u64,
 }
 
@@ -135,7 +132,6 @@ impl WatchHub {
             streams: FxHashMap::default(),
             catch_up_due: false,
             tick_due: false,
-            stats_due: false,
             events_counted: 0,
         }
     }
@@ -166,13 +162,8 @@ impl WatchHub {
                 this.after(Ok(()), ctx);
             });
         }
-        if !self.stats_due {
-            self.stats_due = true;
-            ctx.run_later(STATS_INTERVAL, |this, _| {
-                this.stats_due = false;
-                this.show_stats();
-            });
-        }
+        // At once: a timer would wake this thread twice more.
+        self.show_stats();
     }
 
     /// Lets a stream's next request be read if there is room for its response.

@@ -1,0 +1,88 @@
+//! The watchers of the same keys, in groups that are sent the same.
+//!
+//! Watchers lie scattered in memory, and a look at each would take most of an event's time in the hub. So the hub decides
+//! for the first watcher of a group, and copies the IDs of the others into its response. Groups are made for the first
+//! event after a watcher has come or gone.
+
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::index::Slot;
+use super::{StreamId, Watcher};
+
+/// A watcher in an audience. The watchers of a stream are neighbours, so that they can share a response.
+pub(super) type Listed = (StreamId, Slot);
+
+#[derive(Default, Debug)]
+pub(super) struct Audience {
+    all: BTreeSet<Listed>,
+    groups: OnceCell<Box<[Group]>>,
+}
+
+/// Watchers of a stream that want the same changes in the same form.
+#[derive(Clone, Debug)]
+pub(super) struct Group {
+    pub(super) first: Slot,
+    pub(super) others: Option<Arc<Others>>,
+}
+
+/// The watchers of a group behind the first.
+#[derive(Debug)]
+pub(super) struct Others {
+    pub(super) slots: Vec<Slot>,
+    pub(super) ids: Vec<i64>,
+}
+
+impl Group {
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
+        let others = self.others.iter().flat_map(|others| &others.slots);
+        std::iter::once(self.first).chain(others.copied())
+    }
+}
+
+/// Whether two synced watchers of the same keys can share each response from revision `main` on.
+fn are_alike(a: &Watcher, b: &Watcher, main: i64) -> bool {
+    let wishes = |of: &Watcher| (of.stream, of.put, of.delete, of.prev_kv, of.progress_notify);
+    // The fragments for a watcher have to follow one another.
+    wishes(a) == wishes(b) && a.next.max(main) == b.next.max(main) && !a.fragment && !b.fragment
+}
+
+impl Audience {
+    /// Answers whether the watcher is new.
+    pub(super) fn insert(&mut self, watcher: Listed) -> bool {
+        self.groups.take();
+        self.all.insert(watcher)
+    }
+
+    /// Answers whether the watcher was there.
+    pub(super) fn remove(&mut self, watcher: &Listed) -> bool {
+        self.groups.take();
+        self.all.remove(watcher)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
+        self.all.iter().map(|(_, slot)| *slot)
+    }
+
+    /// The groups for revision `main`, which is never lower than in an earlier call. All watchers have to be synced.
+    pub(super) fn groups(&self, watchers: &[Option<Watcher>], main: i64) -> &[Group] {
+        self.groups.get_or_init(|| {
+            let of =
+                |slot: &Slot| watchers[*slot as usize].as_ref().expect("an indexed slot is in use");
+            let group = |slots: &[Slot]| {
+                let (first, rest) = (slots[0], &slots[1..]);
+                let ids = rest.iter().map(|slot| of(slot).id).collect();
+                let others =
+                    (!rest.is_empty()).then(|| Arc::new(Others { slots: rest.into(), ids }));
+                Group { first, others }
+            };
+            let slots: Vec<Slot> = self.slots().collect();
+            slots.chunk_by(|a, b| are_alike(of(a), of(b), main)).map(group).collect()
+        })
+    }
+}
