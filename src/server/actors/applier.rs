@@ -60,7 +60,6 @@ use crate::core::mvcc::compact::Compaction;
 use crate::core::mvcc::saved::Basis;
 use crate::core::quota::Quota;
 use crate::core::types::{Index, Term};
-use crate::core::v2::FETCHED;
 use crate::metrics::Metrics;
 use crate::storage::install::Installer;
 
@@ -250,10 +249,10 @@ impl Applier {
         let mut changes = Vec::new();
         let mut begun = None;
         self.machine.now = shared.moment();
+        let mut fetched = 0;
         for (at, entry) in apply.entries.iter().enumerate() {
-            if at % FETCHED == 0 {
-                let next = apply.entries[at..].iter().take(FETCHED);
-                self.machine.v2.fetch(next.map(|entry| &entry.data[..]));
+            if at == fetched {
+                fetched += self.machine.fetch(&apply.entries[at..]);
             }
             match entry.r#type() {
                 raftpb::EntryType::EntryNormal => failpoint!("beforeApplyOneEntryNormal"),
