@@ -17,7 +17,7 @@ use crate::actors::downgrade::{self, DowngradeWatch};
 use crate::actors::exit::Reason;
 use crate::actors::integrity::{self, Integrity, Peers};
 use crate::actors::monitor::{AlarmOptions, Monitor};
-use crate::actors::raft::Abandon;
+use crate::actors::raft::{Abandon, SaveCommit};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{Arbiters, task};
 use crate::actors::wal::{Close, WalWriter};
@@ -257,6 +257,8 @@ impl Daemon {
         if tokio::time::timeout(request_timeout, saved).await.is_err() {
             tracing::warn!("index was not saved in time; the next start takes longer");
         }
+        // A start does not need it, but tools read the commit index in the log.
+        tokio::time::timeout(request_timeout, self.actors.raft.send(SaveCommit)).await.ok();
         if self.wal.send(Close).await.is_err() {
             tracing::warn!("write-ahead log was closed already");
         }

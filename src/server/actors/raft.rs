@@ -1,7 +1,7 @@
 //! The raft actor: ticks and steps the raft node, and passes on its output.
 //!
 //! in:  `Requests`, `ChangeConf`, `TransferLeader`, `AwaitApplied` from transport, `AsLeader` from actors/lease.rs,
-//!      `Abandon`, `AdvanceTicks` from the daemon, `Step`, `Unreachable`, `SnapshotDone` from the peer network,
+//!      `Abandon`, `AdvanceTicks`, `SaveCommit` from the daemon, `Step`, `Unreachable`, `SnapshotDone` from the peer network,
 //!      `Persisted` from actors/wal.rs, `Applied` and `ConfChanged` from actors/applier.rs; the requests of clients in
 //!      a `ProposalQueue`
 //! out: `Append`, `SyncCommit` to actors/wal.rs, `Apply` to actors/applier.rs, `Send` to the peer network,
@@ -65,7 +65,7 @@ use spacing::Spacing;
 
 pub use messages::{
     Abandon, AdvanceTicks, Allowed, Applied, AsLeader, AwaitApplied, ChangeConf, ConfChanged,
-    GetAppends, GetStatus, Requests, SnapshotDone, Step, TransferLeader, Unreachable,
+    GetAppends, GetStatus, Requests, SaveCommit, SnapshotDone, Step, TransferLeader, Unreachable,
 };
 pub use queue::ProposalQueue;
 pub use relay::Relay;
@@ -89,8 +89,6 @@ const APPLY_BYTES: usize = 16 << 20;
 const ENTRY_BYTES_MIN: usize = 1 << 10;
 /// After so many messages and proposals in them, the node is driven even if the mailbox is not empty.
 const DRIVE_AFTER: usize = 1024;
-/// So soon after an append, a tick expects more entries. They would wait for its write of the commit index, and can carry it.
-const FLOW_GAP: Duration = Duration::from_millis(2);
 
 /// The settings of the actor.
 #[derive(Clone, Copy, Debug)]
@@ -148,8 +146,8 @@ pub struct RaftActor {
     /// A hard state that no `Append` has carried yet. Only its commit index is new, so it waits for the next entries or
     /// for a tick.
     commit_state: Option<raftpb::HardState>,
-    /// When entries last left for the log.
-    appended: Option<Instant>,
+    /// Whether entries have left for the log since the last tick. Then more are likely, which can carry the commit index.
+    entries_flow: bool,
 
     /// The requests to propose in this turn, or when the log has taken what it writes. Those of clients wait in
     /// `Shared::raft.proposals` until then.
@@ -218,7 +216,7 @@ impl RaftActor {
             sending: HashMap::new(),
             offer_due: false,
             commit_state: None,
-            appended: None,
+            entries_flow: false,
             proposals: Vec::new(),
             forwarded: Vec::new(),
             pace: Pace::default(),
@@ -449,7 +447,7 @@ impl RaftActor {
         }
         if !entries.is_empty() {
             self.spacing.left(entries.len());
-            self.appended = Some(Instant::now());
+            self.entries_flow = true;
         }
         // In a cluster, the relay stays empty, and the log need not lock it.
         let relay = self.node.decides_alone().then(|| self.relay.clone());
@@ -577,7 +575,7 @@ impl RaftActor {
         if self.doubted.is_none() {
             self.shared.raft.ticked.store(self.shared.now().0, Ordering::Release);
         }
-        let entries_flow = self.appended.is_some_and(|last| now - last < FLOW_GAP);
+        let entries_flow = std::mem::take(&mut self.entries_flow);
         if self.commit_state.is_some() && self.appends == 0 && !entries_flow && !self.exit.failed()
         {
             self.append(None, None, Vec::new());
@@ -746,6 +744,17 @@ impl Handler<TransferLeader> for RaftActor {
         self.propose_all();
         self.node.transfer_leader(to);
         self.drive_soon(ctx);
+    }
+}
+
+impl Handler<SaveCommit> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, _: SaveCommit, ctx: &mut Self::Context) {
+        self.drive(ctx);
+        if self.commit_state.is_some() {
+            self.wal.do_send(SyncCommit(self.commit_state.take()));
+        }
     }
 }
 

@@ -337,24 +337,28 @@ impl Handler<CommitWaits> for RaftActor {
 }
 
 #[test]
-fn a_tick_writes_the_commit_index_unless_entries_flow() {
-    with_member(async |rig| {
-        rig.found();
-        rig.applied().await;
-        go_on_alone(rig).await;
-        tokio::time::pause();
-        let (_, _answer) = push(rig, 100);
-        rig.raft.do_send(Requests::default());
-        last_index(&rig.raft).await;
-        written(rig).await;
-        last_index(&rig.raft).await;
-        for waits in [true, false] {
+fn the_commit_index_is_written_after_a_tick_without_entries_or_at_a_stop() {
+    for stops in [false, true] {
+        with_member(async |rig| {
+            rig.found();
+            rig.applied().await;
+            go_on_alone(rig).await;
+            tokio::time::pause();
+            let (_, _answer) = push(rig, 100);
+            rig.raft.do_send(Requests::default());
+            last_index(&rig.raft).await;
+            written(rig).await;
+            last_index(&rig.raft).await;
             rig.raft.send(Tick { is_late: false }).await.unwrap();
-            assert_eq!(rig.raft.send(CommitWaits).await.unwrap(), waits);
-            tokio::time::advance(FLOW_GAP).await;
-        }
-        tokio::time::resume();
-    });
+            assert!(rig.raft.send(CommitWaits).await.unwrap());
+            match stops {
+                true => rig.raft.do_send(SaveCommit),
+                false => rig.raft.do_send(Tick { is_late: false }),
+            }
+            assert!(!rig.raft.send(CommitWaits).await.unwrap());
+            tokio::time::resume();
+        });
+    }
 }
 
 /// Ends the actor.

@@ -107,6 +107,11 @@ pub struct TransferLeader(pub MemberId);
 #[rtype(result = "()")]
 pub struct AdvanceTicks(pub usize);
 
+/// Brings the newest commit index to the log before this closes. The answer comes when it is in the log's mailbox.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct SaveCommit;
+
 /// This member stops, and no longer waits for the cluster. Raft and the applier drop all callers, which notice the end
 /// of their channels.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
