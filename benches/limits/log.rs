@@ -14,6 +14,10 @@ const O_DIRECT: i32 = if cfg!(target_arch = "aarch64") { 0o200_000 } else { 0o40
 
 const BLOCK: u64 = 4096;
 
+/// A disk fetches long writes quickest from a huge page.
+const HUGE_PAGE: usize = 2 << 20;
+const MADV_HUGEPAGE: i32 = 14;
+
 /// The longest write, and the length of each write to the engine's file.
 pub const PIECE: u64 = 1 << 20;
 
@@ -29,12 +33,13 @@ const SHORT_MAX: u64 = 256 << 10;
 
 unsafe extern "C" {
     safe fn posix_fallocate(file: i32, from: i64, length: i64) -> i32;
+    fn madvise(from: *const u8, length: usize, advice: i32) -> i32;
 }
 
 /// A file without a name that is written past the page cache.
 struct Uncached {
     file: File,
-    memory: Vec<u8>,
+    blocks: &'static [u8],
 }
 
 impl Uncached {
@@ -44,14 +49,19 @@ impl Uncached {
         let open = |flags| File::options().write(true).custom_flags(flags).open(&path);
         let file = open(O_DIRECT).or_else(|_| open(0))?;
         fs::remove_file(path)?;
-        Ok(Uncached { file, memory: vec![1; (PIECE + BLOCK) as usize] })
+        let memory = vec![0_u8; 2 * HUGE_PAGE].leak();
+        let start = memory.as_ptr().addr().wrapping_neg() % HUGE_PAGE;
+        let blocks = &mut memory[start..][..HUGE_PAGE];
+        // SAFETY: this advice changes no content of the memory.
+        unsafe { madvise(blocks.as_ptr(), HUGE_PAGE, MADV_HUGEPAGE) };
+        blocks.fill(1);
+        Ok(Uncached { file, blocks })
     }
 
     /// Writes the blocks that have the bytes `from..to`.
     fn write(&self, from: u64, to: u64) -> io::Result<()> {
-        let blocks = &self.memory[self.memory.as_ptr().addr().wrapping_neg() % BLOCK as usize..];
         let (from, to) = (from - from % BLOCK, to.next_multiple_of(BLOCK));
-        let piece = |at| self.file.write_all_at(&blocks[..PIECE.min(to - at) as usize], at);
+        let piece = |at| self.file.write_all_at(&self.blocks[..PIECE.min(to - at) as usize], at);
         (from..to).step_by(PIECE as usize).try_for_each(piece)
     }
 

@@ -112,6 +112,11 @@ impl WriteBack {
         self.hurry.get_or_init(AtomicU64::default);
     }
 
+    /// Whether [`WriteBack::hurry`] was called.
+    pub fn is_in_hurry(&self) -> bool {
+        self.hurry.get().is_some()
+    }
+
     /// The file.
     pub fn file(&self) -> &File {
         &self.file
@@ -229,7 +234,7 @@ impl WriteBack {
 
     /// Sends the noted writes in pieces of at most so many bytes.
     fn send_in(&self, most: u64) {
-        if self.hurry.get().is_some() {
+        if self.is_in_hurry() {
             return;
         }
         let _alone = self.sending.lock();

@@ -13,9 +13,9 @@ mod mem;
 mod os;
 mod uncached;
 
+pub use engine_shared::blocks::BLOCK;
 pub use mem::{Fault, MemDisk};
 pub use os::{OsDisk, data_from};
-pub use uncached::BLOCK;
 
 /// How [`Disk::open`] treats an existing file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,7 +113,6 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// `at`, and only zeros behind it. It may get up to 4 KiB of further zeros.
     ///
     /// This may wait for the disk. Only a sync makes the bytes durable all the same.
-    /// A long write without zeros saves a copy if the address of `bytes` and `at` have the same place in a [`BLOCK`].
     ///
     /// # Errors
     /// As [`DiskFile::write_at`].

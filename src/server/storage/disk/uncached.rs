@@ -6,25 +6,15 @@
 //! Such a write covers whole blocks. So it repeats the bytes that its first block already has, and fills its last block with
 //! zeros. The cache writes the same bytes to the disk.
 
-use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use engine_shared::files::write_parts;
+use engine_shared::blocks::{BLOCK, with_blocks};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
-/// Place, length and memory of a write are multiples of this. A disk with longer blocks refuses the write.
-pub const BLOCK: usize = 4096;
-/// The longest write of copied bytes.
+/// The longest write.
 const PIECE_MAX: usize = 2 << 20;
-/// Fewer bytes are always copied.
-const IN_PLACE_MIN: usize = 4 * BLOCK;
-
-thread_local! {
-    /// Holds the blocks of a write, at any address. The number counts the bytes of its last data: zeros follow them.
-    static MEMORY: RefCell<(Vec<u8>, usize)> = const { RefCell::new((Vec::new(), 0)) };
-}
 
 /// What appends know about a file.
 #[derive(Default, Debug)]
@@ -81,17 +71,7 @@ impl Uncached {
         }
         self.switch(file, true)?;
         let end = at + bytes.len() as u64;
-        if zeros == 0 && bytes.len() >= IN_PLACE_MIN && bytes.as_ptr().addr() % BLOCK == before {
-            write_in_place(file, &self.begun, bytes, from)?;
-        } else {
-            write_copy(
-                file,
-                &self.begun,
-                bytes,
-                from,
-                (end + zeros).next_multiple_of(BLOCK as u64),
-            )?;
-        }
+        write_blocks(file, &self.begun, bytes, from, (end + zeros).next_multiple_of(BLOCK as u64))?;
         let kept = (end % BLOCK as u64) as usize;
         if let Some(last) = bytes.len().checked_sub(kept) {
             self.begun.clear();
@@ -104,18 +84,8 @@ impl Uncached {
     }
 }
 
-/// Writes `begun` and `bytes` at `from`, and zeros up to the end of a block. Only the first and the last block are copied.
-fn write_in_place(file: &File, begun: &[u8], bytes: &[u8], from: u64) -> io::Result<()> {
-    let (head, rest) = bytes.split_at(BLOCK - begun.len());
-    // The tail has 1 to `BLOCK` bytes.
-    let (middle, tail) = rest.split_at((rest.len() - 1) / BLOCK * BLOCK);
-    with_blocks(&[begun, head, tail], 2 * BLOCK, |blocks| {
-        write_parts(file, &[&blocks[..BLOCK], middle, &blocks[BLOCK..]], from)
-    })
-}
-
 /// Writes `begun` and `bytes` at `from`, and zeros up to `to`.
-fn write_copy(
+fn write_blocks(
     file: &File,
     mut begun: &[u8],
     mut bytes: &[u8],
@@ -129,23 +99,6 @@ fn write_copy(
         (begun, bytes, from) = (&[], later, from + length as u64);
     }
     Ok(())
-}
-
-/// Gives `write` whole blocks of memory with `length` bytes: `parts`, and zeros.
-fn with_blocks<T>(parts: &[&[u8]], length: usize, write: impl FnOnce(&[u8]) -> T) -> T {
-    MEMORY.with_borrow_mut(|(memory, used)| {
-        if memory.len() < length + BLOCK {
-            (*memory, *used) = (vec![0; length.next_power_of_two() + BLOCK], 0);
-        }
-        let start = memory.as_ptr().addr().wrapping_neg() % BLOCK;
-        let (blocks, mut end) = (&mut memory[start..], 0);
-        for part in parts {
-            blocks[end..][..part.len()].copy_from_slice(part);
-            end += part.len();
-        }
-        blocks[end..end.max(std::mem::replace(used, end))].fill(0);
-        write(&blocks[..length])
-    })
 }
 
 #[cfg(test)]
@@ -199,33 +152,6 @@ mod tests {
                 let mut whole = expected.clone();
                 whole.resize(found.len(), 0);
                 assert!(found == whole, "seed {seed}, step {step}");
-            }
-        }
-    }
-
-    #[test]
-    fn of_bytes_that_lie_as_in_the_file_only_the_ends_are_copied() {
-        let mut random = fastrand::Rng::with_seed(0);
-        let memory: Vec<u8> = (0..2 * IN_PLACE_MIN).map(|_| random.u8(1..)).collect();
-        let memory = &memory[memory.as_ptr().addr().wrapping_neg() % BLOCK..];
-        let places = [1, BLOCK - 1, BLOCK, 0];
-        for (from, to) in places.into_iter().flat_map(|from| places.map(|to| (from, to))) {
-            let (file, mut uncached) =
-                (tempfile::NamedTempFile::new().unwrap(), Uncached::default());
-            let mut append = |from: usize, to: usize| {
-                uncached.append(file.as_file(), &memory[from..to], from as u64, 0).unwrap()
-            };
-            if !append(0, from) {
-                return eprintln!("skipped: the temporary directory has no O_DIRECT");
-            }
-            let to = IN_PLACE_MIN + BLOCK + to;
-            // The second append repeats the last block of the first.
-            for (from, to) in [(from, to), (to, to + 9)] {
-                assert!(append(from, to), "{from} to {to} was refused");
-                assert!(MEMORY.with_borrow(|(_, copied)| *copied <= 2 * BLOCK), "{from} to {to}");
-                let mut expected = memory[..to].to_vec();
-                expected.resize(to.next_multiple_of(BLOCK), 0);
-                assert!(std::fs::read(file.path()).unwrap() == expected, "{from} to {to}");
             }
         }
     }

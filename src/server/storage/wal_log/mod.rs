@@ -13,7 +13,6 @@
 //! After any I/O error the log is poisoned, because the state of the tail is unknown. Each further call returns the
 //! first error. Opening the log again finds everything that was synced.
 
-mod buffer;
 mod prepare;
 mod read;
 #[cfg(test)]
@@ -29,7 +28,6 @@ use failpoint::failpoint;
 use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
-use self::buffer::Buffer;
 use self::prepare::{Preparer, prepare};
 pub use self::read::{Record, Recovered, Torn, dump, has_log, newest, read, read_near};
 use self::read::{clear_tail, open_segments, read_segments, repair};
@@ -120,7 +118,7 @@ pub struct WalLog {
     tail_at: u64,
     /// Up to here the tail is known to be made of written zeros.
     tail_zeroed: u64,
-    buffer: Buffer,
+    buffer: Vec<u8>,
     /// Bytes of the tail that no sync covers.
     unsynced: u64,
     /// The time that the disk has taken for the writes of the next sync.
@@ -231,7 +229,7 @@ impl WalLog {
             encoder,
             tail_at,
             tail_zeroed: 0,
-            buffer: Buffer::default(),
+            buffer: Vec::new(),
             unsynced: 0,
             waited: Duration::ZERO,
             unmatched: 0,
@@ -311,7 +309,7 @@ impl WalLog {
             encoder: Encoder::new(reading.crc),
             tail_at: reading.tail_at,
             tail_zeroed: reading.tail_at,
-            buffer: Buffer::default(),
+            buffer: Vec::new(),
             unsynced: 0,
             waited: Duration::ZERO,
             // Otherwise the first append would ask for zeros for all of them in a single run.
@@ -354,13 +352,9 @@ impl WalLog {
                 entry.index,
                 self.last_index
             );
-            // For a shorter entry, this may cost more than its copy.
-            if entry.data.len() >= BLOCK {
-                self.buffer.align(self.tail_at);
-            }
-            self.encoder.entry(entry, self.buffer.end());
+            self.encoder.entry(entry, &mut self.buffer);
             self.last_index = entry.index;
-            if self.buffer.records().len() >= BUFFER_BYTES {
+            if self.buffer.len() >= BUFFER_BYTES {
                 let outcome = self.flush_for_sync();
                 self.keep(outcome)?;
             }
@@ -369,14 +363,13 @@ impl WalLog {
         if let Some(state) = hard_state.filter(|state| **state != raftpb::HardState::default()) {
             self.sync_needed |= must_sync(&self.hard_state, state, entries.len());
             self.hard_state = *state;
-            self.encoder.hard_state(state, self.buffer.end());
+            self.encoder.hard_state(state, &mut self.buffer);
         }
-        let outcome =
-            if self.tail_at + self.buffer.records().len() as u64 >= self.options.segment_bytes {
-                self.cut()
-            } else {
-                Ok(())
-            };
+        let outcome = if self.tail_at + self.buffer.len() as u64 >= self.options.segment_bytes {
+            self.cut()
+        } else {
+            Ok(())
+        };
         self.keep(outcome)
     }
 
@@ -404,7 +397,7 @@ impl WalLog {
             "a snapshot record has a configuration"
         );
         self.check()?;
-        self.encoder.snapshot(snapshot, self.buffer.end());
+        self.encoder.snapshot(snapshot, &mut self.buffer);
         self.last_index = self.last_index.max(snapshot.index());
         let outcome = self.sync_tail();
         self.keep(outcome)
@@ -421,12 +414,12 @@ impl WalLog {
     pub fn replace(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
         assert!(snapshot.conf_state.is_some(), "a snapshot record has a configuration");
         self.check()?;
-        self.encoder.snapshot(snapshot, self.buffer.end());
+        self.encoder.snapshot(snapshot, &mut self.buffer);
         self.last_index = snapshot.index();
         self.sync_needed = true;
         if self.hard_state.commit < snapshot.index() {
             self.hard_state.commit = snapshot.index();
-            self.encoder.hard_state(&self.hard_state, self.buffer.end());
+            self.encoder.hard_state(&self.hard_state, &mut self.buffer);
         }
         Ok(())
     }
@@ -472,7 +465,7 @@ impl WalLog {
 
     /// Bytes of records appended since the log was opened, with their frames.
     pub fn written_bytes(&self) -> u64 {
-        self.written_bytes + self.buffer.records().len() as u64
+        self.written_bytes + self.buffer.len() as u64
     }
 
     /// The directory.
@@ -496,10 +489,10 @@ impl WalLog {
     }
 
     fn header(&mut self) {
-        self.encoder.crc_record(self.buffer.end());
-        self.encoder.metadata(&self.metadata, self.buffer.end());
+        self.encoder.crc_record(&mut self.buffer);
+        self.encoder.metadata(&self.metadata, &mut self.buffer);
         if self.hard_state != raftpb::HardState::default() {
-            self.encoder.hard_state(&self.hard_state, self.buffer.end());
+            self.encoder.hard_state(&self.hard_state, &mut self.buffer);
         }
     }
 
@@ -508,10 +501,10 @@ impl WalLog {
     /// # Errors
     /// `Io`, as [`WalLog::append`].
     pub fn flush(&mut self) -> Result<(), WalError> {
-        if self.buffer.records().is_empty() {
+        if self.buffer.is_empty() {
             return Ok(());
         }
-        let data_bytes = self.buffer.records().len() as u64;
+        let data_bytes = self.buffer.len() as u64;
         let end = self.tail_at + data_bytes;
         let unsynced = self.unsynced + data_bytes;
         let is_long = unsynced >= LONG_SYNC_BYTES;
@@ -524,9 +517,11 @@ impl WalLog {
             zeros = self.tail_zeroed - end;
         }
         let tail = self.segments.back().expect("a log has a tail");
-        let outcome = self.options.append(&*tail.file, self.buffer.records(), self.tail_at, zeros);
+        let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
         outcome.map_err(FileError::at("write", &tail.path))?;
         self.buffer.clear();
+        // A huge entry must not hold its memory for ever.
+        self.buffer.shrink_to(2 * BUFFER_BYTES);
         self.tail_at = end;
         self.written_bytes += data_bytes;
         self.unsynced = unsynced;
@@ -580,10 +575,10 @@ impl WalLog {
             Some(prepared) => prepared,
             None => prepare(&*self.disk, &self.dir.join("0.tmp"), self.options.segment_bytes)?,
         };
-        debug_assert!(self.buffer.records().is_empty());
+        debug_assert!(self.buffer.is_empty());
         self.header();
-        let header_bytes = self.buffer.records().len() as u64;
-        let write = self.options.append(&*prepared.file, self.buffer.records(), 0, 0);
+        let header_bytes = self.buffer.len() as u64;
+        let write = self.options.append(&*prepared.file, &self.buffer, 0, 0);
         write.map_err(FileError::at("write", &prepared.path))?;
         self.buffer.clear();
         prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;

@@ -739,23 +739,6 @@ fn small_writes_get_their_zeros_in_longer_runs() {
     assert_eq!(runs, [2, 1]);
 }
 
-#[test]
-fn long_entries_wait_in_memory_as_they_will_lie_in_the_file() {
-    let options = WalOptions { segment_bytes: 1 << 20, ..SMALL };
-    let (mem, disk) = mem();
-    let mut log = WalLog::create_with(disk, dir(), &metadata(), options).unwrap();
-    let lengths = [20_000, 100, 100, 20_000, 20_000, 20_000];
-    let entries: Vec<_> = (1..).zip(lengths).map(|(index, bytes)| entry(1, index, bytes)).collect();
-    for group in entries.chunks(2) {
-        log.append(group, None).unwrap();
-        assert_eq!(log.buffer.records().as_ptr().addr() % BLOCK, log.tail_at as usize % BLOCK);
-        log.sync().unwrap();
-    }
-    log.close().unwrap();
-    let (_, recovered) = WalLog::open_with(Arc::new(mem), dir(), options, beginning).unwrap();
-    assert!(recovered.entries == entries);
-}
-
 /// Zeros for all that an earlier process wrote would keep the disk busy while the log waits for it.
 #[test]
 fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
