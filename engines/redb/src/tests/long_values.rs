@@ -86,6 +86,36 @@ fn they_match_a_model_in_old_views_too_and_leave_no_space_taken() {
 }
 
 #[test]
+fn a_flood_goes_past_the_cache_until_a_value_is_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let store = engine.store();
+    let value = |n: u8| Rng::new(n.into()).bytes(values::flood::UNREAD_MIN as usize / 2 + 7);
+    let is_cached = |key: u8, value: &[u8]| {
+        store.commit(&batch(&[key], value), Buffered).unwrap();
+        let waiting = store.values().file.write_back.waiting();
+        engine.commit(&Batch::default(), Durable).unwrap();
+        waiting > 0
+    };
+    let mut direct = File::options();
+    std::os::unix::fs::OpenOptionsExt::custom_flags(&mut direct, libc::O_DIRECT);
+    let is_refused = direct.write(true).open(store.values().file.path()).is_err();
+    assert_eq!([1, 2, 3].map(|n| is_cached(n, &value(n))), [true, true, is_refused]);
+    assert!(is_cached(0, &[9; LENGTH]), "a short write");
+    delete(&engine, &[1], Durable);
+    assert!(is_cached(4, &value(4)), "space that is used again");
+    assert_eq!(is_cached(5, &value(5)), is_refused);
+    assert!(get(&engine, &[5]) == value(5));
+    assert!(is_cached(6, &value(6)), "after a read");
+
+    let copy = killed(dir.path());
+    for engine in [&engine, &open(copy.path())] {
+        assert!((2..=6).all(|n| get(engine, &[n]) == value(n)));
+        assert!(get(engine, &[0])[..] == [9; LENGTH]);
+    }
+}
+
+#[test]
 fn space_is_reused_once_its_removal_is_durable() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());

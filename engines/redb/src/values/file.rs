@@ -13,6 +13,7 @@ use engine_shared::write_back::WriteBack;
 use parking_lot::Mutex;
 
 use super::Pointer;
+use super::flood::Flood;
 use crate::DATA;
 
 const PREFIX: &str = "values-";
@@ -57,7 +58,8 @@ pub(crate) struct ValueFile {
     state: Mutex<State>,
     /// The first damage that a read has found.
     damage: OnceLock<String>,
-    /// Behind `file`, because its handle has to be the last.
+    pub(super) flood: Flood,
+    /// Behind `file` and `flood`, because its handle has to be the last.
     pub(crate) write_back: WriteBack,
     #[cfg(test)]
     pub(crate) faults: crate::disk::faults::Faults,
@@ -97,6 +99,7 @@ impl ValueFile {
         }
         sync_dir(dir)?;
         Ok(ValueFile {
+            flood: Flood::open(&path),
             path,
             file,
             length: AtomicU64::new(length),
@@ -125,9 +128,12 @@ impl ValueFile {
         }
         #[cfg(test)]
         self.faults.check_write().map_err(failed)?;
-        write_parts(&self.file, parts, offset).map_err(failed)?;
         let bytes = parts.iter().map(|part| part.len()).sum();
-        self.write_back.wrote(offset, bytes);
+        // Within the file, the cache may have the pages already, or be reading them ahead.
+        if offset < self.length() || !self.flood.write(offset, parts, bytes).map_err(failed)? {
+            write_parts(&self.file, parts, offset).map_err(failed)?;
+            self.write_back.wrote(offset, bytes);
+        }
         self.length.fetch_max(offset + bytes as u64, Ordering::Release);
         Ok(())
     }
@@ -167,6 +173,7 @@ impl ValueFile {
         if offset.saturating_add(length) > self.length() {
             return Err(damaged("ends behind the file"));
         }
+        self.flood.end();
         let mut value = vec![0; length as usize];
         self.file
             .read_exact_at(&mut value, offset)

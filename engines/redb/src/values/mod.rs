@@ -9,6 +9,7 @@
 //! - The space of a removed value is reused only when the removal is durable, and no view from before it is open.
 
 mod file;
+pub(crate) mod flood;
 mod pointer;
 mod space;
 
@@ -19,6 +20,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use engine_api::{Durability, EngineError};
+use engine_shared::blocks::WRITE_MAX;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
@@ -142,7 +144,13 @@ impl<'e> Edit<'e> {
         }
         let padded = (value.len() as u64).next_multiple_of(SECTOR);
         let offset = self.room.space.take(padded);
-        if offset != self.at.end || self.at.end - self.at.start >= RUN {
+        let waiting = self.at.end - self.at.start;
+        let is_full = match self.values.file.flood.is_on() {
+            // Each write waits for the disk, so there are as few as possible.
+            true => waiting + padded > WRITE_MAX as u64,
+            false => waiting >= RUN,
+        };
+        if offset != self.at.end || is_full {
             self.write_run()?;
             self.at.start = offset;
         }
@@ -195,8 +203,12 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// To be called once the transaction is committed.
-    pub(crate) fn committed(mut self, durability: Durability) {
+    /// To be called once the transaction is committed. `has_readers` is false for a copy or a restore. That nobody reads
+    /// their values yet says nothing about later reads.
+    pub(crate) fn committed(mut self, durability: Durability, has_readers: bool) {
+        if has_readers {
+            self.values.file.flood.added(self.added.iter().map(|pointer| pointer.length).sum());
+        }
         if !self.removed.is_empty() {
             let bytes = self.removed.iter().filter_map(|gone| sectors(gone.offset, gone.length));
             let hold = std::mem::take(&mut *self.values.hold.lock());
