@@ -67,11 +67,6 @@ impl DiskState {
         self.in_use.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the engine works with this file, and is not only being filled.
-    pub(crate) fn has_readers(&self) -> bool {
-        self.in_use.load(Ordering::Relaxed) && !self.write_back.is_in_hurry()
-    }
-
     /// Marks the file as replaced. Only open views still read it, so later writes to it need no sync.
     pub(crate) fn retire(&self) {
         self.retired.store(true, Ordering::Release);

@@ -157,6 +157,7 @@ impl Redb {
         }
         let snapshot = Arc::new(shared.store.snapshot()?);
         shared.snapshot = Some(Arc::clone(&snapshot));
+        shared.store.values().file.flood.expect_reads();
         Ok(snapshot)
     }
 }

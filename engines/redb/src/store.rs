@@ -295,7 +295,7 @@ impl Store {
         };
         committed.map_err(|error| place.commit(error))?;
         written.map_err(|error| place.io("write", error))?;
-        values.committed(durability, self.disk().has_readers());
+        values.committed(durability);
         self.live_bytes.store(live_bytes, Ordering::Release);
         Ok(())
     }

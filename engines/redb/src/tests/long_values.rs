@@ -85,34 +85,73 @@ fn they_match_a_model_in_old_views_too_and_leave_no_space_taken() {
     assert_eq!(open(dir.path()).store().live_bytes(), 0);
 }
 
+/// Two of these begin a flood.
+fn flood_value(n: u8) -> Vec<u8> {
+    Rng::new(n.into()).bytes(values::flood::UNREAD_MIN as usize / 2 + 7)
+}
+
+/// Puts a value for good. Answers whether it has gone through the cache.
+fn put_is_cached(engine: &Redb, key: u8, value: &[u8]) -> bool {
+    let store = engine.store();
+    store.commit(&batch(&[key], value), Buffered).unwrap();
+    let waiting = store.values().file.write_back.waiting();
+    engine.commit(&Batch::default(), Durable).unwrap();
+    waiting > 0
+}
+
+/// Whether this machine writes all values through the cache.
+fn has_no_floods(engine: &Redb) -> bool {
+    let mut direct = File::options();
+    std::os::unix::fs::OpenOptionsExt::custom_flags(&mut direct, libc::O_DIRECT);
+    // SAFETY: the call takes a number alone.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    page != 4096 || direct.write(true).open(engine.store().values().file.path()).is_err()
+}
+
 #[test]
 fn a_flood_goes_past_the_cache_until_a_value_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
-    let store = engine.store();
-    let value = |n: u8| Rng::new(n.into()).bytes(values::flood::UNREAD_MIN as usize / 2 + 7);
-    let is_cached = |key: u8, value: &[u8]| {
-        store.commit(&batch(&[key], value), Buffered).unwrap();
-        let waiting = store.values().file.write_back.waiting();
-        engine.commit(&Batch::default(), Durable).unwrap();
-        waiting > 0
-    };
-    let mut direct = File::options();
-    std::os::unix::fs::OpenOptionsExt::custom_flags(&mut direct, libc::O_DIRECT);
-    let is_refused = direct.write(true).open(store.values().file.path()).is_err();
-    assert_eq!([1, 2, 3].map(|n| is_cached(n, &value(n))), [true, true, is_refused]);
-    assert!(is_cached(0, &[9; LENGTH]), "a short write");
+    drop(engine.view().unwrap());
+    let is_cached = |n: u8| put_is_cached(&engine, n, &flood_value(n));
+    let is_refused = has_no_floods(&engine);
+    assert_eq!([1, 2, 3].map(is_cached), [true, true, is_refused]);
+    assert!(put_is_cached(&engine, 0, &[9; LENGTH]), "a short write");
     delete(&engine, &[1], Durable);
-    assert!(is_cached(4, &value(4)), "space that is used again");
-    assert_eq!(is_cached(5, &value(5)), is_refused);
-    assert!(get(&engine, &[5]) == value(5));
-    assert!(is_cached(6, &value(6)), "after a read");
+    assert!(is_cached(4), "space that is used again");
+    assert_eq!(is_cached(5), is_refused);
+    assert!(get(&engine, &[5]) == flood_value(5));
+    assert!(is_cached(6), "after a read");
 
     let copy = killed(dir.path());
     for engine in [&engine, &open(copy.path())] {
-        assert!((2..=6).all(|n| get(engine, &[n]) == value(n)));
+        assert!((2..=6).all(|n| get(engine, &[n]) == flood_value(n)));
         assert!(get(engine, &[0])[..] == [9; LENGTH]);
     }
+}
+
+/// A member that has received a snapshot reads all its values next.
+#[test]
+fn values_that_fill_an_engine_are_no_flood() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    let is_cached = |n: u8| put_is_cached(&engine, n, &flood_value(n));
+    assert_eq!([1, 2, 3, 4].map(is_cached), [true; 4], "before the first view");
+    engine.reclaim().unwrap();
+    assert_eq!([5, 6, 7].map(is_cached), [true, true, has_no_floods(&engine)], "after a copy");
+}
+
+#[test]
+fn a_value_that_went_past_the_cache_is_durable_only_after_a_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path());
+    drop(engine.view().unwrap());
+    for n in [1, 2] {
+        put(&engine, &[n], &flood_value(n), Durable);
+    }
+    engine.store().values().file.faults.fail_syncs();
+    let error = engine.commit(&batch(&[3], &flood_value(3)), Durable).unwrap_err();
+    assert!(error.to_string().contains("values-0"), "{error}");
 }
 
 #[test]

@@ -58,7 +58,7 @@ pub(crate) struct ValueFile {
     state: Mutex<State>,
     /// The first damage that a read has found.
     damage: OnceLock<String>,
-    pub(super) flood: Flood,
+    pub(crate) flood: Flood,
     /// Behind `file` and `flood`, because its handle has to be the last.
     pub(crate) write_back: WriteBack,
     #[cfg(test)]

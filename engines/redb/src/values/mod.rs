@@ -203,12 +203,9 @@ impl<'e> Edit<'e> {
         Ok(())
     }
 
-    /// To be called once the transaction is committed. `has_readers` is false for a copy or a restore. That nobody reads
-    /// their values yet says nothing about later reads.
-    pub(crate) fn committed(mut self, durability: Durability, has_readers: bool) {
-        if has_readers {
-            self.values.file.flood.added(self.added.iter().map(|pointer| pointer.length).sum());
-        }
+    /// To be called once the transaction is committed.
+    pub(crate) fn committed(mut self, durability: Durability) {
+        self.values.file.flood.added(self.added.iter().map(|pointer| pointer.length).sum());
         if !self.removed.is_empty() {
             let bytes = self.removed.iter().filter_map(|gone| sectors(gone.offset, gone.length));
             let hold = std::mem::take(&mut *self.values.hold.lock());
