@@ -93,6 +93,8 @@ struct Timed {
     remaining: i64,
     /// Whether a checkpoint was handed out since then. It may get lost.
     noted: bool,
+    /// Whether other members may know of a checkpoint that this member has forgotten.
+    is_unsure: bool,
     expiry: Uptime,
     /// Never later than `expiry`, except while a revoke is under way: then when to ask again.
     alarm: Uptime,
@@ -102,7 +104,15 @@ struct Timed {
 impl Timed {
     fn new(ttl: i64, remaining: i64) -> Self {
         let never = Uptime(u64::MAX);
-        Timed { ttl, remaining, noted: false, expiry: never, alarm: never, checkpoint: None }
+        Timed {
+            ttl,
+            remaining,
+            noted: false,
+            is_unsure: false,
+            expiry: never,
+            alarm: never,
+            checkpoint: None,
+        }
     }
 
     /// Seconds that a new leader lets the lease run.
@@ -111,9 +121,13 @@ impl Timed {
     }
 }
 
-/// `now` plus a number of seconds; a negative one counts as 0.
+/// The milliseconds of so many seconds; a negative number counts as 0.
+fn millis(seconds: i64) -> u64 {
+    u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
+}
+
 fn plus_seconds(now: Uptime, seconds: i64) -> Uptime {
-    now.plus_ms(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
+    now.plus_ms(millis(seconds))
 }
 
 impl Lessor {
@@ -156,6 +170,7 @@ impl Lessor {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.remaining = remaining;
             lease.noted = false;
+            lease.is_unsure = false;
             let withdrawn = remaining > 0 && lease.checkpoint == WITHDRAWN;
             if self.primary && !withdrawn {
                 self.schedule_checkpoint(id, now);
@@ -166,10 +181,17 @@ impl Lessor {
 
     /// Takes over the leases of a snapshot, which has replaced the table: `(id, ttl, remaining)` of each. A leader
     /// receives no snapshot, so this also ends any leadership.
+    ///
+    /// Below the cluster version 3.6, a stored table lacks the checkpoints that other members still have in memory. As the
+    /// next leader, one of them would end a lease early that was renewed here. So the first renewal withdraws them.
     pub fn restored(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
         self.demote();
-        self.leases =
-            leases.into_iter().map(|(id, ttl, left)| (id, Timed::new(ttl, left))).collect();
+        let interval_ms = self.options.checkpoint_interval_ms;
+        let restore = |(id, ttl, remaining)| {
+            let is_unsure = interval_ms.is_some_and(|interval_ms| millis(ttl) > interval_ms);
+            (id, Timed { is_unsure, ..Timed::new(ttl, remaining) })
+        };
+        self.leases = leases.into_iter().map(restore).collect();
     }
 
     /// Restarts the full TTL of a lease. Called for each keep-alive.
@@ -181,7 +203,7 @@ impl Lessor {
         if lease.expiry <= now {
             return Renewal::Expired;
         }
-        if lease.remaining > 0 || lease.noted {
+        if lease.remaining > 0 || lease.noted || lease.is_unsure {
             lease.checkpoint = WITHDRAWN;
             return Renewal::Checkpointed;
         }
@@ -354,8 +376,7 @@ impl Lessor {
         let Some(interval_ms) = self.options.checkpoint_interval_ms else { return };
         let lease = self.leases.get_mut(&id).expect("scheduled when present");
         lease.checkpoint = None;
-        let to_run_ms = u64::try_from(lease.run_seconds()).unwrap_or(0).saturating_mul(1000);
-        if to_run_ms > interval_ms {
+        if millis(lease.run_seconds()) > interval_ms {
             self.set_checkpoint(id, now.plus_ms(interval_ms));
         }
     }

@@ -368,6 +368,23 @@ fn a_lost_checkpoint_does_not_shorten_a_later_term() {
     assert_eq!(lessor.renew(id, at(400)), Renewal::Renewed { ttl: 310 });
 }
 
+/// Another member may still have a checkpoint in memory that the restored table lacks.
+#[test]
+fn the_first_renewal_after_a_restart_withdraws_forgotten_checkpoints() {
+    let (long, short) = (LeaseId(1), LeaseId(2));
+    for (checkpoint_interval_ms, first) in
+        [(Some(300_000), Renewal::Checkpointed), (None, Renewal::Renewed { ttl: 310 })]
+    {
+        let mut lessor = Lessor::new(LessorOptions { checkpoint_interval_ms, ..<_>::default() });
+        lessor.restored([(long, 310, 0), (short, 300, 0)]);
+        lessor.promote(at(0), 1000);
+        assert_eq!(lessor.renew(short, at(1)), Renewal::Renewed { ttl: 300 }, "it never had one");
+        assert_eq!(lessor.renew(long, at(1)), first);
+        lessor.checkpointed(long, 0, at(2));
+        assert_eq!(lessor.renew(long, at(2)), Renewal::Renewed { ttl: 310 });
+    }
+}
+
 #[test]
 fn every_new_leader_goes_on_with_the_checkpoints() {
     let options = LessorOptions { checkpoint_interval_ms: Some(300_000), ..Default::default() };
