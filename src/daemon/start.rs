@@ -15,12 +15,14 @@ use super::{directory, memory, report};
 use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, Peers};
 use crate::actors::peers;
+use crate::actors::raft::Waits;
 use crate::actors::shared::{self, Published, Shared};
 use crate::actors::spawn::{Arbiters, Seat};
 use crate::assembly::{self, Found, Ground, Parts, PeerLinks, Started};
 use crate::bootstrap::{self, Birth, BootstrapError, Plan, discover};
 use crate::config::{Config, ConfigError, Gate, Url, url};
 use crate::core::membership::server_version;
+use crate::core::mvcc::schedule::CHANGES_MIN;
 use crate::core::types::{Index, MemberId};
 use crate::engines;
 use crate::logging::with_causes;
@@ -110,6 +112,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         },
         dialer: dialer.clone(),
         tokens,
+        waits: Waits::of_this_thread,
+        index_changes: CHANGES_MIN,
     };
     let Started { access, actors, wal } =
         assembly::start(&config, ground, found, node, parts, &mut arbiters);

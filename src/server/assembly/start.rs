@@ -16,7 +16,7 @@ use crate::actors::raft::{self, RaftActor, Waits};
 use crate::actors::read_ahead::read_ahead;
 use crate::actors::shared::Shared;
 use crate::actors::snapshot::{self, Snapshotter};
-use crate::actors::spawn::{self, Seat, Thread, Threads, task};
+use crate::actors::spawn::{Seat, Thread, Threads, task};
 use crate::actors::wal::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::config::{Config, Gate, Retention};
@@ -24,7 +24,6 @@ use crate::core::apply::Machine;
 use crate::core::autocompact::{self, AutoCompaction};
 use crate::core::lease::LessorOptions;
 use crate::core::mvcc::saved::Basis;
-use crate::core::mvcc::schedule::CHANGES_MIN;
 use crate::core::raft::Node;
 use crate::core::types::Index;
 use crate::core::watch::{Hub, HubOptions};
@@ -60,6 +59,10 @@ pub struct Parts {
     pub peers: PeerLinks,
     pub dialer: Dialer,
     pub tokens: Arc<Tokens>,
+    /// Tells how long raft's thread waits for a processor. It is called on that thread.
+    pub waits: fn() -> Waits,
+    /// The index is saved when a start without it would read so many changes.
+    pub index_changes: u64,
 }
 
 pub struct Started {
@@ -87,14 +90,14 @@ pub fn start(
 
     let Ground { disk, snapshots, installer, .. } = ground;
     let Found { log, recovered, machine, unfinished, saved_index, .. } = found;
-    let Parts { shared, exit, peers, tokens, .. } = parts;
+    let Parts { shared, exit, peers, tokens, waits, index_changes, .. } = parts;
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
     let read_ahead = saved_index.is_some().then(|| read_ahead(shared.clone()));
-    let build = Build { config, shared, exit, to, start, persistent, saved_index };
+    let build = Build { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
-    seats.raft.start_in(&*peers.thread, build.raft(node, peers.send));
+    seats.raft.start_in(&*peers.thread, build.raft(node, peers.send, waits));
     seats.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
     seats.committer.start_in(&*threads.thread("committer"), build.committer());
     let applier = build.applier(machine, installer, peers.members, tokens);
@@ -213,6 +216,7 @@ struct Build<'a> {
     /// Whether the engine outlives the process.
     persistent: bool,
     saved_index: Option<Basis>,
+    index_changes: u64,
 }
 
 impl Build<'_> {
@@ -220,6 +224,7 @@ impl Build<'_> {
         &self,
         node: Node,
         peers: Recipient<peers::Send>,
+        waits: fn() -> Waits,
     ) -> impl FnOnce() -> RaftActor + Send + use<> {
         let links = raft::Links {
             shared: self.shared.clone(),
@@ -234,14 +239,7 @@ impl Build<'_> {
             catch_up_entries: self.config.raft.snapshot_catchup_entries,
             count_appends: self.config.listen.v2,
         };
-        move || {
-            let actor = RaftActor::new(node, links, options);
-            // This runs on the actor's thread. A simulated life must not depend on the machine.
-            match spawn::blocks_here() {
-                true => actor,
-                false => actor.watching(Waits::of_this_thread()),
-            }
-        }
+        move || RaftActor::new(node, links, options).watching(waits())
     }
 
     fn wal(&self, log: WalLog, received: SnapDir) -> impl FnOnce() -> WalWriter + Send + use<> {
@@ -291,7 +289,7 @@ impl Build<'_> {
             snapshot_bytes: if self.persistent { SNAPSHOT_BYTES } else { usize::MAX },
             snapshot_index: self.start,
             warning_apply: observe.warning_apply_duration,
-            index_changes: CHANGES_MIN,
+            index_changes: self.index_changes,
             saved_index: self.saved_index,
         };
         move || Applier::new(machine, links, options)

@@ -1,5 +1,6 @@
 //! Clients: each makes a call after the other, or watches, and records the answers.
 
+pub mod crowd;
 mod ranges;
 
 use std::rc::Rc;
@@ -115,20 +116,25 @@ impl Client {
     /// Calls until `end`.
     pub async fn run(mut self, end: Instant) {
         while Instant::now() < end {
-            match self.random.u32(0..100) {
-                0..30 => self.put().await,
-                30..45 => self.range(true).await,
-                45..52 => self.range(false).await,
-                52..67 => self.swap().await,
-                67..75 => self.delete().await,
-                75..80 => self.transaction().await,
-                80..84 => self.compact().await,
-                84..88 => self.grant().await,
-                88..97 => self.keep_alive().await,
-                _ => self.revoke().await,
-            }
+            self.call().await;
             let pause = self.random.u64(0..60);
             tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
+    }
+
+    /// Makes a random call.
+    async fn call(&mut self) {
+        match self.random.u32(0..100) {
+            0..30 => self.put().await,
+            30..45 => self.range(true).await,
+            45..52 => self.range(false).await,
+            52..67 => self.swap().await,
+            67..75 => self.delete().await,
+            75..80 => self.transaction().await,
+            80..84 => self.compact().await,
+            84..88 => self.grant().await,
+            88..97 => self.keep_alive().await,
+            _ => self.revoke().await,
         }
     }
 

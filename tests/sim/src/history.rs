@@ -10,6 +10,7 @@ use std::hash::{Hash, Hasher};
 use bytes::Bytes;
 use quorate::actors::shared::{Published, Shared, SharedHistory};
 use quorate::core::event::{EventKind, History as _};
+use quorate::core::storage_version::FIRST_NAMED;
 use quorate::core::types::LeaseId;
 use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
@@ -71,6 +72,8 @@ pub struct History {
     newest: i64,
     applied: u64,
     leases: BTreeMap<i64, Lease>,
+    /// Leases from before the cluster version 3.6. As in etcd, a restart forgets their checkpoints of that time.
+    early_leases: BTreeSet<LeaseId>,
     /// The voters that were seen last.
     voters: Vec<u64>,
     /// Members that have been learners.
@@ -112,6 +115,9 @@ impl History {
             return Err(format!("entry {applied} is applied, and {committed} the last committed"));
         }
         self.compare_changes(shared, now, seen.revision)?;
+        if applied > self.applied && now.members.cluster_version < Some(FIRST_NAMED) {
+            self.early_leases.extend(now.leases.iter().map(|(id, _)| id));
+        }
         if applied > seen.applied && applied.is_multiple_of(STATE_EVERY) {
             self.compare_state(shared, now)?;
         }
@@ -178,7 +184,10 @@ impl History {
         let leases: Vec<_> = now
             .leases
             .iter()
-            .map(|(id, lease)| (id.0, lease.ttl, lease.remaining, lease.keys().collect::<Vec<_>>()))
+            .map(|(id, lease)| {
+                let remaining = (!self.early_leases.contains(&id)).then_some(lease.remaining);
+                (id.0, lease.ttl, remaining, lease.keys().collect::<Vec<_>>())
+            })
             .collect();
         let members: Vec<_> = now.members.members().collect();
         let removed: Vec<_> = now.members.removed().collect();

@@ -21,6 +21,7 @@ use quorate::actors::exit::{Exit, Reason};
 use quorate::actors::integrity::{self, Integrity, Peers};
 use quorate::actors::monitor::{AlarmOptions, Monitor};
 use quorate::actors::peers::MAILBOX;
+use quorate::actors::raft::Waits;
 use quorate::actors::shared::{Published, Shared};
 use quorate::actors::spawn::{Seat, Thread, Threads};
 use quorate::assembly::{self, Ground, Parts, PeerLinks, Started};
@@ -52,6 +53,9 @@ use crate::engine::{Shelf, shared};
 use crate::history::Seen;
 use crate::network::{Network, Wire, accept};
 use crate::scenario::age;
+
+/// The index is saved after so few changes that a short life has starts with it and without it.
+const INDEX_CHANGES: u64 = 20;
 
 /// Whether a thread has work.
 #[derive(Default)]
@@ -174,6 +178,8 @@ pub struct Process {
     /// The state that was looked at last.
     pub looked_at: RefCell<Option<Arc<Published>>>,
     pub seen: Cell<Seen>,
+    /// Whether its start has used a saved index.
+    pub has_resumed: bool,
 }
 
 impl Process {
@@ -206,6 +212,8 @@ pub struct Machine {
     calendar: Calendar,
     /// Whether the machine has no battery for its clock, which then shows the same date at each start.
     pub forgets_date: bool,
+    /// Whether its threads wait long for a processor. The leader then leaves time between large groups of requests.
+    pub is_busy: bool,
 }
 
 /// The URL at which other members reach the machine's member.
@@ -243,6 +251,7 @@ impl Machine {
             removed: false,
             calendar: Calendar::today(),
             forgets_date: false,
+            is_busy: false,
         }
     }
 
@@ -250,6 +259,7 @@ impl Machine {
     pub fn heir(&self, name: &str, members: &[String]) -> Machine {
         let mut heir = Machine::new(name, members, true);
         heir.config.gates = self.config.gates;
+        heir.is_busy = self.is_busy;
         heir
     }
 
@@ -374,7 +384,13 @@ impl Machine {
             peers,
             dialer: dialer.clone(),
             tokens,
+            waits: match self.is_busy {
+                true => || Waits::steady(Duration::from_millis(1)),
+                false => Waits::default,
+            },
+            index_changes: INDEX_CHANGES,
         };
+        let has_resumed = found.saved_index.is_some();
         let log_end = Index(found.recovered.last_index);
         let snapshots = ground.snapshots.clone();
         let Started { access, actors, .. } =
@@ -404,6 +420,7 @@ impl Machine {
             exits: RefCell::new(exits),
             looked_at: RefCell::new(None),
             seen: Cell::default(),
+            has_resumed,
         }));
         Ok(())
     }

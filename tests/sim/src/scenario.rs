@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
 use tokio::time::Instant;
 
-use crate::client::{Client, RANGES, SUPERVISOR, watch};
+use crate::client::{Client, RANGES, SUPERVISOR, crowd, watch};
 use crate::machine::Machine;
 use crate::network::Weather;
 use crate::report::{Report, Violation};
@@ -36,6 +36,7 @@ const DURABLE_WITHIN: Duration = Duration::from_secs(11);
 const STEPS: &[&str] = &[
     "alarm lifted by hand",
     "compaction",
+    "crowd served",
     "delete",
     "downgrade cancelled",
     "downgrade enabled",
@@ -96,7 +97,12 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         if let Some(on) = gates {
             machines.iter_mut().for_each(|machine| machine.set_gates(on));
         }
+        let busy = random.bool();
+        machines.iter_mut().for_each(|machine| machine.is_busy = busy);
         let world = World::new(machines, seed);
+        if busy {
+            world.count("processors busy");
+        }
         if let Some(on) = gates {
             world.count(if on { "all feature gates on" } else { "all feature gates off" });
         }
@@ -158,6 +164,8 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
     let clients: Vec<_> = (0..random.usize(2..6))
         .map(|name| tokio::task::spawn_local(Client::new(&world, name).run(end)))
         .collect();
+    let crowd = (!peace && random.u32(0..4) == 0)
+        .then(|| tokio::task::spawn_local(crowd::rush(world.clone(), end)));
     let until = Rc::new(Cell::new(i64::MAX));
     let watchers: Vec<_> = (0..random.usize(1..4))
         .map(|_| tokio::task::spawn_local(watch(world.clone(), random.fork(), until.clone())))
@@ -170,7 +178,7 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
         faults(&world, &mut random, end).await;
     }
     world.strikes_at.set(None);
-    for client in clients.into_iter().chain(ranges) {
+    for client in clients.into_iter().chain(ranges).chain(crowd) {
         client.await.ok();
     }
     if let Some(keeper) = keeper {

@@ -251,6 +251,9 @@ impl World {
         let mut machine = std::mem::replace(&mut self.machines.borrow_mut()[at], placeholder);
         let seed = self.random.borrow_mut().u64(..);
         let started = machine.start(&self.network, seed).await;
+        if machine.process.as_ref().is_some_and(|process| process.has_resumed) {
+            self.count("start from a saved index");
+        }
         self.machines.borrow_mut()[at] = machine;
         started
     }

@@ -10,18 +10,25 @@ pub struct Waits {
     counts: Option<File>,
     /// The nanoseconds of all waits, and their number, at the last look.
     seen: (u64, u64),
+    /// The length of each wait if there are no `counts`.
+    steady: Duration,
 }
 
 impl Waits {
     /// The waits of the thread that calls this.
     pub fn of_this_thread() -> Self {
-        Waits { counts: File::open("/proc/thread-self/schedstat").ok(), seen: (0, 0) }
+        Waits { counts: File::open("/proc/thread-self/schedstat").ok(), ..Waits::default() }
+    }
+
+    /// Waits that always take so long. A simulated life must not depend on the machine.
+    pub fn steady(steady: Duration) -> Self {
+        Waits { steady, ..Waits::default() }
     }
 
     /// The average of the waits since the last look.
     pub(super) fn look(&mut self) -> Duration {
         let mut text = [0; 80];
-        let Some(counts) = &self.counts else { return Duration::ZERO };
+        let Some(counts) = &self.counts else { return self.steady };
         let Ok(length) = counts.read_at(&mut text, 0) else { return Duration::ZERO };
         let Some(now) = parse(&text[..length]) else { return Duration::ZERO };
         let before = std::mem::replace(&mut self.seen, now);
@@ -43,7 +50,7 @@ mod tests {
     #[test]
     fn waits_are_an_average_since_the_last_look() {
         let file = tempfile::tempfile().unwrap();
-        let mut waits = Waits { counts: Some(file.try_clone().unwrap()), seen: (0, 0) };
+        let mut waits = Waits { counts: Some(file.try_clone().unwrap()), ..Waits::default() };
         assert_eq!(waits.look(), Duration::ZERO, "an empty file");
         for (line, average) in [("9 3000 3\n", 1000), ("9 3000 3\n", 0), ("9 8000 5\n", 2500)] {
             file.set_len(0).unwrap();
@@ -51,6 +58,7 @@ mod tests {
             assert_eq!(waits.look(), Duration::from_nanos(average), "{line}");
         }
         assert_eq!(Waits::default().look(), Duration::ZERO);
+        assert_eq!(Waits::steady(Duration::MAX).look(), Duration::MAX);
     }
 
     #[test]
