@@ -1,7 +1,9 @@
 //! Clients that break a member's limits: pings without end, floods, silence, messages that are too deep or too large.
 //! The tests use raw sockets where a well-behaved client would not send such bytes, and h2 where its answer matters.
 
+use crate::process::wait_for;
 use crate::raw;
+use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -338,12 +340,69 @@ fn a_late_physical_compaction_is_refused_and_not_forgotten() {
 }
 
 /// Values of nearly the greatest size: two or three fill a response.
+/// The length of a value that is nearly the longest.
+const GREAT: usize = 1_400_000;
+
 fn put_great_values(server: &Server, count: usize) {
     for n in 0..count {
         let key = format!("great{n:03}");
-        let reply = server.call(PUT, &put(key.as_bytes(), vec![n as u8; 1_400_000]));
+        let reply = server.call(PUT, &put(key.as_bytes(), vec![n as u8; GREAT]));
         assert_eq!(reply.code, 0, "{}", reply.message);
     }
+}
+
+/// A connection on which only the socket holds the member back.
+fn with_wide_windows(server: &Server) -> Raw {
+    let mut raw = Raw::connect(server.addr);
+    let wide = ((1u32 << 30) - 1).to_be_bytes();
+    raw.send(&frame(SETTINGS, 0, 0, &[&[0, 4], &wide[..]].concat()));
+    raw.send(&frame(WINDOW_UPDATE, 0, 0, &wide));
+    raw
+}
+
+/// The responses of a turn leave together. A socket that takes no more must not keep those of others back.
+#[test]
+fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
+    const VALUES: usize = 20;
+    let server = Server::start(QUORATE, &["--transport-threads=1"]);
+    put_great_values(&server, VALUES);
+    // Ranges go past the HTTP library, and the snapshot through it. Each kind has more bytes than sockets hold.
+    let mut slow = with_wide_windows(&server);
+    slow.send(&head(1, "/etcdserverpb.Maintenance/Snapshot"));
+    slow.send(&message(1, &pb::SnapshotRequest {}, true));
+    slow.wait("the start of the snapshot", |frame| frame.kind == DATA);
+    let stream_of = |n: usize| 3 + 2 * n as u32;
+    for n in 0..VALUES {
+        let range = pb::RangeRequest { key: format!("great{n:03}").into(), ..Default::default() };
+        slow.send(&[head(stream_of(n), RANGE), message(stream_of(n), &range, true)].concat());
+    }
+    for _ in 0..10 {
+        server.assert_serves();
+    }
+
+    let (mut bodies, mut open) = (HashMap::<u32, Vec<u8>>::new(), VALUES + 1);
+    while open > 0 {
+        let frame = slow.wait("all responses", |frame| matches!(frame.kind, DATA | HEADERS));
+        open -= usize::from(frame.flags & END_STREAM != 0);
+        if frame.kind == DATA {
+            bodies.entry(frame.stream).or_default().extend(frame.payload);
+        }
+    }
+    for n in 0..VALUES {
+        let found = pb::RangeResponse::decode(&bodies[&stream_of(n)][5..]).expect("it decodes");
+        assert!(found.kvs[0].parse().expect("a pair").value == vec![n as u8; GREAT], "value {n}");
+    }
+}
+
+#[test]
+fn a_watch_stream_counts_before_its_first_request() {
+    let server = Server::start(QUORATE, &[]);
+    let mut raw = Raw::connect(server.addr);
+    raw.send(&head(1, WATCH));
+    wait_for("the stream in the metrics", || {
+        let streams = server.metric("etcd_debugging_mvcc_watch_stream_total");
+        (streams == 1.0).then_some(()).ok_or(format!("{streams} streams"))
+    });
 }
 
 #[test]
@@ -368,12 +427,7 @@ fn clients_that_do_not_read_hold_up_nobody() {
     assert!(started.elapsed() < Duration::from_secs(20), "others wait");
 
     // Another client reads its watch from the beginning. No event is missing, and the watch does not stall.
-    let mut reader = Raw::connect(server.addr);
-    let wide = ((1u32 << 30) - 1).to_be_bytes();
-    let mut window = vec![0, 4];
-    window.extend(wide);
-    reader.send(&frame(SETTINGS, 0, 0, &window));
-    reader.send(&frame(WINDOW_UPDATE, 0, 0, &wide));
+    let mut reader = with_wide_windows(&server);
     reader.send(&head(1, WATCH));
     reader.send(&message(1, &watch_all(1), false));
     let (mut bytes, mut seen) = (Vec::new(), 0);

@@ -230,6 +230,7 @@ impl Handler<Open> for WatchHub {
         }
         self.hub.open(open.stream, self.shared.now());
         self.streams.insert(open.stream, Stream { responses: open.responses, reader: None });
+        self.show_stats();
     }
 }
 
