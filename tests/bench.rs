@@ -1,7 +1,9 @@
 //! `quorate bench` against a real etcd: the report has to agree with the content of the server.
 
 use crate::etcd::command;
+use crate::pki::{Authority, Leaf};
 use crate::ports;
+use crate::process::Setup;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -487,6 +489,25 @@ fn no_server_is_a_clear_error() {
         other.err
     );
     server.join().unwrap();
+}
+
+#[test]
+fn a_load_runs_over_tls_if_the_server_is_trusted() {
+    let (mut setup, authority) = (Setup::new(&[]), Authority::new("root"));
+    let files = authority.issue(&Leaf::default()).write(setup.temp.path(), "member");
+    let roots = setup.temp.path().join("roots.pem");
+    std::fs::write(&roots, &authority.pem).unwrap();
+    let url = format!("https://{}", setup.client);
+    setup.listen = Some(url.clone());
+    setup.args.push(format!("--cert-file={}", files.cert.display()));
+    setup.args.push(format!("--key-file={}", files.key.display()));
+    let _member = setup.start();
+    let load = format!("put --total 50 --clients 4 --conns 2 --json --endpoints {url}");
+    let trusting = run(&format!("{load} --cacert {}", roots.display()));
+    assert_eq!((trusting.code, &trusting.err[..]), (0, ""));
+    check_kind(&trusting.json()["servers"][0]["kinds"][0], "put", 50);
+    let doubting = run(&load);
+    assert!(doubting.code == 1 && doubting.err.contains("certificate"), "{}", doubting.err);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod defragment;
 mod full;
+mod index;
 mod limits;
 mod pages;
 mod signals;

@@ -49,7 +49,7 @@ fn a_signal_drains_and_the_next_start_replays_nothing() {
         let daemon = setup.start();
         let found = daemon.logged("restarting local member").unwrap();
         assert_eq!(found["applied-index"], on_disk["applied-index"], "{found}");
-        assert!(found["commit-index"].as_u64() <= found["applied-index"].as_u64(), "{found}");
+        assert_eq!(found["commit-index"], found["applied-index"], "{found}");
         assert_eq!(found["revision"], 1 + 10 * (n + 1), "{found}");
         daemon.stop();
     }

@@ -152,6 +152,21 @@ mod tests {
     }
 
     #[test]
+    fn a_thread_gets_a_single_message_with_all_its_answers() {
+        let (sender, mut deliveries) = mpsc::unbounded_channel();
+        let (inboxes, mut answers) = (Inboxes(vec![sender].into()), Answers::default());
+        let (callers, mut waiting): (Vec<_>, Vec<_>) = waiters(Inbox(0), 3).into_iter().unzip();
+        for caller in callers {
+            answers.add(caller, 1);
+        }
+        answers.send(&inboxes);
+        assert_eq!(deliveries.len(), 1);
+        assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()), "woken from here");
+        deliveries.try_recv().unwrap()();
+        assert!(waiting.iter_mut().all(|answer| answer.try_recv() == Ok(1)));
+    }
+
+    #[test]
     fn callers_of_a_thread_that_has_ended_get_no_answer() {
         let inboxes = Inboxes::default();
         let inbox = actix::System::new().block_on(async { inboxes.open() });

@@ -18,12 +18,15 @@ const SLICE_BYTES: usize = 4 << 20;
 
 /// Reads all records once. Half of the time, it does nothing.
 pub async fn read_ahead(shared: Arc<Shared>) {
-    let mut next = Some(Vec::new());
+    let (mut next, mut records) = (Some(Vec::new()), 0);
     while let Some(from) = next {
         let started = Instant::now();
         let shared = shared.clone();
         next = match blocking(move || read_slice(&shared, &from)).await {
-            Ok(Ok(next)) => next,
+            Ok(Ok((count, next))) => {
+                records += count;
+                next
+            }
             // A request that needs the damaged record fails too, and then the member stops.
             Ok(Err(error)) => return tracing::warn!(%error, "stopped reading the engine ahead"),
             // The member is stopping.
@@ -31,19 +34,20 @@ pub async fn read_ahead(shared: Arc<Shared>) {
         };
         tokio::time::sleep(started.elapsed()).await;
     }
-    tracing::debug!("read the engine ahead");
+    tracing::debug!(records, "read the engine ahead");
 }
 
-/// Reads records after the key `from`. Answers the last key if there are more records.
-fn read_slice(shared: &Shared, from: &[u8]) -> Result<Option<Vec<u8>>, EngineError> {
+/// Reads records after the key `from`. Answers their number, and the last key if there are more records.
+fn read_slice(shared: &Shared, from: &[u8]) -> Result<(u64, Option<Vec<u8>>), EngineError> {
     let engine = shared.published.load().engine.clone();
     let _turn = ONE_AT_A_TIME.lock();
-    let (mut bytes, mut last) = (0, None);
+    let (mut count, mut bytes, mut last) = (0, 0, None);
     engine.view()?.scan(
         Table::Key,
         Bound::Excluded(from),
         Bound::Unbounded,
         &mut |key, value| {
+            count += 1;
             bytes += key.len() + value.len();
             if bytes < SLICE_BYTES {
                 return ControlFlow::Continue(());
@@ -52,5 +56,5 @@ fn read_slice(shared: &Shared, from: &[u8]) -> Result<Option<Vec<u8>>, EngineErr
             ControlFlow::Break(())
         },
     )?;
-    Ok(last)
+    Ok((count, last))
 }
