@@ -339,10 +339,10 @@ fn a_late_physical_compaction_is_refused_and_not_forgotten() {
     assert_eq!((reply.code, &reply.message[..]), (11, compacted));
 }
 
-/// Values of nearly the greatest size: two or three fill a response.
 /// The length of a value that is nearly the longest.
 const GREAT: usize = 1_400_000;
 
+/// Values of nearly the greatest size: two or three fill a response.
 fn put_great_values(server: &Server, count: usize) {
     for n in 0..count {
         let key = format!("great{n:03}");

@@ -36,12 +36,16 @@ fn a_start_reads_the_changes_after_the_saved_index_and_then_all_records_ahead() 
         let client = daemon.client();
         put_keys(&client, CHANGES_MIN - LATER..CHANGES_MIN + LATER).await;
         client.delete("key000007").await.unwrap();
+        // This makes the engine durable. Otherwise the changes would come back from the log.
+        client.maintenance.clone().hash(pb::HashRequest {}).await.unwrap();
         client.hash_kv(0).await.unwrap()
     });
     daemon.kill();
 
     let mut daemon = setup.start();
-    daemon.wait_logged("read the engine ahead");
+    let found = daemon.logged("restarting local member").unwrap();
+    assert_eq!(found["revision"], before.hash_revision, "the engine has all changes");
+    assert_eq!(daemon.wait_logged("read the engine ahead")["records"], CHANGES_MIN + 2 * LATER + 1);
     runtime().block_on(async {
         let client = daemon.client();
         assert_eq!(client.count().await.unwrap() as u64, CHANGES_MIN + LATER - 1);
