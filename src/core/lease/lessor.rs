@@ -184,6 +184,7 @@ impl Lessor {
     ///
     /// Below the cluster version 3.6, a stored table lacks the checkpoints that other members still have in memory. As the
     /// next leader, one of them would end a lease early that was renewed here. So the first renewal withdraws them.
+    /// It does so at any version, because the version may have risen since a checkpoint.
     pub fn restored(&mut self, leases: impl IntoIterator<Item = (LeaseId, i64, i64)>) {
         self.demote();
         let interval_ms = self.options.checkpoint_interval_ms;
