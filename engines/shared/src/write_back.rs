@@ -113,7 +113,7 @@ impl WriteBack {
     }
 
     /// Whether [`WriteBack::hurry`] was called.
-    pub fn is_in_hurry(&self) -> bool {
+    fn is_in_hurry(&self) -> bool {
         self.hurry.get().is_some()
     }
 
