@@ -4,11 +4,11 @@ use quorate::core::mvcc::schedule::CHANGES_MIN;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
-use crate::process::{Client, Setup, runtime};
+use crate::process::{Client, Daemon, Setup, runtime};
 
 const PUTS_A_TXN: u64 = 125;
 
-/// Puts the keys with these numbers. Together, the first keys have more bytes than are read ahead at a time.
+/// Puts the keys with these numbers.
 async fn put_keys(client: &Client, numbers: std::ops::Range<u64>) {
     for first in numbers.step_by(PUTS_A_TXN as usize) {
         let put = |n| {
@@ -22,7 +22,7 @@ async fn put_keys(client: &Client, numbers: std::ops::Range<u64>) {
 }
 
 #[test]
-fn a_start_reads_the_changes_after_the_saved_index_and_then_all_records_ahead() {
+fn a_start_reads_the_changes_after_the_saved_index_and_then_the_engine_ahead() {
     const LATER: u64 = 4 * PUTS_A_TXN;
     let setup = Setup::new(&["--log-level=debug"]);
     let daemon = setup.start();
@@ -31,7 +31,8 @@ fn a_start_reads_the_changes_after_the_saved_index_and_then_all_records_ahead() 
 
     // Only a start that has used the saved index reads ahead.
     let mut daemon = setup.start();
-    assert_eq!(daemon.wait_logged("read the engine ahead")["records"], CHANGES_MIN);
+    let ahead = |daemon: &mut Daemon| daemon.wait_logged("read the engine ahead")["bytes"].as_u64();
+    assert!(ahead(&mut daemon) > Some(CHANGES_MIN * 100));
     let before = runtime().block_on(async {
         let client = daemon.client();
         put_keys(&client, CHANGES_MIN - LATER..CHANGES_MIN + LATER).await;
@@ -45,7 +46,7 @@ fn a_start_reads_the_changes_after_the_saved_index_and_then_all_records_ahead() 
     let mut daemon = setup.start();
     let found = daemon.logged("restarting local member").unwrap();
     assert_eq!(found["revision"], before.hash_revision, "the engine has all changes");
-    assert_eq!(daemon.wait_logged("read the engine ahead")["records"], CHANGES_MIN + 2 * LATER + 1);
+    assert!(ahead(&mut daemon) > Some((CHANGES_MIN + 2 * LATER) * 100));
     runtime().block_on(async {
         let client = daemon.client();
         assert_eq!(client.count().await.unwrap() as u64, CHANGES_MIN + LATER - 1);

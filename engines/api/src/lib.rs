@@ -9,6 +9,7 @@ mod about;
 
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -172,6 +173,12 @@ pub trait Engine: Send + Sync + 'static {
     /// member then buffers no commit.
     fn others_read(&self) -> bool {
         false
+    }
+
+    /// The files from which views read their rows, or directories of such files. A member may open them, bring them into
+    /// the page cache in this order, and close them. So none of them may have a POSIX `fcntl` lock, which would end then.
+    fn row_files(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// A view of everything committed before this call. It blocks no commit; no later commit shows

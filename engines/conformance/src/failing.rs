@@ -1,6 +1,7 @@
 //! An engine that fails when a test tells it to.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, View};
@@ -46,6 +47,10 @@ impl<E: Engine> Engine for Failing<E> {
 
     fn others_read(&self) -> bool {
         self.inner.others_read()
+    }
+
+    fn row_files(&self) -> Vec<PathBuf> {
+        self.inner.row_files()
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {

@@ -1,6 +1,7 @@
 //! Runs two engines side by side, which have to agree.
 
 use std::ops::{Bound, ControlFlow};
+use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -59,6 +60,10 @@ impl<A: Engine, B: Engine> Engine for Mirror<A, B> {
 
     fn others_read(&self) -> bool {
         self.first.others_read() || self.second.others_read()
+    }
+
+    fn row_files(&self) -> Vec<PathBuf> {
+        [self.first.row_files(), self.second.row_files()].concat()
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {

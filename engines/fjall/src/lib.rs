@@ -36,7 +36,7 @@ mod store;
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
@@ -357,6 +357,10 @@ impl Fjall {
 impl Engine for Fjall {
     fn about(&self) -> &'static About {
         &ABOUT
+    }
+
+    fn row_files(&self) -> Vec<PathBuf> {
+        vec![self.shared.dir.join(FJALL).join(TREES)]
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {

@@ -83,6 +83,11 @@ fn batch_ends(journal: &Path) -> Vec<(u64, Option<u64>)> {
 }
 
 #[test]
+fn the_row_files_have_the_rows() {
+    engine_conformance::cases::the_row_files_have_the_rows(open);
+}
+
+#[test]
 fn only_the_owner_may_use_the_files() {
     engine_conformance::cases::only_the_owner_may_use_the_files(open);
 }

@@ -119,7 +119,8 @@ pub const ABOUT: About = About {
             name: READ_AHEAD,
             kind: OptionKind::Flag,
             default: "true",
-            help: "lets the system read neighbouring pages: false suits random reads of a file beyond memory",
+            help: "lets the system read neighbouring pages, and a start the whole file: false suits random reads of a \
+                   file beyond memory",
         },
         RECLAIM_RATE,
     ],
@@ -263,6 +264,10 @@ impl Drop for Lmdb {
 impl Engine for Lmdb {
     fn about(&self) -> &'static About {
         &ABOUT
+    }
+
+    fn row_files(&self) -> Vec<PathBuf> {
+        Vec::from_iter(self.settings.read_ahead.then(|| self.store().path().to_path_buf()))
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {

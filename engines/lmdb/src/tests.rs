@@ -37,6 +37,18 @@ fn data(dir: &Path) -> PathBuf {
 }
 
 #[test]
+fn the_row_files_have_the_rows() {
+    engine_conformance::cases::the_row_files_have_the_rows(open);
+}
+
+#[test]
+fn without_read_ahead_no_file_is_named_to_be_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Lmdb::open(dir.path(), &options(&[(READ_AHEAD, "false")])).unwrap();
+    assert_eq!(engine.row_files(), Vec::<PathBuf>::new());
+}
+
+#[test]
 fn only_the_owner_may_use_the_files() {
     engine_conformance::cases::only_the_owner_may_use_the_files(open);
 }

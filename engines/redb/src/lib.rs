@@ -167,6 +167,10 @@ impl Engine for Redb {
         &ABOUT
     }
 
+    fn row_files(&self) -> Vec<PathBuf> {
+        vec![self.dir.join(DATA), self.store().values().file.path().to_path_buf()]
+    }
+
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         self.poison.check()?;
         Ok(Box::new(self.snapshot()?))

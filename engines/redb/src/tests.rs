@@ -35,6 +35,11 @@ fn error_of(dir: &Path) -> EngineError {
 }
 
 #[test]
+fn the_row_files_have_the_rows() {
+    engine_conformance::cases::the_row_files_have_the_rows(open);
+}
+
+#[test]
 fn only_the_owner_may_use_the_files() {
     engine_conformance::cases::only_the_owner_may_use_the_files(open);
 }

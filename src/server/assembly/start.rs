@@ -94,7 +94,8 @@ pub fn start(
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
-    let read_ahead = saved_index.is_some().then(|| read_ahead(shared.clone()));
+    let read_ahead =
+        saved_index.is_some().then(|| read_ahead(shared.published.load().engine.row_files()));
     let build = Build { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
     seats.raft.start_in(&*peers.thread, build.raft(node, peers.send, waits));

@@ -13,6 +13,7 @@ pub mod fill;
 pub mod index_file;
 pub mod install;
 pub mod lock;
+pub mod page_cache;
 #[cfg(test)]
 pub(crate) mod rig;
 pub mod sha;

@@ -69,6 +69,31 @@ pub fn only_the_owner_may_use_the_files<E: Engine>(open: impl Fn(&Path) -> E) {
     assert_eq!(get(&engine, Table::Key, b"k").unwrap(), "v");
 }
 
+/// Not part of [`suite!`](crate::suite): an engine need not name its [`row_files`](Engine::row_files).
+///
+/// The files have short and long values, also after a reclaim has replaced them. No lock file is among them.
+pub fn the_row_files_have_the_rows<E: Engine>(open: impl Fn(&Path) -> E) {
+    let dir = temp_dir();
+    let engine = open(dir.path());
+    let mut rng = Rng::new(1);
+    let values = [rng.bytes(100), rng.bytes(100_000)];
+    commit(&engine, Durability::Durable, |batch| {
+        for (n, value) in (0..).zip(&values) {
+            batch.put(Table::Key, revision_key(n, 0), value.clone());
+        }
+    });
+    engine.reclaim().unwrap();
+    let mut content = Vec::new();
+    for (path, _) in engine.row_files().iter().flat_map(|path| modes(path)) {
+        assert!(!path.to_string_lossy().ends_with("lock"), "{}", path.display());
+        // A directory has no content.
+        content.extend(fs::read(path).unwrap_or_default());
+    }
+    for value in values {
+        assert!(content.windows(32).any(|bytes| bytes == &value[32..64]), "{} B", value.len());
+    }
+}
+
 /// The permissions of `dir` and of everything in it.
 fn modes(dir: &Path) -> Vec<(PathBuf, u32)> {
     let mut entries = vec![dir.to_path_buf()];

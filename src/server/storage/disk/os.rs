@@ -85,6 +85,8 @@ pub fn data_from(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64
     }
     let from = i64::try_from(at).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let begin = match lseek(file, from, Whence::SeekData) {
+        // The file has grown meanwhile.
+        Ok(begin) if begin as u64 >= size => return Ok(None),
         Ok(begin) => begin,
         Err(Errno::ENXIO) => return Ok(None),
         // The file system does not know holes: the rest of the file is data.

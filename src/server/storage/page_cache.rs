@@ -1,0 +1,183 @@
+//! Brings files into the page cache, in the order of their bytes and without a copy of them.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
+use super::FileError;
+use super::disk::data_from;
+
+/// Bytes of a step. A file is open only during a step, so one that is removed meanwhile soon gives back its space.
+const STEP_BYTES: u64 = 16 << 20;
+
+/// The disk has up to two pieces to read, so it is never idle, and a sync of the log waits for little.
+const PIECE_BYTES: u64 = 512 << 10;
+
+/// Linux cuts a longer advice short on some disks. A plain read would make large pages, and each later write into
+/// such a page counts as a write of all of it.
+const ADVICE_BYTES: u64 = 128 << 10;
+
+/// The rest of the files that are to be read.
+pub struct Unread {
+    paths: VecDeque<PathBuf>,
+    /// The rest of the first file, once it is begun. What the engine appends later is left out.
+    begun: Option<Range<u64>>,
+}
+
+impl Unread {
+    /// All of these files, and of the files below these directories.
+    pub fn new(paths: Vec<PathBuf>) -> Self {
+        Unread { paths: paths.into(), begun: None }
+    }
+
+    /// Whether nothing is left.
+    pub fn is_empty(&self) -> bool {
+        self.paths.is_empty()
+    }
+
+    /// Brings some more bytes into the page cache, and answers their number. Holes and missing files are left out.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn step(&mut self) -> Result<u64, FileError> {
+        let Some(path) = self.paths.pop_front() else { return Ok(0) };
+        match self.read(&path) {
+            // An engine removes files while it works.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            read => read.map_err(FileError::at("read", &path)),
+        }
+    }
+
+    fn read(&mut self, path: &Path) -> io::Result<u64> {
+        let begun = self.begun.take();
+        let file = File::open(path)?;
+        let metadata = file.metadata()?;
+        if metadata.is_dir() {
+            for entry in fs::read_dir(path)? {
+                self.paths.push_front(entry?.path());
+            }
+            return Ok(0);
+        }
+        let (Range { start: mut at, end }, mut bytes) = (begun.unwrap_or(0..metadata.len()), 0);
+        while bytes < STEP_BYTES {
+            let Some((from, to)) = data_from(&file, at, end)? else { return Ok(bytes) };
+            at = to.min(from + STEP_BYTES - bytes);
+            fetch(&file, from..at)?;
+            bytes += at - from;
+        }
+        self.paths.push_front(path.to_path_buf());
+        self.begun = Some(at..end);
+        Ok(bytes)
+    }
+}
+
+/// Lets the disk read these bytes, and waits for them.
+fn fetch(file: &File, bytes: Range<u64>) -> io::Result<()> {
+    let wait_for = |at| file.read_at(&mut [0], at).map(drop);
+    for at in bytes.clone().step_by(ADVICE_BYTES as usize) {
+        let length = ADVICE_BYTES.min(bytes.end - at);
+        posix_fadvise(file, at as i64, length as i64, PosixFadviseAdvice::POSIX_FADV_WILLNEED)?;
+        let advised = at + length - bytes.start;
+        if advised > PIECE_BYTES && advised.is_multiple_of(PIECE_BYTES) {
+            wait_for(at + length - PIECE_BYTES - 1)?;
+        }
+    }
+    wait_for(bytes.end - 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Writes a MiB at each of these places, in MiB. Only the disk has them afterwards.
+    fn write(path: &Path, places: impl IntoIterator<Item = u64>) -> File {
+        let file = File::create_new(path).unwrap();
+        for place in places {
+            file.write_all_at(&vec![1; MIB as usize], place * MIB).unwrap();
+        }
+        file.sync_all().unwrap();
+        engine_shared::write_back::forget(&file);
+        file
+    }
+
+    /// The MiB of each step that has read any.
+    fn steps(mut unread: Unread) -> Vec<u64> {
+        let steps = std::iter::from_fn(|| (!unread.is_empty()).then(|| unread.step().unwrap()));
+        steps.filter(|bytes| *bytes > 0).map(|bytes| bytes / MIB).collect()
+    }
+
+    /// The bytes that Linux adds to this counter of the thread during `work`. A file system in memory counts none.
+    fn counted(counter: &str, work: impl FnOnce()) -> u64 {
+        let now = || {
+            let counts = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+            counts.lines().find_map(|line| line.strip_prefix(counter)?.parse().ok()).unwrap_or(0)
+        };
+        let before: u64 = now();
+        work();
+        now() - before
+    }
+
+    #[test]
+    fn later_reads_need_no_disk_and_later_writes_count_as_small() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, places) = (dir.path().join("file"), (0..3).chain(40..55));
+        let file = write(&path, places.clone());
+        let ahead = counted("read_bytes: ", || assert_eq!(steps(Unread::new(vec![path])), [16, 2]));
+        if ahead == 0 {
+            return eprintln!("this file system counts no reads");
+        }
+        // Otherwise the system would read the holes ahead.
+        posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).unwrap();
+        let mut bytes = vec![0; MIB as usize];
+        let read = |place| file.read_exact_at(&mut bytes, place * MIB).unwrap();
+        let later = counted("read_bytes: ", || places.for_each(read));
+        assert!(later < MIB, "{ahead} B were read ahead, and {later} B later");
+        let written = counted("write_bytes: ", || file.write_all_at(&[2], 50 * MIB).unwrap());
+        assert!(written < ADVICE_BYTES, "a byte counts as {written} B");
+    }
+
+    #[test]
+    fn what_is_appended_behind_a_hole_between_two_steps_is_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let file = write(&path, 0..16);
+        file.set_len(20 * MIB).unwrap();
+        let mut unread = Unread::new(vec![path]);
+        assert_eq!(unread.step().unwrap(), STEP_BYTES);
+        file.write_all_at(&[1], 30 * MIB).unwrap();
+        assert_eq!(unread.step().unwrap(), 0);
+        assert!(unread.is_empty());
+    }
+
+    #[test]
+    fn directories_are_entered_and_missing_files_are_left_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name| dir.path().join(name);
+        fs::create_dir_all(path("trees/keys")).unwrap();
+        write(&path("trees/keys/table"), 0..2);
+        write(&path("empty"), []);
+        write(&path("last"), 0..1);
+        write(&path("other"), 0..3);
+        let paths = ["missing", "trees", "empty", "last"].map(path);
+        assert_eq!(steps(Unread::new(paths.into())), [2, 1]);
+    }
+
+    #[test]
+    fn a_file_that_is_removed_between_two_steps_is_given_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["removed", "next"].map(|name| dir.path().join(name));
+        write(&paths[0], 0..17);
+        write(&paths[1], 0..2);
+        let mut unread = Unread::new(paths.to_vec());
+        assert_eq!(unread.step().unwrap(), STEP_BYTES);
+        fs::remove_file(&paths[0]).unwrap();
+        assert_eq!(steps(unread), [2]);
+    }
+}
