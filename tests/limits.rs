@@ -360,6 +360,18 @@ fn with_wide_windows(server: &Server) -> Raw {
     raw
 }
 
+/// The bytes that the member has given to its socket of this connection, and that the client has not acknowledged.
+fn unacknowledged(raw: &Raw) -> Option<u32> {
+    let [member, client] = [raw.stream.peer_addr(), raw.stream.local_addr()]
+        .map(|end| format!(":{:04X}", end.expect("a socket").port()));
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("the table of sockets");
+    table.lines().find_map(|line| {
+        let mut fields = line.split_ascii_whitespace();
+        let found = fields.nth(1)?.ends_with(&member) && fields.next()?.ends_with(&client);
+        found.then(|| u32::from_str_radix(fields.nth(1)?.get(..8)?, 16).ok())?
+    })
+}
+
 /// The responses of a turn leave together. A socket that takes no more must not keep those of others back.
 #[test]
 fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
@@ -376,9 +388,13 @@ fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
         let range = pb::RangeRequest { key: format!("great{n:03}").into(), ..Default::default() };
         slow.send(&[head(stream_of(n), RANGE), message(stream_of(n), &range, true)].concat());
     }
-    for _ in 0..10 {
-        server.assert_serves();
-    }
+    // The socket is full if it takes no more bytes, although its thread has had turns.
+    wait_for("answers to others beside a full socket", || {
+        let before = unacknowledged(&slow);
+        (0..10).for_each(|_| server.assert_serves());
+        let is_full = before > Some(0) && unacknowledged(&slow) == before;
+        is_full.then_some(()).ok_or(format!("{before:?} bytes were waiting"))
+    });
 
     let (mut bodies, mut open) = (HashMap::<u32, Vec<u8>>::new(), VALUES + 1);
     while open > 0 {

@@ -473,6 +473,31 @@ fn old_bytes_behind_the_end_never_come_back() {
     assert_eq!(log.tail().file.size().unwrap(), SMALL.segment_bytes);
 }
 
+/// Linux counts a small write into a large page of its cache as a write of the whole page. `iotop` shows this count.
+#[test]
+fn a_small_sync_counts_as_a_few_written_blocks() {
+    const SYNCS: u64 = 100;
+    let counted = || {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counts.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
+    };
+    let scratch = tempfile::tempdir().unwrap();
+    let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
+    let dir = scratch.path().join("wal");
+    let mut log = WalLog::create_with(Arc::new(OsDisk), &dir, &metadata(), options).unwrap();
+    let mut write = |index| {
+        log.append(&[entry(1, index, 256)], Some(&state(1, index))).unwrap();
+        log.sync().unwrap();
+    };
+    // The first write brings the zeros for all others.
+    write(1);
+    let Some(before) = counted() else { return eprintln!("this kernel counts no writes") };
+    (2..2 + SYNCS).for_each(write);
+    let each = (counted().unwrap() - before) / SYNCS;
+    // A record may lie in two blocks, and the file's times in a third.
+    assert!(each <= 3 * BLOCK as u64, "{each} B for a sync");
+}
+
 #[test]
 fn old_bytes_are_found_behind_space_that_was_never_written() {
     let (scratch, segment_bytes) = (tempfile::tempdir().unwrap(), 16 << 20);
