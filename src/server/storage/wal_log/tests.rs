@@ -476,7 +476,7 @@ fn old_bytes_behind_the_end_never_come_back() {
 /// Linux counts a small write into a large page of its cache as a write of the whole page. `iotop` shows this count.
 #[test]
 fn a_small_sync_counts_as_a_few_written_blocks() {
-    const SYNCS: u64 = 100;
+    const SYNCS: u64 = 400;
     let counted = || {
         let counts = std::fs::read_to_string("/proc/thread-self/io").ok()?;
         counts.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
