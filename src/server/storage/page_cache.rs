@@ -93,6 +93,7 @@ fn fetch(file: &File, bytes: Range<u64>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::rig::counted;
 
     const MIB: u64 = 1 << 20;
 
@@ -111,17 +112,6 @@ mod tests {
     fn steps(mut unread: Unread) -> Vec<u64> {
         let steps = std::iter::from_fn(|| (!unread.is_empty()).then(|| unread.step().unwrap()));
         steps.filter(|bytes| *bytes > 0).map(|bytes| bytes / MIB).collect()
-    }
-
-    /// The bytes that Linux adds to this counter of the thread during `work`. A file system in memory counts none.
-    fn counted(counter: &str, work: impl FnOnce()) -> u64 {
-        let now = || {
-            let counts = fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
-            counts.lines().find_map(|line| line.strip_prefix(counter)?.parse().ok()).unwrap_or(0)
-        };
-        let before: u64 = now();
-        work();
-        now() - before
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! For tests: an installer of snapshots in a directory.
+//! For tests: an installer of snapshots in a directory, and what a thread reads and writes.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,4 +31,15 @@ pub fn installer(disk: SharedDisk, dir: &Path, persistent: bool) -> Installer {
     };
     let engine = persistent.then(|| Home::own(dir.join("engine-redb")));
     Installer::new(disk, snaps, engine, open, version())
+}
+
+/// The bytes that Linux adds to this counter of the thread during `work`. A file system in memory counts none.
+pub fn counted(counter: &str, work: impl FnOnce()) -> u64 {
+    let now = || {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        counts.lines().find_map(|line| line.strip_prefix(counter)?.parse().ok()).unwrap_or(0)
+    };
+    let before: u64 = now();
+    work();
+    now() - before
 }

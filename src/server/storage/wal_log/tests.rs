@@ -3,6 +3,7 @@ use std::sync::Arc;
 use super::read::{only_zeros, open_listed};
 use super::*;
 use crate::storage::disk::{Fault, MemDisk, OsDisk};
+use crate::storage::rig::counted;
 
 const SMALL: WalOptions =
     WalOptions { segment_bytes: 4096, zero_ahead_bytes: 1024, prepare_ahead: false, cached: false };
@@ -477,10 +478,6 @@ fn old_bytes_behind_the_end_never_come_back() {
 #[test]
 fn a_small_sync_counts_as_a_few_written_blocks() {
     const SYNCS: u64 = 400;
-    let counted = || {
-        let counts = std::fs::read_to_string("/proc/thread-self/io").ok()?;
-        counts.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<u64>().ok())
-    };
     let scratch = tempfile::tempdir().unwrap();
     let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
     let dir = scratch.path().join("wal");
@@ -491,9 +488,10 @@ fn a_small_sync_counts_as_a_few_written_blocks() {
     };
     // The first write brings the zeros for all others.
     write(1);
-    let Some(before) = counted() else { return eprintln!("this kernel counts no writes") };
-    (2..2 + SYNCS).for_each(write);
-    let each = (counted().unwrap() - before) / SYNCS;
+    let each = counted("write_bytes: ", || (2..2 + SYNCS).for_each(write)) / SYNCS;
+    if each == 0 {
+        return eprintln!("this file system counts no writes");
+    }
     // A record may lie in two blocks, and the file's times in a third.
     assert!(each <= 3 * BLOCK as u64, "{each} B for a sync");
 }
