@@ -52,6 +52,8 @@ struct Stage {
 
 const PARTS: [char; 4] = ['A', 'B', 'C', 'D'];
 
+const CHANGES: [&str; 4] = ["member add", "member update", "member promote", "member remove"];
+
 /// Asked for where 3.4's members have another rule; a URL that is taken keeps the change from being made.
 const TAKEN: &str = "member add again --peer-urls=http://PEER-A";
 const UNHEALTHY: &str = "Error: etcdserver: unhealthy cluster";
@@ -117,6 +119,9 @@ impl Stage {
 
     /// The output of `etcdctl command` with the members `at` as endpoints.
     async fn ask(&self, at: &str, command: &str) -> (Said, Vec<u8>) {
+        if CHANGES.iter().any(|change| command.starts_with(change)) {
+            self.finish_last_change().await;
+        }
         let endpoints: Vec<_> = at.chars().map(|part| format!("CLIENT-{part}")).collect();
         let mut etcdctl = Command::new("etcdctl");
         // Settings of the surroundings would name another server.
@@ -144,6 +149,16 @@ impl Stage {
         let errors = self.simple(&told.map(|line| format!("{line}\n")).collect::<String>());
         let command = format!("{at}: {command}");
         (Said { command, out, errors, code: output.status.code() }, output.stdout)
+    }
+
+    /// etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the next change until
+    /// then. A linearizable read waits for that.
+    async fn finish_last_change(&self) {
+        let running = self.cluster.running();
+        // A member that is left alone can neither read nor change the members.
+        if running.len() > 1 {
+            self.cluster.client(running[0]).revision().await.unwrap();
+        }
     }
 
     /// Plays a part of the script.

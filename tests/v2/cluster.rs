@@ -56,16 +56,20 @@ fn life(program: Program) -> Vec<String> {
         format!("{method} {target}: {} {headers:?} {}", reply.status, reply.body).replace(&id, "ID")
     };
     let of_third = |method| Call::new(method, &format!("/v2/members/{id}"));
+    // etcd 3.4 answers a change of the members before its raft counts it as applied, and drops the next change until
+    // then. A write between them waits for that.
+    let change = |call: Call| {
+        leader.set("/a", "1");
+        say(call)
+    };
     let moved = free_address();
     third.stop();
-    for to in [second.peer, moved] {
-        said.push(say(of_third("PUT").peer_at(to)));
-        // etcd may drop a change of the members that follows another at once.
-        leader.set("/a", "1");
-    }
+    said.extend([second.peer, moved].map(|to| change(of_third("PUT").peer_at(to))));
     assert!(leader.get("/v2/members").body.contains(&moved.to_string()));
+    leader.set("/a", "1");
+    // It is refused as long as the stopped member counts as connected.
     leader.until(&of_third("DELETE"), 204);
-    said.extend([say(of_third("DELETE")), followers(leader)]);
+    said.extend([change(of_third("DELETE")), followers(leader)]);
 
     second.kill();
     leader.until(&Call::new("GET", "/v2/members/leader"), 503);
