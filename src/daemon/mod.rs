@@ -115,9 +115,10 @@ fn end_on_panic() {
 }
 
 /// Ends the process by `signal`, so that its parent sees the cause. The first process of a container returns
-/// instead: the system would ignore the signal.
+/// instead: the system would ignore the signal. So does a member that counts for `scripts/optimise`: LLVM writes the
+/// counts only at a normal exit.
 fn end_by(signal: Signal) {
-    if std::process::id() == 1 {
+    if std::process::id() == 1 || std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         return;
     }
     // SAFETY: the default action is restored, no handler of ours is installed.

@@ -175,6 +175,17 @@ fn a_second_signal_changes_nothing_and_a_client_that_hangs_is_not_waited_for_wit
     daemon.stop();
 }
 
+/// LLVM writes the counts for `scripts/optimise` only at a normal exit.
+#[test]
+fn a_member_that_counts_for_a_profile_exits_normally() {
+    let mut setup = Setup::new(&[]);
+    setup.env.insert("LLVM_PROFILE_FILE".into(), setup.temp.path().join("counts").into());
+    let mut daemon = setup.start();
+    daemon.signal(Signal::SIGTERM);
+    assert_eq!(daemon.wait().code(), Some(0), "{}", daemon.log_text());
+    assert!(daemon.logged("engine is on disk").is_some(), "{}", daemon.log_text());
+}
+
 #[test]
 fn a_hang_up_ends_it_at_once_and_loses_nothing() {
     let setup = Setup::new(&[]);
