@@ -30,7 +30,7 @@ class Release:
     def __init__(self, papers):
         found = re.search(r'\[workspace\.package\]\nversion = "(.*)"', (REPOSITORY / "Cargo.toml").read_text())
         self.version = found[1]
-        # The time of the commit, so that the same commit makes the same packages.
+        # The time of the commit, so that the same commit and programs make the same packages.
         told = subprocess.run(["git", "log", "-1", "--format=%ct"], cwd=REPOSITORY, capture_output=True, text=True)
         self.time = int(told.stdout or 0)
         self.papers = {file.name: file.read_bytes() for file in sorted(papers.iterdir())}
