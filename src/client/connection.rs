@@ -15,6 +15,7 @@ use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use http::{HeaderMap, HeaderValue};
 use quorate_proto::etcdserverpb::AuthenticateResponse;
+use quorate_tls::gather::gather;
 use quorate_tls::{TlsError, hosts, reason};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -199,6 +200,8 @@ async fn begin<IO>(
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    // The library alone makes a system call for each request of 256 B or more.
+    let (stream, outlet) = gather(stream);
     let (sender, mut connection) = h2::client::Builder::new()
         .enable_push(false)
         .initial_window_size(windows.stream)
@@ -212,7 +215,7 @@ where
         .handshake::<_, Bytes>(stream)
         .await?;
     let mut end = None;
-    poll_fn(|cx| {
+    let settled = poll_fn(|cx| {
         if let Poll::Ready(reason) = Pin::new(&mut connection).poll(cx) {
             end = Some(reason);
         }
@@ -220,8 +223,8 @@ where
             true => Poll::Ready(()),
             false => Poll::Pending,
         }
-    })
-    .await;
+    });
+    outlet.sending(settled).await;
     let has_ended = end.is_some();
     if is_tls && let Some(Err(refused)) = end {
         return Err(refused);
@@ -233,7 +236,7 @@ where
         let _own = own;
         // The end of the connection, and the reason, reach all its streams.
         if !has_ended {
-            drop(connection.await);
+            drop(outlet.sending(connection).await);
         }
     });
     let open = Open { sender, streams, driver: driver.abort_handle() };
@@ -408,5 +411,67 @@ impl Connection {
 
     fn newer_than(&self, generation: u64) -> Option<Live> {
         Some(self.live().clone()).filter(|live| live.generation != generation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use http::{Request, Response};
+    use tokio::io::{DuplexStream, duplex};
+    use tokio_util::io::InspectWriter;
+
+    use super::*;
+
+    /// Answers each request with the length of its body.
+    async fn measure_bodies(socket: DuplexStream) {
+        let mut connection = h2::server::handshake(socket).await.unwrap();
+        while let Some(Ok((request, mut respond))) = connection.accept().await {
+            tokio::spawn(async move {
+                let (mut body, mut length) = (request.into_body(), 0);
+                while let Some(chunk) = body.data().await {
+                    let bytes = chunk.unwrap().len();
+                    body.flow_control().release_capacity(bytes).unwrap();
+                    length += bytes;
+                }
+                let response = Response::builder().header("length", length).body(()).unwrap();
+                respond.send_response(response, true).unwrap();
+            });
+        }
+    }
+
+    /// Sends requests at once over a socket with room for so many bytes, and checks that they arrive. Answers the number
+    /// of writes that they took.
+    async fn writes_for(requests: usize, bytes: usize, room: usize) -> usize {
+        let (near, far) = duplex(room);
+        tokio::spawn(measure_bodies(far));
+        let writes = Arc::new(AtomicUsize::new(0));
+        let counted = writes.clone();
+        let near = InspectWriter::new(near, move |_| _ = counted.fetch_add(1, Ordering::Relaxed));
+        let Open { sender, .. } = begin(near, FAST, None, false).await.unwrap();
+        let before = writes.load(Ordering::Relaxed);
+        let send = |_| {
+            let request = Request::post("http://server/").body(()).unwrap();
+            let (response, mut body) = sender.clone().send_request(request, false).unwrap();
+            body.send_data(vec![7; bytes].into(), true).unwrap();
+            response
+        };
+        for response in Vec::from_iter((0..requests).map(send)) {
+            let response = timeout(NO_LIMIT, response).await.unwrap().unwrap();
+            assert_eq!(response.headers()["length"], bytes.to_string());
+        }
+        writes.load(Ordering::Relaxed) - before
+    }
+
+    #[tokio::test]
+    async fn requests_that_are_ready_together_leave_in_one_write() {
+        // Where a socket takes no vectored writes, the library itself joins bodies of less than 1 KiB.
+        assert_eq!(writes_for(20, 2000, 1 << 20).await, 1);
+    }
+
+    #[tokio::test]
+    async fn requests_arrive_whole_through_a_socket_that_is_often_full() {
+        assert!(writes_for(3, 200_000, 1000).await >= 600);
     }
 }

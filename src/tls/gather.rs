@@ -1,15 +1,16 @@
 //! Sends together what the HTTP library writes piece by piece.
 //!
-//! The library writes and flushes each part of a response by itself. A system call for each part would cost more than the
+//! The library writes and flushes each part of a message by itself. A system call for each part would cost more than the
 //! request. So [`Gathered`] lies between the library and the socket, and keeps the bytes. After each poll of the
 //! connection, [`Outlet::send`] hands them to the socket at once. Over TLS they fill few records.
 //!
 //! If the socket does not take everything, the library has to wait for the socket, as it would without this layer. So a
-//! slow client ties up at most `GATHERED_MAX` bytes here, and no other connection waits for it.
+//! slow reader ties up at most `GATHERED_MAX` bytes here, and no other connection waits for it.
 
 use std::cell::Cell;
+use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -121,6 +122,17 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Outlet<IO> {
         }
         line.gathered.len() - line.sent
     }
+
+    /// Does `work`, which polls the HTTP library, and sends what was written after each poll.
+    pub async fn sending<F: Future>(&self, work: F) -> F::Output {
+        let mut work = pin!(work);
+        poll_fn(|cx| {
+            let done = work.as_mut().poll(cx);
+            self.send(cx);
+            done
+        })
+        .await
+    }
 }
 
 impl<IO> Drop for Outlet<IO> {
@@ -136,13 +148,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gathered<IO> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut line = self.0.lock();
-        // A connection that only reads still has to learn of a failed write.
-        if line.is_blocked
+        let read = Pin::new(&mut line.io).poll_read(cx, buf);
+        // A connection that only reads still has to learn of a failed write. It first gets what has arrived, which may be
+        // the last answers of the other side.
+        if read.is_pending()
+            && line.is_blocked
             && let Poll::Ready(Err(error)) = line.poll_send(cx)
         {
             return Poll::Ready(Err(error));
         }
-        Pin::new(&mut line.io).poll_read(cx, buf)
+        read
     }
 }
 
@@ -179,15 +194,19 @@ mod tests {
         writes: Vec<Vec<u8>>,
         is_shut: bool,
         is_broken: bool,
+        arrived: &'static [u8],
     }
 
     impl AsyncRead for Socket {
         fn poll_read(
-            self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-            _: &mut ReadBuf<'_>,
+            mut self: Pin<&mut Self>,
+            cx: &mut Context<'_>,
+            buf: &mut ReadBuf<'_>,
         ) -> Poll<io::Result<()>> {
-            Poll::Pending
+            match self.arrived.is_empty() {
+                true => Poll::Pending,
+                false => Pin::new(&mut self.arrived).poll_read(cx, buf),
+            }
         }
     }
 
@@ -330,13 +349,17 @@ mod tests {
     }
 
     #[test]
-    fn the_library_learns_of_a_failed_write() {
+    fn the_library_learns_of_a_failed_write_after_all_that_has_arrived() {
         let (mut connection, outlet) = over(usize::MAX);
         assert!(write(&mut connection, b"reply"));
         outlet.0.lock().io.is_broken = true;
         assert_eq!(send(&outlet), 5);
         let cx = &mut Context::from_waker(Waker::noop());
-        let read = Pin::new(&mut connection).poll_read(cx, &mut ReadBuf::new(&mut [0; 1]));
-        assert!(matches!(read, Poll::Ready(Err(_))));
+        outlet.0.lock().io.arrived = b"last";
+        let mut bytes = [0; 9];
+        let mut buf = ReadBuf::new(&mut bytes);
+        let mut read = || Pin::new(&mut connection).poll_read(cx, &mut buf);
+        assert!(matches!([read(), read()], [Poll::Ready(Ok(())), Poll::Ready(Err(_))]));
+        assert_eq!(buf.filled(), b"last");
     }
 }

@@ -51,7 +51,7 @@ pub(super) async fn talk(
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .data_frame_budget(WAITING_FRAMES)
         .handshake::<_, Bytes>(stream);
-    let mut connection = match timeout(HEADER_TIMEOUT, sending(&outlet, begun)).await {
+    let mut connection = match timeout(HEADER_TIMEOUT, outlet.sending(begun)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return log_end(origin, &error),
         // The client does not go on.
@@ -90,21 +90,6 @@ async fn ping(
     }
 }
 
-/// Does `work`, which polls a connection, and sends everything that a poll has written at once. The library alone sends
-/// each frame with 256 bytes or more by itself, and the end of the response after it.
-async fn sending<F: Future>(
-    outlet: &Outlet<impl AsyncRead + AsyncWrite + Unpin>,
-    work: F,
-) -> F::Output {
-    let mut work = pin!(work);
-    poll_fn(|cx| {
-        let done = work.as_mut().poll(cx);
-        outlet.send(cx);
-        done
-    })
-    .await
-}
-
 /// Answers the requests of a connection until it ends.
 async fn serve<IO: AsyncRead + AsyncWrite + Unpin>(
     mut connection: Connection<Gathered<IO>, Bytes>,
@@ -139,7 +124,7 @@ async fn serve<IO: AsyncRead + AsyncWrite + Unpin>(
             calls.push(unconstrained(answer(service.clone(), request, origin, respond)));
         }
     });
-    if let Err(error) = sending(&outlet, ended).await {
+    if let Err(error) = outlet.sending(ended).await {
         log_end(origin, &error);
     }
 }
@@ -268,7 +253,7 @@ mod tests {
     async fn a_call_causes_no_turn_that_finds_nothing() {
         let (near, io) = tokio::io::duplex(1 << 20);
         let (io, outlet) = gather(io);
-        let accepted = sending(&outlet, h2::server::handshake(io));
+        let accepted = outlet.sending(h2::server::handshake(io));
         let (begun, accepted) = tokio::join!(h2::client::handshake(near), accepted);
         let (mut client, connection) = begun.unwrap();
         tokio::spawn(connection);
