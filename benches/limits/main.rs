@@ -50,26 +50,12 @@ fn main() -> io::Result<()> {
 }
 
 /// Appends on the way that a put takes in a member without others: to raft, to the log, and through the applier to the caller.
-/// The log also wakes raft. With watchers, the watch hub follows the applier. These threads do nothing but pass it on.
+/// With watchers, the watch hub follows the applier. These threads do nothing but pass it on.
 fn through_actors(log: Arc<Log>, watchers: Arc<Mutex<Watchers>>) -> impl Fn(u64) -> io::Result<()> {
-    enum ToRaft {
-        Propose(u64),
-        Persisted,
-    }
     let ((to_raft, raft), (to_wal, wal)) = (channel(), channel());
     let ((to_applier, applier), (to_caller, caller)) = (channel(), channel());
-    thread::spawn(move || {
-        raft.iter().all(|message| match message {
-            ToRaft::Propose(bytes) => to_wal.send(bytes).is_ok(),
-            ToRaft::Persisted => true,
-        })
-    });
-    let back = to_raft.clone();
-    thread::spawn(move || {
-        wal.iter().all(|bytes| {
-            to_applier.send(log.append(bytes)).is_ok() && back.send(ToRaft::Persisted).is_ok()
-        })
-    });
+    thread::spawn(move || raft.iter().all(|bytes| to_wal.send(bytes).is_ok()));
+    thread::spawn(move || wal.iter().all(|bytes| to_applier.send(log.append(bytes)).is_ok()));
     let ((to_hub, hub), from_hub) = (channel(), to_caller.clone());
     thread::spawn(move || {
         applier.iter().all(|result| {
@@ -80,7 +66,7 @@ fn through_actors(log: Arc<Log>, watchers: Arc<Mutex<Watchers>>) -> impl Fn(u64)
     });
     thread::spawn(move || hub.iter().all(|result| from_hub.send(result).is_ok()));
     move |bytes| {
-        to_raft.send(ToRaft::Propose(bytes)).expect("no thread panics");
+        to_raft.send(bytes).expect("no thread panics");
         caller.recv().expect("no thread panics")
     }
 }

@@ -38,10 +38,10 @@
 //! A snapshot of the leader takes the way of entries. `Append` carries it to the log, and `Apply` to the state, which
 //! it replaces, the engine included. So `engine <= applied <= committed <= last`.
 //!
-//! Each message between threads wakes a thread, and these wake-ups are most of the cost of a write. So three
+//! Each message between threads wakes a thread, and these wake-ups are most of the cost of a write. So four
 //! kinds of messages are sent only if they are needed. Raft reads the applier's progress (`ApplyProgress`) when it runs
-//! anyway. Raft also finds the requests of clients by itself while it waits for the log. The watch hub gets no events
-//! while it has no streams.
+//! anyway, and finds in the same way that the log has sent an `Apply`. Raft also finds the requests of clients by itself
+//! while it waits for the log. The watch hub gets no events while it has no streams.
 //!
 //! The bounds of the queues:
 //!

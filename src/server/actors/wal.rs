@@ -31,7 +31,7 @@ pub struct Append {
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     pub hard_state: Option<raftpb::HardState>,
-    /// Learns before raft that this message is on disk.
+    /// Learns first that this message is on disk, and decides whether raft is woken for that.
     pub relay: Option<Arc<Relay>>,
 }
 
@@ -170,10 +170,9 @@ impl WalWriter {
         self.metrics.wal_write_bytes.set(self.log.written_bytes() as f64);
         self.metrics.wal_batch_entries.record(self.entries_waiting as f64);
         self.entries_waiting = 0;
-        if let Some(number) = self.waiting.take() {
-            if let Some(relay) = self.relay.take() {
-                relay.persisted(number);
-            }
+        if let Some(number) = self.waiting.take()
+            && self.relay.take().is_none_or(|relay| relay.persisted(number))
+        {
             // At most APPENDS_IN_FLIGHT of these are ever on their way.
             self.raft.do_send(Persisted(number));
         }

@@ -10,6 +10,9 @@
 //! - The log: raft takes that for `Persisted`, and commits the same entries before it does anything else.
 //!
 //! Either way, the applier gets what it could have got without a relay, and in the same order.
+//!
+//! So after it has sent the `Apply`, the log wakes raft only if something waits there. Otherwise raft catches up with its next
+//! message or tick.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,6 +35,8 @@ pub(super) struct Foreseen {
     number: u64,
     count: usize,
     last: Index,
+    /// Whether raft has work that waits for this output.
+    is_awaited: bool,
 }
 
 /// Holds an `Apply` until its entries are on disk.
@@ -46,16 +51,23 @@ impl Relay {
         Relay { held: Mutex::default(), shared, applier }
     }
 
-    /// All outputs up to `number` are on disk. Sends the `Apply` that has waited for that, if there is one.
-    pub fn persisted(&self, number: u64) {
+    /// All outputs up to `number` are on disk. Sends the `Apply` that has waited for that, if there is one. Answers whether
+    /// the caller has to send raft `Persisted`.
+    #[must_use]
+    pub fn persisted(&self, number: u64) -> bool {
         // Locked until the message is in the mailbox. Otherwise raft's next `Apply` could overtake it.
         let mut held = self.held.lock();
-        if let Some((foreseen, apply)) = held.take_if(|(foreseen, _)| foreseen.number <= number) {
-            // Nobody may find more entries applied than committed.
-            self.shared.raft.committed.store(foreseen.last.0, Ordering::Release);
-            Metrics::global().proposals_committed.set(foreseen.last.0 as f64);
-            self.applier.do_send(apply);
-        }
+        let Some((foreseen, apply)) = held.take_if(|(foreseen, _)| foreseen.number <= number)
+        else {
+            return true;
+        };
+        let view = &self.shared.raft;
+        view.persisted.store(foreseen.number, Ordering::Release);
+        // Nobody may find more entries applied than committed.
+        view.committed.store(foreseen.last.0, Ordering::Release);
+        Metrics::global().proposals_committed.set(foreseen.last.0 as f64);
+        self.applier.do_send(apply);
+        foreseen.is_awaited || !view.proposals.rest()
     }
 }
 
@@ -72,16 +84,26 @@ impl RaftActor {
             return;
         }
         let last = Index(entries.last().expect("a commit has entries").index);
-        let foreseen = Foreseen { number, count: entries.len(), last };
+        let foreseen =
+            Foreseen { number, count: entries.len(), last, is_awaited: self.holds_callers() };
         let waiters = std::mem::take(&mut self.waiters);
         let apply = Apply { snapshot: None, entries, waiters, confirm: false };
         assert!(self.foreseen.replace(foreseen).is_none(), "the relay was not emptied");
         *self.relay.held.lock() = Some((foreseen, apply));
     }
 
+    /// Whether this actor has requests that it has not proposed, or reads that it has not answered.
+    fn holds_callers(&self) -> bool {
+        !(self.proposals.is_empty()
+            && self.forwarded.is_empty()
+            && self.parked_changes.is_empty()
+            && self.round.is_none()
+            && self.unapplied.is_empty())
+    }
+
     /// Takes back what the relay holds, or catches up with what the log has sent.
     pub(super) fn empty_relay(&mut self) {
-        let Some(Foreseen { number, count, last }) = self.foreseen.take() else { return };
+        let Some(Foreseen { number, count, last, .. }) = self.foreseen.take() else { return };
         let held = self.relay.held.lock().take();
         if let Some((_, apply)) = held {
             return self.waiters.extend(apply.waiters);

@@ -91,6 +91,44 @@ fn a_put_waits_for_the_log_and_not_for_raft() {
 }
 
 #[test]
+fn the_log_leaves_raft_asleep_and_the_next_put_wakes_it() {
+    alone(async |rig| {
+        for id in 100..110 {
+            let (log, answer) = fill(rig, id).await;
+            drop(log);
+            answered(answer).await;
+            written(rig).await;
+            assert!(foresees(rig).await, "raft was woken");
+        }
+        let (wakes, answer) = push(rig, 110);
+        assert!(wakes, "raft would never look");
+        rig.raft.do_send(Requests::default());
+        answered(answer).await;
+    });
+}
+
+/// No tick comes to their aid here.
+#[test]
+fn the_log_wakes_raft_for_requests_that_have_gathered() {
+    alone(async |rig| {
+        let (log, first) = fill(rig, 100).await;
+        let (wakes, in_queue) = push(rig, 101);
+        assert!(!wakes);
+        drop(log);
+        answered(first).await;
+        answered(in_queue).await;
+
+        let (log, first) = fill(rig, 102).await;
+        let (proposal, in_raft) = command(103);
+        rig.raft.do_send(Requests { proposals: vec![proposal], reads: Vec::new() });
+        assert!(foresees(rig).await);
+        drop(log);
+        answered(first).await;
+        answered(in_raft).await;
+    });
+}
+
+#[test]
 fn a_put_that_raft_has_taken_back_is_answered() {
     alone(async |rig| {
         let (log, answer) = fill(rig, 100).await;
@@ -162,7 +200,7 @@ fn the_answer_to_an_earlier_output_changes_nothing() {
         let (relay, earlier) = rig.raft.send(look).await.unwrap();
         let committed = || rig.shared.raft.committed.load(Ordering::Acquire);
         let before = committed();
-        relay.persisted(earlier);
+        assert!(relay.persisted(earlier), "raft waits for the answer to its probe");
         assert_eq!(committed(), before, "sent while the log hangs");
 
         let raft = hang(&rig.raft);
