@@ -1,4 +1,7 @@
 //! Brings files into the page cache, in the order of their bytes and without a copy of them.
+//!
+//! A request that needs a page from the disk waits behind the pieces that are read ahead, and a transport thread reads such
+//! pages one after the other. So while other threads read from a disk, they have it to themselves for half of the time.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -6,8 +9,10 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::sys::resource::{UsageWho, getrusage};
 
 use super::FileError;
 use super::disk::data_from;
@@ -15,7 +20,13 @@ use super::disk::data_from;
 /// Bytes of a step. A file is open only during a step, so one that is removed meanwhile soon gives back its space.
 const STEP_BYTES: u64 = 16 << 20;
 
-/// The disk has up to two pieces to read, so it is never idle, and a sync of the log waits for little.
+/// Bytes between two pauses for other threads.
+const TURN_BYTES: u64 = 2 << 20;
+
+/// The longest pause, also after a turn in which the disk has hung.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+/// The disk has up to two pieces to read, so it is not idle within a turn, and a sync of the log waits for little.
 const PIECE_BYTES: u64 = 512 << 10;
 
 /// Linux cuts a longer advice short on some disks. A plain read would make large pages, and each later write into
@@ -66,14 +77,27 @@ impl Unread {
         let (Range { start: mut at, end }, mut bytes) = (begun.unwrap_or(0..metadata.len()), 0);
         while bytes < STEP_BYTES {
             let Some((from, to)) = data_from(&file, at, end)? else { return Ok(bytes) };
-            at = to.min(from + STEP_BYTES - bytes);
-            fetch(&file, from..at)?;
+            at = to.min(from + TURN_BYTES.min(STEP_BYTES - bytes));
+            std::thread::sleep(turn(&file, from..at, read_by_others)?);
             bytes += at - from;
         }
         self.paths.push_front(path.to_path_buf());
         self.begun = Some(at..end);
         Ok(bytes)
     }
+}
+
+/// The blocks that the other threads of this process have read from disks. It stays 0 where the system counts none.
+fn read_by_others() -> i64 {
+    let read = |who| getrusage(who).map_or(0, |usage| usage.block_reads());
+    read(UsageWho::RUSAGE_SELF) - read(UsageWho::RUSAGE_THREAD)
+}
+
+/// Fetches these bytes. Answers how long to pause: as long as that took if `others` has grown meanwhile, otherwise not at all.
+fn turn(file: &File, bytes: Range<u64>, mut others: impl FnMut() -> i64) -> io::Result<Duration> {
+    let (began, before) = (Instant::now(), others());
+    fetch(file, bytes)?;
+    Ok(if others() > before { began.elapsed().min(PAUSE_MAX) } else { Duration::ZERO })
 }
 
 /// Lets the disk read these bytes, and waits for them.
@@ -131,6 +155,43 @@ mod tests {
         assert!(later < MIB, "{ahead} B were read ahead, and {later} B later");
         let written = counted("write_bytes: ", || file.write_all_at(&[2], 50 * MIB).unwrap());
         assert!(written < ADVICE_BYTES, "a byte counts as {written} B");
+    }
+
+    #[test]
+    fn a_pause_follows_only_a_turn_in_which_others_have_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = write(&dir.path().join("file"), 0..2);
+        assert_eq!(turn(&file, 0..MIB, || 7).unwrap(), Duration::ZERO);
+        let mut blocks = 7;
+        let reading_for_long = || {
+            std::thread::sleep(PAUSE_MAX);
+            blocks += 8;
+            blocks
+        };
+        assert_eq!(turn(&file, MIB..2 * MIB, reading_for_long).unwrap(), PAUSE_MAX);
+    }
+
+    #[test]
+    fn only_the_reads_of_other_threads_count() {
+        const BLOCKS: i64 = MIB as i64 / 512;
+        let dir = tempfile::tempdir().unwrap();
+        let file = write(&dir.path().join("file"), 0..1);
+        let read = || {
+            engine_shared::write_back::forget(&file);
+            fetch(&file, 0..MIB).unwrap();
+        };
+        if counted("read_bytes: ", read) < MIB {
+            return eprintln!("this file system counts no reads");
+        }
+        let counted_in = |work: &dyn Fn()| {
+            let before = read_by_others();
+            work();
+            read_by_others() - before
+        };
+        let on_another_thread = || std::thread::scope(|scope| scope.spawn(read).join().unwrap());
+        assert!(counted_in(&on_another_thread) >= BLOCKS);
+        // Other tests read too, but not all the time.
+        assert!((0..1000).any(|_| counted_in(&read) < BLOCKS), "its own reads count");
     }
 
     #[test]
