@@ -24,7 +24,7 @@ use crate::storage::wal_log::{WalError, WalLog};
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Append {
-    /// The number that [`Persisted`] gives back when this message is on disk. `None` if nothing waits for the disk.
+    /// The number that `relay` or [`Persisted`] gets when this message is on disk. `None` if nothing waits for the disk.
     pub number: Option<u64>,
     /// A snapshot received from a leader. It replaces the whole log, and comes before `entries`. Its database is on
     /// disk already.

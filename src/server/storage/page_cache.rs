@@ -1,7 +1,7 @@
 //! Brings files into the page cache, in the order of their bytes and without a copy of them.
 //!
 //! A request that needs a page from the disk waits behind the pieces that are read ahead, and a transport thread reads such
-//! pages one after the other. So while other threads read from a disk, they have it to themselves for half of the time.
+//! pages one after the other. So while other threads read from a disk, this one pauses for up to half of the time.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -77,8 +77,8 @@ impl Unread {
         let (Range { start: mut at, end }, mut bytes) = (begun.unwrap_or(0..metadata.len()), 0);
         while bytes < STEP_BYTES {
             let Some((from, to)) = data_from(&file, at, end)? else { return Ok(bytes) };
-            at = to.min(from + TURN_BYTES.min(STEP_BYTES - bytes));
-            std::thread::sleep(turn(&file, from..at, read_by_others)?);
+            at = to.min(from + STEP_BYTES - bytes);
+            fetch_in_turns(&file, from..at, read_by_others, std::thread::sleep)?;
             bytes += at - from;
         }
         self.paths.push_front(path.to_path_buf());
@@ -93,11 +93,21 @@ fn read_by_others() -> i64 {
     read(UsageWho::RUSAGE_SELF) - read(UsageWho::RUSAGE_THREAD)
 }
 
-/// Fetches these bytes. Answers how long to pause: as long as that took if `others` has grown meanwhile, otherwise not at all.
-fn turn(file: &File, bytes: Range<u64>, mut others: impl FnMut() -> i64) -> io::Result<Duration> {
-    let (began, before) = (Instant::now(), others());
-    fetch(file, bytes)?;
-    Ok(if others() > before { began.elapsed().min(PAUSE_MAX) } else { Duration::ZERO })
+/// Fetches these bytes. After each turn in which the count of `others` has grown, it pauses for as long as the turn took.
+fn fetch_in_turns(
+    file: &File,
+    bytes: Range<u64>,
+    mut others: impl FnMut() -> i64,
+    mut pause: impl FnMut(Duration),
+) -> io::Result<()> {
+    for at in bytes.clone().step_by(TURN_BYTES as usize) {
+        let (began, before) = (Instant::now(), others());
+        fetch(file, at..bytes.end.min(at + TURN_BYTES))?;
+        if others() > before {
+            pause(began.elapsed().min(PAUSE_MAX));
+        }
+    }
+    Ok(())
 }
 
 /// Lets the disk read these bytes, and waits for them.
@@ -160,20 +170,27 @@ mod tests {
     #[test]
     fn a_pause_follows_only_a_turn_in_which_others_have_read() {
         let dir = tempfile::tempdir().unwrap();
-        let file = write(&dir.path().join("file"), 0..2);
-        assert_eq!(turn(&file, 0..MIB, || 7).unwrap(), Duration::ZERO);
-        let mut blocks = 7;
-        let reading_for_long = || {
-            std::thread::sleep(PAUSE_MAX);
-            blocks += 8;
-            blocks
+        let file = write(&dir.path().join("file"), 0..7);
+        // The counts before and after each of four turns. The last turn is slow.
+        let mut counts = [0, 0, 0, 8, 16, 16, 16, 24].into_iter();
+        let others = || {
+            if counts.len() == 1 {
+                std::thread::sleep(2 * PAUSE_MAX);
+            }
+            counts.next().unwrap()
         };
-        assert_eq!(turn(&file, MIB..2 * MIB, reading_for_long).unwrap(), PAUSE_MAX);
+        let (began, mut pauses) = (Instant::now(), Vec::new());
+        let pause = |time| pauses.push((time, began.elapsed()));
+        fetch_in_turns(&file, 0..7 * MIB, others, pause).unwrap();
+        let [(first, until_then), (last, _)] = pauses[..] else { panic!("{pauses:?}") };
+        assert!(!first.is_zero() && first <= until_then, "{first:?} after {until_then:?}");
+        assert_eq!(last, PAUSE_MAX);
     }
 
     #[test]
     fn only_the_reads_of_other_threads_count() {
-        const BLOCKS: i64 = MIB as i64 / 512;
+        // Half of what is read: pages that are still on their way stay in the cache.
+        const BLOCKS: i64 = MIB as i64 / 512 / 2;
         let dir = tempfile::tempdir().unwrap();
         let file = write(&dir.path().join("file"), 0..1);
         let read = || {

@@ -227,8 +227,9 @@ async fn gathers_while_the_log_writes(rig: &Rig) {
 
 /// Waits until the log has written all that raft has sent it. Meanwhile, no time passes by itself.
 pub(super) async fn written(rig: &Rig) {
-    let view = &rig.shared.raft;
+    let (view, began) = (&rig.shared.raft, std::time::Instant::now());
     while view.persisted.load(Ordering::Acquire) < view.appended.load(Ordering::Acquire) {
+        assert!(began.elapsed() < PATIENCE, "the log does not answer");
         tokio::task::yield_now().await;
     }
 }

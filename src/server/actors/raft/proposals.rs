@@ -22,8 +22,8 @@ impl RaftActor {
     /// Lets the requests that wait be proposed later, with those that come until then. There is no use in more than an
     /// append has room for. Answers false if they are due now.
     ///
-    /// What ends the wait also brings this actor a message, or is a timer. If the disk does not answer, that is the second
-    /// tick. If an answer of the other members is lost, it is the next tick.
+    /// If requests wait, what ends the wait also brings this actor a message, or is a timer. If the disk does not answer,
+    /// that is the second tick. If an answer of the other members is lost, it is the next tick.
     pub(super) fn gather(&mut self, ctx: &mut Context<Self>) -> bool {
         let near = || self.appends == 0 && self.node.awaits_others() && self.pace.is_commit_near();
         if !self.node.may_gather() && !self.is_log_full() && !near() && !self.keeps_space(ctx) {

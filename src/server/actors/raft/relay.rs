@@ -35,7 +35,7 @@ pub(super) struct Foreseen {
     number: u64,
     count: usize,
     last: Index,
-    /// Whether raft has work that waits for this output.
+    /// Whether raft holds requests that it proposes after this output.
     is_awaited: bool,
 }
 
@@ -84,21 +84,13 @@ impl RaftActor {
             return;
         }
         let last = Index(entries.last().expect("a commit has entries").index);
-        let foreseen =
-            Foreseen { number, count: entries.len(), last, is_awaited: self.holds_callers() };
+        // Reads wait only for the applier, which wakes raft for them.
+        let is_awaited = !self.proposals.is_empty() || !self.forwarded.is_empty();
+        let foreseen = Foreseen { number, count: entries.len(), last, is_awaited };
         let waiters = std::mem::take(&mut self.waiters);
         let apply = Apply { snapshot: None, entries, waiters, confirm: false };
         assert!(self.foreseen.replace(foreseen).is_none(), "the relay was not emptied");
         *self.relay.held.lock() = Some((foreseen, apply));
-    }
-
-    /// Whether this actor has requests that it has not proposed, or reads that it has not answered.
-    fn holds_callers(&self) -> bool {
-        !(self.proposals.is_empty()
-            && self.forwarded.is_empty()
-            && self.parked_changes.is_empty()
-            && self.round.is_none()
-            && self.unapplied.is_empty())
     }
 
     /// Takes back what the relay holds, or catches up with what the log has sent.

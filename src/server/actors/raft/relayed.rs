@@ -22,7 +22,7 @@ impl<T: 'static> Handler<Look<T>> for RaftActor {
     }
 }
 
-/// Whether raft has filled the relay.
+/// Whether raft has filled the relay, and has neither taken it back nor caught up since.
 async fn foresees(rig: &Rig) -> bool {
     // The first look may find work half done.
     rig.raft.send(Look(|_| ())).await.unwrap();
@@ -129,6 +129,28 @@ fn the_log_wakes_raft_for_requests_that_have_gathered() {
 }
 
 #[test]
+fn a_read_behind_a_relayed_put_needs_no_tick() {
+    alone(async |rig| {
+        let (log, put) = fill(rig, 100).await;
+        let applier = hang(&rig.applier);
+        drop(log);
+        written(rig).await;
+        let (log, next) = fill(rig, 101).await;
+        let (waiter, mut read) = oneshot::channel();
+        rig.raft.do_send(Requests { proposals: Vec::new(), reads: vec![waiter] });
+        assert!(foresees(rig).await);
+        drop(log);
+        written(rig).await;
+        assert!(read.try_recv().is_err(), "answered before the put is applied");
+        drop(applier);
+        let read = tokio::time::timeout(PATIENCE, read).await.expect("an answer in time");
+        assert!(read.expect("the caller is not forgotten").is_ok());
+        answered(put).await;
+        answered(next).await;
+    });
+}
+
+#[test]
 fn a_put_that_raft_has_taken_back_is_answered() {
     alone(async |rig| {
         let (log, answer) = fill(rig, 100).await;
@@ -140,16 +162,17 @@ fn a_put_that_raft_has_taken_back_is_answered() {
     });
 }
 
-/// The applier has the entry, and raft gets another message before `Persisted`.
+/// The applier has the entry, and raft gets another message before it knows of the sync.
 #[test]
 fn raft_commits_what_the_log_has_sent_before_it_does_anything_else() {
-    let messages: [fn(&Rig, Index); 8] = [
+    let messages: [fn(&Rig, Index); 9] = [
         |rig, _| rig.raft.do_send(GetStatus),
         |rig, _| rig.raft.do_send(AwaitApplied(oneshot::channel().0)),
         |rig, _| drop(put_as_leader(rig)),
         |rig, _| drop(add_member(rig)),
         |rig, _| rig.raft.do_send(Tick { is_late: false }),
         |rig, last| rig.raft.do_send(Applied(last)),
+        |rig, _| rig.raft.do_send(SaveCommit),
         |rig, _| rig.raft.do_send(Abandon),
         |rig, _| rig.raft.do_send(later_leader(rig)),
     ];
