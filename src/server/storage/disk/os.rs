@@ -4,6 +4,7 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_shared::{last, write_back};
 use nix::errno::Errno;
@@ -23,6 +24,38 @@ pub struct OsDisk;
 struct OsFile {
     file: File,
     uncached: Mutex<Uncached>,
+    has_tried_locks: AtomicBool,
+}
+
+impl OsFile {
+    fn new(file: File) -> Self {
+        OsFile { file, uncached: Mutex::default(), has_tried_locks: AtomicBool::new(false) }
+    }
+
+    /// Sets a lock of [`LockKind::Range`], or ends it with `F_UNLCK`.
+    fn set_range_lock(&self, to: libc::c_int) -> nix::Result<()> {
+        // The lock reaches from byte 0 to the end, wherever the end will be. Type and whence are narrower in the
+        // structure than as constants.
+        let lock = libc::flock {
+            l_type: to as libc::c_short,
+            l_whence: libc::SEEK_SET as libc::c_short,
+            l_start: 0,
+            l_len: 0,
+            l_pid: 0,
+        };
+        fcntl(&self.file, FcntlArg::F_OFD_SETLK(&lock)).map(drop)
+    }
+}
+
+impl Drop for OsFile {
+    /// Unlocks the file. Closing it is not enough: a child process that was started at this moment shares the file until
+    /// its own program is loaded. If unlocking fails, closing unlocks the file in the end.
+    fn drop(&mut self) {
+        if *self.has_tried_locks.get_mut() {
+            self.set_range_lock(libc::F_UNLCK).ok();
+            self.file.unlock().ok();
+        }
+    }
 }
 
 impl Disk for OsDisk {
@@ -35,7 +68,7 @@ impl Disk for OsDisk {
             Open::WriteOrCreate => options.write(true).create(true),
             Open::Truncate => options.write(true).create(true).truncate(true),
         };
-        Ok(Box::new(OsFile { file: options.open(path)?, uncached: Mutex::default() }))
+        Ok(Box::new(OsFile::new(options.open(path)?)))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -172,30 +205,41 @@ impl DiskFile for OsFile {
     }
 
     fn try_lock(&self, kind: LockKind) -> io::Result<bool> {
+        self.has_tried_locks.store(true, Ordering::Relaxed);
         match kind {
             LockKind::Whole => match self.file.try_lock() {
                 Ok(()) => Ok(true),
                 Err(TryLockError::WouldBlock) => Ok(false),
                 Err(TryLockError::Error(error)) => Err(error),
             },
-            LockKind::Range => {
-                // The lock reaches from byte 0 to the end, wherever the end will be. Type and whence are narrower in
-                // the structure than as constants.
-                let lock = libc::flock {
-                    l_type: libc::F_WRLCK as libc::c_short,
-                    l_whence: libc::SEEK_SET as libc::c_short,
-                    l_start: 0,
-                    l_len: 0,
-                    l_pid: 0,
-                };
-                match fcntl(&self.file, FcntlArg::F_OFD_SETLK(&lock)) {
-                    Ok(_) => Ok(true),
-                    Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
-                    // A file system without them: etcd falls back in the same way.
-                    Err(Errno::EINVAL | Errno::ENOSYS) => self.try_lock(LockKind::Whole),
-                    Err(errno) => Err(errno.into()),
-                }
-            }
+            LockKind::Range => match self.set_range_lock(libc::F_WRLCK) {
+                Ok(()) => Ok(true),
+                Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
+                // A file system without them: etcd falls back in the same way.
+                Err(Errno::EINVAL | Errno::ENOSYS) => self.try_lock(LockKind::Whole),
+                Err(errno) => Err(errno.into()),
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_ends_with_its_file_although_a_child_process_shares_it() {
+        for kind in [LockKind::Range, LockKind::Whole] {
+            let named = tempfile::NamedTempFile::new().unwrap();
+            let is_free =
+                || OsDisk.open(named.path(), Open::Write).unwrap().try_lock(kind).unwrap();
+            let owner = OsFile::new(named.reopen().unwrap());
+            assert!(owner.try_lock(kind).unwrap());
+            let _of_a_child = owner.file.try_clone().unwrap();
+            assert!(!is_free());
+            assert!(!is_free(), "a refused file has ended the lock of another");
+            drop(owner);
+            assert!(is_free(), "{kind:?}");
         }
     }
 }
