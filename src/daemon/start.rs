@@ -16,6 +16,7 @@ use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, Peers};
 use crate::actors::peers;
 use crate::actors::raft::Waits;
+use crate::actors::read_ahead::read_ahead;
 use crate::actors::shared::{self, Published, Shared};
 use crate::actors::spawn::{Arbiters, Seat};
 use crate::assembly::{self, Found, Ground, Parts, PeerLinks, Started};
@@ -87,6 +88,10 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     defragment(&config, &*found.engine)?;
     let node = assembly::restore_node(&config, &mut found, shared::random())?;
     let shared = share(&config, &found, tracer, birth.is_some());
+    // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
+    if found.saved_index.is_some() {
+        read_ahead(found.engine.row_files(), found.machine.store.now().live_keys()).await;
+    }
     let peers: Arc<dyn Peers> =
         Arc::new(Asker { cluster_id: found.cluster_id, dialer: dialer.clone() });
     if plan == Plan::Restart && config.gates.enabled(Gate::InitialCorruptCheck) {

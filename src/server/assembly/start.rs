@@ -13,10 +13,9 @@ use crate::actors::exit::Exit;
 use crate::actors::lease::LeaseManager;
 use crate::actors::peers;
 use crate::actors::raft::{self, RaftActor, Waits};
-use crate::actors::read_ahead::read_ahead;
 use crate::actors::shared::Shared;
 use crate::actors::snapshot::{self, Snapshotter};
-use crate::actors::spawn::{Seat, Thread, Threads, task};
+use crate::actors::spawn::{Seat, Thread, Threads};
 use crate::actors::wal::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::config::{Config, Gate, Retention};
@@ -94,8 +93,6 @@ pub fn start(
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
-    let read_ahead =
-        saved_index.is_some().then(|| read_ahead(shared.published.load().engine.row_files()));
     let build = Build { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
     seats.raft.start_in(&*peers.thread, build.raft(node, peers.send, waits));
@@ -109,9 +106,6 @@ pub fn start(
     seats.leases.start_in(&*cold, build.leases());
     seats.compactor.start_in(&*cold, build.compactor(unfinished));
     seats.snapshotter.start_in(&*cold, build.snapshotter(disk, snapshots));
-    if let Some(read_ahead) = read_ahead {
-        cold.run(Box::new(|| drop(task(read_ahead))));
-    }
     started
 }
 
