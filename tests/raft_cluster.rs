@@ -375,7 +375,6 @@ impl Cluster {
             member.disk.write(write);
         }
         let Some((number, snapshot)) = last else { return };
-        let foreseen = member.node().next_commit(usize::MAX);
         member.node().persisted(number);
         if let Some(snapshot) = snapshot {
             member.snapshots += 1;
@@ -383,12 +382,6 @@ impl Cluster {
             member.committed.retain(|entry| entry.index > snapshot.index);
             member.confs.insert(snapshot.index, snapshot.conf_state.expect("conf state"));
             member.node().applied(Index(snapshot.index));
-        }
-        if let Some(foreseen) = foreseen {
-            let before = member.committed.len();
-            self.drain(id);
-            let committed = self.member(id).committed.range(before..).cloned().collect();
-            assert_eq!(foreseen, (number, committed), "wrongly foreseen, seed {}", self.seed);
         }
     }
 

@@ -4,8 +4,8 @@
 //! another file, as an engine has to. It decodes, copies and indexes nothing. A single client's put stays on a single thread.
 //! A request about a lease gets a fixed answer at once. Watchers get an event of each short put, after its sync.
 //!
-//! `limits --serve DIRECTORY` prints its port, and serves until it is ended. With `--actors`, each put also passes as many
-//! threads as in a member. `scripts/bench-etcd limits` compiles this program alone, and loads it by turns with both servers.
+//! `limits --serve DIRECTORY` prints its port, and serves until it is ended. `scripts/bench-etcd limits` compiles this program
+//! alone, and loads it by turns with both servers.
 
 mod frames;
 mod log;
@@ -15,7 +15,6 @@ use std::collections::HashSet;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
-use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -38,36 +37,10 @@ fn main() -> io::Result<()> {
     };
     let log = Log::create(Path::new(&dir), SEGMENT)?;
     println!("{}", listener.local_addr()?.port());
-    let has_actors = std::env::args().any(|word| word == "--actors");
     let watchers = Arc::new(Mutex::default());
     loop {
         let (log, watchers, (socket, _)) = (log.clone(), watchers.clone(), listener.accept()?);
-        thread::spawn(move || match has_actors {
-            true => serve(&socket, &watchers, &through_actors(log, watchers.clone())),
-            false => serve(&socket, &watchers, &|bytes| log.append(bytes)),
-        });
-    }
-}
-
-/// Appends on the way that a put takes in a member without others: to raft, to the log, and through the applier to the caller.
-/// With watchers, the watch hub follows the applier. These threads do nothing but pass it on.
-fn through_actors(log: Arc<Log>, watchers: Arc<Mutex<Watchers>>) -> impl Fn(u64) -> io::Result<()> {
-    let ((to_raft, raft), (to_wal, wal)) = (channel(), channel());
-    let ((to_applier, applier), (to_caller, caller)) = (channel(), channel());
-    thread::spawn(move || raft.iter().all(|bytes| to_wal.send(bytes).is_ok()));
-    thread::spawn(move || wal.iter().all(|bytes| to_applier.send(log.append(bytes)).is_ok()));
-    let ((to_hub, hub), from_hub) = (channel(), to_caller.clone());
-    thread::spawn(move || {
-        applier.iter().all(|result| {
-            let is_watched = !watchers.lock().expect("no thread panics").is_empty();
-            let next = if is_watched { &to_hub } else { &to_caller };
-            next.send(result).is_ok()
-        })
-    });
-    thread::spawn(move || hub.iter().all(|result| from_hub.send(result).is_ok()));
-    move |bytes| {
-        to_raft.send(bytes).expect("no thread panics");
-        caller.recv().expect("no thread panics")
+        thread::spawn(move || serve(&socket, &watchers, &log));
     }
 }
 
@@ -86,8 +59,7 @@ fn answers_calls(listener: &TcpListener) -> io::Result<()> {
     }
     client.write_all(&calls)?;
     client.shutdown(std::net::Shutdown::Write)?;
-    let watchers = Arc::new(Mutex::default());
-    serve(&socket, &watchers, &through_actors(log.clone(), watchers.clone()))?;
+    serve(&socket, &Mutex::default(), &log)?;
     socket.shutdown(std::net::Shutdown::Write)?;
     client.read_to_end(&mut answer)?;
     reply(&mut expected, 1, EMPTY);
@@ -100,12 +72,8 @@ fn answers_calls(listener: &TcpListener) -> io::Result<()> {
     Ok(())
 }
 
-/// Answers the calls of a connection. `append` waits until so many more bytes are on disk.
-fn serve(
-    mut socket: &TcpStream,
-    watchers: &Mutex<Watchers>,
-    append: &dyn Fn(u64) -> io::Result<()>,
-) -> io::Result<()> {
+/// Answers the calls of a connection.
+fn serve(mut socket: &TcpStream, watchers: &Mutex<Watchers>, log: &Log) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let outlet = Arc::new(Mutex::new(socket.try_clone()?));
     let watchers = || watchers.lock().expect("no thread panics");
@@ -164,7 +132,7 @@ fn serve(
             }
         }
         if has_request {
-            append(std::mem::take(&mut unsynced))?;
+            log.append(std::mem::take(&mut unsynced))?;
         }
         for (key, value) in puts {
             watchers().tell(key, value);

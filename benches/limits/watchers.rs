@@ -32,10 +32,6 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    pub fn is_empty(&self) -> bool {
-        self.streams.is_empty()
-    }
-
     /// Adds a watcher to the stream `id` of a connection, and writes the confirmation to `out`.
     pub fn add(&mut self, outlet: &Outlet, id: u32, out: &mut Vec<u8>) {
         let is_same = |stream: &Stream| Arc::ptr_eq(&stream.outlet, outlet) && stream.id == id;

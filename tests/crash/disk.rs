@@ -217,8 +217,6 @@ fn a_member_alone_waits_for_its_disk() {
         let before = client.put("a", "1").await.expect("a write");
         let hangs = Duration::from_millis(1500);
         let begun = Instant::now();
-        // Meanwhile, raft leaves the entry in its relay, where it has to stay until the sync is over.
-        cluster.fail(0, "raftBeforeSave", "1*sleep(20)").await;
         cluster.fail(0, "walBeforeSync", &format!("1*sleep({})", hangs.as_millis())).await;
         // The write succeeds three election timeouts later, and no request is refused meanwhile.
         let is_written = Cell::new(false);

@@ -245,32 +245,3 @@ fn bench_sole_voter() {
         println!("batch {batch}: {:.0} proposals/s", done as f64 / seconds);
     }
 }
-
-/// [`Cluster::persist`] compares each commit that was foreseen with the real one.
-#[test]
-fn only_a_member_without_others_foresees_a_commit() {
-    let foreseen = |cluster: &mut Cluster, id, count| {
-        cluster.node(id).propose_batch(vec![Bytes::from_static(b"a"); count]).expect("a leader");
-        assert_eq!(cluster.node(id).next_commit(3), None, "the disk has not got the entries");
-        cluster.drain(id);
-        cluster.node(id).next_commit(3).map(|(_, entries)| entries.len())
-    };
-    let mut cluster = Cluster::new(3, 1);
-    let leader = cluster.elect();
-    assert_eq!(foreseen(&mut cluster, leader, 1), None);
-
-    let mut cluster = Cluster::new(1, 1);
-    let leader = cluster.elect();
-    assert_eq!(foreseen(&mut cluster, leader, 3), Some(3));
-    cluster.quiet();
-    assert_eq!(foreseen(&mut cluster, leader, 4), None, "too many");
-    cluster.quiet();
-    assert_eq!(foreseen(&mut cluster, leader, 1), Some(1));
-    assert_eq!(foreseen(&mut cluster, leader, 1), None, "another write comes first");
-    cluster.quiet();
-    let learner = conf_change(ConfChangeType::AddLearnerNode, 2);
-    cluster.node(leader).propose_conf_change(&learner).expect("a leader");
-    assert_eq!(foreseen(&mut cluster, leader, 1), None, "the members change");
-    cluster.quiet();
-    assert_eq!(foreseen(&mut cluster, leader, 1), None, "a learner may ask for a read index");
-}

@@ -1,8 +1,8 @@
 //! The applier: applies committed entries once, in index order. It makes replies, events and engine batches.
 //!
-//! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft.rs, also by way of actors/wal.rs,
-//!      `Committed` from actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and
-//!      the daemon, `Flush` from actors/export.rs, `SaveIndex` from the daemon
+//! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft.rs, `Committed` from
+//!      actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and the daemon,
+//!      `Flush` from actors/export.rs, `SaveIndex` from the daemon
 //! out: `Applied`, `ConfChanged` to actors/raft.rs; `Events` to actors/watch.rs; `LeaseChanges` to actors/lease.rs;
 //!      `Members` to the peer network; `Commit` to actors/committer.rs; `Compacted` to actors/compactor.rs;
 //!      `TakeSnapshot` to actors/snapshot.rs; logins and revoked tokens to a [`TokenSink`]
@@ -45,6 +45,7 @@ use crate::actors::compactor::{Compacted, StoreReplaced};
 use crate::actors::exit::Exit;
 use crate::actors::inbox::{Answers, Waiter};
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
+use crate::actors::moving::MovingContext;
 use crate::actors::peers::Members;
 use crate::actors::raft::{Abandon, Applied, ConfChanged, RaftActor};
 use crate::actors::request::{Answer, Answered, RequestError};
@@ -224,7 +225,7 @@ impl Applier {
     }
 
     /// Applies a message. The module's head names the steps.
-    fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
+    fn apply(&mut self, apply: Apply, ctx: &mut MovingContext<Self>) {
         self.waiters.extend(apply.waiters);
         let mut last = None;
         if let Some(snapshot) = &apply.snapshot {
@@ -360,7 +361,7 @@ impl Applier {
     }
 
     /// Informs raft of an applied conf change.
-    fn conf_changed(&mut self, changed: ConfChanged, ctx: &mut Context<Self>) {
+    fn conf_changed(&mut self, changed: ConfChanged, ctx: &mut MovingContext<Self>) {
         if let Some(change) = &changed.change {
             self.shown.conf_change(change, &self.machine.members);
             let remove = change.r#type == raftpb::ConfChangeType::RemoveNode as i32;
@@ -373,7 +374,7 @@ impl Applier {
 
     /// Stops this member, which was removed. Before it stops, other members learn of the removal, and callers get
     /// answers.
-    fn stop_removed(&self, ctx: &mut Context<Self>) {
+    fn stop_removed(&self, ctx: &mut MovingContext<Self>) {
         ctx.run_later(REMOVED_STOPS_AFTER, |this, _| this.links.exit.removed());
     }
 
@@ -432,7 +433,7 @@ impl Applier {
 }
 
 impl Actor for Applier {
-    type Context = Context<Self>;
+    type Context = MovingContext<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         // The engine may hold alarms from before the start.

@@ -1,4 +1,5 @@
 //! The threads of a member. Each actor owns a value of the core and a resource, and runs where [`spawn`] puts it.
+//! Raft, the log and the applier may change their threads: see [`moving`].
 //!
 //! The messages between actors:
 //!
@@ -7,7 +8,6 @@
 //! transport ══ clients' requests (a queue, see raft/queue.rs) ══► raft
 //! applier ══ answers (a message to each thread, see inbox.rs) ══► transport
 //!                                   raft ── Apply ───► applier ── Applied, ConfChanged ──► raft
-//! raft ══ Apply of a member without others (see raft/relay.rs) ══► wal ──► applier
 //! applier ── Commit ──► committer ── Committed ──► applier
 //! applier ── Events ──► watch ── responses ──► transport
 //! applier ── LeaseChanges, Promoted ──► lease ── AsLeader (revokes) ──► raft
@@ -31,17 +31,17 @@
 //! This order may never change:
 //!
 //! - **Persist, then send messages that depend on it.** The raft node holds such messages back until `Persisted`.
-//! - **Apply in index order, once.** A single raft actor makes each `Apply`, and a single applier skips the entries that the
+//! - **Apply in index order, once.** A single raft actor sends `Apply`, and a single applier skips the entries that the
 //!   engine holds.
 //! - **The applied index and its data are in the same engine commit.** A batch is cut with its index inside.
 //!
 //! A snapshot of the leader takes the way of entries. `Append` carries it to the log, and `Apply` to the state, which
 //! it replaces, the engine included. So `engine <= applied <= committed <= last`.
 //!
-//! Each message between threads wakes a thread, and these wake-ups are most of the cost of a write. So four
+//! Each message between threads wakes a thread, and these wake-ups are most of the cost of a write. So three
 //! kinds of messages are sent only if they are needed. Raft reads the applier's progress (`ApplyProgress`) when it runs
-//! anyway, and finds in the same way that the log has sent an `Apply`. Raft also finds the requests of clients by itself
-//! while it waits for the log. The watch hub gets no events while it has no streams.
+//! anyway. Raft also finds the requests of clients by itself while it waits for the log. The watch hub gets no events
+//! while it has no streams.
 //!
 //! The bounds of the queues:
 //!
@@ -66,6 +66,7 @@ pub mod inbox;
 pub mod integrity;
 pub mod lease;
 pub mod monitor;
+pub mod moving;
 pub mod peers;
 pub mod raft;
 pub mod read_ahead;

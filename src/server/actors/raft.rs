@@ -14,7 +14,7 @@
 //! 3. It hands the committed entries to the applier.
 //!
 //! The actor never waits for a disk. The node gives out a committed entry only after `Persisted` has confirmed that
-//! this member's log holds the entry. On a member without others, the log may send the `Apply` itself (`relay.rs`).
+//! this member's log holds the entry.
 
 #[cfg(test)]
 mod alone;
@@ -26,9 +26,6 @@ mod pace;
 mod proposals;
 mod queue;
 mod reads;
-mod relay;
-#[cfg(test)]
-mod relayed;
 mod retention;
 mod spacing;
 #[cfg(test)]
@@ -50,6 +47,7 @@ use crate::actors::applier::{Applier, Apply};
 use crate::actors::exit::Exit;
 use crate::actors::inbox::Waiter;
 use crate::actors::lease::LeaderChanged;
+use crate::actors::moving::{MovingContext, Timer};
 use crate::actors::peers::Send;
 use crate::actors::request::{Answer, NoReadIndex, Proposal, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
@@ -60,7 +58,6 @@ use crate::metrics::Metrics;
 
 use pace::Pace;
 use reads::Round;
-use relay::Foreseen;
 use spacing::Spacing;
 
 pub use messages::{
@@ -68,7 +65,6 @@ pub use messages::{
     GetAppends, GetStatus, Requests, SaveCommit, SnapshotDone, Step, TransferLeader, Unreachable,
 };
 pub use queue::ProposalQueue;
-pub use relay::Relay;
 pub use waits::Waits;
 
 /// Comes when the mailbox is empty.
@@ -130,9 +126,6 @@ pub struct RaftActor {
     applies: VecDeque<(Index, bool)>,
     /// The committed entries for the next `Apply` messages.
     committed: VecDeque<raftpb::Entry>,
-    relay: Arc<Relay>,
-    /// The commit whose `Apply` was left in `relay`.
-    foreseen: Option<Foreseen>,
     /// A received snapshot, and the number of its output. When this output is on disk, the snapshot goes to the
     /// applier, before the entries in `committed`.
     install: Option<(u64, raftpb::Snapshot)>,
@@ -156,7 +149,7 @@ pub struct RaftActor {
     forwarded: Vec<raftpb::Message>,
     pace: Pace,
     spacing: Spacing,
-    spacing_timer: Option<SpawnHandle>,
+    spacing_timer: Option<Timer>,
     /// Whether the next drive sends the leader a follower's answer.
     answers: bool,
     /// The callers whose requests were proposed since the last `Apply`. The next `Apply` takes them along, and they
@@ -193,8 +186,6 @@ impl RaftActor {
     pub fn new(node: Node, links: Links, options: Options) -> Self {
         RaftActor {
             node,
-            relay: Arc::new(Relay::new(links.shared.clone(), links.applier.clone())),
-            foreseen: None,
             shared: links.shared,
             wal: links.wal,
             applier: links.applier,
@@ -242,7 +233,7 @@ impl RaftActor {
     }
 
     /// Drives the node when the mailbox is empty, so that all work that has arrived is done together.
-    fn drive_soon(&mut self, ctx: &mut Context<Self>) {
+    fn drive_soon(&mut self, ctx: &mut MovingContext<Self>) {
         self.work += 1;
         if self.work >= DRIVE_AFTER {
             self.drive(ctx);
@@ -253,9 +244,8 @@ impl RaftActor {
     }
 
     /// Does the work that has gathered. The module's head names the steps.
-    fn drive(&mut self, ctx: &mut Context<Self>) {
+    fn drive(&mut self, ctx: &mut MovingContext<Self>) {
         self.work = 0;
-        self.empty_relay();
         if self.exit.failed() {
             return;
         }
@@ -288,24 +278,6 @@ impl RaftActor {
         }
         // If the log writes what was proposed just now, the next requests need not wake this thread.
         self.gather(ctx);
-        self.fill_relay();
-    }
-
-    /// All outputs up to `number` are on disk.
-    fn persisted(&mut self, number: u64) {
-        // The relay may have told of a later output already.
-        if number < self.persisted {
-            return;
-        }
-        self.persisted = number;
-        self.shared.raft.persisted.store(number, Ordering::Release);
-        if let Some(tracer) = &self.shared.tracer {
-            tracer.ways.persisted(number);
-        }
-        self.node.persisted(number);
-        self.pace.written(number);
-        self.answers = !self.node.is_leader();
-        self.appends = self.node.in_flight();
     }
 
     /// Reads the applier's progress. Stops at a batch that the applier confirms, because other news comes before that
@@ -335,7 +307,6 @@ impl RaftActor {
 
     /// Takes a message from another member. Answers false if this member cannot go on.
     fn step(&mut self, message: raftpb::Message) -> bool {
-        self.empty_relay();
         let from = MemberId(message.from);
         match self.node.step(message) {
             Ok(()) => {}
@@ -449,9 +420,7 @@ impl RaftActor {
             self.spacing.left(entries.len());
             self.entries_flow = true;
         }
-        // In a cluster, the relay stays empty, and the log need not lock it.
-        let relay = self.node.decides_alone().then(|| self.relay.clone());
-        self.wal.do_send(Append { number, snapshot, entries, hard_state, relay });
+        self.wal.do_send(Append { number, snapshot, entries, hard_state });
         self.appends = self.node.in_flight();
     }
 
@@ -549,8 +518,7 @@ impl RaftActor {
         }
     }
 
-    fn tick(&mut self, ctx: &mut Context<Self>) {
-        self.empty_relay();
+    fn tick(&mut self, ctx: &mut MovingContext<Self>) {
         let now = Instant::now();
         let since = now - std::mem::replace(&mut self.ticked, now);
         if since > 2 * self.options.tick && self.node.is_leader() {
@@ -610,7 +578,7 @@ fn take_part(committed: &mut VecDeque<raftpb::Entry>) -> Vec<raftpb::Entry> {
 }
 
 impl Actor for RaftActor {
-    type Context = Context<Self>;
+    type Context = MovingContext<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(self.options.tick, Self::tick);
@@ -677,7 +645,6 @@ impl Handler<GetStatus> for RaftActor {
     type Result = MessageResult<GetStatus>;
 
     fn handle(&mut self, _: GetStatus, _: &mut Self::Context) -> Self::Result {
-        self.empty_relay();
         self.look_at_applied();
         MessageResult(self.node.status())
     }
@@ -687,8 +654,15 @@ impl Handler<Persisted> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, Persisted(number): Persisted, ctx: &mut Self::Context) {
-        self.empty_relay();
-        self.persisted(number);
+        self.persisted = number;
+        self.shared.raft.persisted.store(number, Ordering::Release);
+        if let Some(tracer) = &self.shared.tracer {
+            tracer.ways.persisted(number);
+        }
+        self.node.persisted(number);
+        self.pace.written(number);
+        self.answers = !self.node.is_leader();
+        self.appends = self.node.in_flight();
         self.drive_soon(ctx);
     }
 }
@@ -697,7 +671,6 @@ impl Handler<Applied> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, Applied(index): Applied, ctx: &mut Self::Context) {
-        self.empty_relay();
         // `look_at_applied` may have been quicker.
         let before = self.applies.len();
         self.applies.retain(|(last, _)| *last > index);
@@ -713,7 +686,6 @@ impl Handler<ConfChanged> for RaftActor {
 
     fn handle(&mut self, changed: ConfChanged, ctx: &mut Self::Context) {
         let ConfChanged { index, change, answer: waiting } = changed;
-        self.empty_relay();
         if let Err(error) = self.node.apply_conf_change(index, change.as_ref()) {
             return self.exit.fail("raft", &error);
         }
@@ -763,7 +735,6 @@ impl Handler<Abandon> for RaftActor {
 
     fn handle(&mut self, _: Abandon, _: &mut Self::Context) {
         self.abandoned = true;
-        self.empty_relay();
         // Callers notice the end of their channels.
         self.shared.raft.proposals.close();
         self.proposals.clear();

@@ -16,6 +16,7 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::{Exit, Reason};
 use crate::actors::lease::LeaseManager;
+use crate::actors::moving::{Role, Team};
 use crate::actors::peers::{Members, Send};
 use crate::actors::raft::{self, RaftActor, Step};
 use crate::actors::shared::{Published, Shared};
@@ -69,22 +70,24 @@ pub struct Rig {
 #[rtype(result = "()")]
 pub struct Hang(oneshot::Receiver<()>);
 
-macro_rules! may_hang {
-    ($($actor:ty),*) => {$(
-        impl Handler<Hang> for $actor {
-            type Result = ();
+impl Handler<Hang> for WalWriter {
+    type Result = ();
 
-            fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
-                ctx.wait(async { drop(until.await) }.into_actor(self));
-            }
-        }
-    )*};
+    fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
+        ctx.hang(async { drop(until.await) });
+    }
 }
 
-may_hang!(RaftActor, WalWriter, Applier, BatchCommitter);
+impl Handler<Hang> for BatchCommitter {
+    type Result = ();
+
+    fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
+        ctx.wait(async { drop(until.await) }.into_actor(self));
+    }
+}
 
 /// Lets `actor` act on nothing that it is sent from now on, until the answer is dropped.
-pub fn hang<A: Actor<Context = Context<A>> + Handler<Hang>>(
+pub fn hang<A: Handler<Hang, Context: actix::dev::ToEnvelope<A, Hang>>>(
     actor: &Addr<A>,
 ) -> oneshot::Sender<()> {
     let (resume, until) = oneshot::channel();
@@ -155,9 +158,12 @@ impl Rig {
         let (raft, applier) = (raft_seat.addr(), applier_seat.addr());
         let (sender, sent) = mpsc::unbounded_channel();
         let probe = Probe(sender).start();
-        let wal =
-            WalWriter::new(log, snapshots.clone(), raft.clone().recipient(), exit.clone(), true)
-                .start();
+        let (team, here) = (Team::of(shared.clone()), Arbiter::current());
+        let writer =
+            WalWriter::new(log, snapshots.clone(), raft.clone().recipient(), exit.clone(), true);
+        let wal_seat = Seat::new(crate::actors::wal::MAILBOX);
+        let wal = wal_seat.addr();
+        team.start(Role::Log, wal_seat, &here, || writer);
         let revision = machine.store.now().revision();
         let hub = Hub::new(HubOptions::default(), revision, 1);
         let watch = WatchHub::new(hub, shared.clone(), exit.clone()).start();
@@ -214,8 +220,9 @@ impl Rig {
             index_changes,
             saved_index: None,
         };
-        let here = Arbiter::current();
-        applier_seat.start_in(&here, move || Applier::new(machine, links, options));
+        team.start(Role::Applier, applier_seat, &here, move || {
+            Applier::new(machine, links, options)
+        });
         let links = raft::Links {
             shared: shared.clone(),
             wal: wal.clone(),
@@ -227,7 +234,7 @@ impl Rig {
         // No election comes up by itself.
         let options =
             raft::Options { tick: 10 * PATIENCE, catch_up_entries: 5000, count_appends: false };
-        raft_seat.start_in(&here, move || RaftActor::new(node, links, options));
+        team.start(Role::Raft, raft_seat, &here, move || RaftActor::new(node, links, options));
         let next = 1;
         Rig { shared, raft, wal, applier, committer, watch, leases, snapshots, sent, exits, next }
     }
@@ -250,12 +257,6 @@ impl Rig {
             }
         }
         sent
-    }
-
-    /// Waits until the applier has handled the messages in its mailbox.
-    pub async fn applier_caught_up(&self) {
-        let (_, over) = oneshot::channel();
-        self.applier.send(Hang(over)).await.expect("an applier");
     }
 
     /// Has the leader append `entries` after all before, and commit them.

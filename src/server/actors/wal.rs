@@ -1,19 +1,17 @@
 //! The WAL writer: appends the entries from raft, and syncs all waiting entries together.
 //!
 //! in:  `Append`, `SyncCommit` from actors/raft.rs, `SaveSnapshot` and `Release` from actors/snapshot.rs
-//! out: `Persisted` to actors/raft.rs; the `Apply` that raft has left in a `Relay` to actors/applier.rs
+//! out: `Persisted` to actors/raft.rs
 //!
-//! The writer is alone on its thread, because it blocks in fdatasync. Entries that arrive during a sync are written
+//! The writer blocks its thread in fdatasync, so no other actor waits for this thread (moving.rs). Entries that arrive during a sync are written
 //! and synced together afterwards: group commit without a cap.
-
-use std::sync::Arc;
 
 use actix::prelude::*;
 use failpoint::failpoint;
 use quorate_proto::{raftpb, walpb};
 
 use crate::actors::exit::Exit;
-use crate::actors::raft::Relay;
+use crate::actors::moving::MovingContext;
 use crate::actors::snapshot;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
@@ -31,8 +29,6 @@ pub struct Append {
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     pub hard_state: Option<raftpb::HardState>,
-    /// Learns first that this message is on disk, and decides whether raft is woken for that.
-    pub relay: Option<Arc<Relay>>,
 }
 
 /// Brings the commit index to the disk, with everything before it. An [`Append`] does not sync for the sake of a commit
@@ -89,7 +85,6 @@ pub struct WalWriter {
     sync: bool,
     /// The last number appended and not yet answered.
     waiting: Option<u64>,
-    relay: Option<Arc<Relay>>,
     entries_waiting: usize,
     flush_due: bool,
     /// Index of the newest snapshot recorded by this process.
@@ -113,7 +108,6 @@ impl WalWriter {
             metrics: Metrics::global(),
             sync,
             waiting: None,
-            relay: None,
             entries_waiting: 0,
             flush_due: false,
             recorded: 0,
@@ -148,7 +142,6 @@ impl WalWriter {
         self.metrics.wal_write_seconds.record(started.elapsed());
         self.entries_waiting += append.entries.len();
         self.waiting = append.number.or(self.waiting);
-        self.relay = append.relay;
         Ok(())
     }
 
@@ -170,9 +163,7 @@ impl WalWriter {
         self.metrics.wal_write_bytes.set(self.log.written_bytes() as f64);
         self.metrics.wal_batch_entries.record(self.entries_waiting as f64);
         self.entries_waiting = 0;
-        if let Some(number) = self.waiting.take()
-            && self.relay.take().is_none_or(|relay| relay.persisted(number))
-        {
+        if let Some(number) = self.waiting.take() {
             // At most APPENDS_IN_FLIGHT of these are ever on their way.
             self.raft.do_send(Persisted(number));
         }
@@ -191,7 +182,7 @@ impl WalWriter {
 }
 
 impl Actor for WalWriter {
-    type Context = Context<Self>;
+    type Context = MovingContext<Self>;
 }
 
 impl Handler<Append> for WalWriter {
@@ -290,11 +281,14 @@ impl Handler<Close> for WalWriter {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::sync::Arc;
 
     use tokio::sync::mpsc;
 
     use super::*;
     use crate::actors::exit::Reason;
+    use crate::actors::moving::{Role, Team};
+    use crate::actors::spawn::Seat;
     use crate::storage::disk::{Disk, Fault, MemDisk};
     use crate::storage::wal_log::{self, Recovered, WalOptions};
 
@@ -345,8 +339,11 @@ mod tests {
             let raft = Probe(sender).start();
             let (exit, exits) = Exit::new();
             let raft_recipient = raft.clone().recipient();
-            let writer = WalWriter::new(log.unwrap(), snapshots, raft_recipient, exit, true);
-            Bench { disk, writer: writer.start(), raft, persisted, exits }
+            let build = || WalWriter::new(log.unwrap(), snapshots, raft_recipient, exit, true);
+            let seat = Seat::new(MAILBOX);
+            let writer = seat.addr();
+            Team::new(|| false).start(Role::Log, seat, &Arbiter::current(), build);
+            Bench { disk, writer, raft, persisted, exits }
         }
 
         /// The entries up to 200 are committed and on disk, in several segments.
@@ -368,7 +365,6 @@ mod tests {
                 snapshot,
                 entries: vec![entry],
                 hard_state: Some(raftpb::HardState { term: 1, vote: 1, commit }),
-                relay: None,
             });
         }
     }

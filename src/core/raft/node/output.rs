@@ -1,8 +1,8 @@
 //! The outputs of a node. A message that depends on a write waits until the write is on disk.
 
 use quorate_proto::raftpb;
+use raft::StateRole;
 use raft::eraftpb::{self, MessageType};
-use raft::{GetEntriesContext, StateRole};
 
 use super::super::convert;
 use super::super::interface::{LeaderChange, Output};
@@ -166,32 +166,6 @@ impl Node {
             self.raw.on_persist_ready(covered);
             self.settle();
         }
-    }
-
-    /// The entries that the next outputs give out as committed if [`Node::persisted`] comes next, and the number for it.
-    /// Only a member without others knows them: its own disk is the majority.
-    ///
-    /// `None` also if they are more than `entries_max`, if a conf change is under way, or if the node has other outputs to
-    /// give out or to wait for.
-    pub fn next_commit(&self, entries_max: usize) -> Option<(u64, Vec<raftpb::Entry>)> {
-        let raft = &self.raw.raft;
-        let log = &raft.raft_log;
-        let count = (log.last_index() - log.committed) as usize;
-        let is_known = self.pending.len() == 1
-            && (1..=entries_max).contains(&count)
-            // Committed entries that wait for the disk would come first.
-            && log.persisted == log.committed
-            && self.decides_alone()
-            // A learner could get a read index that lacks a write which is answered already.
-            && !self.has_others()
-            && !raft.has_pending_conf()
-            && !self.has_output();
-        if !is_known {
-            return None;
-        }
-        let entries = log.entries(log.committed + 1, None, GetEntriesContext::empty(false));
-        let entries = entries.expect("the log holds the entries that are not committed");
-        Some((self.pending[0].number, convert::entries_out(entries)))
     }
 
     /// Asks the disk for an answer although there is nothing to persist; answers the number for [`Node::persisted`].

@@ -9,7 +9,7 @@
 //! - `Idle`: it is the first push since the actor emptied the queue, and sends a message.
 //! - `Woken`: another push since the last look sends a message. The look after that message sees both.
 //! - `Gathering`: the actor waits for its log, for other members or for more requests. It looks again when they answer,
-//!   when the time for more requests is over, or with a tick. A log that does not wake the actor makes the empty queue `Idle`.
+//!   when the time for more requests is over, or with a tick.
 
 use parking_lot::Mutex;
 
@@ -81,17 +81,6 @@ impl ProposalQueue {
         has_room
     }
 
-    /// Ends the gathering without a look of the actor, so that the next push wakes it. Answers false, and changes nothing,
-    /// if requests have gathered.
-    pub(super) fn rest(&self) -> bool {
-        let mut waiting = self.0.lock();
-        let is_empty = waiting.proposals.is_empty();
-        if is_empty && waiting.state == State::Gathering {
-            waiting.state = State::Idle;
-        }
-        is_empty
-    }
-
     /// Drops all requests, and those that come later.
     pub fn close(&self) {
         let closed = Waiting { state: State::Closed, ..Waiting::default() };
@@ -143,20 +132,6 @@ mod tests {
         assert_eq!(taken(&queue), [3, 4, 5, 6]);
         assert!(!queue.gather(PROPOSED_BYTES), "there is enough elsewhere");
         assert!(push(&queue, 7, 1), "the actor does not gather");
-    }
-
-    #[test]
-    fn only_an_empty_queue_stops_gathering_without_the_actor() {
-        let queue = ProposalQueue::default();
-        assert!(queue.gather(0));
-        assert!(!push(&queue, 1, 1));
-        assert!(!queue.rest(), "nobody would take the request");
-        assert_eq!(taken(&queue), [1]);
-        assert!(queue.gather(0) && queue.rest());
-        assert!(push(&queue, 2, 1), "the actor does not look by itself");
-        queue.close();
-        assert!(queue.rest());
-        assert!(!push(&queue, 3, 1), "the queue is open again");
     }
 
     #[test]

@@ -133,7 +133,6 @@ impl Handler<AwaitApplied> for RaftActor {
 
     fn handle(&mut self, AwaitApplied(waiter): AwaitApplied, ctx: &mut Self::Context) {
         if !self.abandoned {
-            self.empty_relay();
             self.when_applied(self.node.committed(), vec![waiter]);
             self.drive_soon(ctx);
         }

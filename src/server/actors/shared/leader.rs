@@ -15,7 +15,7 @@ use crate::core::types::{Index, MemberId, Term, Uptime};
 /// A leader that ticks later than after so many ticks has to ask whether it still leads.
 pub const TICKS_MISSED_MAX: u32 = 3;
 
-/// The state that the raft actor publishes. A `Relay` raises `committed` and `persisted` in its place.
+/// The state that the raft actor publishes.
 #[derive(Default)]
 pub struct RaftView {
     /// The ID of the leader; 0 while no leader is known.
