@@ -196,7 +196,10 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
     let url = format!("http://{}/debug/pprof/profile?seconds=2", setup.client);
     // A debug build takes its time to name functions.
     tool.args(["-top", "-symbolize=none", "-timeout=60", &url]);
-    tool.env("PPROF_TMPDIR", setup.temp.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    // Nobody reads until the tool has ended, and its list may be longer than a pipe holds.
+    let output = setup.temp.path().join("top");
+    let file = std::fs::File::create(&output).unwrap();
+    tool.env("PPROF_TMPDIR", setup.temp.path()).stdout(file.try_clone().unwrap()).stderr(file);
     let mut tool = Process(tool.spawn().unwrap());
     runtime().block_on(async {
         let client = daemon.client();
@@ -204,14 +207,8 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
             client.put("a", "1").await.unwrap();
         }
     });
-    let read = |from: &mut dyn std::io::Read| {
-        let mut text = String::new();
-        from.read_to_string(&mut text).unwrap();
-        text
-    };
-    let text = read(tool.0.stdout.as_mut().unwrap());
-    let said = read(tool.0.stderr.as_mut().unwrap());
-    assert!(text.contains("Type: cpu") && text.contains("quorate_server::"), "{text}{said}");
+    let text = std::fs::read_to_string(output).unwrap();
+    assert!(text.contains("Type: cpu") && text.contains("quorate_server::"), "{text}");
     daemon.stop();
 }
 
