@@ -33,6 +33,10 @@ fn a_start_reads_the_changes_after_the_saved_index_and_then_the_engine_ahead() {
     let mut daemon = setup.start();
     let ahead = |daemon: &mut Daemon| daemon.wait_logged("read the engine ahead")["bytes"].as_u64();
     assert!(ahead(&mut daemon) > Some(CHANGES_MIN * 100));
+    let log = daemon.log();
+    let messages = log.iter().filter_map(|line| line["msg"].as_str());
+    let mut early = messages.take_while(|message| *message != "starting etcd server");
+    assert!(early.any(|message| message.contains("the engine ahead")), "the start has not waited");
     let before = runtime().block_on(async {
         let client = daemon.client();
         put_keys(&client, CHANGES_MIN - LATER..CHANGES_MIN + LATER).await;

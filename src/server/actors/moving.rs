@@ -1,6 +1,6 @@
 //! Runs raft, the log and the applier on three threads, between which they move.
 //!
-//! To wake another thread costs more than a put. On a member without others, the three actors therefore follow each other
+//! To wake another thread costs more than a put. On a member that is its own quorum, the three actors therefore follow each other
 //! on one thread, as long as none has to wait for another. `places.rs` has the rules.
 //!
 //! An actor takes turns, and only one at a time. It keeps its mailbox and its state, and cannot tell on which thread it is.
@@ -19,11 +19,13 @@ use std::task::{Poll, Wake};
 use actix::Actor;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{Seat, Thread, task};
 
-use context::{Moving, TakesTurns, Wakers};
+use context::{Moving, TakesTurns, Wakers, keep_time};
 use places::{Cause, Places};
 
 pub use context::{MovingContext, Timer};
@@ -40,23 +42,33 @@ pub struct Team {
     /// Each is there from its start until it stops or its home ends. `places` lets only one thread at a time ask for it.
     actors: [Mutex<Option<Box<dyn TakesTurns>>>; 3],
     threads: [AtomicWaker; 3],
+    /// The time of each actor's first timer.
+    timers: [watch::Sender<Option<Instant>>; 3],
     follow: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Team {
     /// A team whose actors follow each other while `follow` answers true. They then need all three threads.
-    pub fn new(follow: impl Fn() -> bool + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Team {
+    pub fn new(raft: &dyn Thread, follow: impl Fn() -> bool + Send + Sync + 'static) -> Arc<Self> {
+        let team = Arc::new(Team {
             places: Mutex::default(),
             actors: Default::default(),
             threads: Default::default(),
+            timers: Default::default(),
             follow: Box::new(follow),
-        })
+        });
+        // Raft's thread keeps all timers, because either of the others may be waiting for the disk.
+        for role in Role::ALL {
+            let (team, first) = (team.clone(), team.timers[role as usize].subscribe());
+            let kept = keep_time(first, move || team.wake(role, Cause::Timer));
+            raft.run(Box::new(|| drop(task(kept))));
+        }
+        team
     }
 
-    /// The team of a member. In a cluster, raft stays on the thread of the peer network, and the others stay at home.
-    pub fn of(member: Arc<Shared>) -> Arc<Self> {
-        Team::new(move || member.raft.decides_alone.load(Ordering::Relaxed))
+    /// The team of a member. Beside other voters, raft stays on the thread of the peer network, and the others stay at home.
+    pub fn of(raft: &dyn Thread, member: Arc<Shared>) -> Arc<Self> {
+        Team::new(raft, move || member.raft.decides_alone.load(Ordering::Relaxed))
     }
 
     /// Builds and starts an actor on `home`. The actor ends with this thread.
@@ -69,8 +81,10 @@ impl Team {
     ) {
         let team = self.clone();
         home.run(Box::new(move || {
-            let waker = |is_timer| Arc::new(Bell { team: team.clone(), role, is_timer }).into();
-            let wakers = Wakers { message: waker(false), timer: waker(true) };
+            let wakers = Wakers {
+                message: Arc::new(Bell { team: team.clone(), role }).into(),
+                timer: team.timers[role as usize].clone(),
+            };
             let actor = Moving::start(build(), seat.into_mailbox(), wakers);
             *team.actors[role as usize].lock() = Some(Box::new(actor));
             team.wake(role, Cause::Timer);
@@ -125,7 +139,6 @@ impl Drop for Home {
 struct Bell {
     team: Arc<Team>,
     role: Role,
-    is_timer: bool,
 }
 
 impl Wake for Bell {
@@ -134,8 +147,6 @@ impl Wake for Bell {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let cause =
-            if self.is_timer { Cause::Timer } else { Cause::Message { from: IN_TURN.get() } };
-        self.team.wake(self.role, cause);
+        self.team.wake(self.role, Cause::Message { from: IN_TURN.get() });
     }
 }

@@ -158,7 +158,8 @@ impl Rig {
         let (raft, applier) = (raft_seat.addr(), applier_seat.addr());
         let (sender, sent) = mpsc::unbounded_channel();
         let probe = Probe(sender).start();
-        let (team, here) = (Team::of(shared.clone()), Arbiter::current());
+        let here = Arbiter::current();
+        let team = Team::of(&here, shared.clone());
         let writer =
             WalWriter::new(log, snapshots.clone(), raft.clone().recipient(), exit.clone(), true);
         let wal_seat = Seat::new(crate::actors::wal::MAILBOX);

@@ -3,8 +3,8 @@
 //! in:  `Append`, `SyncCommit` from actors/raft.rs, `SaveSnapshot` and `Release` from actors/snapshot.rs
 //! out: `Persisted` to actors/raft.rs
 //!
-//! The writer blocks its thread in fdatasync, so no other actor waits for this thread (moving.rs). Entries that arrive during a sync are written
-//! and synced together afterwards: group commit without a cap.
+//! The writer blocks its thread in fdatasync. Other actors leave this thread first (moving.rs). Entries that arrive during a
+//! sync are written and synced together afterwards: group commit without a cap.
 
 use actix::prelude::*;
 use failpoint::failpoint;
@@ -22,7 +22,7 @@ use crate::storage::wal_log::{WalError, WalLog};
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Append {
-    /// The number that `relay` or [`Persisted`] gets when this message is on disk. `None` if nothing waits for the disk.
+    /// The number that [`Persisted`] gets when this message is on disk. `None` if nothing waits for the disk.
     pub number: Option<u64>,
     /// A snapshot received from a leader. It replaces the whole log, and comes before `entries`. Its database is on
     /// disk already.
@@ -342,7 +342,8 @@ mod tests {
             let build = || WalWriter::new(log.unwrap(), snapshots, raft_recipient, exit, true);
             let seat = Seat::new(MAILBOX);
             let writer = seat.addr();
-            Team::new(|| false).start(Role::Log, seat, &Arbiter::current(), build);
+            let here = Arbiter::current();
+            Team::new(&here, || false).start(Role::Log, seat, &here, build);
             Bench { disk, writer, raft, persisted, exits }
         }
 

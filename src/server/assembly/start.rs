@@ -94,7 +94,7 @@ pub fn start(
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
-    let team = Team::of(shared.clone());
+    let team = Team::of(&*peers.thread, shared.clone());
     let build = Build { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
     team.start(Role::Raft, seats.raft, &*peers.thread, build.raft(node, peers.send, waits));

@@ -2,7 +2,6 @@
 //! not be `Send`.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::task::{self, Poll, Waker};
 use std::time::Duration;
 
@@ -12,7 +11,8 @@ use actix::{Actor, ActorContext, ActorState, Addr, Handler, Message};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
-use tokio::time::{Instant, Sleep};
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Something that the actor does later.
 type Call<A> = Box<dyn FnOnce(&mut A, &mut MovingContext<A>) + Send>;
@@ -154,8 +154,22 @@ pub(super) trait TakesTurns: Send {
 
 /// What asks for the next turn of an actor.
 pub(super) struct Wakers {
+    /// Of the mailbox and of the futures.
     pub(super) message: Waker,
-    pub(super) timer: Waker,
+    /// Gets the time of the first timer, for [`keep_time`].
+    pub(super) timer: watch::Sender<Option<Instant>>,
+}
+
+/// Calls `ring` whenever the time in `first` has come.
+pub(super) async fn keep_time(mut first: watch::Receiver<Option<Instant>>, ring: impl Fn()) {
+    while first.changed().await.is_ok() {
+        let Some(time) = *first.borrow_and_update() else { continue };
+        match tokio::time::timeout_at(time, first.changed()).await {
+            Ok(Ok(())) => first.mark_changed(),
+            Ok(Err(_)) => return,
+            Err(_) => ring(),
+        }
+    }
 }
 
 /// An actor with all that moves with it.
@@ -164,10 +178,8 @@ pub(super) struct Moving<A: Actor> {
     ctx: MovingContext<A>,
     mailbox: AddressReceiver<A>,
     wakers: Wakers,
-    /// Timers belong to the actor's home thread, which outlives the actor.
+    /// The sleeps of futures belong to the actor's home thread, which outlives the actor.
     home: Handle,
-    /// Ends with the first timer.
-    sleep: Option<Pin<Box<Sleep>>>,
 }
 
 impl<A: Actor<Context = MovingContext<A>>> Moving<A> {
@@ -184,7 +196,7 @@ impl<A: Actor<Context = MovingContext<A>>> Moving<A> {
             is_stopped: false,
         };
         actor.started(&mut ctx);
-        Moving { actor, ctx, mailbox, wakers, home: Handle::current(), sleep: None }
+        Moving { actor, ctx, mailbox, wakers, home: Handle::current() }
     }
 
     /// Whether the actor may do the next thing.
@@ -215,7 +227,7 @@ impl<A: Actor<Context = MovingContext<A>>> Moving<A> {
         }
         for at in 0..futures.len() {
             let _home = self.home.enter();
-            let mut cx = task::Context::from_waker(&self.wakers.timer);
+            let mut cx = task::Context::from_waker(&self.wakers.message);
             if let Poll::Ready(call) = futures[at].poll_unpin(&mut cx) {
                 drop(futures.remove(at));
                 return Some(call);
@@ -225,16 +237,10 @@ impl<A: Actor<Context = MovingContext<A>>> Moving<A> {
     }
 
     /// Asks for a turn at the time of the first timer.
-    fn wind_up(&mut self) {
+    fn wind_up(&self) {
         let first = self.ctx.timers.first().map(|(time, ..)| *time);
-        if first != self.sleep.as_ref().map(|sleep| sleep.deadline()) {
-            let _home = self.home.enter();
-            // Not reset: the thread would still wake at the old time.
-            self.sleep = first.map(|time| Box::pin(tokio::time::sleep_until(time)));
-        }
-        let mut cx = task::Context::from_waker(&self.wakers.timer);
-        if self.sleep.as_mut().is_some_and(|sleep| sleep.poll_unpin(&mut cx).is_ready()) {
-            self.wakers.timer.wake_by_ref();
+        if first != *self.wakers.timer.borrow() {
+            self.wakers.timer.send_replace(first);
         }
     }
 }

@@ -38,7 +38,8 @@ enum State {
 pub(super) enum Cause {
     /// A message, perhaps from the turn of one of the three.
     Message { from: Option<Role> },
-    /// A timer. The actor runs at home, also if it waits for another thread. So raft ticks whatever the others do.
+    /// A timer. An actor that is not in a turn goes home, also if it waits for another thread. So raft ticks whatever the
+    /// others do.
     Timer,
 }
 

@@ -63,11 +63,12 @@ impl Three {
         actix::System::new().block_on(async {
             let (follow, mut arbiters) = (Arc::new(AtomicBool::new(true)), Arbiters::default());
             let asked = follow.clone();
-            let team = Team::new(move || asked.load(Ordering::Relaxed));
+            let threads = Role::ALL.map(|_| arbiters.start("team"));
+            let team = Team::new(&threads[Raft as usize], move || asked.load(Ordering::Relaxed));
             let started = [Raft, Log, Applier].map(|role| {
                 let (seat, (tell, told)) = (Seat::new(16), mpsc::channel());
                 let actor = seat.addr();
-                team.start(role, seat, &arbiters.start("team"), move || {
+                team.start(role, seat, &threads[role as usize], move || {
                     tell.send(std::thread::current().id()).unwrap();
                     Probe::default()
                 });
@@ -161,6 +162,21 @@ fn a_disk_that_hangs_holds_up_neither_raft_and_its_timers_nor_the_applier() {
 }
 
 #[test]
+fn the_appliers_timers_run_while_the_disk_hangs_on_its_home() {
+    Three::run(|three, _| {
+        let applying = three.block_the_logs_thread(PUT);
+        let (threads, _syncing) = three.block_after(&[Log]);
+        assert_eq!(threads, [Applier]);
+        drop(applying);
+        let (tell, told) = mpsc::channel();
+        three.actors[Applier as usize].do_send(work(|_, ctx| {
+            ctx.run_later(Duration::from_millis(20), move |_, _| tell.send(()).unwrap());
+        }));
+        told.recv_timeout(PATIENCE).expect("the timer waits for the disk");
+    });
+}
+
+#[test]
 fn moves_lose_no_message_and_keep_their_order() {
     Three::run(|three, _| {
         let ((tell, told), mut sent, mut arrived) = (mpsc::channel(), 0, 0);
@@ -201,7 +217,8 @@ fn with_probe(test: impl AsyncFnOnce(Addr<Probe>)) {
         tokio::time::pause();
         let seat = Seat::new(16);
         let probe = seat.addr();
-        Team::new(|| false).start(Raft, seat, &Arbiter::current(), Probe::default);
+        let here = Arbiter::current();
+        Team::new(&here, || false).start(Raft, seat, &here, Probe::default);
         tokio::time::timeout(PATIENCE, test(probe)).await.expect("the actor gets no turn");
     });
 }
