@@ -23,7 +23,7 @@ pub(super) fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
 }
 
 /// Lets the other member leave, and this member lead.
-pub(super) async fn go_on_alone(rig: &mut Rig) {
+async fn go_on_alone(rig: &mut Rig) {
     rig.remove_leader();
     rig.applied().await;
     assert!(!rig.shared.is_current(), "nobody has voted for it");
@@ -49,7 +49,7 @@ fn join(id: u64) -> raftpb::ConfChange {
 }
 
 /// Proposes that member 3 joins.
-pub(super) fn add_member(rig: &Rig) -> oneshot::Receiver<Answer> {
+fn add_member(rig: &Rig) -> oneshot::Receiver<Answer> {
     let (reply, joined) = oneshot::channel();
     rig.raft.do_send(ChangeConf { change: join(3), allowed: Box::new(|| Ok(())), reply });
     joined
@@ -76,8 +76,8 @@ fn only_its_own_quorum_is_up_to_date_without_a_question() {
 /// Lets raft tick, on time or after a pause.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(super) struct Tick {
-    pub(super) is_late: bool,
+struct Tick {
+    is_late: bool,
 }
 
 impl Handler<Tick> for RaftActor {
@@ -182,7 +182,7 @@ fn a_leader_proposes_together_what_comes_while_its_log_writes() {
 }
 
 /// A request that the applier can read.
-pub(super) fn command(id: u64) -> (Proposal, oneshot::Receiver<Answer>) {
+fn command(id: u64) -> (Proposal, oneshot::Receiver<Answer>) {
     let (request, answer) = proposal(id);
     (Proposal { data: Logged::new(id, rig::put("k", "v")).encode(), ..request }, answer)
 }
