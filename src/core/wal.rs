@@ -14,15 +14,16 @@
 //! length word of zero is the end of the data.
 //!
 //! A disk writes whole sectors of 512 bytes. So a record that a power failure cut short differs from a damaged record:
-//! in a file full of zeros, the cut record has a piece between two sector borders that is all zero. Such a tail was
-//! never acknowledged and may go. Every other record that does not match its checksum is damage, and is never mended
-//! here.
+//! in a file full of zeros, the cut record has a piece between two sector borders that is all zero. Every other record
+//! that does not match its checksum is damage. A sector that the disk has lost looks like a torn tail too: only the
+//! [`SyncMark`] tells them apart.
 //!
 //! The checksum does not cover the length word. A wrong length word could make everything behind it look like a torn
 //! tail, or like the end. So the length has to fit the fields beside it.
 
 mod checksum;
 mod replay;
+mod sync_mark;
 
 use std::fmt;
 
@@ -34,6 +35,7 @@ use prost::encoding::{
 use quorate_proto::{raftpb, walpb};
 
 pub use self::replay::{Replay, Replayed, SnapshotScan};
+pub use self::sync_mark::SyncMark;
 
 /// The size at which a segment is closed and the next begins, and the space that is allocated for each segment. It is
 /// etcd's number, in megabytes, not mebibytes.

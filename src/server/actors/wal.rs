@@ -268,7 +268,7 @@ impl Handler<Close> for WalWriter {
             this.flush()?;
             // A commit index that moved alone is not on the disk yet.
             if this.sync {
-                this.log.sync()?;
+                this.log.sync_with_mark()?;
             }
             Ok(())
         });

@@ -18,6 +18,7 @@ pub mod page_cache;
 pub(crate) mod rig;
 pub mod sha;
 pub mod snap_dir;
+pub mod snap_fallback;
 pub mod wal_log;
 
 /// An operation that the operating system refused.
@@ -50,6 +51,20 @@ fn above(path: &Path) -> &Path {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
         Some(parent) => parent,
         None => path,
+    }
+}
+
+/// Makes `dir` and the missing directories above it, and syncs their names.
+fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
+    let parent = above(dir);
+    if parent != dir && !disk.exists(parent).map_err(FileError::at("examine", parent))? {
+        create_dir_durably(disk, parent)?;
+    }
+    disk.create_dir_all(dir).map_err(FileError::at("create", dir))?;
+    match disk.sync_dir(parent) {
+        // Somebody else has made `dir` for this user, below a directory that the user may not read.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced.map_err(FileError::at("sync", parent)),
     }
 }
 

@@ -241,8 +241,7 @@ fn undo_log(wal: &Path, member: &Path) -> Result<(), FileError> {
     if member.exists() {
         return Ok(());
     }
-    remove(wal)?;
-    remove(&wal_log::unfinished(wal))
+    remove(wal)
 }
 
 /// Whether the backup has a SHA-256 that has to be right.
@@ -521,10 +520,7 @@ mod tests {
         undo_log(&wal, &member).unwrap();
         assert!(wal.exists());
         std::fs::remove_dir(&member).unwrap();
-        // A full disk ends the writing of a log beside its place.
-        let unfinished = wal_log::unfinished(&wal);
-        std::fs::create_dir(&unfinished).unwrap();
         undo_log(&wal, &member).unwrap();
-        assert!(!wal.exists() && !unfinished.exists());
+        assert!(!wal.exists());
     }
 }

@@ -13,8 +13,10 @@
 //! After any I/O error the log is poisoned, because the state of the tail is unknown. Each further call returns the
 //! first error. Opening the log again finds everything that was synced.
 
+mod open;
 mod prepare;
 mod read;
+mod sync_mark;
 #[cfg(test)]
 mod tests;
 
@@ -25,15 +27,20 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use failpoint::failpoint;
-use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
-use self::prepare::{Preparer, prepare};
-pub use self::read::{Record, Recovered, Torn, dump, has_log, newest, read, read_near};
-use self::read::{clear_tail, open_segments, read_segments, repair};
+pub use self::open::Inspected;
+use self::prepare::{Preparer, SPARES, prepare};
+pub use self::read::{
+    Record, Recovered, Torn, dump, has_log, indexes, newest, read, read_near, verify_tail,
+};
+use self::sync_mark::MarkFile;
+pub use self::sync_mark::SYNC_MARK;
 use super::FileError;
-use crate::core::wal::{Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, must_sync};
-use crate::storage::disk::{BLOCK, Disk, DiskFile, LockKind, Open, SharedDisk, append_cached};
+use crate::core::wal::{
+    Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, SyncMark, must_sync,
+};
+use crate::storage::disk::{BLOCK, Disk, DiskFile, SharedDisk, append_cached};
 
 /// The buffer is written without waiting for a sync when it has grown to this. Each write waits for the disk, so there
 /// are few of them.
@@ -53,6 +60,12 @@ pub enum WalError {
         #[source]
         damage: Damage,
     },
+    #[error(
+        "{} has lost synced records: its sound data ends at byte {at}, but {SYNC_MARK} says that {} was synced up to \
+         byte {}. No crash explains this, and acknowledged writes may be missing",
+        path.display(), synced.segment, synced.offset
+    )]
+    Truncated { path: PathBuf, at: u64, synced: SyncMark },
     #[error("no write-ahead log in {}", dir.display())]
     Missing { dir: PathBuf },
     #[error("{} already holds a write-ahead log", dir.display())]
@@ -65,6 +78,13 @@ pub enum WalError {
     },
     #[error("{} is locked: another process uses this log", path.display())]
     Locked { path: PathBuf },
+}
+
+impl WalError {
+    /// Whether the files do not hold what was written to them.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Truncated { .. } | Self::Segments { .. })
+    }
 }
 
 /// How a log is written. The defaults make etcd's files.
@@ -132,6 +152,7 @@ pub struct WalLog {
     hard_state: raftpb::HardState,
     last_index: u64,
     written_bytes: u64,
+    mark: MarkFile,
     preparer: Option<Preparer>,
     failed: Option<WalError>,
 }
@@ -144,191 +165,6 @@ struct Segment {
 }
 
 impl WalLog {
-    /// Makes a new log in `dir`, whose parent exists. The log is built as `<dir>.tmp`, then renamed.
-    ///
-    /// # Errors
-    /// `Exists` if there is a log already; `Io`.
-    pub fn create(
-        disk: SharedDisk,
-        dir: &Path,
-        metadata: &walpb::Metadata,
-    ) -> Result<Self, WalError> {
-        Self::create_with(disk, dir, metadata, WalOptions::default())
-    }
-
-    /// [`WalLog::create`] with other than the usual options.
-    ///
-    /// # Errors
-    /// As there.
-    pub fn create_with(
-        disk: SharedDisk,
-        dir: &Path,
-        metadata: &walpb::Metadata,
-        options: WalOptions,
-    ) -> Result<Self, WalError> {
-        Self::create_holding(disk, dir, metadata, &[], &raftpb::HardState::default(), options)
-    }
-
-    /// As [`WalLog::create_with`], for a log that begins with `entries`, from index 1 on, and `hard_state`. All of it
-    /// is on disk when this returns. After a crash, the log is there whole or not at all.
-    ///
-    /// # Errors
-    /// The errors of [`WalLog::create_with`].
-    pub fn create_holding(
-        disk: SharedDisk,
-        dir: &Path,
-        metadata: &walpb::Metadata,
-        entries: &[raftpb::Entry],
-        hard_state: &raftpb::HardState,
-        options: WalOptions,
-    ) -> Result<Self, WalError> {
-        if has_log(&*disk, dir)? {
-            return Err(WalError::Exists { dir: dir.to_path_buf() });
-        }
-        let aside = unfinished(dir);
-        if disk.exists(&aside).map_err(FileError::at("examine", &aside))? {
-            disk.remove_dir_all(&aside).map_err(FileError::at("remove", &aside))?;
-        }
-        disk.create_dir_all(&aside).map_err(FileError::at("create", &aside))?;
-
-        let name = SegmentName { seq: 0, index: 0 };
-        let path = aside.join(name.to_string());
-        let file = disk.open(&path, Open::Truncate).map_err(FileError::at("create", &path))?;
-        lock(&*file, &path)?;
-        file.allocate(options.segment_bytes).map_err(FileError::at("allocate", &path))?;
-        let metadata = Bytes::from(metadata.encode_to_vec());
-        let mut encoder = Encoder::new(0);
-        let mut buffer = Vec::new();
-        encoder.crc_record(&mut buffer);
-        encoder.metadata(&metadata, &mut buffer);
-        encoder.snapshot(&walpb::Snapshot::default(), &mut buffer);
-        for entry in entries {
-            encoder.entry(entry, &mut buffer);
-        }
-        if *hard_state != raftpb::HardState::default() {
-            encoder.hard_state(hard_state, &mut buffer);
-        }
-        file.write_at(&buffer, 0).map_err(FileError::at("write", &path))?;
-        file.sync_all().map_err(FileError::at("sync", &path))?;
-        disk.sync_dir(&aside).map_err(FileError::at("sync", &aside))?;
-        if disk.exists(dir).map_err(FileError::at("examine", dir))? {
-            disk.remove_dir_all(dir).map_err(FileError::at("remove", dir))?;
-        }
-        disk.rename(&aside, dir).map_err(FileError::at("rename", &aside))?;
-        let above = super::above(dir);
-        disk.sync_dir(above).map_err(FileError::at("sync", above))?;
-
-        let tail_at = buffer.len() as u64;
-        Ok(WalLog {
-            preparer: Preparer::start(&disk, dir, &options)?,
-            segments: VecDeque::from([Segment { name, path: dir.join(name.to_string()), file }]),
-            disk,
-            dir: dir.to_path_buf(),
-            options,
-            metadata,
-            encoder,
-            tail_at,
-            tail_zeroed: 0,
-            buffer: Vec::new(),
-            unsynced: 0,
-            waited: Duration::ZERO,
-            unmatched: 0,
-            sync_needed: false,
-            hard_state: *hard_state,
-            last_index: entries.last().map_or(0, |entry| entry.index),
-            written_bytes: tail_at,
-            failed: None,
-        })
-    }
-
-    /// Opens the log in `dir`, reads it and makes it ready for more. `choose` gets the snapshot records that the
-    /// member may start from, in the order of the log. It answers the record to start from (docs/etcd/formats.md,
-    /// "Starting point"), or the default value for the beginning.
-    ///
-    /// If a crash has cut short the last record, this record is removed. Before that, it is copied to `<name>.broken`.
-    ///
-    /// # Errors
-    /// `Corrupt` for damage that no crash explains. Then the log is unchanged. `Missing`, `Segments`, `Locked`, `Io`.
-    pub fn open(
-        disk: SharedDisk,
-        dir: &Path,
-        choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-    ) -> Result<(Self, Recovered), WalError> {
-        Self::open_with(disk, dir, WalOptions::default(), choose)
-    }
-
-    /// [`WalLog::open`] with other than the usual options.
-    ///
-    /// # Errors
-    /// As there.
-    pub fn open_with(
-        disk: SharedDisk,
-        dir: &Path,
-        options: WalOptions,
-        choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-    ) -> Result<(Self, Recovered), WalError> {
-        Self::open_near(disk, dir, options, 0, choose)
-    }
-
-    /// As [`WalLog::open_with`], for a log whose newest snapshot record is expected at the index `near`. Then the older
-    /// segments are not read: `choose` does not get their records, and their damage is not found. All segments are read
-    /// if `near` is 0, or if the newest record needs an older segment after all.
-    ///
-    /// # Errors
-    /// As there.
-    pub fn open_near(
-        disk: SharedDisk,
-        dir: &Path,
-        options: WalOptions,
-        near: u64,
-        choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-    ) -> Result<(Self, Recovered), WalError> {
-        let mut segments = open_segments(&*disk, dir, Open::Write)?;
-        for segment in &segments {
-            lock(&*segment.file, &segment.path)?;
-        }
-        let reading = read_segments(dir, &segments, near, Box::new(choose), &|tail, at| {
-            repair(&*disk, dir, tail, at)
-        })?;
-        segments.drain(..reading.first);
-        let tail = segments.last().expect("a log has a segment");
-        // Bytes behind the end would be taken for records once the data has grown up to them.
-        clear_tail(tail, reading.tail_at, options.segment_bytes)?;
-        // The member vouches for all that was read. A process that was killed may have left records, and the name of
-        // the last segment, in the system's memory only.
-        disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
-
-        let Recovered { hard_state, last_index, .. } = reading.recovered;
-        let mut log = WalLog {
-            preparer: Preparer::start(&disk, dir, &options)?,
-            segments: segments.into(),
-            disk,
-            dir: dir.to_path_buf(),
-            options,
-            metadata: reading.metadata,
-            encoder: Encoder::new(reading.crc),
-            tail_at: reading.tail_at,
-            tail_zeroed: reading.tail_at,
-            buffer: Vec::new(),
-            unsynced: 0,
-            waited: Duration::ZERO,
-            // Otherwise the first append would ask for zeros for all of them in a single run.
-            unmatched: reading.tail_at,
-            sync_needed: false,
-            hard_state,
-            last_index,
-            written_bytes: 0,
-            failed: None,
-        };
-        if log.tail_at == 0 {
-            // A crash came before the segment's header was written. Without a header, the segment would depend on the
-            // segments before it.
-            log.header();
-            log.sync_tail()?;
-        }
-        Ok((log, reading.recovered))
-    }
-
     /// Puts `entries` and then `hard_state`, unless it is all zero, behind the records that were appended before. No
     /// part of it may be acknowledged before [`WalLog::sync`] has returned. A segment that is full afterwards is closed
     /// and synced, and the next segment begins.
@@ -437,14 +273,21 @@ impl WalLog {
         self.preparer = None;
     }
 
+    /// Makes all records and their sync mark durable, at an orderly stop.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn sync_with_mark(&mut self) -> Result<(), WalError> {
+        self.sync()?;
+        Ok(self.mark.sync()?)
+    }
+
     /// Writes and syncs the rest of the buffer, and gives up the locks.
     ///
     /// # Errors
     /// `Io`.
     pub fn close(mut self) -> Result<(), WalError> {
-        self.check()?;
-        self.sync_tail()?;
-        Ok(())
+        self.sync_with_mark()
     }
 
     /// The hard state appended last.
@@ -551,9 +394,16 @@ impl WalLog {
             tail.file.sync_data().map_err(FileError::at("sync", &tail.path))?;
             failpoint!("walAfterSync");
             self.unsynced = 0;
+            self.mark_synced()?;
         }
         self.sync_needed = false;
         Ok(std::mem::take(&mut self.waited) + begun.elapsed())
+    }
+
+    /// Notes that all written records are on disk.
+    fn mark_synced(&self) -> Result<(), WalError> {
+        debug_assert_eq!(self.unsynced, 0);
+        Ok(self.mark.write(SyncMark { segment: self.tail().name, offset: self.tail_at })?)
     }
 
     /// Closes the tail and begins the next segment. At no moment is there a name that leads to a
@@ -573,7 +423,7 @@ impl WalLog {
         let path = self.dir.join(name.to_string());
         let prepared = match self.preparer.as_mut().and_then(Preparer::take) {
             Some(prepared) => prepared,
-            None => prepare(&*self.disk, &self.dir.join("0.tmp"), self.options.segment_bytes)?,
+            None => prepare(&*self.disk, &self.dir.join(SPARES[0]), self.options.segment_bytes)?,
         };
         debug_assert!(self.buffer.is_empty());
         self.header();
@@ -592,15 +442,14 @@ impl WalLog {
         if let Some(preparer) = &mut self.preparer {
             preparer.proceed();
         }
-        Ok(())
+        self.mark_synced()
     }
 }
 
-/// The place where the log in `dir` is built.
-pub fn unfinished(dir: &Path) -> PathBuf {
-    let mut aside = dir.as_os_str().to_owned();
-    aside.push(".tmp");
-    PathBuf::from(aside)
+/// Whether a file of this name in a log's directory belongs to the log. All other files there are the user's.
+pub fn owns(name: &str) -> bool {
+    let segment = name.strip_suffix(".broken").unwrap_or(name);
+    SegmentName::parse(segment).is_some() || SPARES.contains(&name) || name == SYNC_MARK
 }
 
 /// Removes the oldest segments that no log holds locked, until `keep` remain; 0 keeps all. Returns the removed files.
@@ -624,12 +473,4 @@ pub fn purge(
     let surplus = segments.windows(2).take(segments.len().saturating_sub(keep));
     let old = surplus.take_while(|pair| pair[1].index < recorded);
     Ok(super::remove_until_locked(disk, old.map(|pair| dir.join(pair[0].to_string())))?)
-}
-
-fn lock(file: &dyn DiskFile, path: &Path) -> Result<(), WalError> {
-    if file.try_lock(LockKind::Range).map_err(FileError::at("lock", path))? {
-        Ok(())
-    } else {
-        Err(WalError::Locked { path: path.to_path_buf() })
-    }
 }

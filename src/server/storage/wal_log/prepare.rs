@@ -10,6 +10,9 @@ use super::{WalError, WalOptions};
 use crate::storage::FileError;
 use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk};
 
+/// etcd's names for a segment that is not complete yet.
+pub(super) const SPARES: [&str; 2] = ["0.tmp", "1.tmp"];
+
 /// Zeros mostly go in slices of this size, because a sync of the log waits for the slice that the disk is writing.
 const SLICE_BYTES: u64 = 256 << 10;
 
@@ -34,12 +37,13 @@ pub(super) fn prepare(
     path: &Path,
     segment_bytes: u64,
 ) -> Result<Prepared, FileError> {
-    let file = disk.open(path, Open::Truncate).map_err(FileError::at("create", path))?;
-    // No other process knows this name. The lock is for the segment that the file becomes.
+    let file = disk.open(path, Open::WriteOrCreate).map_err(FileError::at("create", path))?;
+    // Before the file is emptied: two new members may have been given the same directory.
     if !file.try_lock(LockKind::Range).map_err(FileError::at("lock", path))? {
         let held = std::io::Error::from(std::io::ErrorKind::ResourceBusy);
         return Err(FileError::at("lock", path)(held));
     }
+    file.set_size(0).map_err(FileError::at("truncate", path))?;
     file.allocate(segment_bytes).map_err(FileError::at("allocate", path))?;
     Ok(Prepared { path: path.to_path_buf(), file, zeroed: 0 })
 }
@@ -208,7 +212,7 @@ impl Worker {
         let mut count = 0;
         while go.recv().is_ok() {
             // The file before may not have got its final name yet, so two names take turns.
-            let path = self.dir.join(format!("{}.tmp", count % 2));
+            let path = self.dir.join(SPARES[(count % 2) as usize]);
             // The log can do without this segment. It makes the segment itself when it needs it, and reports any
             // error then.
             let prepared = self.make(&path, count).ok();

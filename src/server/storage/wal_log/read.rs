@@ -1,14 +1,15 @@
 //! Reads a log back from its segments, and mends the torn end that a crash has left.
 
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
-use super::{Segment, WalError};
+use super::{Segment, WalError, sync_mark};
 use crate::core::wal::{
-    Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, first_segment,
+    Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, SyncMark, first_segment,
 };
 use crate::storage::FileError;
 use crate::storage::disk::{Disk, Open};
@@ -83,8 +84,51 @@ pub fn read_near(
     near: u64,
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
 ) -> Result<Recovered, WalError> {
+    // The mark first, because a running member moves it on.
+    let synced = sync_mark::read(disk, dir)?;
     let segments = open_segments(disk, dir, Open::Read)?;
-    Ok(read_segments(dir, &segments, near, Box::new(choose), &|_, _| Ok(None))?.recovered)
+    Ok(read_segments(dir, &segments, synced, near, Box::new(choose))?.recovered)
+}
+
+/// The indexes from the newest snapshot to the last entry, by the segments alone: the sync mark may be another log's.
+///
+/// # Errors
+/// As [`read`], but never `Truncated`.
+pub fn indexes(disk: &dyn Disk, dir: &Path) -> Result<RangeInclusive<u64>, WalError> {
+    let segments = open_segments(disk, dir, Open::Read)?;
+    let log = read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered;
+    Ok(log.start.index()..=log.last_index)
+}
+
+/// Reads only the last segment, as [`read`] does, and checks that it reaches the sync mark. Answers its last hard state.
+///
+/// # Errors
+/// As [`read`].
+pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, WalError> {
+    let synced = sync_mark::read(disk, dir)?;
+    let last = open_segments(disk, dir, Open::Read)?.pop().expect("a log has a segment");
+    let mut state = raftpb::HardState::default();
+    let tail = read_all(std::slice::from_ref(&last), &mut Decoder::default(), |record| {
+        if record.kind == RecordKind::State {
+            state = raftpb::HardState::decode(record.data)
+                .map_err(|source| Damage::Undecodable { kind: record.kind, source })?;
+        }
+        Ok(())
+    });
+    match tail {
+        // A running member may be writing there. Whoever holds the lock judges this part.
+        Err(WalError::Corrupt { at, .. }) if check_reaches(&last, at, synced).is_ok() => {}
+        tail => check_reaches(&last, tail?.at, synced)?,
+    }
+    Ok(state)
+}
+
+/// Refuses a log whose sound records end at byte `at` of `last`, if more than that was synced.
+fn check_reaches(last: &Segment, at: u64, synced: Option<SyncMark>) -> Result<(), WalError> {
+    match synced.filter(|synced| SyncMark { segment: last.name, offset: at } < *synced) {
+        Some(synced) => Err(WalError::Truncated { path: last.path.clone(), at, synced }),
+        None => Ok(()),
+    }
 }
 
 /// A record, as [`dump`] shows it.
@@ -246,6 +290,7 @@ fn read_all(
     Ok(tail)
 }
 
+#[derive(Debug)]
 pub(super) struct Reading {
     pub(super) recovered: Recovered,
     /// Position of the first segment that is needed.
@@ -273,19 +318,19 @@ fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>,
 }
 
 /// Reads twice: first for the snapshot records, then for the entries. `near` as for
-/// [`WalLog::open_near`](super::WalLog::open_near). If the last segment is torn, `repair` gets this segment and the end of
-/// its sound part.
+/// [`WalLog::open_near`](super::WalLog::open_near).
 pub(super) fn read_segments(
     dir: &Path,
     segments: &[Segment],
+    synced: Option<SyncMark>,
     near: u64,
     choose: Box<dyn FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot + '_>,
-    repair: &dyn Fn(&Segment, u64) -> Result<Option<PathBuf>, WalError>,
 ) -> Result<Reading, WalError> {
     let tail_segment = segments.last().expect("a log has a segment");
     let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
     let from = if near == 0 { 0 } else { first_segment(&names, near).unwrap_or(0) };
     let (snapshots, tail) = scan_from(segments, from)?;
+    check_reaches(tail_segment, tail.at, synced)?;
     let start = choose(&snapshots);
 
     let first = first_segment(&names, start.index())
@@ -299,13 +344,10 @@ pub(super) fn read_segments(
     let replayed = replay.finish().map_err(corrupt)?;
     let metadata = walpb::Metadata::decode(replayed.metadata.clone())
         .map_err(|source| corrupt(Damage::Undecodable { kind: RecordKind::Metadata, source }))?;
-    // Only now is it certain that nothing else is wrong with this log.
-    let torn = if tail.torn {
-        let copy = repair(tail_segment, again.at)?;
-        Some(Torn { segment: tail_segment.path.clone(), at: again.at, copy })
-    } else {
-        None
-    };
+    // The sectors of an unsynced write reach the disk in any order, so bytes may follow what looks like the end.
+    let is_torn = again.torn || !only_zeros(tail_segment, again.at)?;
+    let torn =
+        is_torn.then(|| Torn { segment: tail_segment.path.clone(), at: again.at, copy: None });
     Ok(Reading {
         recovered: Recovered {
             metadata,
@@ -366,13 +408,11 @@ fn copy_end(disk: &dyn Disk, tail: &Segment, at: u64, path: &Path) -> Result<(),
     copy.sync_all().map_err(FileError::at("sync", path))
 }
 
-/// Leaves only zeros behind `at`, and room up to the usual size. The segment is on the disk when this returns.
-pub(super) fn clear_tail(tail: &Segment, at: u64, segment_bytes: u64) -> Result<(), WalError> {
+/// Gives the last segment room up to the usual size. The segment is on the disk when this returns.
+pub(super) fn allocate_tail(tail: &Segment, segment_bytes: u64) -> Result<(), WalError> {
     let size = tail.file.size().map_err(FileError::at("examine", &tail.path))?;
-    // A file that is as it should be keeps its blocks, which another file may be after by now.
-    if size < segment_bytes || !only_zeros(tail, at)? {
-        tail.file.set_size(at).map_err(FileError::at("truncate", &tail.path))?;
-        tail.file.allocate(segment_bytes.max(at)).map_err(FileError::at("allocate", &tail.path))?;
+    if size < segment_bytes {
+        tail.file.allocate(segment_bytes).map_err(FileError::at("allocate", &tail.path))?;
     }
     tail.file.sync_all().map_err(FileError::at("sync", &tail.path))?;
     // Linux keeps pages together that it has read together, up to 2 MiB of them. Each later write into them would look

@@ -1,8 +1,11 @@
+mod damage;
+mod directory;
+
 use std::sync::Arc;
 
-use super::read::{only_zeros, open_listed};
+use super::read::{allocate_tail, only_zeros, open_listed, repair};
 use super::*;
-use crate::storage::disk::{Fault, MemDisk, OsDisk};
+use crate::storage::disk::{Fault, MemDisk, Open, OsDisk};
 use crate::storage::rig::counted;
 
 const SMALL: WalOptions =
@@ -379,7 +382,7 @@ fn a_tail_cut_anywhere_is_repaired_with_a_copy() {
     log.sync().unwrap();
     let sound = log.tail_at;
     log.append(&[entry(1, 3, 600)], None).unwrap();
-    log.sync().unwrap();
+    log.flush().unwrap();
     let end = log.tail_at;
     drop(log);
     let path = dir().join(&segments(&mem)[0]);
@@ -417,7 +420,7 @@ fn a_torn_tail_is_cut_off_on_a_full_disk_too() {
         mem.fail_from(mem.changes() + full, Fault::NoSpace);
         assert_eq!(repair(&mem, dir(), log.tail(), torn_at).unwrap(), None);
         mem.heal();
-        assert_eq!(mem.list(dir()).unwrap(), segments(&mem));
+        assert_eq!(mem.list(dir()).unwrap(), [&segments(&mem)[0], SYNC_MARK]);
         assert_eq!(log.tail().file.size().unwrap(), torn_at);
         log.tail().file.write_at(&[1; 300], torn_at).unwrap();
     }
@@ -469,7 +472,9 @@ fn old_bytes_behind_the_end_never_come_back() {
     drop(log);
     mem.open(&path, Open::Write).unwrap().write_at(&[0xEE; 64], later).unwrap();
     let (log, recovered) = reopen(&mem).unwrap();
-    assert_eq!((recovered.last_index, recovered.torn), (1, None));
+    let copy = Some(path.with_extension("wal.broken"));
+    assert_eq!(recovered.torn, Some(Torn { segment: path, at: end, copy }));
+    assert_eq!(recovered.last_index, 1);
     assert!(only_zeros(log.tail(), end).unwrap());
     assert_eq!(log.tail().file.size().unwrap(), SMALL.segment_bytes);
 }
@@ -512,7 +517,8 @@ fn old_bytes_are_found_behind_space_that_was_never_written() {
                 tail.file.sync_all().unwrap();
             }
             assert!(!only_zeros(tail, end).unwrap(), "a byte at {at}, synced: {is_synced}");
-            clear_tail(tail, end, segment_bytes).unwrap();
+            repair(&OsDisk, &dir, tail, end).unwrap();
+            allocate_tail(tail, segment_bytes).unwrap();
         }
     }
 }
