@@ -4,13 +4,18 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::Duration;
 
+use engine_api::{EngineError, Options};
 use tokio::time::{Instant, sleep};
 
 use super::error::StartError;
 use crate::config::Config;
+use crate::core::apply::Stored;
+use crate::core::membership::Membership;
+use crate::core::types::{ClusterId, MemberId};
 use crate::engines::{self, BuiltIn};
-use crate::storage::disk::Disk;
+use crate::storage::disk::{Disk, OsDisk};
 use crate::storage::lock::{DataDirLock, LockError};
+use crate::storage::wal_log;
 use crate::utl::directory::target::{CONVERTING, RESTORING};
 
 /// How long a start waits for the process that uses the directory. A member that is started anew at once needs it, because
@@ -45,12 +50,7 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
     let present = engines::present(data_dir)
         .map_err(|source| StartError::Dir { path: data_dir.join("member"), source })?;
     if let [_, _, ..] = &present[..] {
-        let names: Vec<&str> = present.iter().map(|engine| engine.name()).collect();
-        return Err(StartError::Refused(format!(
-            "data directory {} holds the data of several engines ({}): move all but the member's own out of it",
-            data_dir.display(),
-            names.join(", ")
-        )));
+        return Err(several_engines(config, &present));
     }
     let configured = config.storage.engine;
     match present.first() {
@@ -83,6 +83,40 @@ fn check_owner(data_dir: &Path) -> Result<(), StartError> {
         )));
     }
     Ok(())
+}
+
+/// Names the files of each engine, and those that fit the log. A restored `member` that is copied over an old one
+/// leaves two engines.
+fn several_engines(config: &Config, present: &[&BuiltIn]) -> StartError {
+    let data_dir = &config.member.data_dir;
+    let logged = wal_log::indexes(&OsDisk, &config.member.wal_dir()).ok();
+    let describe = |engine: &&BuiltIn| {
+        let home = engine.home(data_dir).expect("an engine that is present has files");
+        let verdict = match (applied_index(engine, &home.dir), &logged) {
+            (Ok(applied), Some(logged)) if logged.contains(&applied) => {
+                format!("is at entry {applied} and fits the write-ahead log")
+            }
+            (Ok(applied), Some(_)) => {
+                format!("is at entry {applied} and does not fit the write-ahead log")
+            }
+            (Ok(applied), None) => format!("is at entry {applied}"),
+            (Err(error), _) => format!("cannot be read ({error})"),
+        };
+        format!("{} {verdict}", home.path().display())
+    };
+    StartError::Refused(format!(
+        "data directory {} holds the data of several engines ({}): {}. Keep the one that fits, and move the others out of \
+         the directory",
+        data_dir.display(),
+        present.iter().map(|engine| engine.name()).collect::<Vec<_>>().join(", "),
+        present.iter().map(describe).collect::<Vec<_>>().join("; ")
+    ))
+}
+
+fn applied_index(engine: &BuiltIn, dir: &Path) -> Result<u64, EngineError> {
+    let engine = engine.open(dir, &Options::defaults(engine.about))?;
+    let stored = Stored::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
+    Ok(stored.applied.0)
 }
 
 fn other_engine(data_dir: &Path, found: &BuiltIn, configured: &BuiltIn) -> StartError {

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use crate::assembly::DirectoryError;
 use crate::bootstrap::BootstrapError;
 use crate::config::ConfigError;
+use crate::core::membership::REPLACE_MEMBER;
+use crate::logging::with_causes;
 use crate::storage::lock::LockError;
 use crate::storage::snap_dir::SnapError;
-use crate::storage::wal_log::WalError;
+use crate::storage::wal_log::{SYNC_MARK, WalError};
 use crate::transport::listener::BindError;
 use crate::transport::tls::TlsError;
 
@@ -46,4 +48,23 @@ pub(super) enum StartError {
         #[source]
         source: std::io::Error,
     },
+}
+
+impl StartError {
+    /// The error with its causes, and the way out if files may be damaged.
+    pub(super) fn with_remedy(&self) -> String {
+        let text = with_causes(self);
+        let remedy = || format!("{text}. If this member's data is damaged: {REPLACE_MEMBER}");
+        match self {
+            Self::Wal(WalError::Truncated { path, .. }) => format!(
+                "{}. If all members were restored over their old files, or if the only member is to go on without the lost \
+                 writes, delete {}",
+                remedy(),
+                path.with_file_name(SYNC_MARK).display()
+            ),
+            Self::Wal(error) if error.is_damage() => remedy(),
+            Self::Directory(error) if error.needs_remedy() => remedy(),
+            _ => text,
+        }
+    }
 }

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use nix::sys::signal::{SigHandler, Signal};
 
 use crate::config::Config;
-use crate::logging::{Logging, with_causes};
+use crate::logging::Logging;
 use crate::signals;
 use error::StartError;
 
@@ -100,7 +100,7 @@ async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> Ended {
 }
 
 fn not_started(error: &StartError) -> Ended {
-    crate::fatal!(error = %with_causes(error), "{NOT_STARTED}");
+    crate::fatal!(error = %error.with_remedy(), "{NOT_STARTED}");
     Ended::Failed
 }
 

@@ -1,13 +1,17 @@
 //! Log lines and metrics that describe this member and its settings.
 
+use std::sync::Arc;
+
 use quorate_discovery::DiscoveryError;
 
 use crate::actors::shared::Shared;
 use crate::config::validate::initial_text;
-use crate::config::{Config, Discovery, Gate, MetricsDetail, Url};
+use crate::config::{Config, Discovery, Gate, MetricsDetail, Url, url};
 use crate::core::membership::ETCD_VERSION;
 use crate::logging::{List, list};
 use crate::metrics::Metrics;
+use crate::transport::member::Member;
+use crate::transport::peer::ask;
 
 fn urls(urls: &[Url]) -> List {
     list(urls.iter().map(Url::as_str))
@@ -139,6 +143,28 @@ pub(super) fn addresses(shared: &Shared, config: &Config) {
         "listen-client-urls" = urls(&listen.client_urls).value(),
         "listen-metrics-urls" = urls(&listen.metrics_urls).value(),
         "now serving peer/client/metrics"
+    );
+}
+
+/// Warns if the cluster knows this member under other peer URLs than its configuration names.
+pub(super) async fn peer_urls(member: Arc<Member>, configured: Vec<Url>) {
+    member.wait_replayed().await;
+    let id = member.id();
+    let Some(stored) = member.now().members.get(id).map(ask::peer_urls) else { return };
+    // Only a first start needs the setting, so later starts may leave it out.
+    let is_unset = configured == Config::default().cluster.advertise_peer_urls;
+    if is_unset || configured.iter().all(|url| stored.contains(url)) {
+        return;
+    }
+    tracing::warn!(
+        "initial-advertise-peer-urls" = urls(&configured).value(),
+        "stored-peer-urls" = urls(&stored).value(),
+        hint = format!(
+            "if this member has moved, run `etcdctl member update {id} --peer-urls={}`. If most members have moved, start \
+             one with --force-new-cluster, update it, and add the others again",
+            url::join(&configured)
+        ),
+        "the configured peer URLs are not the stored ones, which the other members dial"
     );
 }
 

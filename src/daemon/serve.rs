@@ -88,6 +88,10 @@ impl Daemon {
         // A member publishes itself through a leader, and a leader needs the other members.
         self.accept(|port| port == Port::Peer, &accepting);
         self.accept(|port| port == Port::Metrics, &accepting);
+        task(report::peer_urls(
+            self.member.clone(),
+            self.config.cluster.advertise_peer_urls.clone(),
+        ));
         task(advance_ticks(
             self.member.clone(),
             self.actors.raft.clone(),
@@ -223,7 +227,9 @@ impl Daemon {
                 Ended::Removed
             }
             Some(Reason::Failed { part, error }) => {
-                crate::fatal!(part, error, "member stopped");
+                let hint =
+                    "if the error is about damaged data, `quorate utl check DIR` says what to do";
+                crate::fatal!(part, error, hint, "member stopped");
                 Ended::Failed
             }
             None => Ended::Failed,

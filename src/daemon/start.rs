@@ -15,11 +15,12 @@ use super::{directory, memory, report};
 use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, Peers};
 use crate::actors::peers;
-use crate::actors::raft::Waits;
+use crate::actors::raft::{EndQuarantine, RaftActor, Waits};
 use crate::actors::read_ahead::read_ahead;
 use crate::actors::shared::{self, Published, Shared};
-use crate::actors::spawn::{Arbiters, Seat};
+use crate::actors::spawn::{Arbiters, Seat, task};
 use crate::assembly::{self, Found, Ground, Parts, PeerLinks, Started};
+use crate::bootstrap::prior_run::{FOUNDING_TERM, Founder};
 use crate::bootstrap::{self, Birth, BootstrapError, Plan, discover};
 use crate::config::{Config, ConfigError, Gate, Url, url};
 use crate::core::membership::server_version;
@@ -68,6 +69,10 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let tracer = tracer(&config)?;
     let disk: SharedDisk = Arc::new(OsDisk);
     let plan = plan(&mut config, &disk).await?;
+    let mut founder = match plan {
+        Plan::Restart => check_restart(&config, &disk).await?,
+        Plan::Found | Plan::Join => None,
+    };
     directory::create(&config.member.data_dir)?;
     let mut lock = directory::lock(&*disk, &config).await?;
     // Binds the ports first: if a port is taken, the log and the engine stay untouched.
@@ -76,18 +81,27 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let dialer = dialer(&config, plan)?;
     let birth = match bootstrap::birth(&config, plan, &dialer, server_version()).await {
         Ok(birth) => birth,
-        Err(BootstrapError::Discovery(error)) => {
+        Err(error) => {
             directory::give_back(&config.member.data_dir);
-            return Err(without_cluster(&config, error));
+            return Err(match error {
+                BootstrapError::Discovery(error) => without_cluster(&config, error),
+                error => error.into(),
+            });
         }
-        Err(error) => return Err(error.into()),
     };
 
     let ground = ground(&config, disk, &mut lock)?;
     let mut found = read_directory(&config, &ground, plan, birth.as_ref())?;
     defragment(&config, &*found.engine)?;
-    let node = assembly::restore_node(&config, &mut found, shared::random())?;
-    let shared = share(&config, &found, tracer, birth.is_some());
+    if plan == Plan::Found {
+        founder = Founder::of(&found.recovered);
+    }
+    let revision = found.machine.store.now().revision();
+    let founder = founder.map(|founder| founder.with_revision(revision));
+    let mut node = assembly::restore_node(&config, &mut found, shared::random())?;
+    node.set_quarantined(founder.is_some());
+    let shared =
+        share(&config, &found, tracer, founder.is_some().then_some(revision), birth.is_some());
     // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
     if found.saved_index.is_some() {
         read_ahead(found.engine.row_files(), found.machine.store.now().live_keys()).await;
@@ -123,6 +137,9 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let Started { access, actors, wal } =
         assembly::start(&config, ground, found, node, parts, &mut arbiters);
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
+    if let Some(founder) = founder {
+        task(end_quarantine(founder, dialer.clone(), actors.raft.clone(), exit.clone()));
+    }
     let links = net_links(&config, &shared, &actors, exit, dialer, snapshots);
     let door = connect_peers(&config, links, network, remotes, &raft_thread);
 
@@ -202,6 +219,29 @@ async fn plan(config: &mut Config, disk: &SharedDisk) -> Result<Plan, StartError
         bootstrap::RESOLVE_PAUSE,
     )?;
     Ok(plan)
+}
+
+/// Refuses a member that has lost acknowledged writes, before any of its files is opened for writing. Answers a founder
+/// that still has to hear from a quorum.
+async fn check_restart(config: &Config, disk: &SharedDisk) -> Result<Option<Founder>, StartError> {
+    let wal_dir = config.member.wal_dir();
+    let state = wal_log::verify_tail(&**disk, &wal_dir)?;
+    if state.term != FOUNDING_TERM || config.cluster.force_new {
+        return Ok(None);
+    }
+    let mut founder = Founder::of(&wal_log::read(&**disk, &wal_dir, |_| Default::default())?);
+    if let Some(founder) = &mut founder {
+        founder.check(&dialer(config, Plan::Restart)?).await?;
+    }
+    Ok(founder)
+}
+
+/// Lets a founder vote once a quorum has confirmed that it is new, or stops it.
+async fn end_quarantine(founder: Founder, dialer: Dialer, raft: Addr<RaftActor>, exit: Exit) {
+    match founder.wait_for_quorum(&dialer).await {
+        Ok(()) => raft.do_send(EndQuarantine),
+        Err(error) => exit.fail("bootstrap", &error),
+    }
 }
 
 /// The next step of a member that discovery has not brought into a cluster.
@@ -347,10 +387,18 @@ fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
 }
 
 /// Publishes the state that was found, for the actors and for metrics.
-fn share(config: &Config, found: &Found, tracer: Option<Tracer>, is_new: bool) -> Arc<Shared> {
+fn share(
+    config: &Config,
+    found: &Found,
+    tracer: Option<Tracer>,
+    founding_revision: Option<i64>,
+    is_new: bool,
+) -> Arc<Shared> {
     let published = Published::of(&found.machine, found.engine.clone(), None);
     let mut shared = Shared::new(found.cluster_id, found.member_id, published);
     shared.tracer = tracer;
+    shared.founding_revision = founding_revision;
+    shared.committed_at_start = Index(found.recovered.hard_state.commit);
     let shared = Arc::new(shared);
     tracing::info!(
         "cluster-id" = %found.cluster_id,

@@ -3,15 +3,20 @@
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::{raftpb, walpb};
 use serde::Serialize;
 
+use quorate_core::membership::REPLACE_MEMBER;
 use quorate_core::mvcc::Store;
 use quorate_core::snap::{SnapName, decode};
+use quorate_server::assembly::lost_snapshot_remedy;
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::OsDisk;
+use quorate_server::storage::snap_dir::SnapDir;
+use quorate_server::storage::snap_fallback::{self, Fallback};
 use quorate_server::storage::wal_log::{self, WalError, newest};
 
 use super::directory::agreement::{Agreement, Place, agree};
@@ -71,7 +76,8 @@ pub fn check(dir: &Path, wal: Option<&Path>, patience: Duration) -> Result<Repor
     let engine = engine_of(dir)?.name();
     let mut report = Report { dir: dir.to_path_buf(), ..Report::default() };
 
-    let log_is_whole = check_log(&wal, dir, &mut report);
+    let start = check_log(&wal, dir, &mut report);
+    let log_is_whole = start.is_some();
     check_snapshots(&member.join("snap"), &mut report)?;
     let subject = match Subject::open(dir, patience) {
         Ok(subject) => subject,
@@ -88,9 +94,7 @@ pub fn check(dir: &Path, wal: Option<&Path>, patience: Duration) -> Result<Repor
             return Ok(report);
         }
     }
-    if !log_is_whole {
-        return Ok(report);
-    }
+    let Some(start) = start else { return Ok(report) };
     let snap = member.join("snap");
     let place = Place { dir, wal: &wal, engine };
     let view = subject.view()?;
@@ -101,28 +105,22 @@ pub fn check(dir: &Path, wal: Option<&Path>, patience: Duration) -> Result<Repor
                 write!(line, "; {waiting} more wait in the log").expect("a String grows");
             }
             report.found.push(line);
+            check_newest_snapshot(&snap, &wal, &start, applied, &mut report)?;
             if let Some((before, after)) = mended {
                 report.notes.push(format!(
                     "the engine has {before}; snapshot and log make {after}, which the next start stores"
                 ));
             }
         }
-        Err(error) => report.problem(error, another_member()),
+        Err(error) => report.problem(error, REPLACE_MEMBER),
     }
     Ok(report)
-}
-
-/// The advice if a member's data cannot be used.
-fn another_member() -> String {
-    "remove this member from its cluster, and add it again with an empty data directory; if it is the only member, restore a \
-     backup"
-        .to_owned()
 }
 
 fn lost_engine(log_is_whole: bool) -> String {
     let log =
         if log_is_whole { " The log is whole: keep the directory for an examination." } else { "" };
-    format!("{}.{log}", another_member())
+    format!("{REPLACE_MEMBER}.{log}")
 }
 
 /// Whether the newest snapshot file in `snap` and the log behind it are sound. A start reads no more.
@@ -132,8 +130,8 @@ fn starts_from_snapshot(wal: &Path, snap: &Path) -> bool {
         .is_ok_and(|log| !snapshot_of(snap, &log.start).data.is_empty())
 }
 
-/// Reads the whole log; answers whether all of it is sound.
-fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> bool {
+/// Reads the whole log; answers its newest snapshot record if all of it is sound.
+fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> Option<walpb::Snapshot> {
     match wal_log::read(&OsDisk, wal, newest) {
         Ok(log) => {
             let begin = log.start.index();
@@ -146,13 +144,13 @@ fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> bool {
             ));
             if let Some(torn) = log.torn {
                 report.notes.push(format!(
-                    "the last record of {} is cut short at byte {}, as a crash leaves it; the next start repairs this, and \
-                     nothing acknowledged is lost",
+                    "the last record of {} is cut short at byte {}, as a crash leaves it; nothing shows that more was \
+                     synced, so the next start cuts the rest off and keeps a copy",
                     torn.segment.display(),
                     torn.at
                 ));
             }
-            true
+            Some(log.start)
         }
         Err(error @ WalError::Corrupt { .. })
             if starts_from_snapshot(wal, &dir.join("member").join("snap")) =>
@@ -162,7 +160,7 @@ fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> bool {
                 "no data is lost, because the newest snapshot does not need this file. Move it and all older files of the log \
                  out of their directory, and check again",
             );
-            false
+            None
         }
         Err(error) => {
             report.problem(
@@ -170,11 +168,11 @@ fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> bool {
                 format!(
                     "{}. Without a backup, `quorate utl snapshot restore {} --data-dir NEW` makes a new cluster from what \
                      the engine holds",
-                    another_member(),
+                    REPLACE_MEMBER,
                     dir.display()
                 ),
             );
-            false
+            None
         }
     }
 }
@@ -187,15 +185,40 @@ fn check_snapshots(snap: &Path, report: &mut Report) -> Result<(), UtlError> {
         let bytes = fs::read(&path).map_err(FileError::at("read", &path))?;
         match decode(bytes.into()) {
             Ok(_) => newest = Some(name.index),
-            // A member goes by the record in the log instead.
-            Err(damage) => report.notes.push(format!(
-                "{} is damaged ({damage}); the next start puts the file aside and does not need it",
-                path.display()
-            )),
+            Err(damage) => report.notes.push(format!("{} is damaged ({damage})", path.display())),
         }
     }
     let newest = newest.map_or(String::new(), |index| format!(", the newest at index {index}"));
     report.found.push(format!("snapshots: {}{newest}", names.len()));
+    Ok(())
+}
+
+/// A start needs only the snapshot file of the newest `record`, or its fallback.
+fn check_newest_snapshot(
+    snap: &Path,
+    wal: &Path,
+    record: &walpb::Snapshot,
+    applied: u64,
+    report: &mut Report,
+) -> Result<(), UtlError> {
+    let snapshots = SnapDir::at(Arc::new(OsDisk), snap);
+    if record.index() == 0 || snapshots.load(record)?.is_some() {
+        return Ok(());
+    }
+    let lost =
+        format!("snapshot file {} is missing or damaged", snapshots.path_of(record).display());
+    match snap_fallback::find(&OsDisk, &snapshots, wal, record, applied)? {
+        Some(Fallback::Copy(_)) => {
+            report.notes.push(format!("{lost}; the next start restores it from its copy"))
+        }
+        Some(Fallback::Older(older, _)) => {
+            let index = older.index();
+            report
+                .notes
+                .push(format!("{lost}; the next start reads the log from index {index} instead"));
+        }
+        None => report.problem(lost, lost_snapshot_remedy()),
+    }
     Ok(())
 }
 
@@ -233,10 +256,7 @@ fn check_engine(subject: &Subject, engine: &str) -> Result<String, UtlError> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use quorate_server::storage::disk::SharedDisk;
-    use quorate_server::storage::snap_dir::SnapDir;
     use quorate_server::storage::wal_log::{WalLog, WalOptions};
 
     use super::*;

@@ -11,6 +11,7 @@ mod etcdctl;
 mod leases;
 mod links;
 mod lock;
+mod lost_state;
 mod measured;
 mod members;
 mod metrics;

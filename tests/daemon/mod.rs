@@ -8,6 +8,7 @@ mod full;
 mod index;
 mod limits;
 mod pages;
+mod remedies;
 mod signals;
 mod space;
 mod terminal;

@@ -51,3 +51,22 @@ fn leadership_moves_to_whom_it_is_given() {
     assert_eq!(cluster.node(new).transferee(), MemberId(0));
     cluster.put(new, "a");
 }
+
+#[test]
+fn a_member_in_quarantine_neither_votes_nor_campaigns_nor_appends() {
+    let mut cluster = Cluster::new(3, 4);
+    cluster.node(1).set_quarantined(true);
+    cluster.cut.insert(3);
+    cluster.node(1).campaign();
+    cluster.tick(100);
+    assert_eq!(cluster.leader(), None);
+    cluster.cut.clear();
+    cluster.tick(100);
+    let leader = cluster.leader().expect("the others are a quorum");
+    cluster.put(leader, "a");
+    let node = cluster.node(1);
+    assert_eq!((node.role(), node.term().0, node.committed().0), (Role::Follower, 1, 3));
+    node.set_quarantined(false);
+    cluster.tick(30);
+    assert_eq!(cluster.node(1).committed(), cluster.node(leader).committed());
+}

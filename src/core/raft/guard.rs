@@ -9,6 +9,7 @@ use raft::eraftpb::MessageType::{self, *};
 
 use super::confchange::{self, ConfChangeError};
 use super::convert;
+use crate::membership::REPLACE_MEMBER;
 
 /// Terms and indexes above this are refused: a cluster cannot reach them, and arithmetic stays far from overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
@@ -40,7 +41,8 @@ pub enum StepError {
     /// The leader has committed entries that this member acknowledged and no longer has. Its log was lost or cut, so it
     /// must stop serving.
     #[error(
-        "commit index {commit} is beyond the last entry {last}: this member's log was truncated or lost"
+        "commit index {commit} is beyond the last entry {last}: this member's log was truncated or lost; \
+         {REPLACE_MEMBER}"
     )]
     CommitBeyondLog { commit: u64, last: u64 },
     #[error("member {from:x} acknowledges entry {index}, the last one is {last}")]

@@ -58,6 +58,7 @@ pub struct Node {
     /// The index of the last received snapshot; 0 if there is none.
     received: u64,
     removed: bool,
+    quarantined: bool,
 }
 
 impl Node {
@@ -141,10 +142,17 @@ impl Node {
             reads_leader: 0,
             received: 0,
             removed: false,
+            quarantined: false,
             raw,
         };
         node.settle();
         Ok(node)
+    }
+
+    /// Keeps a new node out of its cluster, or lets it in. In quarantine it drops all messages and begins no election.
+    /// It still gives out the committed entries of its own log.
+    pub fn set_quarantined(&mut self, quarantined: bool) {
+        self.quarantined = quarantined;
     }
 
     /// Lets one tick of time pass. A leader whose disk is stalled has another member lead, if one can.
@@ -208,6 +216,9 @@ impl Node {
     /// [`StepError`]: nothing changed, the message is dropped. See [`StepError::CommitBeyondLog`].
     pub fn step(&mut self, message: raftpb::Message) -> Result<(), StepError> {
         let kind = guard::well_formed(&message, self.id)?;
+        if self.quarantined {
+            return Ok(());
+        }
         match guard::admit(&message, kind, &self.facts(message.from))? {
             Verdict::Step => {}
             Verdict::Drop => return Ok(()),
@@ -418,6 +429,7 @@ impl Node {
     fn may_campaign(&self) -> bool {
         let raft = &self.raw.raft;
         raft.promotable()
+            && !self.quarantined
             && !self.disk.is_stalled()
             && raft.raft_log.last_index() == raft.raft_log.persisted
             && !self.snapshot_pending()

@@ -20,7 +20,7 @@
 //! applier ── TakeSnapshot ──► snapshot ── SaveSnapshot, Release ──► wal
 //! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── Abandon ──► raft ──► applier
 //! applier ── LeasesReplaced ──► lease      applier ── StoreReplaced ──► compactor
-//! applier ── Installed ──► snapshot      daemon ── SaveCommit ──► raft
+//! applier ── Installed ──► snapshot      daemon ── EndQuarantine, SaveCommit ──► raft
 //! transport/peer ── Flush (by way of export) ──► applier      daemon ── SaveIndex ──► applier
 //! transport ── Renewals, Remaining ──► lease      transport ── Open, Ask, Delivered ──► watch
 //! applier ══ TokenSink (a call, not a message): logins and revoked tokens ══► transport/token

@@ -1,7 +1,8 @@
 //! The raft actor: ticks and steps the raft node, and passes on its output.
 //!
 //! in:  `Requests`, `ChangeConf`, `TransferLeader`, `AwaitApplied` from transport, `AsLeader` from actors/lease.rs,
-//!      `Abandon`, `AdvanceTicks`, `SaveCommit` from the daemon, `Step`, `Unreachable`, `SnapshotDone` from the peer network,
+//!      `Abandon`, `AdvanceTicks`, `EndQuarantine`, `SaveCommit` from the daemon,
+//!      `Step`, `Unreachable`, `SnapshotDone` from the peer network,
 //!      `Persisted` from actors/wal.rs, `Applied` and `ConfChanged` from actors/applier.rs; the requests of clients in
 //!      a `ProposalQueue`
 //! out: `Append`, `SyncCommit` to actors/wal.rs, `Apply` to actors/applier.rs, `Send` to the peer network,
@@ -62,7 +63,8 @@ use spacing::Spacing;
 
 pub use messages::{
     Abandon, AdvanceTicks, Allowed, Applied, AsLeader, AwaitApplied, ChangeConf, ConfChanged,
-    GetAppends, GetStatus, Requests, SaveCommit, SnapshotDone, Step, TransferLeader, Unreachable,
+    EndQuarantine, GetAppends, GetStatus, Requests, SaveCommit, SnapshotDone, Step, TransferLeader,
+    Unreachable,
 };
 pub use queue::ProposalQueue;
 pub use waits::Waits;
@@ -694,6 +696,14 @@ impl Handler<ConfChanged> for RaftActor {
             proposer.answer(result);
         }
         self.drive_soon(ctx);
+    }
+}
+
+impl Handler<EndQuarantine> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, _: EndQuarantine, _: &mut Self::Context) {
+        self.node.set_quarantined(false);
     }
 }
 

@@ -81,6 +81,10 @@ pub struct Shared {
     pub snapshot_asked: AtomicU64,
     /// The entry that lowered the cluster's version last. A server of that version can start from a later snapshot.
     pub lowered: AtomicU64,
+    /// The commit index in the log when this member started.
+    pub committed_at_start: Index,
+    /// The revision at the start, if this member has started as a founder.
+    pub founding_revision: Option<i64>,
     /// `None` unless calls are traced.
     pub tracer: Option<Tracer>,
     /// Set while a defragmentation runs.
@@ -142,6 +146,8 @@ impl Shared {
             snapshot: AtomicU64::new(0),
             snapshot_asked: AtomicU64::new(0),
             lowered: AtomicU64::new(0),
+            committed_at_start: applied,
+            founding_revision: None,
             tracer: None,
             defragmenting: AtomicBool::new(false),
             defragmentation: Mutex::default(),

@@ -20,7 +20,7 @@ use crate::config::{Config, Url};
 use crate::core::apply::{Machine, Restored, Stored};
 use crate::core::lease::min_ttl;
 use crate::core::logged_members::{self, FromLogError, Votes};
-use crate::core::membership::{ETCD_VERSION, Membership, Version, server_version};
+use crate::core::membership::{ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version};
 use crate::core::mvcc::saved::Basis;
 use crate::core::mvcc::{self, restore};
 use crate::core::raft::{self, Node, RaftError};
@@ -33,10 +33,6 @@ use crate::storage::install::{InstallError, Installer, OpenEngine};
 use crate::storage::snap_dir::{SnapDir, SnapError};
 use crate::storage::wal_log::{Recovered, WalError, WalLog, WalOptions};
 
-/// The advice for a member whose own data cannot be brought back.
-const AGAIN: &str = "remove this member from its cluster and add it again with an empty directory, or restore a \
-                     backup if it is the only one";
-
 /// Why a data directory does not make a member.
 #[derive(thiserror::Error, Debug)]
 pub enum DirectoryError {
@@ -44,7 +40,7 @@ pub enum DirectoryError {
     Refused(String),
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    #[error("data directory {}: {source}; {}", dir.display(), AGAIN)]
+    #[error("data directory {}: {source}; {}", dir.display(), REPLACE_MEMBER)]
     Members {
         dir: PathBuf,
         #[source]
@@ -56,13 +52,7 @@ pub enum DirectoryError {
         #[source]
         source: ReplayError,
     },
-    #[error(
-        "snapshot file {} is missing or damaged, and the write-ahead log does not reach back to an older one. Keys of the \
-         v2 API were only there. Copy the file from a backup, or remove this member from its cluster and add it again \
-         with an empty directory. If the cluster has no such keys, start this member once with \
-         --v2-deprecation={DROP_V2}",
-        path.display()
-    )]
+    #[error("snapshot file {} is missing or damaged. {}", path.display(), lost_snapshot_remedy())]
     SnapshotLost { path: PathBuf },
     #[error(transparent)]
     Wal(#[from] WalError),
@@ -74,6 +64,36 @@ pub enum DirectoryError {
     Engine(#[from] engine_api::EngineError),
     #[error("raft log: {0}")]
     Raft(#[from] RaftError),
+}
+
+impl DirectoryError {
+    /// Whether files of the member may be damaged, and the text does not name the way out by itself.
+    pub fn needs_remedy(&self) -> bool {
+        match self {
+            Self::Wal(error) => error.is_damage(),
+            Self::Engine(error) | Self::Install(InstallError::Engine(error)) => match error {
+                EngineError::Corrupt { .. } | EngineError::Unusable(_) => true,
+                EngineError::Io { source, .. } => {
+                    use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+                    matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
+                }
+                _ => false,
+            },
+            Self::Install(InstallError::Database { .. } | InstallError::Behind { .. })
+            | Self::V2 { .. }
+            | Self::Raft(_) => true,
+            _ => false,
+        }
+    }
+}
+
+/// The way out if the newest snapshot file is lost, and nothing can take its place.
+pub fn lost_snapshot_remedy() -> String {
+    format!(
+        "It has no sound copy, and the write-ahead log does not reach back to an older one. Keys of the v2 API were only \
+         there. If the cluster has no such keys, start this member once with --v2-deprecation={DROP_V2}. Otherwise copy \
+         the file from a backup, or {REPLACE_MEMBER}"
+    )
 }
 
 /// The parts of a data directory that a member starts from.
@@ -545,17 +565,24 @@ mod tests {
         assert_eq!((start.index(), records.len()), (newest, 1));
         let file = snapshots.dir().join(SnapName { term, index: newest }.to_string());
         std::fs::write(file, "damaged").unwrap();
+        std::fs::remove_file(snapshots.dir().with_extension("copy")).unwrap();
         let Recovered { start, entries, .. } = open().recovered;
         assert_eq!((start.index(), entries.len()), (older, 30));
     }
 
     #[test]
-    fn without_the_snapshot_file_nobody_knows_the_keys_of_the_v2_api() {
+    fn without_the_snapshot_file_and_its_copy_nobody_knows_the_keys_of_the_v2_api() {
         let (_dir, mut config, snapshots, index) = received(engines::DEFAULT);
         let right = read(&config, &snapshots).unwrap().machine;
         snapshots.purge(1, 0).unwrap();
         let file = snapshots.dir().join(SnapName { term: right.term().0, index }.to_string());
+        let sound = std::fs::read(&file).unwrap();
         std::fs::write(&file, "damaged").unwrap();
+        check(&mut read(&config, &snapshots).unwrap(), index);
+        assert!(std::fs::read(&file).unwrap() == sound, "the copy takes its place");
+
+        std::fs::write(&file, "damaged").unwrap();
+        std::fs::write(snapshots.dir().with_extension("copy"), "damaged").unwrap();
         let error = read(&config, &snapshots).err().expect("refused").to_string();
         let named = format!("snapshot file {} is missing or damaged", file.display());
         assert!(error.starts_with(&named) && error.contains(DROP_V2), "{error}");

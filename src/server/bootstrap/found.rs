@@ -2,25 +2,19 @@
 //! itself, and all logs begin with the same entries.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_discovery::DiscoveryError;
 use quorate_proto::raftpb;
-use tokio::task::JoinSet;
 
 use super::join::others;
+use super::prior_run::{self, FOUNDING_TERM};
 use super::{Birth, BootstrapError, discover};
 use crate::config::validate::initial_text;
 use crate::config::{Config, Url};
 use crate::core::membership::{ChangeContext, MemberRecord, cluster_id, member_id};
 use crate::core::raft::confchange;
 use crate::core::types::MemberId;
-use crate::transport::peer::ask::{self, RemoteCluster};
 use crate::transport::peer::client::Dialer;
-
-/// The time that another member has to answer with the list of members. A founder mostly asks in vain, because the
-/// other members start at the same time.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The members that a configuration names, by the identities that they get.
 ///
@@ -62,7 +56,7 @@ pub fn birth(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> Birth
             };
             raftpb::Entry {
                 r#type: raftpb::EntryType::EntryConfChange as i32,
-                term: 1,
+                term: FOUNDING_TERM,
                 index,
                 data: confchange::encode(&change),
             }
@@ -71,7 +65,11 @@ pub fn birth(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> Birth
     Birth {
         member_id: own,
         cluster_id: cluster_id(members.keys().copied()),
-        hard_state: raftpb::HardState { term: 1, vote: 0, commit: entries.len() as u64 },
+        hard_state: raftpb::HardState {
+            term: FOUNDING_TERM,
+            vote: 0,
+            commit: entries.len() as u64,
+        },
         entries,
         remotes: Vec::new(),
     }
@@ -88,15 +86,7 @@ pub async fn found(config: &Config, dialer: &Dialer) -> Result<Birth, BootstrapE
     let members = founders(&config.cluster.initial, &config.cluster.token)?;
     let own = own(&members, &config.member.name);
     let others = others(&config.cluster.initial, &config.member.name);
-    // The members are asked all at once, because the ports of founders that start together do not answer yet.
-    let mut asking = JoinSet::new();
-    for url in others {
-        let dialer = dialer.within(MEMBERS_TIMEOUT);
-        asking.spawn(async move { ask::cluster(&dialer, &[url], false).await });
-    }
-    if asking.join_all().await.iter().flatten().any(|running| has_run(running, own)) {
-        return Err(BootstrapError::AlreadyBootstrapped(own));
-    }
+    prior_run::check(dialer, &others, own).await?;
     match discover::registered(config, own).await? {
         None => Ok(birth(&members, own)),
         Some(found) => {
@@ -111,11 +101,6 @@ pub async fn found(config: &Config, dialer: &Dialer) -> Result<Birth, BootstrapE
     }
 }
 
-/// Whether `running` shows that `own` has published its client URLs, so it has run before.
-pub fn has_run(running: &RemoteCluster, own: MemberId) -> bool {
-    running.members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty())
-}
-
 /// The identity of the member called `name`.
 ///
 /// # Panics
@@ -128,7 +113,9 @@ pub fn own(members: &BTreeMap<MemberId, MemberRecord>, name: &str) -> MemberId {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bootstrap::prior_run::has_run;
     use crate::core::types::ClusterId;
+    use crate::transport::peer::ask::RemoteCluster;
 
     fn initial(members: &[(&str, &str)]) -> BTreeMap<String, Vec<Url>> {
         let mut initial: BTreeMap<String, Vec<Url>> = BTreeMap::new();
@@ -205,7 +192,7 @@ mod tests {
         let running = |changed: fn(&mut MemberRecord)| {
             let mut members: Vec<MemberRecord> = members.values().cloned().collect();
             members.iter_mut().filter(|member| member.id == own.0).for_each(changed);
-            RemoteCluster { id: ClusterId(1), members }
+            RemoteCluster { id: ClusterId(1), members, founding_revision: None }
         };
         assert!(!has_run(&running(|_| {}), own));
         assert!(has_run(&running(|m| m.client_urls.push("http://c:1".to_owned())), own));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::raftpb;
 use tokio::task::JoinSet;
 
-use super::{Birth, BootstrapError};
+use super::{Birth, BootstrapError, prior_run};
 use crate::config::duration::GoDuration;
 use crate::config::{Config, Url};
 use crate::core::membership::Version;
@@ -214,6 +214,9 @@ pub async fn join(
     let adopted = adopt(initial, &existing, &names)
         .map_err(|error| BootstrapError::Mismatch { existing: existing.to_string(), error })?;
     let own = adopted[own_name];
+    if prior_run::has_run(&existing, own) {
+        return Err(BootstrapError::AlreadyBootstrapped(own));
+    }
     let remotes: Vec<(MemberId, Vec<Url>)> = existing
         .members
         .iter()
@@ -228,6 +231,8 @@ pub async fn join(
     if i64::try_from(learners).unwrap_or(i64::MAX) > config.cluster.max_learners {
         return Err(BootstrapError::TooManyLearners);
     }
+    // The member that has answered may lag behind the others.
+    prior_run::check(dialer, &others, own).await?;
     Ok(Birth {
         member_id: own,
         cluster_id: existing.id,
@@ -279,7 +284,11 @@ mod tests {
             peer_urls: urls.iter().map(ToString::to_string).collect(),
             ..MemberRecord::default()
         };
-        RemoteCluster { id: ClusterId(1), members: members.iter().map(member).collect() }
+        RemoteCluster {
+            id: ClusterId(1),
+            members: members.iter().map(member).collect(),
+            founding_revision: None,
+        }
     }
 
     fn adopted(

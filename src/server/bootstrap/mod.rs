@@ -9,6 +9,7 @@ pub mod discover;
 pub mod force;
 pub mod found;
 pub mod join;
+pub mod prior_run;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -49,6 +50,19 @@ pub enum BootstrapError {
          directory and --initial-cluster-state=existing"
     )]
     AlreadyBootstrapped(MemberId),
+    #[error(
+        "member {own} was restored from a backup, but member {peer} still runs the cluster that it was in before: \
+         their data would differ. To repair this member alone, remove it with `etcdctl member remove {own}`, add it \
+         with `etcdctl member add`, and start it with an empty data directory and --initial-cluster-state=existing. \
+         To go back to the backup, stop all members and restore each of them, with a new --initial-cluster-token"
+    )]
+    RestoredAlone { own: MemberId, peer: MemberId },
+    #[error(
+        "this member begins at revision {ours}, but member {peer} has begun the same cluster at revision {theirs}: their \
+         data would differ. Restore all members from the same backup, with the same --bump-revision. Or start this \
+         member with an empty data directory and --initial-cluster-state=existing, so that it gets the data of the others"
+    )]
+    OtherBackup { ours: i64, peer: MemberId, theirs: i64 },
     #[error("cannot fetch cluster info from peer urls: {0}")]
     NoCluster(#[source] RemoteError),
     #[error("error validating peerURLs {existing}: {error}")]

@@ -2,6 +2,9 @@
 //! crash. An engine may have its `db` file in the same directory. This module does not touch that file.
 //!
 //! A file gets its name when its content is on disk, so a name always has its whole content.
+//!
+//! The newest snapshot has a copy beside the directory, `member/snap.copy`, unless it is large. Only a snapshot tells
+//! whether there are keys of the v2 API, so a member cannot start without it even if there are none.
 
 use std::io;
 use std::ops::Range;
@@ -24,6 +27,9 @@ use crate::storage::disk::{DiskFile, Open, SharedDisk, read_file};
 const CACHED_MAX: u64 = 1 << 20;
 /// The bytes in such a piece, of data that is in memory.
 const PIECE: usize = 256 << 10;
+
+/// Longer data gets no copy, which would double the work of a snapshot. Only keys of the v2 API make it so long.
+const COPIED_MAX: u64 = 1 << 20;
 
 /// Why snapshots cannot be kept or read.
 #[derive(thiserror::Error, Clone, Debug)]
@@ -89,12 +95,17 @@ impl SnapDir {
     pub fn open(disk: SharedDisk, dir: &Path) -> Result<Self, SnapError> {
         disk.create_dir_all(dir).map_err(FileError::at("create", dir))?;
         for name in disk.list(dir).map_err(FileError::at("list", dir))? {
-            if name.starts_with("tmp") || name.starts_with("db.tmp.") {
+            if is_unfinished(&name) {
                 let path = dir.join(name);
                 disk.remove_file(&path).map_err(FileError::at("remove", &path))?;
             }
         }
-        Ok(SnapDir { disk, dir: dir.to_path_buf() })
+        Ok(SnapDir::at(disk, dir))
+    }
+
+    /// The snapshots in `dir` as they are, for a reader.
+    pub fn at(disk: SharedDisk, dir: &Path) -> Self {
+        SnapDir { disk, dir: dir.to_path_buf() }
     }
 
     /// Writes the file for `snapshot`; it is on disk when this returns. The WAL's snapshot record may
@@ -143,7 +154,70 @@ impl SnapDir {
             }
         };
         self.publish(&aside, &path)?;
+        self.write_copy(&path, length);
         Ok(Saved { path, encoding, sync })
+    }
+
+    /// Copies the snapshot file at `path`, whose data has about `length` bytes. The copy needs no sync, and may fail:
+    /// it has a checksum, and a start writes it again.
+    fn write_copy(&self, path: &Path, length: u64) {
+        if length > COPIED_MAX {
+            return;
+        }
+        let copy = self.copy_path();
+        let written = read_file(&*self.disk, path)
+            .and_then(|bytes| self.disk.open(&copy, Open::Truncate)?.write_at(&bytes, 0));
+        if let Err(error) = written {
+            tracing::warn!(path = %copy.display(), %error, "cannot keep a copy of the newest snapshot file");
+        }
+    }
+
+    /// Copies the sound file of `record`, which holds `data`, unless it has a sound copy.
+    pub fn ensure_copy(&self, record: &walpb::Snapshot, data: &SavedData) {
+        if !matches!(self.load_copy(record), Ok(Some(_))) {
+            self.write_copy(&self.path_of(record), data.place.end - data.place.start);
+        }
+    }
+
+    /// The snapshot that the log's `record` is about, if its file is sound.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn load(&self, record: &walpb::Snapshot) -> Result<Option<raftpb::Snapshot>, SnapError> {
+        self.load_from(&self.path_of(record), record)
+    }
+
+    /// As [`SnapDir::load`], from the copy.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn load_copy(
+        &self,
+        record: &walpb::Snapshot,
+    ) -> Result<Option<raftpb::Snapshot>, SnapError> {
+        self.load_from(&self.copy_path(), record)
+    }
+
+    fn load_from(
+        &self,
+        path: &Path,
+        record: &walpb::Snapshot,
+    ) -> Result<Option<raftpb::Snapshot>, SnapError> {
+        match read_file(&*self.disk, path) {
+            Ok(bytes) => Ok(decode(bytes.into()).ok().filter(|snapshot| is_of(snapshot, record))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(FileError::at("read", path)(error).into()),
+        }
+    }
+
+    /// The file of the snapshot that the log's `record` is about.
+    pub fn path_of(&self, record: &walpb::Snapshot) -> PathBuf {
+        self.dir.join(SnapName { term: record.term(), index: record.index() }.to_string())
+    }
+
+    /// Outside of the directory, because etcd warns of unknown files there.
+    fn copy_path(&self) -> PathBuf {
+        self.dir.with_extension("copy")
     }
 
     /// The snapshot that the log's `record` is about, without its data, and the data in its file. `None` if there is no
@@ -304,7 +378,7 @@ impl SnapDir {
     /// Ascending.
     fn names(&self, suffix: &str) -> Result<Vec<String>, SnapError> {
         let mut names = self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))?;
-        names.retain(|name| name.ends_with(suffix) && !name.starts_with("tmp"));
+        names.retain(|name| name.ends_with(suffix) && is_finished(name));
         Ok(names)
     }
 
@@ -312,6 +386,19 @@ impl SnapDir {
         self.disk.rename(aside, path).map_err(FileError::at("rename", aside))?;
         self.disk.sync_dir(&self.dir).map_err(FileError::at("sync", &self.dir))
     }
+}
+
+/// Whether a member gives this name to a snapshot or to a received database.
+fn is_finished(name: &str) -> bool {
+    SnapName::parse(name).is_some() || parse_db_name(name).is_some()
+}
+
+/// Whether a member gives this name to a file that it is still writing. etcd's names end in a random number.
+fn is_unfinished(name: &str) -> bool {
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    name.strip_prefix("tmp.").is_some_and(is_finished)
+        || name.strip_prefix("tmp").is_some_and(is_number)
+        || name.strip_prefix("db.tmp.").is_some_and(|end| end == "reclaim" || is_number(end))
 }
 
 /// Whether a snapshot is the one that a record is about.
@@ -464,6 +551,33 @@ mod tests {
         assert!(mem.exists(&broken.with_extension("snap.broken")).unwrap());
         assert_eq!(snaps.load_newest(&[record(1, 20)]).unwrap().broken, []);
         assert_eq!(snaps.load_newest(&[record(0, 0)]).unwrap(), Loaded::default());
+    }
+
+    #[test]
+    fn only_files_of_a_member_are_removed_or_renamed() {
+        let (mem, _) = open();
+        let users = ["backup.snap", "db.tmp.mine", "tmp", "tmp-backup.db", "tmp.db"];
+        let members = ["db.tmp.123", "db.tmp.reclaim", "tmp.0000000000000007.snap.db", "tmp4711"];
+        for name in users.iter().chain(&members) {
+            mem.open(&Path::new("/s").join(name), Open::Truncate).unwrap();
+        }
+        let snaps = SnapDir::open(Arc::new(mem.clone()), Path::new("/s")).unwrap();
+        assert_eq!(snaps.load_newest(&[]).unwrap(), Loaded::default());
+        assert_eq!(mem.list(Path::new("/s")).unwrap(), users);
+    }
+
+    #[test]
+    fn the_copy_stands_only_for_its_own_snapshot() {
+        let (_, snaps) = open();
+        snaps.save(&snapshot(1, 10)).unwrap();
+        snaps.save(&snapshot(1, 20)).unwrap();
+        assert_eq!(snaps.load_copy(&record(1, 20)).unwrap(), Some(snapshot(1, 20)));
+        assert_eq!(snaps.load_copy(&record(2, 20)).unwrap(), None);
+        assert_eq!(snaps.load_copy(&record(1, 10)).unwrap(), None);
+        // A crash came before the record of the later snapshot.
+        let (_, data) = snaps.open_record(&record(1, 10)).unwrap().unwrap();
+        snaps.ensure_copy(&record(1, 10), &data);
+        assert_eq!(snaps.load_copy(&record(1, 10)).unwrap(), Some(snapshot(1, 10)));
     }
 
     #[test]

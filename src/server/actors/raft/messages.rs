@@ -107,6 +107,11 @@ pub struct TransferLeader(pub MemberId);
 #[rtype(result = "()")]
 pub struct AdvanceTicks(pub usize);
 
+/// Lets a node that has started in quarantine take part in its cluster.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct EndQuarantine;
+
 /// Brings the newest commit index to the log before this closes. The answer comes when it is in the log's mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]

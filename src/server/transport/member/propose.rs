@@ -45,6 +45,8 @@ pub(super) const PRIORITY_LAG_MAX: u64 = 10_000;
 const PROPOSED_BYTES_MAX: usize = 256 << 20;
 /// The time that a lease or a promotion waits until the committed entries are applied.
 const APPLIED_WAIT: Duration = Duration::from_secs(1);
+/// How often [`Member::wait_replayed`] looks.
+const REPLAY_POLL: Duration = Duration::from_millis(10);
 /// The pause before a turn that found the raft actor's mailbox full is handed over again.
 const RETRY_FULL: Duration = Duration::from_millis(1);
 
@@ -499,6 +501,13 @@ impl Member {
         let (reply, renewed) = oneshot::channel();
         self.gather(|turn| turn.renewals.push((id, reply)));
         renewed.await.map_err(|_| RequestError::Stopped)
+    }
+
+    /// Waits until the entries that the log held as committed at the start are applied again.
+    pub async fn wait_replayed(&self) {
+        while self.shared.published.load().applied < self.shared.committed_at_start {
+            tokio::time::sleep(REPLAY_POLL).await;
+        }
     }
 
     /// Waits until the entries that were committed before this call are applied here, at most a second.

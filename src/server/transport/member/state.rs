@@ -17,6 +17,11 @@ use crate::spans::Tracer;
 
 /// The member and its settings.
 impl Member {
+    /// The revision at the start, if this member has started as a founder.
+    pub fn founding_revision(&self) -> Option<i64> {
+        self.shared.founding_revision
+    }
+
     /// This member's ID.
     pub fn id(&self) -> MemberId {
         self.shared.member_id

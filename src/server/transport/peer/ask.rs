@@ -17,12 +17,18 @@ use crate::transport::peer::v2::{self, Count};
 /// The header with the cluster ID of the member that answers.
 const CLUSTER_ID: &str = "X-Etcd-Cluster-ID";
 
+/// The header of `/members` with [`RemoteCluster::founding_revision`].
+pub const FOUNDING_REVISION: &str = "X-Quorate-Founding-Revision";
+
 /// A cluster as one of its members describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RemoteCluster {
     pub id: ClusterId,
     /// By ID; at least one.
     pub members: Vec<MemberRecord>,
+    /// The revision with which the member has founded the cluster: 1, or that of a backup. Only a member of Quorate
+    /// tells it, until it restarts.
+    pub founding_revision: Option<i64>,
 }
 
 /// Why no member described the cluster.
@@ -76,6 +82,11 @@ pub async fn cluster(
     Err(RemoteError::NoAnswer)
 }
 
+/// The member's peer URLs, without those that do not parse.
+pub fn peer_urls(peer: &MemberRecord) -> Vec<Url> {
+    peer.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
+}
+
 /// Gets `path` from the member at `url`. A redirect counts as an error, as every status but 200.
 async fn get(dialer: &Dialer, url: &Url, path: &str) -> Result<Response<Bytes>, AnswerError> {
     let request = Request::get(path).body(Full::default()).expect("a path makes a request");
@@ -102,7 +113,9 @@ fn read_cluster(answer: &Response<Bytes>) -> Result<RemoteCluster, AnswerError> 
     if let Some(pair) = members.windows(2).find(|pair| pair[0].id == pair[1].id) {
         return Err(AnswerError::Twice(MemberId(pair[0].id)));
     }
-    Ok(RemoteCluster { id: ClusterId(id), members })
+    let founding_revision =
+        answer.headers().get(FOUNDING_REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
+    Ok(RemoteCluster { id: ClusterId(id), members, founding_revision })
 }
 
 /// The versions that a member names.
@@ -141,8 +154,7 @@ pub async fn downgrading(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<
 /// Whether a member reads the entries of a downgrade; `None`, with a log line for each URL, without an answer. Quorate 0.1
 /// stops at such an entry. It has no page about downgrades.
 pub async fn reads_downgrades(dialer: &Dialer, member: &MemberRecord) -> Option<bool> {
-    let urls: Vec<Url> = member.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-    for url in &urls {
+    for url in &peer_urls(member) {
         match get(dialer, url, "/downgrade/enabled").await {
             Ok(_) => return Some(true),
             // A member that fails to answer the question has the page all the same.

@@ -148,7 +148,7 @@ impl Peers for Asker {
         revision: i64,
     ) -> BoxFuture<'static, Result<Hashed, NoHash>> {
         let (cluster_id, dialer) = (self.cluster_id, self.dialer.clone());
-        let (id, urls) = (MemberId(peer.id), urls(peer));
+        let (id, urls) = (MemberId(peer.id), ask::peer_urls(peer));
         Box::pin(async move {
             let mut last = NoHash::Unreachable("it has no peer URL".to_string());
             for url in urls {
@@ -171,7 +171,7 @@ impl Peers for Asker {
     }
 
     fn version(&self, peer: &MemberRecord) -> BoxFuture<'static, Option<Version>> {
-        let (id, urls, dialer) = (MemberId(peer.id), urls(peer), self.dialer.clone());
+        let (id, urls, dialer) = (MemberId(peer.id), ask::peer_urls(peer), self.dialer.clone());
         Box::pin(async move {
             let told = ask::versions(&dialer, id, &urls).await?;
             let version = Version::parse(&told.server);
@@ -185,11 +185,6 @@ impl Peers for Asker {
             version
         })
     }
-}
-
-/// The member's peer URLs, without those that do not parse.
-fn urls(peer: &MemberRecord) -> Vec<Url> {
-    peer.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
 }
 
 async fn ask(

@@ -71,12 +71,15 @@ async fn members(
     if request.method() != Method::GET {
         return method_not_allowed("GET");
     }
+    // An older list could hide from a wiped member that it has run before.
+    member.wait_replayed().await;
     let now = member.now();
     let list: Vec<_> = now.members.members().collect();
     let mut json = serde_json::to_string(&list).expect("members are always JSON");
     json.push('\n');
     let json_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    of_cluster(&member, ([json_type], json).into_response())
+    let founded = member.founding_revision().map(|revision| [(ask::FOUNDING_REVISION, revision)]);
+    of_cluster(&member, ([json_type], founded, json).into_response())
 }
 
 /// Whether only the release before the cluster's version may join. A member asks this before it joins. The answer is

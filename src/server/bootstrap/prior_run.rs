@@ -1,0 +1,245 @@
+//! Asks the cluster whether a member has run before, if its own log says that it has not.
+//!
+//! The IDs of founders follow from names, URLs and token. So a member that was wiped, or restored alone from a backup,
+//! has its old ID again, but not the votes and entries that it has acknowledged. Its peers know: a member publishes its
+//! client URLs before it serves, and a restore drops them. This works with peers of etcd too.
+//!
+//! The logs of all founders are alike, whichever backup they have, or none. So they also compare their revisions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_proto::raftpb;
+
+use super::BootstrapError;
+use crate::config::{Url, url};
+use crate::core::membership::{ChangeContext, MemberRecord};
+use crate::core::raft::confchange;
+use crate::core::types::{ClusterId, MemberId};
+use crate::logging::seldom::Seldom;
+use crate::storage::wal_log::Recovered;
+use crate::transport::peer::ask::{self, RemoteCluster};
+use crate::transport::peer::client::Dialer;
+
+/// The term of the entries with which a founded or restored log begins. Any leader has a higher term.
+pub const FOUNDING_TERM: u64 = 1;
+
+/// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
+const START_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two rounds of questions.
+const RETRY: Duration = Duration::from_millis(50);
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// Whether `running` shows that `own` has published its client URLs, so it has run before.
+pub fn has_run(running: &RemoteCluster, own: MemberId) -> bool {
+    running.members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty())
+}
+
+/// Asks the peers at `urls`, all at once, before a member without a log gets one. They need not answer.
+///
+/// # Errors
+/// `AlreadyBootstrapped`.
+pub(super) async fn check(
+    dialer: &Dialer,
+    urls: &[Url],
+    own: MemberId,
+) -> Result<(), BootstrapError> {
+    let dialer = dialer.within(START_TIMEOUT);
+    let answers = join_all(urls.chunks(1).map(|url| ask::cluster(&dialer, url, false))).await;
+    match answers.iter().flatten().any(|running| has_run(running, own)) {
+        true => Err(BootstrapError::AlreadyBootstrapped(own)),
+        false => Ok(()),
+    }
+}
+
+/// A member of a founded or restored cluster whose log shows no vote and no leader yet.
+#[derive(Clone, Debug)]
+pub struct Founder {
+    cluster_id: ClusterId,
+    own: MemberId,
+    /// As the log names them, or a peer that has seen a leader.
+    members: Vec<MemberRecord>,
+    is_restored: bool,
+    /// The revision of its store; `None` until the engine is open.
+    revision: Option<i64>,
+}
+
+impl Founder {
+    /// The founder that `log` belongs to, which was read from its beginning. `None` for any other member, and for a
+    /// founder without peers.
+    pub fn of(log: &Recovered) -> Option<Self> {
+        let added = |entry: &raftpb::Entry| {
+            let change = confchange::decode(&entry.data).ok()?;
+            Some(serde_json::from_slice::<ChangeContext>(&change.context).ok()?.member)
+        };
+        if log.hard_state.term != FOUNDING_TERM || log.entries.len() < 2 {
+            return None;
+        }
+        Some(Founder {
+            cluster_id: ClusterId(log.metadata.cluster_id()),
+            own: MemberId(log.metadata.node_id()),
+            members: log.entries.iter().map(added).collect::<Option<_>>()?,
+            // Only a restore writes a vote in this term.
+            is_restored: log.hard_state.vote != 0,
+            revision: None,
+        })
+    }
+
+    /// The founder, whose store is at `revision`.
+    #[must_use]
+    pub fn with_revision(self, revision: i64) -> Self {
+        Founder { revision: Some(revision), ..self }
+    }
+
+    /// Asks the peers once. They need not answer.
+    ///
+    /// # Errors
+    /// `AlreadyBootstrapped`, `RestoredAlone`.
+    pub async fn check(&mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
+        self.ask(&dialer.within(START_TIMEOUT)).await.map(drop)
+    }
+
+    /// Asks until this member and the peers that answer are a quorum. No leader can be elected with fewer, so the wait
+    /// costs no availability.
+    ///
+    /// # Errors
+    /// `AlreadyBootstrapped`, `RestoredAlone`, `OtherBackup`.
+    pub async fn wait_for_quorum(mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
+        let log = Seldom::every(LOG_EVERY);
+        while !self.ask(dialer).await? {
+            if log.is_due() {
+                let urls: Vec<Url> = self.peers().flat_map(ask::peer_urls).collect();
+                tracing::info!(
+                    "peer-urls" = url::join(&urls),
+                    "waiting for a quorum of the initial cluster before the first vote"
+                );
+            }
+            tokio::time::sleep(RETRY).await;
+        }
+        Ok(())
+    }
+
+    fn peers(&self) -> impl Iterator<Item = &MemberRecord> {
+        self.members.iter().filter(|member| member.id != self.own.0)
+    }
+
+    /// Asks all peers at once, and judges their answers.
+    async fn ask(&mut self, dialer: &Dialer) -> Result<bool, BootstrapError> {
+        let ask = async |peer: &MemberRecord| {
+            Some((peer.id, ask::cluster(dialer, &ask::peer_urls(peer), false).await.ok()?))
+        };
+        let answers = join_all(self.peers().map(ask)).await;
+        self.judge(answers.into_iter().flatten())
+    }
+
+    /// Whether the peers that have answered make a quorum with this member.
+    fn judge(
+        &mut self,
+        answers: impl IntoIterator<Item = (u64, RemoteCluster)>,
+    ) -> Result<bool, BootstrapError> {
+        let mut heard = BTreeSet::from([self.own.0]);
+        for (peer, cluster) in answers {
+            if cluster.id != self.cluster_id {
+                continue;
+            }
+            if has_run(&cluster, self.own) {
+                return Err(match self.is_restored {
+                    true => BootstrapError::RestoredAlone { own: self.own, peer: MemberId(peer) },
+                    false => BootstrapError::AlreadyBootstrapped(self.own),
+                });
+            }
+            let serves = has_run(&cluster, MemberId(peer));
+            if let Some((ours, theirs)) = self.revision.zip(cluster.founding_revision)
+                && ours != theirs
+            {
+                // Of two that both wait, the one with less data stops.
+                if serves || ours < theirs {
+                    return Err(BootstrapError::OtherBackup { ours, peer: MemberId(peer), theirs });
+                }
+                continue;
+            }
+            heard.insert(peer);
+            // The cluster may have changed its members while this one was still missing.
+            if serves {
+                self.members = cluster.members;
+            }
+        }
+        let voters = self.members.iter().filter(|member| !member.is_learner);
+        Ok(voters.clone().filter(|voter| heard.contains(&voter.id)).count() > voters.count() / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(members: &[u64], have_run: &[u64]) -> RemoteCluster {
+        let member = |id: &u64| MemberRecord {
+            id: *id,
+            client_urls: have_run
+                .contains(id)
+                .then(|| "http://a:1".to_owned())
+                .into_iter()
+                .collect(),
+            ..MemberRecord::default()
+        };
+        RemoteCluster {
+            id: ClusterId(9),
+            members: members.iter().map(member).collect(),
+            founding_revision: None,
+        }
+    }
+
+    const FIVE: &[u64] = &[1, 2, 3, 4, 5];
+
+    fn founder() -> Founder {
+        let RemoteCluster { id, members, .. } = cluster(FIVE, &[]);
+        Founder {
+            cluster_id: id,
+            own: MemberId(1),
+            members,
+            is_restored: false,
+            revision: Some(50),
+        }
+    }
+
+    #[test]
+    fn only_a_quorum_of_the_own_cluster_lets_a_founder_in() {
+        let new = || cluster(FIVE, &[]);
+        let foreign = RemoteCluster { id: ClusterId(8), ..cluster(FIVE, FIVE) };
+        assert!(!founder().judge([]).unwrap());
+        assert!(!founder().judge([(2, new()), (3, foreign)]).unwrap());
+        assert!(founder().judge([(2, new()), (3, new())]).unwrap());
+    }
+
+    #[test]
+    fn a_single_witness_outweighs_a_quorum() {
+        let answers = [(2, cluster(FIVE, &[])), (3, cluster(FIVE, &[])), (4, cluster(FIVE, &[1]))];
+        let wiped = founder().judge(answers.clone());
+        assert!(matches!(wiped, Err(BootstrapError::AlreadyBootstrapped(MemberId(1)))));
+        let restored = Founder { is_restored: true, ..founder() }.judge(answers);
+        assert!(matches!(restored, Err(BootstrapError::RestoredAlone { peer: MemberId(4), .. })));
+    }
+
+    #[test]
+    fn founders_with_different_backups_make_no_quorum() {
+        let judge = |revision, have_run| {
+            let peer =
+                RemoteCluster { founding_revision: Some(revision), ..cluster(FIVE, have_run) };
+            founder().judge([(2, peer), (3, cluster(FIVE, &[]))])
+        };
+        assert!(judge(50, &[]).unwrap());
+        assert!(!judge(1, &[]).unwrap());
+        for refused in [judge(51, &[]), judge(1, &[2])] {
+            assert!(matches!(refused, Err(BootstrapError::OtherBackup { ours: 50, .. })));
+        }
+    }
+
+    #[test]
+    fn a_late_founder_follows_changes_of_the_members() {
+        assert!(founder().judge([(2, cluster(&[1, 2, 6], &[2, 6]))]).unwrap());
+        // A peer that has not applied all founding entries yet.
+        assert!(!founder().judge([(2, cluster(&[1, 2], &[]))]).unwrap());
+    }
+}

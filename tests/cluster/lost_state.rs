@@ -1,0 +1,206 @@
+//! Members that have lost what they acknowledged: they stay out, say what to do, and the cluster keeps every write.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::process::files;
+use crate::rig::cluster::{Cluster, Options};
+use crate::rig::net::Node;
+use crate::rig::process::Program;
+use crate::rig::wait_for;
+use crate::scenario::with_own_cluster;
+
+const A: Node = 0;
+const B: Node = 1;
+const C: Node = 2;
+const PUTS: usize = 40;
+const WIPED: &str = "has already been bootstrapped";
+const RESTORED: &str = "was restored from a backup";
+
+async fn three() -> Cluster {
+    let cluster = Cluster::start(Program::Quorate, 3, Options::brisk()).await;
+    // C has applied that B has run.
+    wait_for("a put", || async {
+        cluster.client(C).put("first", "1").await.map_err(|e| e.to_string())
+    })
+    .await;
+    cluster
+}
+
+async fn put_all(cluster: &Cluster) {
+    for n in 0..PUTS {
+        let key = &format!("key-{n}");
+        cluster.by_any("a put", |client| async move { client.put(key, [b'v'; 400]).await }).await;
+    }
+}
+
+/// A cluster that is down. Only A and B have the puts, and both were killed.
+async fn only_two_have_the_puts() -> Cluster {
+    let mut cluster = three().await;
+    cluster.terminate(C).await;
+    put_all(&cluster).await;
+    cluster.kill(A);
+    cluster.kill(B);
+    cluster
+}
+
+async fn has_all_puts(cluster: &mut Cluster, node: Node) {
+    cluster.wait_serving(node).await;
+    for n in 0..PUTS {
+        let (client, key) = (cluster.client(node), format!("key-{n}"));
+        let found =
+            wait_for("a read", || async { client.get(&key).await.map_err(|e| e.to_string()) });
+        assert!(found.await.is_some(), "{key} is lost");
+    }
+}
+
+async fn logs(cluster: &Cluster, node: Node, from: usize, text: &str) {
+    wait_for(text, || async {
+        let log = cluster.members[node].log_text();
+        log[from..].contains(text).then_some(()).ok_or(log)
+    })
+    .await;
+}
+
+async fn run_until(cluster: &mut Cluster, node: Node, text: &str) {
+    let from = cluster.members[node].log_text().len();
+    cluster.run(node);
+    logs(cluster, node, from, text).await;
+}
+
+/// B does not start, names `why` and the way out, and changes no file.
+async fn b_is_refused(cluster: &mut Cluster, why: &str) {
+    let before = files(&cluster.members[B].data);
+    let (status, log) = cluster.refused(B).await;
+    assert_eq!(status.code(), Some(1), "{log}");
+    assert!(log.contains(why) && log.contains("etcdctl member remove"), "{log}");
+    assert!(files(&cluster.members[B].data) == before, "a file has changed: {log}");
+}
+
+/// B starts while no peer answers, twice, and ends when C comes.
+async fn b_ends_at_its_first_contact(cluster: &mut Cluster, why: &str) {
+    run_until(cluster, B, "waiting for a quorum").await;
+    cluster.kill(B);
+    run_until(cluster, B, "waiting for a quorum").await;
+    let from = cluster.members[B].log_text().len();
+    cluster.run(C);
+    assert_eq!(cluster.wait_end(B).await.code(), Some(1));
+    logs(cluster, B, from, why).await;
+}
+
+fn wipe(cluster: &Cluster, node: Node) {
+    fs::remove_dir_all(cluster.members[node].data.join("member")).unwrap();
+}
+
+fn quorate(args: &[&str], file: &Path) {
+    let output = Command::new(Program::Quorate.path()).args(args).arg(file).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn save(cluster: &Cluster) -> PathBuf {
+    let backup = cluster.path().join("backup.db");
+    let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.members[A].client_port);
+    quorate(&["ctl", &endpoint, "snapshot", "save"], &backup);
+    backup
+}
+
+/// Restores a member with the names and the token of before, so it gets its old IDs.
+fn restore(cluster: &Cluster, node: Node, backup: &Path) {
+    wipe(cluster, node);
+    let member = &cluster.members[node];
+    let args = [
+        "utl",
+        "snapshot",
+        "restore",
+        &format!("--name={}", member.name),
+        &format!("--data-dir={}", member.data.display()),
+        &format!("--initial-cluster={}", cluster.initial_cluster(&[A, B, C])),
+        &format!("--initial-cluster-token={}", member.token),
+        &format!("--initial-advertise-peer-urls={}", member.peer_url),
+    ];
+    quorate(&args, backup);
+}
+
+#[test]
+fn a_hole_in_the_wal_loses_no_write() {
+    with_own_cluster(async {
+        let mut cluster = only_two_have_the_puts().await;
+        let path = cluster.members[B].data.join("member/wal/0000000000000000-0000000000000000.wal");
+        let mut bytes = fs::read(&path).unwrap();
+        let block = bytes.windows(6).position(|key| key == b"key-10").unwrap() / 4096 * 4096;
+        bytes[block..block + 4096].fill(0);
+        fs::write(&path, bytes).unwrap();
+        cluster.run(C);
+        b_is_refused(&mut cluster, "data is damaged").await;
+        cluster.run(A);
+        has_all_puts(&mut cluster, C).await;
+    });
+}
+
+#[test]
+fn a_wiped_member_does_not_vote_under_its_old_id() {
+    with_own_cluster(async {
+        let mut cluster = only_two_have_the_puts().await;
+        wipe(&cluster, B);
+        // Without pre-vote, a campaign would raise the term in B's log, and the next start would trust this log.
+        cluster.members[B].args.push("--pre-vote=false".to_owned());
+        b_ends_at_its_first_contact(&mut cluster, WIPED).await;
+        b_is_refused(&mut cluster, WIPED).await;
+        wipe(&cluster, B);
+        b_is_refused(&mut cluster, WIPED).await;
+        cluster.members[B].args.push("--initial-cluster-state=existing".to_owned());
+        b_is_refused(&mut cluster, WIPED).await;
+        cluster.run(A);
+        has_all_puts(&mut cluster, C).await;
+    });
+}
+
+#[test]
+fn a_member_is_restored_only_together_with_the_others() {
+    with_own_cluster(async {
+        let mut cluster = three().await;
+        put_all(&cluster).await;
+        has_all_puts(&mut cluster, A).await;
+        let backup = save(&cluster);
+        cluster.kill(B);
+        restore(&cluster, B, &backup);
+        b_is_refused(&mut cluster, RESTORED).await;
+        cluster.kill(A);
+        cluster.kill(C);
+        b_ends_at_its_first_contact(&mut cluster, RESTORED).await;
+
+        cluster.kill(C);
+        for node in [A, C] {
+            restore(&cluster, node, &backup);
+            cluster.run(node);
+        }
+        has_all_puts(&mut cluster, C).await;
+        cluster.run(B);
+        has_all_puts(&mut cluster, B).await;
+    });
+}
+
+#[test]
+fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
+    with_own_cluster(async {
+        let mut cluster = three().await;
+        put_all(&cluster).await;
+        has_all_puts(&mut cluster, A).await;
+        let backup = save(&cluster);
+        [A, B, C].into_iter().for_each(|node| cluster.kill(node));
+        restore(&cluster, A, &backup);
+        run_until(&mut cluster, A, "waiting for a quorum").await;
+        wipe(&cluster, B);
+        let (_, log) = cluster.refused(B).await;
+        assert!(log.contains("this member begins at revision 1, but"), "{log}");
+
+        restore(&cluster, C, &backup);
+        cluster.run(C);
+        has_all_puts(&mut cluster, C).await;
+        wipe(&cluster, B);
+        cluster.members[B].args.push("--initial-cluster-state=existing".to_owned());
+        cluster.run(B);
+        has_all_puts(&mut cluster, B).await;
+    });
+}

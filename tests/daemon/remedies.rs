@@ -1,0 +1,146 @@
+//! A start that meets trouble names the way out, and this way works. `quorate utl check` agrees with it.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use quorate::core::membership::REPLACE_MEMBER;
+use quorate::storage::wal_log::SYNC_MARK;
+
+use crate::process::{Daemon, Setup, copy_dir, files, runtime};
+use crate::tmpfs::Tmpfs;
+
+fn fill(setup: &Setup) -> Daemon {
+    let daemon = setup.start();
+    runtime().block_on(async {
+        let client = daemon.client();
+        for n in 0..30 {
+            client.put(&format!("k{n}"), [b'v'; 300]).await.unwrap();
+        }
+    });
+    daemon
+}
+
+/// The number of keys after a start.
+fn served(setup: &Setup) -> i64 {
+    let daemon = setup.start();
+    let count = runtime().block_on(async { daemon.client().count().await.unwrap() });
+    daemon.stop();
+    count
+}
+
+fn utl(args: &[&str], dir: &Path) -> (bool, String) {
+    let Output { status, stdout, stderr } = Command::new(env!("CARGO_BIN_EXE_quorate"))
+        .arg("utl")
+        .args(args)
+        .arg(dir)
+        .output()
+        .unwrap();
+    (status.success(), String::from_utf8([stdout, stderr].concat()).unwrap())
+}
+
+#[test]
+fn a_mount_point_with_other_files_serves_as_wal_dir() {
+    let mut setup = Setup::new(&[]);
+    let wal = setup.temp.path().join("ssd");
+    // Without the right to mount, it is a plain directory.
+    let _mounted = Tmpfs::mount(&wal, 200);
+    fs::create_dir_all(wal.join("lost+found")).unwrap();
+    fs::create_dir(wal.join("photos.wal")).unwrap();
+    fs::write(wal.join("backup.db"), "mine").unwrap();
+    setup.args.push(format!("--wal-dir={}", wal.display()));
+    fill(&setup).stop();
+    assert_eq!(served(&setup), 30);
+    assert_eq!(fs::read_to_string(wal.join("backup.db")).unwrap(), "mine");
+    assert!(wal.join("lost+found").is_dir() && wal.join("photos.wal").is_dir());
+}
+
+#[test]
+fn the_only_member_goes_on_without_lost_records_only_on_request() {
+    // The engine knows nothing, so only the sync mark can tell.
+    let setup = Setup::new(&["--engine=memory"]);
+    fill(&setup).kill();
+    let segment = setup.wal_dir().join("0000000000000000-0000000000000000.wal");
+    fs::File::options().write(true).open(segment).unwrap().set_len(4096).unwrap();
+    let mark = setup.wal_dir().join(SYNC_MARK);
+    let said = setup.refused();
+    for part in ["has lost synced records", REPLACE_MEMBER, &format!("delete {}", mark.display())] {
+        assert!(said.contains(part), "{part:?} is not in: {said}");
+    }
+    fs::remove_file(mark).unwrap();
+    assert!((1..30).contains(&served(&setup)));
+}
+
+#[test]
+fn a_damaged_engine_is_refused_with_the_way_out() {
+    for engine in quorate::engines::ALL {
+        let setup = Setup::new(&[&format!("--engine={}", engine.name())]);
+        let Some(dir) = engine.dir(&setup.data) else { continue };
+        fill(&setup).stop();
+        for (name, bytes) in files(&dir) {
+            fs::write(dir.join(name), vec![b'?'; bytes.len()]).unwrap();
+        }
+        let said = setup.refused();
+        assert!(said.contains(REPLACE_MEMBER), "{}: {said}", engine.name());
+    }
+}
+
+#[test]
+fn check_and_start_agree_about_a_lost_snapshot_file() {
+    let setup = Setup::new(&["--snapshot-count=10"]);
+    fill(&setup).stop();
+    let snap = setup.member_dir().join("snap");
+    let damage = |has_copy: bool| {
+        for name in files(&snap).into_keys() {
+            fs::write(snap.join(name), "damaged").unwrap();
+        }
+        if !has_copy {
+            fs::remove_file(snap.with_extension("copy")).ok();
+        }
+    };
+    for (has_copy, note) in [(true, "from its copy"), (false, "reads the log from index 0")] {
+        damage(has_copy);
+        let (is_sound, report) = utl(&["check"], &setup.data);
+        assert!(is_sound && report.contains(note), "{report}");
+        assert_eq!(served(&setup), 30);
+    }
+    // Now the log looks as if its first segment was purged.
+    let segment = |name: &str| setup.wal_dir().join(format!("{name:0>16}-{name:0>16}.wal"));
+    fs::rename(segment("0"), segment("1")).unwrap();
+    damage(false);
+    let (is_sound, report) = utl(&["check"], &setup.data);
+    assert!(!is_sound && report.contains("--v2-deprecation"), "{report}");
+    assert!(setup.refused().contains("--v2-deprecation"));
+}
+
+#[test]
+fn a_restore_that_is_copied_over_a_member_names_the_engine_to_keep() {
+    let setup = Setup::new(&[]);
+    fill(&setup).stop();
+    let restored = setup.temp.path().join("restored");
+    let to = format!("--data-dir={}", restored.display());
+    let (is_done, said) = utl(&["snapshot", "restore", &to], &setup.data);
+    assert!(is_done, "{said}");
+    copy_dir(&restored, &setup.data);
+    let said = setup.refused();
+    let db = setup.member_dir().join("snap/db");
+    assert!(said.contains(&format!("{} is at entry 1 and fits", db.display())), "{said}");
+    assert!(said.contains(&format!("{} is at", setup.engine_dir().display())), "{said}");
+    assert!(said.contains("does not fit"), "{said}");
+    fs::remove_dir_all(setup.engine_dir()).unwrap();
+    assert_eq!(served(&setup), 30);
+}
+
+#[test]
+fn a_changed_peer_url_is_logged_with_the_command_that_stores_it() {
+    const WARNING: &str =
+        "the configured peer URLs are not the stored ones, which the other members dial";
+    let mut setup = Setup::new(&[]);
+    let daemon = fill(&setup);
+    assert_eq!(daemon.logged(WARNING), None);
+    daemon.kill();
+    setup.args.push("--initial-advertise-peer-urls=http://127.0.0.9:1".to_owned());
+    let line = setup.start().wait_logged(WARNING);
+    let hint = line["hint"].as_str().unwrap();
+    assert!(hint.contains("member update") && hint.contains("=http://127.0.0.9:1`"), "{line}");
+}
