@@ -32,6 +32,7 @@ const chart = "../helm/quorate"
 var settings = [][]string{
 	{},
 	{"nameOverride=etcd"},
+	{"podSecurityContext.enabled=false", "containerSecurityContext.enabled=false", "persistence.selector.matchLabels.a=b"},
 	{"replicaCount=1", "persistence.enabled=false", "pdb.create=false"},
 	{"auth.client.secureTransport=true", "auth.client.existingSecret=c", "auth.client.enableAuthentication=true",
 		"auth.peer.secureTransport=true", "auth.peer.existingSecret=p", "auth.peer.enableAuthentication=true",

@@ -4,5 +4,4 @@ description: A distributed key-value store that takes the place of etcd
 type: application
 version: 0.2.0
 appVersion: 0.2.0
-home: https://github.com/quorate/quorate
 kubeVersion: ">=1.23.0-0"

@@ -1,10 +1,32 @@
-# Where a value has the name of a value in Bitnami's chart for etcd, it also has the same meaning.
+# Where a value has the name of a value in Bitnami's chart for etcd, it also has the same meaning. Defaults may differ.
+# The chart fails on the values in files/unsupported.yaml and on unknown ones below `auth`. It ignores other unknown values.
+#
+# Templates such as {{ .Release.Name }} are rendered in extraEnvVars, resources, the names of secrets, the labels and
+# annotations of pods, service and volumes, and the values that place pods on machines.
 
+global:
+  # Overrides image.registry.
+  imageRegistry: ""
+  # In addition to image.pullSecrets.
+  imagePullSecrets: []
+  # The first overrides persistence.storageClass, the second is its default.
+  storageClass: ""
+  defaultStorageClass: ""
+  compatibility:
+    openshift:
+      # Leaves the IDs of user and groups to the platform: auto (on OpenShift), force or disabled.
+      adaptSecurityContext: auto
+
+# No image is published. Push the one from scripts/package to a registry of yours, or import it on each machine.
 image:
+  registry: ""
   repository: quorate
   # Empty: the appVersion of the chart.
   tag: ""
-  pullPolicy: IfNotPresent
+  # sha256:..., in place of the tag.
+  digest: ""
+  # Empty: IfNotPresent, but Never for `quorate` without a registry, which would be pulled from Docker Hub.
+  pullPolicy: ""
   pullSecrets: []
 
 # The pods are called RELEASE-quorate-0, RELEASE-quorate-1, and so on. `nameOverride: etcd` gives them, their volumes and
@@ -13,10 +35,18 @@ nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
 
+# Kubernetes refuses to change these two in an upgrade.
+# Empty: the selector that the release has, or else its name, instance and component. `helm template` cannot look that up.
+selectorLabels: {}
+# OrderedReady is only for taking over a release that has it: members that all start at once need Parallel.
+podManagementPolicy: Parallel
+
 # Members: 1, 3 or 5. To change the number, see docs/operations.md, "Number of members".
 replicaCount: 3
 
-# `existing` for members that join a cluster that runs. Only a member with an empty volume reads it.
+# `existing` for members that join a cluster that runs. Only a member with an empty volume reads it, and a change restarts
+# no pod. Empty: `new` in an installation, `existing` in an upgrade.
+# With either state, a member that has lost its data refuses to start until it is removed and added again.
 initialClusterState: new
 initialClusterToken: etcd-cluster-k8s
 
@@ -26,6 +56,7 @@ autoCompactionRetention: ""
 logLevel: info
 
 # Further settings, as variables: each flag --a-b is ETCD_A_B, and Quorate's own flags are QUORATE_A_B.
+# Values may use $(MY_POD_NAME), $(MY_POD_IP) and $(MY_STS_NAME).
 extraEnvVars: []
 #  - name: ETCD_QUOTA_BACKEND_BYTES
 #    value: "8589934592"
@@ -52,6 +83,9 @@ auth:
     caFilename: ""
   # Signed tokens for users. Without a secret, tokens are random texts.
   token:
+    # false, or the type `simple`: random texts, even with a secret. The type `jwt` needs a secret.
+    enabled: true
+    type: ""
     privateKey:
       existingSecret: ""
       filename: jwt-token.pem
@@ -72,7 +106,8 @@ service:
     peer: 2380
 
 persistence:
-  # false: the members keep their data only as long as their pods live. For tests.
+  # false: the members keep their data only as long as their pods live. For tests: in a cluster of several, the member
+  # of each replaced pod has to be removed and added again, also in an upgrade.
   enabled: true
   # Empty: the default class of the cluster. "-": none.
   storageClass: ""
@@ -83,16 +118,21 @@ persistence:
   size: ""
   annotations: {}
   labels: {}
+  # Selects among existing volumes.
+  selector: {}
 
 resources:
   requests:
     cpu: 250m
     memory: 512Mi
 
+# `enabled: false` leaves the section out.
 podSecurityContext:
+  enabled: true
   fsGroup: 1001
   fsGroupChangePolicy: OnRootMismatch
 containerSecurityContext:
+  enabled: true
   runAsUser: 1001
   runAsGroup: 1001
   runAsNonRoot: true
@@ -124,3 +164,5 @@ metrics:
   prometheusRule:
     enabled: false
     labels: {}
+    # Where you serve docs/operations.md, for the links of the alerts. Empty: the file of the Debian package.
+    runbookUrl: ""

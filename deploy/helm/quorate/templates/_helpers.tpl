@@ -22,15 +22,21 @@
 {{- printf "%s.%s.svc.%s" (include "quorate.headless" .) .Release.Namespace .Values.clusterDomain -}}
 {{- end -}}
 
-{{/* Kubernetes does not let these labels of a StatefulSet change. */}}
-{{- define "quorate.selector" -}}
+{{- define "quorate.identity" -}}
 app.kubernetes.io/name: {{ include "quorate.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/component: etcd
 {{- end -}}
 
+{{/* Kubernetes does not let the selector of a StatefulSet change, so that of one that exists stays. */}}
+{{- define "quorate.selector" -}}
+{{- $existing := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.fullname" .) -}}
+{{- $kept := dig "spec" "selector" "matchLabels" dict $existing -}}
+{{- coalesce .Values.selectorLabels $kept (include "quorate.identity" . | fromYaml) | toYaml -}}
+{{- end -}}
+
 {{- define "quorate.labels" -}}
-{{ include "quorate.selector" . }}
+{{ merge (include "quorate.selector" . | fromYaml) (include "quorate.identity" . | fromYaml) | toYaml }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
@@ -63,4 +69,28 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - name: {{ .prefix }}CLIENT_CERT_AUTH
   value: "true"
 {{- end }}
+{{- end -}}
+
+{{/* A value as YAML, with the templates in it rendered. Takes a list of the root context and the value. */}}
+{{- define "quorate.render" -}}
+{{- $value := last . -}}
+{{- tpl (ternary $value (toYaml $value) (kindIs "string" $value)) (first .) -}}
+{{- end -}}
+
+{{/* The image without its tag. */}}
+{{- define "quorate.repository" -}}
+{{- list ((.Values.global).imageRegistry | default .Values.image.registry) .Values.image.repository | compact | join "/" -}}
+{{- end -}}
+
+{{/* A security context, or nothing if it is disabled. Takes a list of the root context and the value. */}}
+{{- define "quorate.securityContext" -}}
+{{- $root := first . -}}
+{{- $context := last . | default dict -}}
+{{- $adapt := ((($root.Values.global).compatibility).openshift).adaptSecurityContext | default "auto" -}}
+{{- if or (eq $adapt "force") (and (eq $adapt "auto") ($root.Capabilities.APIVersions.Has "security.openshift.io/v1")) -}}
+{{- $context = omit $context "runAsUser" "runAsGroup" "fsGroup" -}}
+{{- end -}}
+{{- if dig "enabled" true $context -}}
+{{- omit $context "enabled" | toYaml -}}
+{{- end -}}
 {{- end -}}

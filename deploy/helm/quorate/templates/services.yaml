@@ -5,7 +5,7 @@ metadata:
   name: {{ include "quorate.fullname" . }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   {{- with .Values.service.annotations }}
-  annotations: {{- toYaml . | nindent 4 }}
+  annotations: {{- include "quorate.render" (list $ .) | nindent 4 }}
   {{- end }}
 spec:
   type: {{ .Values.service.type }}

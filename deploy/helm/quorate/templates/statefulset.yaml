@@ -1,3 +1,7 @@
+{{- include "quorate.validate" . }}
+{{- $global := .Values.global | default dict }}
+{{- $repository := include "quorate.repository" . }}
+{{- $jwt := and .Values.auth.token.privateKey.existingSecret (dig "enabled" true .Values.auth.token) (ne (toString .Values.auth.token.type) "simple") }}
 {{- $fullname := include "quorate.fullname" . }}
 {{- $domain := include "quorate.domain" . }}
 {{- $client := ternary "https" "http" .Values.auth.client.secureTransport }}
@@ -15,7 +19,7 @@ spec:
   replicas: {{ .Values.replicaCount }}
   serviceName: {{ include "quorate.headless" . }}
   # The members of a new cluster wait for each other, so they have to start together. Updates still go pod by pod.
-  podManagementPolicy: Parallel
+  podManagementPolicy: {{ .Values.podManagementPolicy | default "Parallel" }}
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 10
   selector:
@@ -24,9 +28,9 @@ spec:
     metadata:
       labels:
         {{- include "quorate.labels" . | nindent 8 }}
-        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- with .Values.podLabels }}{{ include "quorate.render" (list $ .) | nindent 8 }}{{ end }}
       {{- with .Values.podAnnotations }}
-      annotations: {{- toYaml . | nindent 8 }}
+      annotations: {{- include "quorate.render" (list $ .) | nindent 8 }}
       {{- end }}
     spec:
       # Without a name here, Kubernetes keeps the account of a release that is taken over, which Helm deletes.
@@ -34,28 +38,30 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
-      {{- with .Values.image.pullSecrets }}
+      {{- with include "quorate.securityContext" (list . .Values.podSecurityContext) }}
+      securityContext: {{- . | nindent 8 }}
+      {{- end }}
+      {{- with concat ($global.imagePullSecrets | default list) (.Values.image.pullSecrets | default list) }}
       imagePullSecrets:
         {{- range . }}
-        - name: {{ . }}
+        - name: {{ if kindIs "map" . }}{{ tpl .name $ }}{{ else }}{{ tpl . $ }}{{ end }}
         {{- end }}
       {{- end }}
       {{- with .Values.priorityClassName }}
       priorityClassName: {{ . }}
       {{- end }}
       {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
+      nodeSelector: {{- include "quorate.render" (list $ .) | nindent 8 }}
       {{- end }}
       {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
+      tolerations: {{- include "quorate.render" (list $ .) | nindent 8 }}
       {{- end }}
       {{- with .Values.topologySpreadConstraints }}
-      topologySpreadConstraints: {{- toYaml . | nindent 8 }}
+      topologySpreadConstraints: {{- include "quorate.render" (list $ .) | nindent 8 }}
       {{- end }}
       affinity:
         {{- if .Values.affinity }}
-        {{- toYaml .Values.affinity | nindent 8 }}
+        {{- include "quorate.render" (list . .Values.affinity) | nindent 8 }}
         {{- else }}
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -67,11 +73,20 @@ spec:
         {{- end }}
       containers:
         - name: etcd
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          image: "{{ $repository }}{{ with .Values.image.digest }}@{{ . }}{{ else }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy | default (ternary "Never" "IfNotPresent" (eq $repository "quorate")) }}
           command: [quorate]
-          securityContext: {{- toYaml .Values.containerSecurityContext | nindent 12 }}
+          {{- with include "quorate.securityContext" (list . .Values.containerSecurityContext) }}
+          securityContext: {{- . | nindent 12 }}
+          {{- end }}
           env:
+            # For $(NAME) in extraEnvVars.
+            - name: MY_POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: MY_POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            - name: MY_STS_NAME
+              value: {{ $fullname | quote }}
             - name: ETCD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: ETCD_DATA_DIR
@@ -89,7 +104,7 @@ spec:
             - name: ETCD_INITIAL_CLUSTER
               value: {{ join "," $members }}
             - name: ETCD_INITIAL_CLUSTER_STATE
-              value: {{ .Values.initialClusterState }}
+              valueFrom: {configMapKeyRef: {name: {{ $fullname }}-bootstrap, key: initial-cluster-state}}
             - name: ETCD_INITIAL_CLUSTER_TOKEN
               value: {{ .Values.initialClusterToken | quote }}
             - name: ETCD_LOG_LEVEL
@@ -100,7 +115,8 @@ spec:
             {{- end }}
             {{- with .Values.autoCompactionRetention }}
             - name: ETCD_AUTO_COMPACTION_RETENTION
-              value: {{ . | quote }}
+              {{- /* A number from a file is a float, and a million would be printed as 1e+06. */}}
+              value: {{ ternary . (toJson .) (kindIs "string" .) | quote }}
             {{- end }}
             {{- if .Values.auth.client.secureTransport }}
             {{- include "quorate.tls" (dict "side" "client" "prefix" "ETCD_" "tls" .Values.auth.client) | nindent 12 }}
@@ -109,13 +125,13 @@ spec:
             {{- include "quorate.tls" (dict "side" "peer" "prefix" "ETCD_PEER_" "tls" .Values.auth.peer) | nindent 12 }}
             {{- end }}
             {{- with .Values.auth.token }}
-            {{- if .privateKey.existingSecret }}
+            {{- if $jwt }}
             - name: ETCD_AUTH_TOKEN
               value: {{ printf "jwt,priv-key=/etc/quorate/token/%s,sign-method=%s,ttl=%s" .privateKey.filename .signMethod .ttl }}
             {{- end }}
             {{- end }}
             {{- with .Values.extraEnvVars }}
-            {{- toYaml . | nindent 12 }}
+            {{- include "quorate.render" (list $ .) | nindent 12 }}
             {{- end }}
           ports:
             - {name: client, containerPort: {{ .Values.containerPorts.client }}}
@@ -136,7 +152,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 15
             failureThreshold: 3
-          resources: {{- toYaml .Values.resources | nindent 12 }}
+          resources: {{- include "quorate.render" (list . .Values.resources) | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
             {{- if .Values.auth.client.secureTransport }}
@@ -145,7 +161,7 @@ spec:
             {{- if .Values.auth.peer.secureTransport }}
             - {name: peer-certificate, mountPath: /etc/quorate/peer, readOnly: true}
             {{- end }}
-            {{- if .Values.auth.token.privateKey.existingSecret }}
+            {{- if $jwt }}
             - {name: token-key, mountPath: /etc/quorate/token, readOnly: true}
             {{- end }}
       volumes:
@@ -156,19 +172,19 @@ spec:
         {{- if .Values.auth.client.secureTransport }}
         - name: client-certificate
           secret:
-            secretName: {{ required "auth.client.existingSecret names the secret with the certificate for clients" .Values.auth.client.existingSecret }}
+            secretName: {{ tpl (required "auth.client.existingSecret names the secret with the certificate for clients" .Values.auth.client.existingSecret) . }}
             defaultMode: 0400
         {{- end }}
         {{- if .Values.auth.peer.secureTransport }}
         - name: peer-certificate
           secret:
-            secretName: {{ required "auth.peer.existingSecret names the secret with the certificate for members" .Values.auth.peer.existingSecret }}
+            secretName: {{ tpl (required "auth.peer.existingSecret names the secret with the certificate for members" .Values.auth.peer.existingSecret) . }}
             defaultMode: 0400
         {{- end }}
-        {{- with .Values.auth.token.privateKey.existingSecret }}
+        {{- if $jwt }}
         - name: token-key
           secret:
-            secretName: {{ . }}
+            secretName: {{ tpl .Values.auth.token.privateKey.existingSecret . }}
             defaultMode: 0400
         {{- end }}
   {{- if .Values.persistence.enabled }}
@@ -177,14 +193,17 @@ spec:
     - metadata:
         name: data
         {{- with .Values.persistence.annotations }}
-        annotations: {{- toYaml . | nindent 10 }}
+        annotations: {{- include "quorate.render" (list $ .) | nindent 10 }}
         {{- end }}
         {{- with .Values.persistence.labels }}
-        labels: {{- toYaml . | nindent 10 }}
+        labels: {{- include "quorate.render" (list $ .) | nindent 10 }}
         {{- end }}
       spec:
         accessModes: {{- toYaml .Values.persistence.accessModes | nindent 10 }}
-        {{- with .Values.persistence.storageClass }}
+        {{- with .Values.persistence.selector }}
+        selector: {{- include "quorate.render" (list $ .) | nindent 10 }}
+        {{- end }}
+        {{- with coalesce $global.storageClass .Values.persistence.storageClass $global.defaultStorageClass }}
         storageClassName: {{ ternary "" . (eq . "-") | quote }}
         {{- end }}
         resources:
