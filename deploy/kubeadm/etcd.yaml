@@ -22,7 +22,8 @@ spec:
   containers:
   - name: etcd
     image: quorate:0.2.0
-    imagePullPolicy: IfNotPresent
+    # No image is published under this name. Remove the next line if you name a registry of yours.
+    imagePullPolicy: Never
     command:
     - etcd
     - --name=control-1

@@ -37,6 +37,8 @@ spec:
       containers:
       - name: proxy
         image: quorate:0.2.0
+        # No image is published under this name. Remove the next line if you name a registry of yours.
+        imagePullPolicy: Never
         command:
         - quorate
         - grpc-proxy

@@ -15,7 +15,10 @@ CONFIGURATION = {
     "etc/quorate/quorate.yml": DEPLOY / "systemd/quorate.yml",
     "etc/quorate/proxy.env": DEPLOY / "systemd/proxy.env",
 }
-MAINTAINER = "The Quorate authors <quorate@users.noreply.github.com>"
+# The format demands an address, and the project has none.
+MAINTAINER = "The Quorate authors <nobody@quorate.invalid>"
+# Units, alerts and the manual link to these pages.
+PAGES = [*sorted((REPOSITORY / "docs").rglob("*.md")), DEPLOY / "README.md"]
 UNITS = ["quorate.service", "quorate-proxy.service", "quorate-backup.service", "quorate-backup.timer"]
 
 
@@ -39,6 +42,8 @@ def content(release, binary, manual):
     tree.file(f"{doc}/CHANGELOG.md.gz", gz((REPOSITORY / "CHANGELOG.md").read_bytes()))
     for name, text in release.papers.items():
         tree.file(f"{doc}/{name}.gz", gz(text))
+    for source in PAGES:
+        tree.file(f"{doc}/{source.relative_to(REPOSITORY)}", source.read_bytes())
     for example in sorted((REPOSITORY / "config").glob("*.yml")):
         tree.file(f"{doc}/examples/{example.name}", example.read_bytes())
     return tree

@@ -48,7 +48,6 @@ def image(release, architecture, binary, authorities):
                 "org.opencontainers.image.title": "quorate",
                 "org.opencontainers.image.version": release.version,
                 "org.opencontainers.image.licenses": "Apache-2.0",
-                "org.opencontainers.image.source": "https://github.com/quorate/quorate",
             },
         },
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},

@@ -105,7 +105,7 @@ class Manual:
             lines += [".TP", f".I {path}", text]
         lines.append(".SH SEE ALSO")
         lines += [f".BR {roff(f'quorate-{word}')} ({TOOLS[word][0]})," for word in self.tools]
-        lines.append("https://github.com/quorate/quorate/tree/main/docs")
+        lines.append("/usr/share/doc/quorate/docs")
         return "\n".join(lines) + "\n"
 
     def bash(self):

@@ -48,6 +48,8 @@ def tarball(release, binary, manual):
         tree.link(program, "quorate")
     for name in ["LICENSE", "README.md", "CHANGELOG.md"]:
         tree.file(name, (REPOSITORY / name).read_bytes())
+    for source in debian.PAGES:
+        tree.file(str(source.relative_to(debian.REPOSITORY)), source.read_bytes())
     for name, text in release.papers.items():
         tree.file(name, text)
     for name, page in manual.pages().items():

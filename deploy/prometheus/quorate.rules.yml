@@ -14,7 +14,7 @@ groups:
     annotations:
       summary: "The engine of {{ $labels.instance }} keeps nothing on disk."
       description: "{{ $labels.instance }} runs the engine memory. Each start replays the whole log, and the log grows without end."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quorateenginenotdurable
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateenginenotdurable
   - alert: QuorateMemberRestarts
     expr: |-
       changes(process_start_time_seconds[30m]) > 2
@@ -23,7 +23,7 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} ends again and again."
       description: "{{ $labels.instance }} has started {{ $value }} times in 30 minutes. A member ends itself when its storage engine or its log fails."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratememberrestarts
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratememberrestarts
   - alert: QuorateEngineStuck
     expr: |-
       quorate_overlay_writes > 0
@@ -33,7 +33,7 @@ groups:
     annotations:
       summary: "The storage engine of {{ $labels.instance }} commits nothing."
       description: "{{ $value }} writes of {{ $labels.instance }} have waited for a commit of the storage engine for minutes. The log holds them."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quorateenginestuck
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateenginestuck
   - alert: QuorateBatchesWait
     expr: quorate_overlay_writes > 50000
     for: 5m
@@ -41,7 +41,7 @@ groups:
     annotations:
       summary: "The storage engine of {{ $labels.instance }} is slower than the writes."
       description: "{{ $value }} writes of {{ $labels.instance }} wait for a commit. At ten batches (backend-batch-limit), the member stops applying."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratebatcheswait
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebatcheswait
   - alert: QuorateApplyBehind
     expr: quorate_applier_queue > 1000
     for: 2m
@@ -49,7 +49,7 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} applies entries more slowly than the cluster commits them."
       description: "{{ $value }} committed entries wait to be applied on {{ $labels.instance }}. Above 5000, the member refuses writes with \"too many requests\"."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quorateapplybehind
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateapplybehind
 - name: quorate-space
   rules:
   - alert: QuorateLiveBytesNearQuota
@@ -59,7 +59,7 @@ groups:
     annotations:
       summary: "The data of {{ $labels.instance }} comes near its quota."
       description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of quota-backend-bytes. At 100 %, the cluster refuses writes."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratelivebytesnearquota
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratelivebytesnearquota
   - alert: QuoratePhysicalBytesNearBound
     expr: quorate_db_physical_bytes / (quorate_quota_physical_bytes > 0) > 0.85
     for: 10m
@@ -67,7 +67,7 @@ groups:
     annotations:
       summary: "The files of {{ $labels.instance }} come near their bound."
       description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of quota-physical-bytes. At 100 %, the cluster refuses writes."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratephysicalbytesnearbound
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratephysicalbytesnearbound
   - alert: QuorateNoSpace
     expr: 'max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) == 1'
     for: 1m
@@ -75,7 +75,7 @@ groups:
     annotations:
       summary: "The cluster refuses writes, because member {{ $labels.server_id }} has no space."
       description: "The alarm NOSPACE of member {{ $labels.server_id }} is in force."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratenospace
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratenospace
 - name: quorate-disk
   rules:
   - alert: QuorateLogDiskHangs
@@ -85,21 +85,21 @@ groups:
     annotations:
       summary: "The disk under the log of {{ $labels.instance }} hangs."
       description: "The log of {{ $labels.instance }} has waited for its disk for more than a minute. The other members go on without this member."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratelogdiskhangs
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratelogdiskhangs
   - alert: QuorateLogDiskStalls
     expr: increase(quorate_disk_stalls_total[1h]) > 3
     labels: {severity: warning}
     annotations:
       summary: "The disk under the log of {{ $labels.instance }} stalls often."
       description: "The log of {{ $labels.instance }} waited for its disk longer than an election timeout {{ $value | printf \"%.0f\" }} times in the last hour."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratelogdiskstalls
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratelogdiskstalls
   - alert: QuorateCorrupt
     expr: 'max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) == 1'
     labels: {severity: critical}
     annotations:
       summary: "The data of member {{ $labels.server_id }} differs from the data of the other members."
       description: "The alarm CORRUPT of member {{ $labels.server_id }} is in force. The cluster refuses reads and writes of keys."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratecorrupt
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratecorrupt
 - name: quorate-clients
   rules:
   - alert: QuorateWatchBacklog
@@ -109,7 +109,7 @@ groups:
     annotations:
       summary: "Watchers of {{ $labels.instance }} are behind."
       description: "Watchers of {{ $labels.instance }} have been behind the store's revision for 15 minutes. Their number is {{ $value }}."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratewatchbacklog
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratewatchbacklog
   - alert: QuorateAnswersSlowly
     expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_server_request_duration_seconds_bucket[5m]))) > 0.5
     for: 10m
@@ -117,14 +117,14 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} answers slowly."
       description: "1 % of the requests to {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quorateanswersslowly
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateanswersslowly
   - alert: QuorateConnectionsClosed
     expr: increase(quorate_connections_closed_for_room_total[15m]) > 0
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} closes connections to make room."
       description: "{{ $labels.instance }} closed {{ $value | printf \"%.0f\" }} client connections in 15 minutes, because clients tied up too much memory, too many calls or too many descriptors."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quorateconnectionsclosed
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateconnectionsclosed
   - alert: QuorateCertificateExpires
     expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
     for: 1h
@@ -132,7 +132,7 @@ groups:
     annotations:
       summary: "A certificate of {{ $labels.instance }} expires soon."
       description: "The {{ $labels.use }} certificate of {{ $labels.instance }} for the {{ $labels.side }} side is valid for {{ $value | humanizeDuration }} more."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratecertificateexpires
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratecertificateexpires
   - alert: QuorateTlsFilesNotRead
     expr: quorate_tls_files_unusable > 0
     # A new certificate does not fit to the key until the key is written, too.
@@ -141,4 +141,4 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} cannot read a changed TLS file."
       description: "{{ $labels.instance }} has not been able to use the changed {{ $labels.file }} for the {{ $labels.side }} side for 5 minutes."
-      runbook_url: https://github.com/quorate/quorate/blob/main/docs/operations.md#quoratetlsfilesnotread
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratetlsfilesnotread

@@ -1,7 +1,7 @@
 # The configuration of a member that systemd runs: /etc/quorate/quorate.yml.
 #
 # This member is a cluster of its own, which only this machine reaches. For a cluster of several machines, see
-# https://github.com/quorate/quorate/blob/main/deploy/README.md#a-cluster-of-several-machines
+# /usr/share/doc/quorate/deploy/README.md#a-cluster-of-several-machines
 # single.yml explains every setting: in /usr/share/doc/quorate/examples, or config/ of the repository.
 
 name: m1
