@@ -268,11 +268,7 @@ fn calls_that_say_nothing() {
 #[test]
 fn thousands_of_idle_connections() {
     const COUNT: usize = 5000;
-    let (_, files) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE)
-        .expect("there is a limit");
-    nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, files, files)
-        .expect("the soft limit may be raised");
-    assert!(files > COUNT as u64 + 200, "the file limit is too low for this test: {files}");
+    needs::require!(OpenFiles(8192));
     let target = Target::start(&[]);
     let mut idle = Vec::with_capacity(COUNT);
     for n in 0..COUNT {
@@ -300,6 +296,7 @@ fn thousands_of_idle_connections() {
 
 #[test]
 fn connections_that_say_nothing_make_room() {
+    needs::require!(OpenFiles(2048));
     // 250 connections, as 150 files are kept for the member itself.
     let target = Target::of(Server::start_with_files(400, &[]));
     let mut connections = Vec::new();

@@ -59,7 +59,7 @@ impl Etcd {
     }
 
     fn etcdctl(&self, args: &[&str]) -> std::process::Output {
-        Command::new("etcdctl")
+        Command::new(crate::tools::etcdctl())
             .env("ETCDCTL_API", "3")
             .arg(format!("--endpoints={}", self.endpoint()))
             .args(args)
@@ -530,6 +530,6 @@ fn a_wrong_command_line_is_refused_before_anything_is_done() {
     assert_eq!((sizes.code, sizes.err.contains("--key-space-size 17")), (2, true));
     let help = run("--help");
     assert_eq!((help.code, help.out.contains("watch-latency")), (0, true));
-    let gone = run("put --server-pid 4294967295");
+    let gone = run("put --server-pid 4294967295 --endpoints 127.0.0.1:1");
     assert_eq!((gone.code, gone.err.contains("/proc/4294967295/stat")), (1, true));
 }

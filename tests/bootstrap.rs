@@ -193,7 +193,7 @@ fn change(entry: &raftpb::Entry) -> (u64, u64, i32, u64, String) {
 }
 
 fn etcdctl(endpoint: SocketAddr, args: &[&str]) -> Result<String, String> {
-    let output = Command::new("etcdctl")
+    let output = Command::new(crate::tools::etcdctl())
         .env_clear()
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={endpoint}"))
@@ -269,6 +269,7 @@ fn version_page(cluster: &str) -> (u16, String, String) {
 
 #[test]
 fn a_founders_log_begins_as_that_of_etcd() {
+    needs::require!(Etcd34);
     let [client, second, other, third] = free();
     let ours = Setup::new();
     let theirs = Setup { temp: tempfile::tempdir().unwrap(), client, peer: ours.peer };
@@ -286,7 +287,7 @@ fn a_founders_log_begins_as_that_of_etcd() {
         })
     };
     // One after the other: they are given the same peer port.
-    let etcd = Process::start(&mut theirs.command("etcd", &args));
+    let etcd = Process::start(&mut theirs.command(needs::path("etcd").to_str().unwrap(), &args));
     let expected = wait(&theirs, &etcd);
     drop(etcd);
     let quorate = ours.quorate(&args);
@@ -534,9 +535,11 @@ fn who_waits_for_the_log_of_its_cluster_says_so() {
 
 #[test]
 fn a_real_etcd_tells_who_joins() {
+    needs::require!(Etcd34);
     let etcd_setup = Setup::new();
     let alone = format!("--initial-cluster=m={}", etcd_setup.peer_url());
-    let etcd = Process::start(&mut etcd_setup.command("etcd", &[&alone]));
+    let etcd =
+        Process::start(&mut etcd_setup.command(needs::path("etcd").to_str().unwrap(), &[&alone]));
     etcd.ready();
     let setup = Setup::new();
     let initial = format!("--initial-cluster=m={},e={}", setup.peer_url(), etcd_setup.peer_url());

@@ -52,7 +52,11 @@ fn set_size(service: SocketAddr, example: &str, size: &str) {
     let server = service.to_string();
     let changes = [(example, size), ("HOST:2379", &*server), ("TOKEN", "t")];
     let command = command(SECTION, example, &changes);
-    let output = Command::new("sh").args(["-c", &command]).env("ETCDCTL_API", "3").output();
+    let output = Command::new("sh")
+        .args(["-c", &command])
+        .env("PATH", crate::tools::path())
+        .env("ETCDCTL_API", "3")
+        .output();
     let output = output.expect("a shell");
     assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
 }
@@ -82,9 +86,15 @@ fn wait_named(server: SocketAddr, expected: &[&str]) {
 
 #[test]
 fn members_of_both_kinds_meet_in_a_directory_of_an_old_etcd() {
+    needs::require!(Etcd34, Curl);
     let dir = Setup::new(&[]);
     let own = format!("--initial-cluster=service=http://{}", dir.peer);
-    let _service = etcd("etcd", &dir, "service", &[own, "--enable-v2".to_owned()]);
+    let _service = etcd(
+        needs::path("etcd").to_str().unwrap(),
+        &dir,
+        "service",
+        &[own, "--enable-v2".to_owned()],
+    );
     wait_healthy(dir.client);
     set_size(dir.client, "value=3", "value=3");
 
@@ -94,7 +104,7 @@ fn members_of_both_kinds_meet_in_a_directory_of_an_old_etcd() {
     let mut a = setups[0].spawn();
     let mut b = setups[1].spawn();
     a.wait_logged("found peers from discovery server; waiting for more");
-    let _old = etcd("etcd", &old, "old", &discovery);
+    let _old = etcd(needs::path("etcd").to_str().unwrap(), &old, "old", &discovery);
     a.wait_ready();
     b.wait_ready();
     wait_healthy(old.client);
@@ -146,13 +156,14 @@ fn three_members_meet_through_a_service_and_the_fourth_machine_becomes_a_proxy()
 
 #[test]
 fn an_etcd_that_waits_at_a_service_hears_of_nothing_but_members() {
+    needs::require!(Etcd34);
     let mut service = Setup::new(&["--enable-v2"]);
     service.args.push(format!("--discovery-service=http://{}", service.client));
     let _service = service.start();
     let token = http(service.client, "GET", "/new?size=3", &[]).body;
     let discovery = vec![format!("--discovery={token}")];
     let old = Setup::new(&[]);
-    let waiting = etcd("etcd", &old, "old", &discovery);
+    let waiting = etcd(needs::path("etcd").to_str().unwrap(), &old, "old", &discovery);
     wait_for("an etcd that waits for others", || {
         let log = waiting.log_text();
         if log.contains("waiting for more") { Ok(()) } else { Err(log) }
@@ -245,15 +256,7 @@ printf '%s' "$members"
 
 #[test]
 fn members_find_each_other_in_dns() {
-    let has = |program: &str, args: &[&str]| {
-        let mut run = Command::new(program);
-        run.args(args).stdout(Stdio::null()).stderr(Stdio::null());
-        run.status().is_ok_and(|status| status.success())
-    };
-    if !has("dnsmasq", &["--version"]) || !has("unshare", &["-r", "-n", "-m", "true"]) {
-        eprintln!("left out: it needs dnsmasq, and the right to make namespaces");
-        return;
-    }
+    needs::require!(Program("dnsmasq"), Program("ip"), Curl, Namespaces("-r -n -m"));
     let temp = tempfile::tempdir().unwrap();
     let output = Command::new("unshare")
         .args(["-r", "-n", "-m", "bash", "-c", NAMESPACE])

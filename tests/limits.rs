@@ -14,11 +14,14 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use raw::*;
 
 /// The installed etcd has to pass the same tests, because these rules are gRPC's, and clients rely on them.
-const BOTH: [&str; 2] = [QUORATE, ETCD];
+fn programs() -> Vec<String> {
+    let etcd = needs::Need::Etcd34.is_met().then(|| needs::path("etcd").display().to_string());
+    [QUORATE.to_owned()].into_iter().chain(etcd).collect()
+}
 
 #[test]
 fn pings_without_a_stream_end_the_connection() {
-    for program in BOTH {
+    for program in &programs() {
         let server = Server::start(program, &[]);
         let mut raw = Raw::connect(server.addr);
         for _ in 0..3 {
@@ -32,7 +35,7 @@ fn pings_without_a_stream_end_the_connection() {
 
 #[test]
 fn pings_with_a_stream_may_come_as_often_as_configured() {
-    for program in BOTH {
+    for program in &programs() {
         let server = Server::start(program, &["--grpc-keepalive-min-time=100ms"]);
         let mut raw = Raw::connect(server.addr);
         raw.open_watch(1);
@@ -50,7 +53,7 @@ fn pings_with_a_stream_may_come_as_often_as_configured() {
 
 #[test]
 fn an_answer_forgives_pings() {
-    for program in BOTH {
+    for program in &programs() {
         let server = Server::start(program, &[]);
         let mut raw = Raw::connect(server.addr);
         for stream in [1, 3, 5, 7] {
@@ -70,7 +73,7 @@ fn an_answer_forgives_pings() {
 /// The `:authority` of etcd's clients: 3.4 sends the endpoint as the user typed it, 3.5 sends a list.
 #[test]
 fn authorities_that_are_none_are_served() {
-    for program in BOTH {
+    for program in &programs() {
         let server = Server::start(program, &["--host-whitelist=elsewhere"]);
         let mut raw = Raw::connect(server.addr);
         let authorities = [
@@ -134,6 +137,7 @@ fn concurrent_streams_are_as_many_as_configured() {
 
 #[test]
 fn idle_connections_and_streams_cost_little() {
+    needs::require!(OpenFiles(2048));
     let server = Server::start(QUORATE, &[]);
     server.assert_serves();
     let before = server.resident_bytes();

@@ -369,7 +369,7 @@ async fn answered(cluster: &Cluster, method: &str, path: &str, body: &[u8]) -> [
 fn a_leader_answers_the_other_members_as_etcd_does() {
     run(async {
         let ours = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
-        let theirs = Cluster::start(Program::Etcd, 1, Options::brisk()).await;
+        let theirs = Cluster::start(Program::judge(), 1, Options::brisk()).await;
         for cluster in [&ours, &theirs] {
             let client = cluster.client(0);
             let request = pb::LeaseGrantRequest { ttl: 6000, id: 7 };

@@ -203,6 +203,7 @@ fn page_of_etcd() -> String {
 
 #[test]
 fn what_a_running_etcd_shows_is_here_with_the_same_type_labels_and_bounds() {
+    needs::require!(Etcd34);
     let metrics = Metrics::new();
     touch_all(&metrics);
     let ours = parse(&metrics.render());
@@ -229,6 +230,7 @@ fn what_a_running_etcd_shows_is_here_with_the_same_type_labels_and_bounds() {
 
 #[test]
 fn promtool_reads_the_page_and_only_dislikes_names_of_etcd() {
+    needs::require!(Program("promtool"));
     let metrics = Metrics::new();
     touch_all(&metrics);
     metrics.time_grpc_calls();
@@ -322,6 +324,7 @@ fn serve(metrics: &'static Metrics) -> SocketAddr {
 
 #[test]
 fn a_real_prometheus_scrapes_it() {
+    needs::require!(Program("prometheus"));
     let metrics = leaked();
     touch_all(metrics);
     metrics.time_grpc_calls();

@@ -1020,6 +1020,7 @@ impl Follower {
 
 #[test]
 fn a_real_etcd_sends_its_log_and_takes_proposals() {
+    needs::require!(Etcd34);
     run(async {
         let etcd = Etcd::start().await;
         etcd.fill(20).await;
@@ -1063,6 +1064,7 @@ fn a_real_etcd_sends_its_log_and_takes_proposals() {
 
 #[test]
 fn a_real_etcd_sends_a_snapshot_to_who_is_too_far_behind() {
+    needs::require!(Etcd34);
     run(async {
         let etcd = Etcd::start().await;
         // etcd keeps 5000 entries behind a snapshot.

@@ -38,12 +38,15 @@ mod scenario;
 mod server;
 #[path = "kit/tmpfs.rs"]
 mod tmpfs;
+#[path = "kit/tools.rs"]
+mod tools;
 
 mod abuse;
 mod auth;
 mod bench;
 mod bench_engines;
 mod bootstrap;
+mod chart;
 mod client;
 mod clients;
 mod cluster;

@@ -168,7 +168,7 @@ mod tests {
         let silent = silent.listen(0).unwrap();
         let address = silent.local_addr().unwrap();
         let Ok(alive) = TcpListener::bind((Ipv6Addr::LOCALHOST, address.port())).await else {
-            println!("SKIPPED: this port cannot be had on an IPv6 address");
+            needs::forbidden("this port cannot be had on an IPv6 address");
             return;
         };
         let mut waiting = Vec::new();

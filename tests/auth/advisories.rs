@@ -23,7 +23,7 @@ const WRITER: User = ("writer", &[(Type::Write, "a", "b")]);
 
 fn subjects_and_the_unsafe() -> Vec<Kind> {
     let mut kinds = newer_subjects();
-    kinds.push(Kind::Etcd34);
+    kinds.extend(needs::Need::Etcd34.is_met().then_some(Kind::Etcd34));
     kinds
 }
 

@@ -390,6 +390,7 @@ async fn received_a_snapshot(cluster: &Cluster, node: Node) {
 /// Passwords are set through a member of the installed etcd. Before 3.5, log entries have them in clear text, and each
 /// member hashes them itself. Such a member cannot use a hash in the entry.
 fn together(programs: [Program; 3]) {
+    needs::require!(Etcd34);
     let hashes =
         programs.iter().position(|program| *program == Program::Etcd).expect("one is etcd");
     run(async {
@@ -463,6 +464,7 @@ fn two_members_and_one_of_etcd() {
 /// etcd starts from Quorate's snapshot with the same users, roles and passwords, and requires a user.
 #[tokio::test]
 async fn a_snapshot_is_restored_by_etcd() {
+    needs::require!(Etcd34);
     for kind in subjects() {
         let (member, root) = crate::login::secured(
             kind,

@@ -135,6 +135,7 @@ const METHODS: [&str; 12] = [
 /// Each member accepts the tokens that any other member has signed, even if it runs another program.
 #[tokio::test]
 async fn every_method() {
+    needs::require!(Openssl);
     let kinds = &subjects();
     let tested = METHODS.into_iter().chain(["EdDSA"]).map(|method| async move {
         let keys = Keys::new(method);
@@ -174,6 +175,7 @@ async fn every_method() {
 /// Tokens that another program signs.
 #[tokio::test]
 async fn what_others_sign() {
+    needs::require!(Openssl);
     for method in ["RS256", "ES256", "HS256"] {
         let keys = Keys::new(method);
         let option = keys.option(method, true, "10m");
@@ -262,6 +264,7 @@ async fn what_others_sign() {
 /// A change of any user or role makes all earlier tokens old.
 #[tokio::test]
 async fn the_revision_is_frozen() {
+    needs::require!(Openssl);
     let keys = Keys::new("ES256");
     let option = keys.option("ES256", true, "10m");
     for kind in subjects() {
@@ -299,6 +302,7 @@ async fn the_revision_is_frozen() {
 
 #[tokio::test]
 async fn a_member_without_the_private_key_verifies_only() {
+    needs::require!(Openssl);
     for method in ["RS256", "ES256"] {
         let keys = &Keys::new(method);
         join_all(subjects().into_iter().map(|kind| async move {
@@ -320,6 +324,7 @@ async fn a_member_without_the_private_key_verifies_only() {
 
 #[tokio::test]
 async fn a_signed_token_expires() {
+    needs::require!(Openssl);
     let keys = Keys::new("HS256");
     let option = &keys.option("HS256", true, "6s");
     join_all(subjects().into_iter().map(|kind| async move {
@@ -347,6 +352,7 @@ async fn a_signed_token_expires() {
 /// A member does not start with a wrong option.
 #[tokio::test]
 async fn options_that_are_refused() {
+    needs::require!(Openssl);
     let rsa = Keys::new("RS256");
     let ec = Keys::new("ES256");
     let private = rsa.private().display().to_string();

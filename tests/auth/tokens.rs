@@ -12,7 +12,7 @@ use tonic::metadata::MetadataValue;
 use crate::auth::access::denied;
 use crate::auth::call::Call;
 use crate::login::{Session, User, login, password, secured, secured_with};
-use crate::server::{Kind, Said, error, get, newer_subjects, said, subjects};
+use crate::server::{Kind, Said, and_etcd, error, get, newer_subjects, said, subjects};
 
 pub const USER: User = ("user", &[(Type::Readwrite, "k", "")]);
 
@@ -290,9 +290,9 @@ async fn a_token_dies_with_what_it_was_given_for() {
 #[tokio::test]
 async fn a_restart_ends_tokens() {
     let kinds = match subjects()[..] {
-        [alone] => vec![alone],
+        [alone] if alone != Kind::Memory => vec![alone],
         // An engine without files gets the whole log again, logins included.
-        _ => vec![Kind::Redb, Kind::judge()],
+        _ => and_etcd(&[Kind::Redb]),
     };
     for kind in kinds {
         let (mut member, _) = secured(kind, &[USER]).await;

@@ -1,6 +1,7 @@
 //! Libraries installed below the target directory. They are installed once, and again when their requirements change.
 
 use std::fs::{self, File};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
@@ -10,15 +11,12 @@ use std::time::{Duration, Instant};
 const INSTALLATION: Duration = Duration::from_secs(600);
 
 /// The directory in which `make` installs the libraries of `recipe`. It is reused if an earlier run has completed the
-/// same recipe.
-///
-/// # Panics
-/// If the installation fails. The message says what is missing.
+/// same recipe. `None`, and a recorded skip, if the installation fails.
 pub fn installed(
     name: &str,
     recipe: &str,
     make: impl FnOnce(&Path) -> Result<(), String>,
-) -> PathBuf {
+) -> Option<PathBuf> {
     let all = Path::new(env!("CARGO_TARGET_TMPDIR")).join("clients");
     fs::create_dir_all(&all).unwrap();
     // Another run of the same tests may be installing the libraries.
@@ -27,21 +25,20 @@ pub fn installed(
     let dir = all.join(name);
     let followed = dir.join("recipe");
     if fs::read_to_string(&followed).is_ok_and(|text| text == recipe) {
-        return dir;
+        return Some(dir);
     }
     if dir.exists() {
         fs::remove_dir_all(&dir).unwrap();
     }
     fs::create_dir(&dir).unwrap();
     if let Err(reason) = make(&dir) {
-        panic!(
-            "the client library {name} cannot be installed: {reason}\n\
-             its suite needs python3 with venv and pip, or node with npm, and their registries \
-             (see need_packages in scripts/test); QUORATE_SKIP_CLIENTS=1 leaves these suites out"
-        );
+        // Not `eprintln!`, whose output the harness hides for a test that passes.
+        writeln!(std::io::stderr(), "cannot install {name}: {reason}").unwrap();
+        needs::missing(&format!("the client library {name} cannot be installed, see above"));
+        return None;
     }
     fs::write(&followed, recipe).unwrap();
-    dir
+    Some(dir)
 }
 
 /// The output of a command.

@@ -7,7 +7,7 @@
 //! be true: an unlisted test that fails is a failure, and so is a listed test that passes.
 //!
 //! The libraries are installed from their registries once, below the target directory. Where that is impossible, the
-//! tests fail and name the missing part. `QUORATE_SKIP_CLIENTS=1` leaves them out.
+//! tests are skipped. `QUORATE_SKIP_CLIENTS=1` leaves them out.
 
 use crate::rig;
 
@@ -24,15 +24,6 @@ use cluster::Cluster;
 use rig::process::Program;
 use verdict::{Results, Verdict};
 
-/// Whether to leave the tests out.
-fn skipped() -> bool {
-    let skip = std::env::var("QUORATE_SKIP_CLIENTS").is_ok_and(|value| value == "1");
-    if skip {
-        eprintln!("QUORATE_SKIP_CLIENTS=1: the suites of client libraries do not run");
-    }
-    skip
-}
-
 /// Runs a suite against both programs, and fails if they differ where they should not.
 fn compare(expected: &Verdict, suite: impl Fn(&Cluster) -> Results + Sync) {
     let against = |program| suite(&Cluster::start(program));
@@ -48,9 +39,7 @@ fn compare(expected: &Verdict, suite: impl Fn(&Cluster) -> Results + Sync) {
 
 #[test]
 fn etcd3_of_python_finds_what_it_finds_with_etcd() {
-    if skipped() {
-        return;
-    }
+    needs::require!(ClientLibraries, Etcd34, Python, Program("kill"));
     let suite = python::Suite {
         library: "etcd3",
         requirements: include_str!("requirements-etcd3.txt"),
@@ -65,15 +54,13 @@ fn etcd3_of_python_finds_what_it_finds_with_etcd() {
         )],
         later: &[],
     };
-    let suite = suite.prepare();
+    let Some(suite) = suite.prepare() else { return };
     compare(&expected, |cluster| suite.run(cluster));
 }
 
 #[test]
 fn aetcd_of_python_finds_what_it_finds_with_etcd() {
-    if skipped() {
-        return;
-    }
+    needs::require!(ClientLibraries, Etcd34, Python, Program("kill"));
     let suite = python::Suite {
         library: "aetcd",
         requirements: include_str!("requirements-aetcd.txt"),
@@ -81,15 +68,13 @@ fn aetcd_of_python_finds_what_it_finds_with_etcd() {
         own: &[],
     };
     let expected = Verdict { passes_min: 60, unfit: &[], later: &[] };
-    let suite = suite.prepare();
+    let Some(suite) = suite.prepare() else { return };
     compare(&expected, |cluster| suite.run(cluster));
 }
 
 #[test]
 fn etcd3gw_of_python_finds_what_it_finds_with_etcd() {
-    if skipped() {
-        return;
-    }
+    needs::require!(ClientLibraries, Etcd34, Python, Program("kill"));
     let suite = python::Suite {
         library: "etcd3gw",
         requirements: include_str!("requirements-etcd3gw.txt"),
@@ -97,16 +82,14 @@ fn etcd3gw_of_python_finds_what_it_finds_with_etcd() {
         own: &[],
     };
     let expected = Verdict { passes_min: 22, unfit: &[], later: &[] };
-    let suite = suite.prepare();
+    let Some(suite) = suite.prepare() else { return };
     compare(&expected, |cluster| suite.run(cluster));
 }
 
 #[test]
 fn etcd3_of_node_finds_what_it_finds_with_etcd() {
-    if skipped() {
-        return;
-    }
+    needs::require!(ClientLibraries, Etcd34, Program("node"), Program("npm"));
     let expected = Verdict { passes_min: 23, unfit: &[], later: &[] };
-    let suite = node::Suite::prepare();
+    let Some(suite) = node::Suite::prepare() else { return };
     compare(&expected, |cluster| suite.run(cluster));
 }

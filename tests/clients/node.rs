@@ -27,7 +27,7 @@ struct Line {
 
 impl Suite {
     /// Installs the library.
-    pub fn prepare() -> Suite {
+    pub fn prepare() -> Option<Suite> {
         let package = include_str!("node/package.json");
         let lock = include_str!("node/package-lock.json");
         let dir = installed("node", &format!("{package}{lock}"), |dir| {
@@ -38,8 +38,8 @@ impl Suite {
             let mut npm = Command::new("npm");
             npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(dir);
             output(&mut npm, dir).map(drop)
-        });
-        Suite { dir }
+        })?;
+        Some(Suite { dir })
     }
 
     /// Runs the cases against a cluster.

@@ -50,7 +50,7 @@ fn program(name: &str) -> PathBuf {
 
 impl Suite {
     /// Installs the library, what its suite needs, and the suite, which only the source package has.
-    pub fn prepare(self) -> Ready {
+    pub fn prepare(self) -> Option<Ready> {
         let Suite { library, requirements, .. } = self;
         let release = requirements
             .lines()
@@ -79,12 +79,12 @@ impl Suite {
             let mut extract = Command::new(dir.join("venv/bin/python"));
             run(extract.args(["-m", "tarfile", "--extract", &archive]).current_dir(dir))?;
             Ok(())
-        });
+        })?;
         let sources = dir.join(release.replace("==", "-"));
         for (name, text) in self.own {
             fs::write(sources.join("tests").join(name), text).unwrap();
         }
-        Ready { suite: self, python: dir.join("venv/bin/python"), sources }
+        Some(Ready { suite: self, python: dir.join("venv/bin/python"), sources })
     }
 }
 

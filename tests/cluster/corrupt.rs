@@ -30,7 +30,7 @@ const COMPACTION_AGREED: &str = "successfully checked hash on whole cluster";
 /// Runs a test that opens the engine of a member.
 fn on_redb(test: impl Future<Output = ()>) {
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: the store of etcd is not opened here");
+        needs::missing("the store of etcd is not opened here");
         return;
     }
     with_own_cluster(test);

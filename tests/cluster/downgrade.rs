@@ -43,7 +43,7 @@ fn with_engines(engines: [&str; 3]) -> Options {
 fn to_etcd_3_6_and_each_member_in_its_own_way() {
     let Some(old) = release("3.6.14") else { return };
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: the members change their program");
+        needs::missing("the members change their program");
         return;
     }
     let options = with_engines(["bbolt", "redb", "bbolt"]).with(&["--downgrade-check-time=1s"]);
@@ -94,7 +94,7 @@ fn to_etcd_3_6_and_each_member_in_its_own_way() {
 fn beside_etcd_3_7_and_cancelled_midway() {
     let (Some(old), Some(same)) = (release("3.6.14"), release("3.7.1")) else { return };
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: the members change their program");
+        needs::missing("the members change their program");
         return;
     }
     let options = with_engines(["bbolt", "redb", "bbolt"]);

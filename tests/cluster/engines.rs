@@ -15,7 +15,7 @@ use crate::scenario::{fill, metric, others, under_load_of};
 #[test]
 fn members_over_different_engines_are_equal() {
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: etcd has one engine");
+        needs::missing("etcd has one engine");
         return;
     }
     let engines = ["redb", "memory", "redb"];
@@ -52,7 +52,7 @@ fn short_log() -> Options {
 #[test]
 fn members_are_replaced_by_members_over_other_engines() {
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: etcd has one engine");
+        needs::missing("etcd has one engine");
         return;
     }
     // Otherwise each change waits until all connections are 5 s old.
@@ -106,7 +106,7 @@ pub async fn convert(cluster: &mut Cluster, node: Node, engine: &'static BuiltIn
 #[test]
 fn members_are_converted_one_by_one() {
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: etcd has one engine");
+        needs::missing("etcd has one engine");
         return;
     }
     let with_files =

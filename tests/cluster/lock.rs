@@ -377,7 +377,7 @@ fn no_two_hold_a_lock_when_the_leader_is_killed() {
 #[test]
 fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
     if Program::from_env() == Program::Etcd {
-        return eprintln!("etcd before 3.5 gives locks to those whose leases have ended");
+        return needs::missing("etcd before 3.5 gives locks to those whose leases have ended");
     }
     with_own_cluster(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;

@@ -1,7 +1,7 @@
 //! The procedures of docs/operations.md, carried out with the commands that stand there.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::Value;
@@ -24,13 +24,12 @@ fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
     }
     let endpoint = |node: &Node| format!("127.0.0.1:{}", cluster.members[*node].client_port);
     let endpoints: Vec<String> = members.iter().map(endpoint).collect();
-    let program = Path::new(Program::Quorate.path()).parent().expect("a folder").display();
     let tools = peers::followed().map_or(String::new(), |folder| format!("{}:", folder.display()));
-    let path = std::env::var("PATH").unwrap_or_default();
+    let path = crate::tools::path();
     let output = Command::new("sh")
         .args(["-c", command])
         .current_dir(cluster.path())
-        .env("PATH", format!("{tools}{program}:{path}"))
+        .env("PATH", format!("{tools}{path}"))
         .env("ETCDCTL_API", "3")
         .env("ETCDCTL_ENDPOINTS", endpoints.join(","))
         .output()
@@ -86,9 +85,9 @@ async fn three_of(options: Options) -> Cluster {
 }
 
 /// Members of a real etcd: of the followed release, or else the installed one.
-async fn three_of_etcd() -> Cluster {
-    let etcd = peers::followed().map_or(PathBuf::from("etcd"), |folder| folder.join("etcd"));
-    three_of(Options { binary: Some(etcd), ..Options::calm() }).await
+async fn three_of_etcd() -> Option<Cluster> {
+    let etcd = crate::server::Kind::etcd()?.program();
+    Some(three_of(Options { binary: Some(etcd), ..Options::calm() }).await)
 }
 
 /// What a command says about each member.
@@ -248,7 +247,7 @@ fn all_members_are_lost_and_restored() {
 fn etcd_is_taken_over_where_it_is() {
     with_own_cluster(async {
         const SECTION: &str = "Taking over from etcd";
-        let mut cluster = three_of_etcd().await;
+        let Some(mut cluster) = three_of_etcd().await else { return };
         run(&cluster, &command(SECTION, "snapshot save before.db", &[])).unwrap();
         for node in 0..3 {
             cluster.terminate(node).await;
@@ -264,7 +263,7 @@ fn etcd_is_taken_over_where_it_is() {
 fn etcd_is_taken_over_while_it_serves_and_taken_back() {
     with_own_cluster(async {
         const SECTION: &str = "Taking over from etcd";
-        let mut cluster = three_of_etcd().await;
+        let Some(mut cluster) = three_of_etcd().await else { return };
         exchange_all(&mut cluster, SECTION, None).await;
         all_hold_the_data(&cluster).await;
         // An older etcd does not start on a cluster of this version.
@@ -278,7 +277,7 @@ fn etcd_is_taken_over_while_it_serves_and_taken_back() {
 #[test]
 fn etcd_is_taken_over_through_a_snapshot() {
     with_own_cluster(async {
-        let old = three_of_etcd().await;
+        let Some(old) = three_of_etcd().await else { return };
         run(&old, &command("Taking over from etcd", "snapshot save move.db", &[])).unwrap();
         all_hold_the_data(&restored(old, "move.db").await).await;
     });

@@ -64,7 +64,7 @@ async fn snapshots_after(cluster: &mut Cluster, entries: usize) -> f64 {
 #[test]
 fn only_to_who_lacks_more_than_is_kept() {
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: etcd 3.4 keeps 5000 entries, whatever it is told");
+        needs::missing("etcd 3.4 keeps 5000 entries, whatever it is told");
         return;
     }
     run(async {

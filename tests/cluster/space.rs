@@ -50,7 +50,7 @@ async fn no_alarms(cluster: &Cluster) {
 #[test]
 fn each_member_lifts_its_own_alarm() {
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: etcd lifts no alarm");
+        needs::missing("etcd lifts no alarm");
         return;
     }
     run(async {

@@ -6,7 +6,7 @@ use super::{FORMATS, SIMPLE, compare, compare_shapes, grant, sides, told};
 
 #[tokio::test]
 async fn keys() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     compare(
         &sides,
         &FORMATS,
@@ -83,7 +83,7 @@ async fn keys() {
 
 #[tokio::test]
 async fn leases() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     grant(&sides, 0x1f, 100_000).await;
     grant(&sides, 0x2f, 100_000).await;
     compare(
@@ -137,7 +137,7 @@ async fn leases() {
 /// Commands that change something print it in every format too.
 #[tokio::test]
 async fn changes() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     compare(
         &sides,
         &FORMATS,
@@ -185,7 +185,7 @@ async fn changes() {
 
 #[tokio::test]
 async fn downgrades() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     compare(
         &sides,
         &FORMATS,
@@ -201,7 +201,7 @@ async fn downgrades() {
 
 #[tokio::test]
 async fn alarms() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     for side in &sides {
         // Of another member, since a member lifts its own alarm.
         let request = pb::AlarmRequest {
@@ -217,7 +217,7 @@ async fn alarms() {
 
 #[tokio::test]
 async fn the_cluster() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     compare(
         &sides,
         &FORMATS,
@@ -308,7 +308,7 @@ async fn the_cluster() {
 
 #[tokio::test]
 async fn users() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     compare(
         &sides,
         &SIMPLE,
@@ -377,7 +377,7 @@ async fn users() {
 
 #[tokio::test]
 async fn settings_from_the_environment() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     let run = |args: &[&str], variables: &[(&str, &str)]| {
         let [ours, theirs] = sides.each_ref().map(|side| {
             let mut command = std::process::Command::new(&side.program);

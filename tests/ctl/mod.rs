@@ -58,9 +58,9 @@ impl Side {
     }
 }
 
-/// Ours and etcdctl, each with a new member. `None` where etcdctl is not built.
-async fn sides() -> Option<[Side; 2]> {
-    let theirs = peers::followed()?.join("etcdctl");
+/// Ours and etcdctl, each with a new member.
+async fn sides() -> [Side; 2] {
+    let theirs = peers::etcdctl();
     let ours = env!("CARGO_BIN_EXE_quorate").into();
     // Nobody listens there: a single member calls no other. The id of a member follows from this address.
     let peer = format!("http://127.0.0.1:{}", free_port());
@@ -70,7 +70,7 @@ async fn sides() -> Option<[Side; 2]> {
         Member::with_flags(Kind::Memory, &flags),
         Member::with_flags(Kind::Memory, &flags)
     );
-    Some([(first, ours), (second, theirs)].map(|(member, program)| Side { member, program }))
+    [(first, ours), (second, theirs)].map(|(member, program)| Side { member, program })
 }
 
 /// Gives both members a lease with the same id.

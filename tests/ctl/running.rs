@@ -26,7 +26,7 @@ async fn until(side: &Side, prefix: &str, is_right: impl Fn(&[&str]) -> bool) {
 
 #[tokio::test]
 async fn watches() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     let [ours, theirs] = sides.each_ref().map(|side| {
         put(side, "a", "1");
         put(side, "a", "2");
@@ -49,7 +49,7 @@ async fn watches() {
 
 #[tokio::test]
 async fn a_watch_that_ends_says_why() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     for side in &sides {
         for value in ["1", "2", "3"] {
             put(side, "a", value);
@@ -84,7 +84,7 @@ async fn a_watch_that_ends_says_why() {
 /// Whoever waits gets the lock when its holder ends. Nothing is left behind.
 #[tokio::test]
 async fn locks_are_handed_on() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     for side in &sides {
         let mut first = Running::start(side.command(&["lock", "l"]));
         let key = first.line();
@@ -110,7 +110,7 @@ async fn locks_are_handed_on() {
 /// Whoever waits with a lease that has ended does not get the lock.
 #[tokio::test]
 async fn a_lock_needs_its_lease() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     let mut ends = Vec::new();
     for side in &sides {
         let mut first = Running::start(side.command(&["lock", "l"]));
@@ -131,7 +131,7 @@ async fn a_lock_needs_its_lease() {
 
 #[tokio::test]
 async fn elections_are_observed() {
-    let Some(sides) = sides().await else { return };
+    let sides = sides().await;
     // Each tool observes the leaders of the other, which have to use the same keys.
     for (elector, observer) in [(&sides[0], &sides[1]), (&sides[1], &sides[0])] {
         let at = ["--endpoints", &elector.member.endpoint()].map(str::to_owned);
@@ -159,7 +159,7 @@ async fn elections_are_observed() {
 /// The copy is made by ours. Its source gets more changes while it runs.
 #[tokio::test]
 async fn a_mirror_follows_its_source() {
-    let Some([source, destination]) = sides().await else { return };
+    let [source, destination] = sides().await;
     put(&source, "p/1", "one");
     put(&source, "p/2", "two");
     put(&source, "other", "x");

@@ -12,16 +12,16 @@ use crate::peers;
 use crate::process::Setup;
 
 /// What ours and etcdctl print, how they end, and their error. They run in the folder `dir`.
-fn both(dir: &Path, args: &[String]) -> Option<[(String, Option<i32>, Option<String>); 2]> {
-    let theirs = peers::followed()?.join("etcdctl");
-    Some(ctl::both(&[env!("CARGO_BIN_EXE_quorate").into(), theirs], |program| {
+fn both(dir: &Path, args: &[String]) -> [(String, Option<i32>, Option<String>); 2] {
+    let theirs = peers::etcdctl();
+    ctl::both(&[env!("CARGO_BIN_EXE_quorate").into(), theirs], |program| {
         let mut command = Command::new(program);
         command.arg0("etcdctl").env_clear().current_dir(dir);
         command.args(["--dial-timeout=2s", "--command-timeout=2s"]).args(args);
         let output = ctl::run(command, "");
         let text = String::from_utf8(output.stdout.clone()).unwrap();
         (text, output.status.code(), error(&output))
-    }))
+    })
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn a_socket_is_named_in_four_ways() {
         for (command, printed) in [put, (vec!["get", "a"], format!("a\n{value}\n"))] {
             let args = ["--endpoints", &url].into_iter().chain(command);
             let args: Vec<String> = args.map(str::to_owned).collect();
-            let Some(results) = both(&dir, &args) else { return };
+            let results = both(&dir, &args);
             for result in results {
                 assert_eq!(result, (printed.clone(), Some(0), None), "{url}");
             }
@@ -66,7 +66,7 @@ fn the_name_of_a_socket_is_that_of_the_certificate() {
     {
         let mut args = user.clone();
         args.extend(["--endpoints", url, "put", "a", "1"].map(str::to_owned));
-        let Some([ours, theirs]) = both(&dir, &args) else { return };
+        let [ours, theirs] = both(&dir, &args);
         assert_eq!(ours, theirs, "{url}");
         assert_eq!(ours.1 == Some(0), served, "{url}: {ours:?}");
     }

@@ -2,7 +2,7 @@
 //! lost.
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use engine_api::{Batch, Durability, Engine, Table};
@@ -270,6 +270,7 @@ fn a_database_that_authentication_protects_is_served_to_its_users_alone() {
 
 #[test]
 fn the_directory_of_an_etcd_is_left_to_it_where_another_engine_is_named() {
+    needs::require!(Etcd34);
     let setup = Setup::new(&["--engine=redb"]);
     let etcd = Etcd::start(&setup.data, &[]);
     etcd.must(&["put", "of-etcd", "yes"]);
@@ -296,8 +297,7 @@ fn a_file_in_the_place_of_a_directory_is_told() {
 fn a_directory_that_may_not_be_written_is_told() {
     const NOBODY: u32 = 65534;
     let mut setup = filled(&[]);
-    if std::fs::metadata(&setup.data).unwrap().uid() != 0 {
-        println!("SKIPPED: only root can start a process as another user");
+    if !crate::process::may_run_as(NOBODY) {
         return;
     }
     setup.user = Some(NOBODY);

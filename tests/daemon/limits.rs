@@ -51,13 +51,16 @@ fn memory_is_locked_if_that_is_asked_for_and_permitted() {
         assert!(locked(&daemon) > 0);
         daemon.stop();
     } else {
-        println!("SKIPPED in part: this process may not lock memory");
+        needs::forbidden("this process may not lock memory");
         daemon.wait();
     }
 
     // A limit is not relied on, as the process would end when it reaches it.
     if std::fs::metadata(&setup.data).unwrap().uid() == 0 {
         const NOBODY: u32 = 65534;
+        if !crate::process::may_run_as(NOBODY) {
+            return;
+        }
         setup = Setup::new(&["--memory-mlock"]);
         setup.data = setup.temp.path().to_path_buf();
         chown(&setup.data, Some(NOBODY), None).unwrap();

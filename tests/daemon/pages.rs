@@ -422,6 +422,7 @@ fn after_some_traffic_every_metric_is_there_and_a_prometheus_reads_it() {
         assert!(value(name, "") > 0.0, "{name}");
     }
 
+    needs::require!(Program("prometheus"));
     let prometheus = Prometheus::start(setup.client);
     prometheus.expect("up{job=\"etcd\"}", 1.0);
     prometheus.expect("etcd_server_has_leader", 1.0);

@@ -56,16 +56,6 @@ fn a_signal_drains_and_the_next_start_replays_nothing() {
     }
 }
 
-/// Whether this process may make a PID namespace.
-fn may_unshare() -> bool {
-    let made = Command::new("unshare").args(["--pid", "--fork", "true"]).output();
-    let may = made.is_ok_and(|output| output.status.success());
-    if !may {
-        println!("SKIPPED: this process may not make a PID namespace");
-    }
-    may
-}
-
 /// The program `own` as the first process of a PID namespace, as in a container, and its ID outside.
 /// `more` are further options of unshare(1).
 fn first_process(setup: &Setup, own: &Command, more: &[&str]) -> (Daemon, Pid) {
@@ -91,9 +81,7 @@ fn first_process(setup: &Setup, own: &Command, more: &[&str]) -> (Daemon, Pid) {
 
 #[test]
 fn the_first_process_of_a_container_ends_by_signals_too() {
-    if !may_unshare() {
-        return;
-    }
+    needs::require!(Namespaces("--pid --fork"));
     // The system gives such a process no signal that it has no handler for, at no moment of its life.
     let ends = |setup: &Setup, more: &[&str], message: &str, signal: Signal| {
         let (mut daemon, first) = first_process(setup, &setup.command(), more);
@@ -121,9 +109,7 @@ fn the_first_process_of_a_container_ends_by_signals_too() {
 
 #[test]
 fn tools_end_by_signals_as_the_first_process_of_a_container_too() {
-    if !may_unshare() {
-        return;
-    }
+    needs::require!(Namespaces("--pid --fork"));
     let setup = Setup::new(&[]);
     let daemon = setup.start();
     let endpoint = format!("--endpoints={}", setup.client);

@@ -87,6 +87,8 @@ fn proxies_greet_people_too() {
     for program in ["gateway", "grpc-proxy"] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args([program, "start", "--listen-addr=127.0.0.1:0"]).env("NO_COLOR", "1");
+        // The default endpoint may be a member that is not this test's.
+        command.arg(format!("--endpoints={}", crate::ports::free_address()));
         let lines = shown_until(command, "Running: ");
         let greeting = format!("Point clients to 127.0.0.1:0 (Quorate {program} ");
         assert!(lines[0].starts_with(&greeting), "{lines:#?}");

@@ -435,10 +435,7 @@ fn a_conversion_needs_space_for_the_live_rows_alone() {
         }
     }
     let disk = setup.temp.path().join("disk");
-    let Some(_tmpfs) = Tmpfs::mount(&disk, (copied >> 20) + 32) else {
-        println!("SKIPPED: this user may not mount a file system");
-        return;
-    };
+    let Some(_tmpfs) = Tmpfs::mount(&disk, (copied >> 20) + 32) else { return };
     converted(&setup.data, &disk.join("to"), DEFAULT);
 }
 
@@ -446,10 +443,7 @@ fn a_conversion_needs_space_for_the_live_rows_alone() {
 fn a_full_disk_is_told_and_leaves_the_target_as_it_was() {
     let setup = large(DEFAULT);
     let disk = setup.temp.path().join("disk");
-    let Some(tmpfs) = Tmpfs::mount(&disk, 20) else {
-        println!("SKIPPED: this user may not mount a file system");
-        return;
-    };
+    let Some(tmpfs) = Tmpfs::mount(&disk, 20) else { return };
     let to = disk.join("to");
     let said = ["needs about", "MiB free", disk.to_str().unwrap()];
     refused(&mut convert(&setup.data, &to, DEFAULT.name()), &setup.data, &to, &said);
@@ -514,7 +508,7 @@ fn the_owner_of_the_source_owns_the_copy() {
     fill(&setup);
     let member = setup.member_dir();
     if chown(&member, Some(12_345), Some(12_346)).is_err() {
-        println!("SKIPPED: this user may not give files away");
+        needs::forbidden("this user may not give files away");
         return;
     }
     let to = setup.temp.path().join("new/to");

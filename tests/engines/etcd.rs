@@ -23,7 +23,7 @@ fn hash(etcd: &Etcd) -> u64 {
 fn engine() -> Option<&'static BuiltIn> {
     let engine = etcds();
     if engine.is_none() {
-        println!("SKIPPED: no engine of this build has etcd's files");
+        needs::missing("no engine of this build has etcd's files");
     }
     engine
 }
@@ -75,6 +75,7 @@ fn with_engine(data: std::path::PathBuf, engine: &BuiltIn) -> Setup {
 
 #[test]
 fn a_directory_of_etcd_is_opened_in_place() {
+    needs::require!(Etcd34);
     let Some(engine) = engine() else { return };
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("data");
@@ -111,6 +112,7 @@ fn a_directory_of_etcd_is_opened_in_place() {
 
 #[test]
 fn a_directory_of_etcd_is_converted_to_each_engine() {
+    needs::require!(Etcd34);
     if engine().is_none() {
         return;
     }
@@ -152,6 +154,7 @@ fn a_directory_of_etcd_is_converted_to_each_engine() {
 /// file without a later write and without an orderly end.
 #[test]
 fn the_file_of_a_killed_member_is_whole_without_its_log() {
+    needs::require!(Etcd34);
     let Some(engine) = engine() else { return };
     let setup = Setup::new(&[&format!("--engine={}", engine.name())]);
     let daemon = setup.start();

@@ -60,7 +60,8 @@ async fn tokens_open_what_their_user_may(kind: Kind) {
 
 #[tokio::test]
 async fn tokens_open_in_etcd_what_is_asked_of_us() {
-    tokens_open_what_their_user_may(Kind::judge()).await;
+    let Some(etcd) = Kind::etcd() else { return };
+    tokens_open_what_their_user_may(etcd).await;
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::gateway::http::{post, refusal, request, send};
-use crate::server::{Kind, Member, PATIENCE, op, said};
+use crate::server::{Kind, Member, PATIENCE, and_etcd, op, said};
 
 fn put_of(bytes: usize) -> String {
     use base64::Engine;
@@ -20,7 +20,7 @@ fn put_of(bytes: usize) -> String {
 
 #[tokio::test]
 async fn a_request_may_be_as_large_as_over_grpc_and_no_larger() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         // 1.5 MiB with what goes into the log beside the value; in base64 that is 2 MiB.
         let fits = post(&member, "/v3/kv/put", put_of((3 << 19) - 100)).await;

@@ -4,11 +4,11 @@ use http::Method;
 use http_body_util::Full;
 
 use crate::gateway::http::{post, request, send};
-use crate::server::{Kind, Member, newer_subjects};
+use crate::server::{Kind, Member, and_etcd, newer_subjects};
 
 #[tokio::test]
 async fn browsers_are_told_whether_their_page_may_ask() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::with_flags(kind, &["--cors", "http://a.example:8080"]).await;
         for (origin, allowed) in [
             (Some("http://a.example:8080"), Some("http://a.example:8080")),
@@ -35,7 +35,7 @@ async fn browsers_are_told_whether_their_page_may_ask() {
 
 #[tokio::test]
 async fn a_host_that_is_not_ours_is_misdirected() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::with_flags(kind, &["--host-whitelist", "127.0.0.1"]).await;
         assert_eq!(post(&member, "/v3/lease/leases", "").await.status, 200, "{kind:?}");
         let foreign = http::Request::post("/v3beta/lease/leases").header("host", "evil.example:80");
@@ -47,7 +47,7 @@ async fn a_host_that_is_not_ours_is_misdirected() {
 
 #[tokio::test]
 async fn the_old_prefix_still_works_and_the_switch_takes_both_away() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         let old = post(&member, "/v3beta/kv/put", r#"{"key":"YQ=="}"#).await;
         assert_eq!(old.json()["header"]["revision"], "2", "{kind:?}");

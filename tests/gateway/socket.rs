@@ -11,7 +11,7 @@ use tokio_tungstenite::tungstenite::handshake::client::Response;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
 use crate::gateway::http::{post, request, send};
-use crate::server::{Kind, Member, PATIENCE};
+use crate::server::{Kind, Member, PATIENCE, and_etcd};
 
 type Socket = WebSocketStream<TcpStream>;
 
@@ -52,7 +52,7 @@ pub async fn watches_with(member: &Member, header: (&'static str, &str)) {
 
 #[tokio::test]
 async fn a_watch_goes_on_in_texts() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         let (mut socket, response) = connect(&member, "/v3/watch", &[]).await.unwrap();
         assert_eq!(response.status(), 101);

@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use crate::gateway::http::{Open, post, refusal, request, send};
-use crate::server::{Kind, Member, PATIENCE};
+use crate::server::{Kind, Member, PATIENCE, and_etcd};
 
 /// A body of parts that the test sends when it wants to.
 struct Parts(mpsc::UnboundedReceiver<Bytes>);
@@ -60,7 +60,7 @@ const CREATE_A: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 
 #[tokio::test]
 async fn one_request_to_watch_is_answered_until_the_client_leaves() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         let mut watch = open_whole(&member, "/v3/watch", CREATE_A).await;
         assert_eq!(watch.status, 200, "{kind:?}");
@@ -180,7 +180,7 @@ async fn requests_are_read_as_they_come() {
 
 #[tokio::test]
 async fn keep_alives_are_answered_one_by_one_and_end_with_the_requests() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         post(&member, "/v3/lease/grant", r#"{"TTL":100,"ID":7}"#).await;
         let path = "/v3/lease/keepalive";

@@ -2,4 +2,5 @@
 
 mod citations;
 mod layers;
+mod skips;
 mod version;

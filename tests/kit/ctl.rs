@@ -13,7 +13,7 @@ use crate::server::{Kind, Member, PATIENCE};
 
 /// `etcdctl args` against a member whose endpoint is written as `endpoint`.
 pub fn etcdctl(member: &Member, endpoint: &str, args: &[&str]) -> Command {
-    let mut command = Command::new("etcdctl");
+    let mut command = Command::new(crate::tools::etcdctl());
     // Settings of the surroundings would name another server.
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCDCTL_") {

@@ -1,4 +1,5 @@
-//! The installed etcd, as the only member of its cluster.
+//! The installed etcd, as the only member of its cluster. Without one, Quorate takes its place, so a test of etcd's
+//! own files or answers begins with `needs::require!(Etcd34)`.
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -12,7 +13,7 @@ use crate::process::wait_for;
 
 /// The command that runs etcd on `data`. The caller may add flags, and decides about the log on stderr.
 pub fn command(data: &Path, client: SocketAddr, peer: SocketAddr) -> Command {
-    let mut command = Command::new("etcd");
+    let mut command = Command::new(crate::tools::etcd());
     command
         .env_clear()
         .env("PATH", std::env::var_os("PATH").unwrap_or_default())
@@ -29,7 +30,7 @@ pub fn command(data: &Path, client: SocketAddr, peer: SocketAddr) -> Command {
 
 /// Calls the installed etcdctl for the server at `client`.
 pub fn etcdctl(client: SocketAddr, args: &[&str]) -> Output {
-    Command::new("etcdctl")
+    Command::new(crate::tools::etcdctl())
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={client}"))
         .args(args)

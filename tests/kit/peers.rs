@@ -4,63 +4,52 @@
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 /// The release whose behaviour Quorate has.
 pub const FOLLOWED: &str = "3.7.1";
 
-/// The programs of one release: `etcd`, `etcdctl` and `etcdutl` are in this folder. Answers `None`, and prints a line,
+/// The programs of one release: `etcd`, `etcdctl` and `etcdutl` are in this folder. Answers `None`, and records a skip,
 /// if the release has not been built. `QUORATE_PEERS` names another folder than `target/peers`.
 pub fn release(release: &str) -> Option<PathBuf> {
     let folder = folder(release);
     if folder.is_none() {
-        eprintln!("left out: etcd {release} is not built (scripts/peers builds it)");
+        needs::missing(&format!("etcd {release} is not built (scripts/peers needs Go 1.26)"));
     }
     folder
 }
 
-/// The programs of the release that Quorate follows. If they have not been built, answers `None`, and prints which
-/// programs take their place.
+/// The programs of the release that Quorate follows, as [`release`] finds them.
 pub fn followed() -> Option<&'static Path> {
-    static FOLDER: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-        let folder = folder(FOLLOWED);
-        if folder.is_none() {
-            eprintln!(
-                "compared with the installed etcd 3.4: etcd {FOLLOWED} is not built (scripts/peers builds it)"
-            );
-        }
-        folder
-    });
-    FOLDER.as_deref()
+    static FOLDER: OnceLock<PathBuf> = OnceLock::new();
+    release(FOLLOWED).map(|folder| FOLDER.get_or_init(|| folder).as_path())
 }
 
-/// The alerts that the followed release publishes, as Prometheus reads them. `None`, and a line that says so, where
+/// etcdctl of the followed release, or else Quorate, which the caller runs under that name. The comparison then counts as
+/// skipped, but the test still checks the values that it spells out.
+pub fn etcdctl() -> PathBuf {
+    followed().map_or(env!("CARGO_BIN_EXE_quorate").into(), |folder| folder.join("etcdctl"))
+}
+
+/// The alerts that the followed release publishes, as Prometheus reads them. `None`, and a recorded skip, where
 /// they have not been rendered.
 pub fn mixin() -> Option<PathBuf> {
-    let file = folder(FOLLOWED)?.join("alerts.json");
+    let file = release(FOLLOWED)?.join("alerts.json");
     if !file.is_file() {
-        eprintln!(
-            "left out: the alerts of etcd {FOLLOWED} are not rendered (scripts/peers renders them)"
-        );
+        needs::missing("the alerts of etcd are not rendered (scripts/peers needs Go 1.26)");
         return None;
     }
     Some(file)
 }
 
-/// `go tool pprof`. Go would compile it and its libraries first, unless `scripts/peers` has built it. `None`, and a
-/// line that says so, where there is neither.
+/// `go tool pprof`. `None`, and a recorded skip, where it has not been built.
 pub fn pprof() -> Option<Command> {
     let program = built().join("pprof");
-    if program.is_file() {
-        return Some(Command::new(program));
-    }
-    if Command::new("go").arg("version").output().is_err() {
-        eprintln!("left out: go tool pprof is not here");
+    if !program.is_file() {
+        needs::missing("pprof is not built (scripts/peers needs Go 1.26)");
         return None;
     }
-    let mut go = Command::new("go");
-    go.args(["tool", "pprof"]);
-    Some(go)
+    Some(Command::new(program))
 }
 
 fn built() -> PathBuf {

@@ -5,6 +5,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
 use std::sync::Mutex;
 
 use socket2::{Domain, Socket, Type};
@@ -17,9 +18,8 @@ pub fn free_port() -> u16 {
 /// The loopback address with such a port.
 pub fn free_address() -> SocketAddr {
     loop {
-        let (port, hold) = held();
+        let port = reserved();
         if !is_taken(port) {
-            keep(hold);
             return ([127, 0, 0, 1], port).into();
         }
     }
@@ -28,32 +28,33 @@ pub fn free_address() -> SocketAddr {
 /// A listener on a port that is this process's until it ends.
 pub fn free_listener() -> TcpListener {
     loop {
-        let (port, hold) = held();
+        let port = reserved();
         if let Ok(listener) = TcpListener::bind(("127.0.0.1", port)) {
-            keep(hold);
             return listener;
         }
     }
 }
 
-/// A port that no other run of these tests has. The socket keeps it reserved: it has the UDP port of the same number,
-/// because members use only TCP.
+/// A port that no other run of these tests has. Ports are reserved in blocks, so that thousands of them need few file
+/// descriptors. A UDP socket on its first port reserves a block, because members use only TCP.
 ///
 /// The port lies below the ports of outgoing connections, so no connection takes the port of a member while the member
 /// is down.
-fn held() -> (u16, UdpSocket) {
+fn reserved() -> u16 {
+    const BLOCK: u16 = 50;
+    const BLOCKS: u16 = 400;
+    static HELD: Mutex<Vec<(UdpSocket, Range<u16>)>> = Mutex::new(Vec::new());
+    let mut held = HELD.lock().expect("nothing panics with it");
     loop {
+        if let Some(port) = held.last_mut().and_then(|(_, unused)| unused.next()) {
+            return port;
+        }
         // Each `RandomState` has its own keys.
-        let port = 12_000 + (RandomState::new().hash_one(0) % 20_000) as u16;
-        if let Ok(hold) = UdpSocket::bind(("127.0.0.1", port)) {
-            return (port, hold);
+        let first = 12_000 + RandomState::new().hash_one(0) as u16 % BLOCKS * BLOCK;
+        if let Ok(socket) = UdpSocket::bind(("127.0.0.1", first)) {
+            held.push((socket, first..first + BLOCK));
         }
     }
-}
-
-fn keep(hold: UdpSocket) {
-    static HELD: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
-    HELD.lock().expect("nothing panics with it").push(hold);
 }
 
 /// Whether a TCP socket of this machine has the port, on any address.

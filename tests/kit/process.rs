@@ -520,6 +520,16 @@ pub fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
+/// Whether a member can be started as `user`: that needs root, and a binary outside root's home. If not, a skip is
+/// recorded.
+pub fn may_run_as(user: u32) -> bool {
+    let may = Command::new(BINARY).arg("--version").uid(user).gid(user).output().is_ok();
+    if !may {
+        needs::forbidden("the binary cannot be started as another user");
+    }
+    may
+}
+
 /// A number from the environment.
 pub fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())

@@ -15,7 +15,6 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
 pub const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
-pub const ETCD: &str = "/usr/bin/etcd";
 /// The time for steps that take moments on an idle machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 

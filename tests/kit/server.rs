@@ -5,6 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use needs::Need;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::health::health_client::HealthClient;
@@ -39,9 +40,16 @@ pub enum Kind {
 
 impl Kind {
     /// The etcd whose answers the program under test must give: the release that Quorate follows, or the installed etcd
-    /// if this release is not built.
+    /// if this release is not built. `None`, and a recorded skip, if there is neither.
+    pub fn etcd() -> Option<Kind> {
+        let followed = peers::followed().map(|_| Kind::Etcd);
+        followed.or_else(|| Need::Etcd34.is_met().then_some(Kind::Etcd34))
+    }
+
+    /// The other side of a comparison: [`Kind::etcd`], or else Quorate over another engine. The comparison then counts
+    /// as skipped, but the test still checks the values that it spells out.
     pub fn judge() -> Kind {
-        if peers::followed().is_some() { Kind::Etcd } else { Kind::Etcd34 }
+        Kind::etcd().unwrap_or(Kind::Memory)
     }
 
     /// The program that a member of this kind runs.
@@ -51,16 +59,21 @@ impl Kind {
             Kind::Etcd => {
                 peers::followed().expect("`judge` answers it only if it is built").join("etcd")
             }
-            Kind::Etcd34 => "etcd".into(),
+            Kind::Etcd34 => needs::path("etcd"),
         }
     }
+}
+
+/// These programs, and etcd if the machine has one.
+pub fn and_etcd(ours: &[Kind]) -> Vec<Kind> {
+    ours.iter().copied().chain(Kind::etcd()).collect()
 }
 
 /// The programs that each test runs against.
 pub fn subjects() -> Vec<Kind> {
     match std::env::var("QUORATE_TEST_PROGRAM").as_deref() {
-        Ok("etcd") => vec![Kind::judge()],
-        Ok("quorate" | "") | Err(_) => vec![Kind::Memory, Kind::judge()],
+        Ok("etcd") => vec![Kind::etcd().expect("QUORATE_TEST_PROGRAM=etcd needs an etcd")],
+        Ok("quorate" | "") | Err(_) => and_etcd(&[Kind::Memory]),
         Ok(other) => panic!("QUORATE_TEST_PROGRAM={other} is neither quorate nor etcd"),
     }
 }

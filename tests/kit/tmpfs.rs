@@ -3,17 +3,27 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use needs::Need;
+
 /// A file system in memory, for as long as this lives.
 pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    /// Mounts a file system of this size; `None` if this process may not mount.
+    /// Mounts a file system of this size; `None`, and a recorded skip, if this process may not mount.
     pub fn mount(at: &Path, megabytes: u64) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
+        // A test that is killed leaves its mount behind.
+        if !(Need::Full.is_met() && Need::Program("mount").is_met()) {
+            return None;
+        }
         let size = format!("size={megabytes}m,mode=0700");
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at).output();
-        mounted.is_ok_and(|output| output.status.success()).then(|| Tmpfs(at.to_path_buf()))
+        if !mounted.unwrap().status.success() {
+            needs::forbidden("this user may not mount a tmpfs");
+            return None;
+        }
+        Some(Tmpfs(at.to_path_buf()))
     }
 
     pub fn resize(&self, megabytes: u64) {

@@ -306,6 +306,7 @@ fn fail_steadily(cluster: &Cluster, node: Node) {
 
 #[test]
 fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
+    needs::require!(Program("prometheus"), Curl);
     with_own_clusters_alone(async {
         let dir = tempfile::tempdir().unwrap();
         let few_files = dir.path().join("few-files");

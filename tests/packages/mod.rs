@@ -79,6 +79,7 @@ impl Packages {
 
 #[test]
 fn a_release_is_complete_and_its_bytes_repeat() {
+    needs::require!(Program("python3"), Program("git"));
     let packages = Packages::make();
     let made = files(&packages.out);
     let mut expected = vec!["SHA256SUMS".to_owned()];
@@ -96,6 +97,22 @@ fn a_release_is_complete_and_its_bytes_repeat() {
     packages.pack(&again);
     for (name, content) in files(&again) {
         assert!(made[&name] == content, "{} differs", name.display());
+    }
+}
+
+#[test]
+fn the_debian_package_has_the_pages_that_units_and_alerts_link_to() {
+    needs::require!(Program("python3"), Program("git"), Program("dpkg-deb"));
+    let packages = Packages::make();
+    let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
+    let contents = run(Command::new("dpkg-deb").arg("--contents").arg(package));
+    for file in ["systemd/quorate.service", "prometheus/quorate.rules.yml"] {
+        let text = fs::read_to_string(repository().join("deploy").join(file)).unwrap();
+        assert!(text.contains("file://"), "{file} has no link");
+        for link in text.split("file://").skip(1) {
+            let page = link.split(['#', '\n']).next().unwrap();
+            assert!(contents.contains(&format!(" .{page}\n")), "{file}: no {page} in {contents}");
+        }
     }
 }
 
@@ -118,6 +135,7 @@ fn json(bytes: &[u8]) -> Value {
 
 #[test]
 fn an_image_has_all_programs_and_a_command_that_can_be_replaced() {
+    needs::require!(Program("python3"), Program("git"));
     let packages = Packages::make();
     let image = packages.unpacked(&format!("quorate-{VERSION}-linux-arm64-image.tar"));
     let read = |name: &str| json(&fs::read(image.join(name)).unwrap());
@@ -155,6 +173,7 @@ fn an_image_has_all_programs_and_a_command_that_can_be_replaced() {
 
 #[test]
 fn the_manual_and_the_completions_know_every_flag() {
+    needs::require!(Program("python3"), Program("git"));
     let packages = Packages::make();
     let name = format!("quorate-{VERSION}-linux-amd64");
     let share = packages.unpacked(&format!("{name}.tar.gz")).join(name).join("share");
@@ -197,16 +216,10 @@ fn the_manual_and_the_completions_know_every_flag() {
 
 #[test]
 fn the_debian_package_keeps_data_and_configuration() {
+    needs::require!(Full, Namespaces("--mount --net"));
+    needs::require!(Program("python3"), Program("git"), Program("dpkg"));
     let packages = Packages::make();
     let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
-    if !Command::new("unshare")
-        .args(["--mount", "--net", "true"])
-        .status()
-        .is_ok_and(|s| s.success())
-    {
-        eprintln!("left out: this process may not mount a copy of the file system");
-        return;
-    }
     let copy = packages.temp.path().join("copy");
     fs::create_dir(&copy).unwrap();
     let said = run(Command::new("unshare")
@@ -218,10 +231,8 @@ fn the_debian_package_keeps_data_and_configuration() {
 
 #[test]
 fn the_service_runs_under_systemd_and_keeps_its_data() {
-    if !Command::new("systemd-nspawn").arg("--version").output().is_ok_and(|o| o.status.success()) {
-        eprintln!("left out: systemd-nspawn is not installed (package systemd-container)");
-        return;
-    }
+    needs::require!(Full, Namespaces("--mount --net"));
+    needs::require!(Program("python3"), Program("git"), Program("dpkg"), Program("systemd-nspawn"));
     let packages = Packages::make();
     let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
     let said = run(Command::new("unshare")
@@ -230,10 +241,14 @@ fn the_service_runs_under_systemd_and_keeps_its_data() {
         .args([&packages.temp.path().join("machine"), &package])
         .env("PROGRAM", env!("CARGO_BIN_EXE_quorate")));
     assert!(said.ends_with("all steps done\n"), "{said}");
+    if !said.contains("taken over") {
+        needs::missing("Debian's package etcd-server is not installed");
+    }
 }
 
 #[test]
 fn the_bill_of_materials_lists_what_is_linked() {
+    needs::require!(Program("python3"));
     let papers = tempfile::tempdir().unwrap();
     run(Command::new("python3")
         .env("CARGO", env!("CARGO"))
@@ -274,7 +289,7 @@ fn scheduled_backups_keep_the_newest_ten() {
     assert!(!backup("false").status().unwrap().success());
     assert_eq!(files(&folder).len(), 12, "a backup that failed deletes others");
 
-    run(&mut backup("etcdctl"));
+    run(backup("etcdctl").env("PATH", crate::tools::path()));
     let kept = files(&folder);
     assert_eq!(kept.len(), 10);
     let (oldest, newest) = (kept.first_key_value().unwrap(), kept.last_key_value().unwrap());

@@ -47,7 +47,8 @@ fn post(to: SocketAddr, path: &str, body: &str) -> Http {
 
 #[tokio::test]
 async fn http_and_grpc_pass() {
-    for kind in [Kind::Memory, Kind::judge(), Kind::Etcd34] {
+    let old = needs::Need::Etcd34.is_met().then_some(Kind::Etcd34);
+    for kind in crate::server::newer_subjects().into_iter().chain(old) {
         let member = Member::start(kind).await;
         let front = before(&member, &["--proxy=on"]).await;
         let mut api = front.api();
@@ -78,6 +79,7 @@ async fn http_and_grpc_pass() {
 /// Machines go on with etcd's own proxy while their members change to Quorate.
 #[tokio::test]
 async fn the_proxy_of_etcd_finds_members_of_quorate() {
+    needs::require!(Etcd34);
     let member = Member::with_flags(Kind::Memory, &["--enable-v2=true"]).await;
     let address = free_address();
     let cluster = format!("--initial-cluster=default={}", member.peer_url());
@@ -93,7 +95,8 @@ async fn the_proxy_of_etcd_finds_members_of_quorate() {
 #[tokio::test]
 async fn each_event_of_a_stream_arrives_at_once() {
     // The API of v2, whose streams the old proxy held back.
-    let member = Member::with_flags(Kind::Etcd34, &["--enable-v2=true"]).await;
+    let kind = if needs::Need::Etcd34.is_met() { Kind::Etcd34 } else { Kind::Memory };
+    let member = Member::with_flags(kind, &["--enable-v2=true"]).await;
     let front = before(&member, &["--proxy=on"]).await;
     let mut stream = TcpStream::connect(front.address).await.unwrap();
     let request = "GET /v2/keys/k?wait=true&stream=true HTTP/1.1\r\nHost: x\r\n\r\n";

@@ -130,6 +130,7 @@ async fn a_broken_connection_is_no_end() {
 /// Thousands of idle connections take little memory. `GATEWAY_CONNECTIONS=10000` takes as many files.
 #[tokio::test]
 async fn idle_connections_are_cheap() {
+    needs::require!(OpenFiles(2048));
     let connections = crate::rig::env_number("GATEWAY_CONNECTIONS", 400);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let front = gateway(&[listener.local_addr().unwrap()], &[]).await;

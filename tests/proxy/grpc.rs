@@ -15,7 +15,7 @@ use crate::pki::{Authority, Files, Leaf, replace};
 use crate::process::{Setup, http};
 use crate::rig::wait_for;
 use crate::server::{
-    Api, Kind, Member, Watching, error, get, keys, kv, op, put_of, revision, span,
+    Api, Kind, Member, Watching, and_etcd, error, get, keys, kv, op, put_of, revision, span,
 };
 
 pub async fn front(member: &Member, flags: &[&str]) -> Front {
@@ -121,7 +121,7 @@ async fn watchers_of_the_same_range_share_a_watcher_and_get_all_events_once() {
 
 #[tokio::test]
 async fn a_watch_goes_on_when_its_member_was_away() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let mut member = Member::start(kind).await;
         let front = front(&member, &[]).await;
         let mut api = front.api();

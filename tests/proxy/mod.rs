@@ -17,7 +17,7 @@ use tonic::transport::Endpoint;
 use crate::ports::free_address;
 use crate::rig::process::Process;
 use crate::rig::wait_for;
-use crate::server::{Api, Kind, PATIENCE};
+use crate::server::{Api, Kind, PATIENCE, and_etcd};
 
 /// A proxy that serves. It ends with this value.
 pub struct Front {
@@ -81,5 +81,5 @@ impl Drop for Front {
 
 /// What stands behind the proxies: a member of Quorate, and of the etcd that Quorate follows.
 fn behind() -> Vec<Kind> {
-    vec![Kind::Memory, Kind::judge()]
+    and_etcd(&[Kind::Memory])
 }

@@ -50,6 +50,7 @@ fn three_members_replicate_over_tls() {
 
 #[test]
 fn a_member_among_two_of_etcd_replicates_over_tls() {
+    needs::require!(Etcd34);
     let own_programs = vec![Program::Etcd, Program::Quorate, Program::Etcd];
     let deck = Deck::new();
     survives(Options { own_programs, ..deck.options() });
@@ -57,6 +58,7 @@ fn a_member_among_two_of_etcd_replicates_over_tls() {
 
 #[test]
 fn two_members_and_one_of_etcd_replicate_over_tls() {
+    needs::require!(Etcd34);
     let own_programs = vec![Program::Quorate, Program::Etcd, Program::Quorate];
     let deck = Deck::new();
     survives(Options { own_programs, ..deck.options() });
@@ -75,6 +77,7 @@ fn members_that_made_their_certificates_trust_each_other() {
 
 #[test]
 fn members_and_etcd_that_made_their_certificates_trust_each_other() {
+    needs::require!(Etcd34);
     let own_programs = vec![Program::Etcd, Program::Quorate, Program::Etcd];
     survives(Options { own_programs, ..auto_tls() });
 }
@@ -200,7 +203,7 @@ fn a_member_that_dials_from_elsewhere_is_kept_out() {
             "tls: \"127.0.0.1\" does not match any of DNSNames [\"*.elsewhere.invalid\"]",
         ),
     ] {
-        for program in [Program::Quorate, Program::Etcd] {
+        for program in Program::available() {
             let deck = Deck::new();
             let elsewhere = deck.signer.issue(&Leaf::named("member").with_names(dns, ips));
             let newcomers = dials_with(&deck.write(&elsewhere, "elsewhere"));
@@ -227,7 +230,7 @@ fn where_a_member_dials_from_need_not_matter() {
 
 #[test]
 fn a_member_without_an_allowed_name_is_kept_out() {
-    for program in [Program::Quorate, Program::Etcd] {
+    for program in Program::available() {
         let deck = Deck::new();
         let guest = deck.write(&deck.signer.issue(&Leaf::named("guest")), "guest");
         let args = ["--peer-cert-allowed-cn=member".to_string()];
@@ -241,7 +244,7 @@ fn a_member_without_an_allowed_name_is_kept_out() {
 
 #[test]
 fn a_member_whose_certificate_was_taken_back_is_kept_out() {
-    for program in [Program::Quorate, Program::Etcd] {
+    for program in Program::available() {
         let deck = Deck::new();
         let revoked = deck.signer.issue(&Leaf::named("member"));
         let list = deck.path().join("list.crl");

@@ -30,6 +30,7 @@ fn curl(deck: &Deck, port: u16, path: &str, args: &[&str]) -> (i32, String, Stri
 
 #[test]
 fn pages_are_served_over_either_version_of_http() {
+    needs::require!(Curl);
     let deck = Deck::new();
     let user = deck.write(&deck.user, "user");
     let (cert, key) = (user.cert.to_str().unwrap(), user.key.to_str().unwrap());
@@ -85,6 +86,7 @@ fn pages_are_served_over_either_version_of_http() {
 /// Scrapers are held to where they come from, clients are not.
 #[test]
 fn who_scrapes_from_elsewhere_is_refused() {
+    needs::require!(Curl);
     let deck = Deck::new();
     let elsewhere = Leaf::client("user").with_names(&[], &["10.1.2.3"]);
     let files = deck.write(&deck.signer.issue(&elsewhere), "elsewhere");
@@ -116,6 +118,7 @@ fn who_scrapes_from_elsewhere_is_refused() {
 
 #[test]
 fn a_certificate_that_a_member_has_made_is_kept() {
+    needs::require!(Curl);
     let deck = Deck::new();
     run(async {
         // Clients cannot check this certificate, so they do not verify it.
@@ -146,6 +149,7 @@ fn a_certificate_that_a_member_has_made_is_kept() {
 
 #[test]
 fn a_slow_reader_gets_long_replies_of_the_v2_api_whole() {
+    needs::require!(Curl);
     let deck = Deck::new();
     let user = deck.write(&deck.user, "user");
     let (cert, key) = (user.cert.to_str().unwrap(), user.key.to_str().unwrap());
@@ -178,6 +182,7 @@ fn a_slow_reader_gets_long_replies_of_the_v2_api_whole() {
 
 #[test]
 fn a_certificate_names_a_user_of_the_v2_api() {
+    needs::require!(Curl);
     let deck = Deck::new();
     let [user, stranger] =
         ["user", "stranger"].map(|name| deck.write(&deck.signer.issue(&Leaf::client(name)), name));

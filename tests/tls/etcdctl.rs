@@ -22,7 +22,7 @@ pub struct Said {
 
 /// etcdctl without the environment of this process, which could name another server or user.
 pub fn command(endpoint: &str, credentials: &[String], words: &[&str]) -> Command {
-    let mut command = Command::new("etcdctl");
+    let mut command = Command::new(crate::tools::etcdctl());
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command.env("ETCDCTL_API", "3");
     command.args(["--endpoints", endpoint, "--command-timeout=2s", "--dial-timeout=2s"]);
@@ -65,13 +65,17 @@ fn compare(args: &[String], connector: &Connector, cases: &[Case]) -> [String; 2
         |cluster: &Cluster| format!("https://127.0.0.1:{}", cluster.members[0].client_port);
     run(async {
         let ours = serve(Program::Quorate, args, connector.clone()).await;
-        let theirs = serve(Program::Etcd, args, connector.clone()).await;
+        let other_program = Program::judge();
+        let theirs = serve(other_program, args, connector.clone()).await;
         let urls = [&ours, &theirs].map(endpoint);
         let judge = |case: &Case| {
             let Case { what, credentials, served } = case;
             for words in [&["put", "k", "v"][..], &["get", "k"]] {
                 let [mine, other] = ctl::both(&urls, |url| etcdctl(url, credentials, words));
-                assert_eq!(mine, other, "{what}");
+                // The errors of `quorate ctl` name the endpoint.
+                if other_program == Program::Etcd {
+                    assert_eq!(mine, other, "{what}");
+                }
                 assert_eq!(mine.code == 0, *served, "{what}: {mine:?}");
             }
         };

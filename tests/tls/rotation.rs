@@ -256,9 +256,12 @@ fn authority_and_certificates_are_replaced_under_load_and_no_request_fails() {
         // First the members show the new authority's certificates, then the clients do.
         new_member.write(deck.path(), "new");
         replace(&deck, "mv new.crt", &[("server.crt", "member.crt"), ("server.key", "member.key")]);
-        assert!(
-            replace(&deck, "-enddate", &[("server.crt", "member.crt")]).starts_with("notAfter=")
-        );
+        if needs::Need::Openssl.is_met() {
+            assert!(
+                replace(&deck, "-enddate", &[("server.crt", "member.crt")])
+                    .starts_with("notAfter=")
+            );
+        }
         let shown = der(&new_member);
         all_ports(&cluster, "members to show the new certificate", &old_user, |seen| {
             seen.is_ok_and(|certificate| certificate == shown)

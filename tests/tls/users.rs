@@ -67,7 +67,7 @@ impl Pair {
         let mut args = deck.client_args();
         args.extend(CHEAP.map(str::to_string));
         let ours = serve(Program::Quorate, &args, deck.connector()).await;
-        let theirs = serve(Program::Etcd, &args, deck.connector()).await;
+        let theirs = serve(Program::judge(), &args, deck.connector()).await;
         let pair = Pair { ours, theirs };
         for port in pair.ports() {
             enable(api(port, deck.connector())).await;
@@ -320,7 +320,7 @@ fn without_client_cert_auth_no_certificate_names_a_user_as_with_etcd() {
     args.extend(CHEAP.map(str::to_string));
     run(async {
         let ours = serve(Program::Quorate, &args, deck.connector()).await;
-        let theirs = serve(Program::Etcd, &args, deck.connector()).await;
+        let theirs = serve(Program::judge(), &args, deck.connector()).await;
         let pair = Pair { ours, theirs };
         for port in pair.ports() {
             enable(api(port, deck.connector())).await;

@@ -199,10 +199,7 @@ fn another_engine_needs_space_for_the_live_rows_alone() {
     });
     daemon.stop();
     let disk = setup.temp.path().join("disk");
-    let Some(_tmpfs) = Tmpfs::mount(&disk, 32) else {
-        println!("SKIPPED: this user may not mount a file system");
-        return;
-    };
+    let Some(_tmpfs) = Tmpfs::mount(&disk, 32) else { return };
     // The log would need more than that.
     let wal = setup.temp.path().join("wal");
     let (to, args) = (disk.join("to"), ["snapshot", "restore", str(&setup.data), "--wal-dir"]);

@@ -31,6 +31,7 @@ fn run(command: &mut Command) -> String {
 
 #[test]
 fn etcdctl_prints_what_it_prints_with_etcd() {
+    needs::require!(Etcd34);
     let commands: &[&[&str]] = &[
         &["set", "/dir/a", "1"],
         &["get", "/dir/a"],
@@ -55,7 +56,7 @@ fn etcdctl_prints_what_it_prints_with_etcd() {
     ];
     compare(|member| {
         let run = |args: &&[&str]| {
-            let mut command = Command::new("etcdctl");
+            let mut command = Command::new(crate::tools::etcdctl());
             command.env_clear().env("ETCDCTL_API", "2");
             let text =
                 run(command.arg(format!("--endpoints=http://{}", member.client)).args(*args));
@@ -68,6 +69,7 @@ fn etcdctl_prints_what_it_prints_with_etcd() {
 
 #[test]
 fn curl_gets_what_it_gets_of_etcd() {
+    needs::require!(Etcd34, Curl);
     let requests: &[&[&str]] = &[
         &["-X", "PUT", "-d", "value=Hello world", "/v2/keys/message"],
         &["/v2/keys/message"],
@@ -92,9 +94,7 @@ fn curl_gets_what_it_gets_of_etcd() {
 
 #[test]
 fn python_etcd_gets_what_it_gets_of_etcd() {
-    if std::env::var("QUORATE_SKIP_CLIENTS").is_ok_and(|value| value == "1") {
-        return eprintln!("QUORATE_SKIP_CLIENTS=1: python-etcd does not run");
-    }
+    needs::require!(ClientLibraries, Etcd34, Python);
     let requirements = include_str!("../clients/requirements-python-etcd.txt");
     let dir = installed("python-etcd", requirements, |dir| {
         let file = dir.join("requirements.txt");
@@ -112,6 +112,7 @@ fn python_etcd_gets_what_it_gets_of_etcd() {
         ]);
         output(pip.arg(&file), dir).map(drop)
     });
+    let Some(dir) = dir else { return };
     compare(|member| {
         let mut python = Command::new(dir.join("venv/bin/python"));
         let text =

@@ -23,7 +23,7 @@ fn tree(member: &Member) -> String {
 }
 
 fn etcdctl(member: &Member, args: &[&str]) -> String {
-    let mut command = Command::new("etcdctl");
+    let mut command = Command::new(crate::tools::etcdctl());
     command.env_clear().env("ETCDCTL_API", "3").arg(format!("--endpoints={}", member.client));
     let output = command.args(args).output().expect("etcdctl is installed");
     assert!(output.status.success(), "{args:?}: {output:?}");
@@ -90,6 +90,7 @@ fn takes_over(etcd: Program) {
 
 #[test]
 fn a_directory_of_etcd_3_4_is_taken_over() {
+    needs::require!(Etcd34);
     takes_over(Program::etcd());
 }
 
@@ -119,6 +120,7 @@ fn keys_outlive_crashes_and_snapshots_on_every_kind_of_engine() {
 
 #[test]
 fn a_converted_directory_has_the_keys_as_well() {
+    needs::require!(Etcd34);
     let dir = tempfile::tempdir().unwrap();
     let mut member = Member::start(Program::etcd(), dir.path(), &["--snapshot-count=20"]);
     fill(&member);

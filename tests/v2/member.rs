@@ -151,8 +151,9 @@ pub enum Program {
 }
 
 impl Program {
+    /// The installed etcd, or else Quorate: see [`crate::tools`].
     pub fn etcd() -> Self {
-        Program::Etcd("etcd".into())
+        Program::Etcd(crate::tools::etcd())
     }
 }
 

@@ -53,6 +53,7 @@ fn agree(members: &[Member]) {
 /// Each member changes from etcd to Quorate on its own directory, while clients write.
 #[test]
 fn a_cluster_is_changed_member_by_member_and_loses_nothing() {
+    needs::require!(Etcd34);
     let dir = tempfile::tempdir().unwrap();
     let mut members = cluster([(); 3].map(|()| Program::etcd()), dir.path());
     let addresses = [0, 1, 2].map(|at| members[at].client);
@@ -165,6 +166,7 @@ fn a_snapshot_travels(from: Program, to: Program) {
 
 #[test]
 fn a_snapshot_of_etcd_brings_the_keys() {
+    needs::require!(Etcd34);
     a_snapshot_travels(Program::etcd(), Program::Quorate);
 }
 

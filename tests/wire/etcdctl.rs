@@ -32,6 +32,7 @@ async fn pair(kind: Kind) -> [Member; 2] {
 
 #[tokio::test]
 async fn keys() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),
@@ -83,6 +84,7 @@ async fn keys() {
 
 #[tokio::test]
 async fn transactions() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Memory).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),
@@ -101,6 +103,7 @@ async fn transactions() {
 
 #[tokio::test]
 async fn history() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),
@@ -141,6 +144,7 @@ async fn history() {
 /// The server chooses the IDs of leases, so the test uses each member's own IDs.
 #[tokio::test]
 async fn leases() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Memory).await;
     let outputs = pair.each_ref().map(|member| {
         let mut outputs = Vec::new();
@@ -224,6 +228,7 @@ fn plain(value: &mut Value) {
 
 #[tokio::test]
 async fn json() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),
@@ -285,6 +290,7 @@ fn plain_fields(text: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn fields_and_tables() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Memory).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a", "1"], ""),
@@ -330,6 +336,7 @@ async fn fields_and_tables() {
 
 #[tokio::test]
 async fn health_and_defragmentation() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Redb).await;
     for member in &pair {
         let output = run(member, &["endpoint", "health"], "");
@@ -370,6 +377,7 @@ fn watch_at(endpoint: &str, member: &Member, args: &[&str], lines: usize) -> Vec
 
 #[tokio::test]
 async fn watches_from_the_past() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[(&[&str], &str)] = &[
         (&["put", "a/1", "1"], ""),
@@ -394,6 +402,7 @@ async fn watches_from_the_past() {
 /// Some clients send the endpoint as the authority just as it was typed. A URL is not a valid authority.
 #[tokio::test]
 async fn endpoints_as_urls() {
+    needs::require!(Etcd34);
     let pair = pair(Kind::Redb).await;
     let commands: &[&[&str]] = &[
         &["put", "a", "1"],

@@ -22,7 +22,8 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use crate::server::{
-    Kind, Member, PATIENCE, error, get, keys, kv, newer_subjects, op, put_of, revision, said, span,
+    Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, newer_subjects, op, put_of, revision,
+    said, span,
 };
 
 /// A call without a gRPC library.
@@ -112,7 +113,7 @@ const RANGE: &str = "/etcdserverpb.KV/Range";
 
 #[tokio::test]
 async fn what_is_not_served() {
-    for kind in [Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Memory]) {
         let member = Member::start(kind).await;
         let body = || frame(false, &[]);
         for (path, text) in [
@@ -288,7 +289,7 @@ fn all() -> pb::WatchCreateRequest {
 
 #[tokio::test]
 async fn health() {
-    for kind in [Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Memory]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let ask = |service: &str| healthpb::HealthCheckRequest { service: service.into() };
@@ -341,7 +342,7 @@ async fn reflection_describes_the_services() {
 /// Many watchers on many streams. Each gets all events of its keys, in order, and no other events.
 #[tokio::test]
 async fn concurrent_watches() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let mut streams = Vec::new();
@@ -387,7 +388,7 @@ async fn concurrent_watches() {
 /// A client that asks for fragments gets a large response in parts. Other clients get it whole.
 #[tokio::test]
 async fn fragments() {
-    for kind in [Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Memory]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
         // A single revision, so all events are in a single response. It has twice the size of the largest request,
@@ -434,7 +435,7 @@ async fn fragments() {
 /// Requests and answers of keep-alives correspond, one to one and in order.
 #[tokio::test]
 async fn keep_alives_are_answered_in_order() {
-    for kind in [Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Memory]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
         for id in 1..=5 {

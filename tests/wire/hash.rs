@@ -5,7 +5,7 @@ use std::time::Instant;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::server::{Api, Kind, Member, PATIENCE, error, newer_subjects, op};
+use crate::server::{Api, Kind, Member, PATIENCE, and_etcd, error, newer_subjects, op};
 
 /// A history with all kinds of changes, the same for every server. Answers the last revision.
 async fn fill(api: &mut Api) -> i64 {
@@ -134,7 +134,7 @@ async fn what_was_hashed_is_told() {
 /// `Hash` covers the whole engine: it changes with any key, not by being asked.
 #[tokio::test]
 async fn the_whole_engine() {
-    for kind in [Kind::Redb, Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb, Kind::Memory]) {
         let mut member = Member::start(kind).await;
         let mut api = member.api();
         api.put("a", "v").await;
@@ -145,7 +145,7 @@ async fn the_whole_engine() {
         // etcd's backend takes a write up to 100 ms after it is acknowledged.
         let first = ask().await;
         let again = ask().await;
-        if kind != Kind::judge() {
+        if matches!(kind, Kind::Redb | Kind::Memory) {
             assert_eq!(first, again, "{kind:?}");
         }
         api.put("a", "w").await;

@@ -16,8 +16,8 @@ use sha2::{Digest, Sha256};
 use tonic::Code;
 
 use crate::server::{
-    Api, Kind, Member, PATIENCE, error, get, keys, kv, newer_subjects, op, put_of, revision, said,
-    span, subjects,
+    Api, Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, newer_subjects, op, put_of,
+    revision, said, span, subjects,
 };
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -329,7 +329,7 @@ async fn leases() {
 /// A lease of the shortest life: its keys go when it ends, not before.
 #[tokio::test]
 async fn a_lease_expires() {
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let mut watching = api.watching();
@@ -632,7 +632,7 @@ async fn sizes() {
 /// The messages of a snapshot stream.
 #[tokio::test]
 async fn snapshot_stream() {
-    for kind in [Kind::Redb, Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb, Kind::Memory]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
         for i in 0..20 {
@@ -685,7 +685,7 @@ async fn authentication_is_off() {
 #[tokio::test]
 async fn users_and_roles_while_authentication_is_off() {
     let mgmt = "etcdserver: invalid auth management";
-    for kind in [Kind::Redb, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let at = api.put("k", "v").await;
@@ -949,7 +949,7 @@ async fn downgrades_are_validated() {
 /// A store that fills up refuses to grow, says so, and goes on after it was cleaned up.
 #[tokio::test]
 async fn a_full_store_is_cleaned_up() {
-    for kind in [Kind::Redb, Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb, Kind::Memory]) {
         let member = Member::with_flags(kind, &["--quota-backend-bytes", "16777216"]).await;
         let mut api = member.api();
         let mut refused = None;

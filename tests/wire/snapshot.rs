@@ -7,10 +7,10 @@ use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
 use crate::ctl;
-use crate::server::{Api, Kind, Member, get, kv, span};
+use crate::server::{Api, Kind, Member, and_etcd, get, kv, span};
 
 fn etcdctl(args: &[&str]) -> Output {
-    let mut command = Command::new("etcdctl");
+    let mut command = Command::new(crate::tools::etcdctl());
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("ETCDCTL_") {
             command.env_remove(name);
@@ -92,6 +92,7 @@ async fn fill(api: &mut Api) {
 
 #[tokio::test]
 async fn etcd_serves_what_a_snapshot_holds() {
+    needs::require!(Etcd34);
     for kind in [Kind::Redb, Kind::Memory] {
         let member = Member::start(kind).await;
         let mut api = member.api();
@@ -124,6 +125,7 @@ async fn etcd_serves_what_a_snapshot_holds() {
 /// More data than a chunk, a page or a level of pages can hold, and values larger than a page.
 #[tokio::test]
 async fn large() {
+    needs::require!(Etcd34);
     let member = Member::start(Kind::Redb).await;
     let mut api = member.api();
     for i in 0..60 {
@@ -154,8 +156,9 @@ async fn large() {
 /// The other direction: snapshots with equal contents have equal hashes, whichever program wrote them.
 #[tokio::test]
 async fn equal_contents_have_equal_snapshots() {
+    needs::require!(Etcd34);
     let mut told = Vec::new();
-    for kind in [Kind::Redb, Kind::Memory, Kind::judge()] {
+    for kind in and_etcd(&[Kind::Redb, Kind::Memory]) {
         let member = Member::start(kind).await;
         fill(&mut member.api()).await;
         let file = member.scratch().join("snapshot.db");
@@ -224,6 +227,7 @@ async fn users_and_roles_outlive_a_restart_and_go_with_a_snapshot() {
     assert_eq!((status.enabled, status.auth_revision), (false, 11));
     assert_eq!(member.api().hash_kv(0).await.unwrap().hash, hash);
 
+    needs::require!(Etcd34);
     let file = member.scratch().join("snapshot.db");
     save(&member, &file);
     let restored = restore(&file).await;
@@ -235,7 +239,7 @@ async fn users_and_roles_outlive_a_restart_and_go_with_a_snapshot() {
     let got = etcdctl(&["--endpoints", &endpoint, "--user", "u1:pw", "get", "k1"]);
     assert_eq!(got.stdout, b"k1\nv\n");
     etcdctl(&["--endpoints", &endpoint, "--user", "root:secret", "get", "x"]);
-    let mut denied = Command::new("etcdctl");
+    let mut denied = Command::new(crate::tools::etcdctl());
     denied.env("ETCDCTL_API", "3");
     denied.args(["--endpoints", &endpoint, "--user", "u1:pw", "get", "x"]);
     let denied = denied.output().unwrap();

@@ -202,6 +202,7 @@ fn last_main(engine: &Bbolt) -> u64 {
 }
 
 fn turn_about(sync_freelist: bool) {
+    needs::require!(Etcd34, Program("kill"));
     const OURS: u64 = 12_000;
     let _alone = ALONE.lock();
     let temp = tempfile::tempdir().unwrap();
@@ -307,6 +308,7 @@ fn etcd_and_the_engine_go_on_with_each_others_file_and_freelist() {
 /// bbolt accepts a file that the engine has created, filled and emptied.
 #[test]
 fn what_the_engine_makes_is_accepted() {
+    needs::require!(Etcd34, Program("kill"));
     let _alone = ALONE.lock();
     for sync_freelist in [false, true] {
         let temp = tempfile::tempdir().unwrap();

@@ -185,6 +185,7 @@ mod tests {
 
     #[test]
     fn etcdctl_checks_and_restores_what_is_sent_to_members() {
+        needs::require!(Etcd34);
         actix::System::new().block_on(async {
             let dir = tempfile::tempdir().expect("a directory");
             let rig = filled(dir.path()).await;
@@ -192,7 +193,7 @@ mod tests {
             let path = dir.path().join("sent.db");
             std::io::copy(&mut exported.db, &mut File::create(&path).unwrap()).unwrap();
             let etcdctl = |args: &[&str]| {
-                let mut command = process::Command::new("etcdctl");
+                let mut command = process::Command::new(needs::path("etcdctl"));
                 command.env_clear().env("ETCDCTL_API", "3").args(args);
                 let output = command.arg(&path).output().expect("etcdctl is installed");
                 assert!(output.status.success(), "etcdctl {args:?}: {output:?}");

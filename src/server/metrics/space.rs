@@ -147,6 +147,7 @@ mod tests {
     /// Silent while all is well; heard before writes are refused, whichever limit is nearer.
     #[test]
     fn the_public_alerts_of_etcd_are_right_about_a_member() {
+        needs::require!(Program("promtool"));
         let cases = [
             case("new", |_| (0.002, 0.0001), &[]),
             case("much free space, little data", |_| (3.0, 0.05), &[]),

@@ -155,7 +155,7 @@ mod tests {
         let file = write(&path, places.clone());
         let ahead = counted("read_bytes: ", || assert_eq!(steps(Unread::new(vec![path])), [16, 2]));
         if ahead == 0 {
-            return eprintln!("this file system counts no reads");
+            return needs::forbidden("this file system counts no reads");
         }
         // Otherwise the system would read the holes ahead.
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM).unwrap();
@@ -198,7 +198,7 @@ mod tests {
             fetch(&file, 0..MIB).unwrap();
         };
         if counted("read_bytes: ", read) < MIB {
-            return eprintln!("this file system counts no reads");
+            return needs::forbidden("this file system counts no reads");
         }
         let counted_in = |work: &dyn Fn()| {
             let before = read_by_others();

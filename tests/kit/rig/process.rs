@@ -29,6 +29,19 @@ impl Program {
         }
     }
 
+    /// Quorate, and etcd if it is installed.
+    pub fn available() -> Vec<Program> {
+        let mut programs = vec![Program::Quorate, Program::judge()];
+        programs.dedup();
+        programs
+    }
+
+    /// The other side of a comparison: etcd, or else Quorate. The comparison then counts as skipped, but the test still
+    /// checks the values that it spells out.
+    pub fn judge() -> Program {
+        if needs::Need::Etcd34.is_met() { Program::Etcd } else { Program::Quorate }
+    }
+
     pub fn path(self) -> &'static str {
         match self {
             Program::Quorate => env!("CARGO_BIN_EXE_quorate"),

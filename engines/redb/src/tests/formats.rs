@@ -101,7 +101,7 @@ fn new_files_get_the_owner_of_the_earlier_file() {
 
     let dir = earlier(1, &[]);
     if chown(dir.path().join(DATA), Some(4711), None).is_err() {
-        return eprintln!("skipped: this user cannot give files away");
+        return needs::forbidden("this user may not give files away");
     }
     let owner = |name| fs::metadata(dir.path().join(name)).unwrap().uid();
     let engine = open(dir.path());

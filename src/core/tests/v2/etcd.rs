@@ -32,12 +32,9 @@ struct Etcd {
 }
 
 impl Etcd {
-    /// Starts etcd 3.4. Answers `None`, and prints a line, if the machine does not have it.
+    /// Starts etcd 3.4. Answers `None`, and records a skip, if the machine does not have it.
     fn start() -> Option<Self> {
-        let version = Command::new("etcd").arg("--version").output();
-        let version = version.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
-        if !version.is_ok_and(|version| version.starts_with("etcd Version: 3.4.")) {
-            eprintln!("left out: no etcd 3.4 is installed");
+        if !needs::Need::Etcd34.is_met() {
             return None;
         }
         let [client, peer] = [(); 2].map(|()| free_address().to_string());

@@ -495,7 +495,7 @@ fn a_small_sync_counts_as_a_few_written_blocks() {
     write(1);
     let each = counted("write_bytes: ", || (2..2 + SYNCS).for_each(write)) / SYNCS;
     if each == 0 {
-        return eprintln!("this file system counts no writes");
+        return needs::forbidden("this file system counts no writes");
     }
     // A record may lie in two blocks, and the file's times in a third.
     assert!(each <= 3 * BLOCK as u64, "{each} B for a sync");

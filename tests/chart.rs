@@ -1,0 +1,303 @@
+//! The Helm chart, rendered by Helm.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use crate::ports::free_listener;
+use crate::process::copy_dir;
+
+/// A further template, by which Helm itself converts the objects to JSON.
+const AS_JSON: &str = r#"
+{{- $objects := list }}
+{{- range list "statefulset" "services" "configmap" "pdb" "prometheus" }}
+{{- range include (printf "%s/%s.yaml" $.Template.BasePath .) $ | splitList "\n---\n" }}
+{{- $objects = append $objects (fromYaml .) }}
+{{- end }}
+{{- end }}
+# objects: {{ toJson $objects }}
+"#;
+
+/// The objects of the release `prod`.
+struct Release(Vec<Value>);
+
+impl Release {
+    /// Runs `helm template`. The error is Helm's message.
+    fn render(values: &Value, args: &[&str]) -> Result<Release, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let chart = dir.path().join("chart");
+        copy_dir(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/helm/quorate"), &chart);
+        fs::write(chart.join("templates/json.yaml"), AS_JSON).unwrap();
+        fs::write(dir.path().join("values.json"), values.to_string()).unwrap();
+        let mut helm = Command::new(needs::path("helm"));
+        // Helm must not find the user's cluster.
+        helm.env_clear().env("HOME", dir.path()).current_dir(dir.path());
+        helm.args(["template", "prod", "./chart", "--values=values.json", "--kube-version=1.33.0"]);
+        let output = helm.args(args).output().unwrap();
+        if !output.status.success() {
+            return Err(String::from_utf8(output.stderr).unwrap());
+        }
+        let text = String::from_utf8(output.stdout).unwrap();
+        let objects = text.lines().find_map(|line| line.strip_prefix("# objects: ")).unwrap();
+        Ok(Release(serde_json::from_str(objects).unwrap()))
+    }
+
+    fn of(values: Value) -> Release {
+        Self::render(&values, &[]).unwrap()
+    }
+
+    fn set(values: &str) -> Release {
+        Self::render(&json!({}), &["--set", values]).unwrap()
+    }
+
+    fn object(&self, kind: &str) -> &Value {
+        self.0.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
+    }
+
+    fn pod(&self) -> &Value {
+        &self.object("StatefulSet")["spec"]["template"]
+    }
+
+    fn claim(&self) -> &Value {
+        &self.object("StatefulSet")["spec"]["volumeClaimTemplates"][0]["spec"]
+    }
+
+    fn container(&self) -> &Value {
+        &self.pod()["spec"]["containers"][0]
+    }
+
+    fn variable(&self, name: &str) -> &Value {
+        let mut variables = self.container()["env"].as_array().unwrap().iter();
+        variables.find(|variable| variable["name"] == name).unwrap_or(&Value::Null)
+    }
+
+    /// Checks that all objects select by `labels`, and that the pods have them.
+    fn assert_selects(&self, labels: &Value) {
+        for kind in ["StatefulSet", "PodDisruptionBudget"] {
+            assert_eq!(&self.object(kind)["spec"]["selector"]["matchLabels"], labels, "{kind}");
+        }
+        let services = self.0.iter().filter(|object| object["kind"] == "Service");
+        let selectors: Vec<_> = services.map(|service| &service["spec"]["selector"]).collect();
+        assert_eq!(selectors, [labels, labels]);
+        for (name, value) in labels.as_object().unwrap() {
+            assert_eq!(&self.pod()["metadata"]["labels"][name], value);
+        }
+    }
+}
+
+/// The selector of Bitnami's chart before version 9.
+fn old_selector() -> Value {
+    json!({"app.kubernetes.io/name": "etcd", "app.kubernetes.io/instance": "prod"})
+}
+
+#[test]
+fn names_selectors_and_volumes_can_be_those_of_bitnamis_chart() {
+    needs::require!(Program("helm"));
+    let release = Release::set(
+        "nameOverride=etcd,persistence.selector.matchLabels.a=b,global.defaultStorageClass=ssd",
+    );
+    let mut selector = old_selector();
+    selector["app.kubernetes.io/component"] = "etcd".into();
+    release.assert_selects(&selector);
+    let set = release.object("StatefulSet");
+    assert_eq!(set["metadata"]["name"], "prod-etcd");
+    assert_eq!(set["spec"]["serviceName"], "prod-etcd-headless");
+    assert_eq!(release.claim()["selector"], json!({"matchLabels": {"a": "b"}}));
+    assert_eq!(release.claim()["storageClassName"], "ssd");
+
+    let old = Release::of(json!({"nameOverride": "etcd", "selectorLabels": old_selector()}));
+    old.assert_selects(&old_selector());
+}
+
+#[tokio::test]
+async fn an_upgrade_keeps_the_selector_and_the_size_of_the_volumes() {
+    needs::require!(Program("helm"));
+    let resources = |version: &str, kinds: &[&str]| {
+        let resource = |kind: &&str| json!({"name": kind.to_lowercase() + "s", "kind": kind, "namespaced": true});
+        let resources: Vec<Value> = kinds.iter().map(resource).collect();
+        json!({"kind": "APIResourceList", "groupVersion": version, "resources": resources})
+    };
+    let groups = ["apps", "policy"].map(|name| {
+json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "version": "v1"}]})
+});
+    let claim = json!({"metadata": {"name": "data"}, "spec": {"resources": {"requests": {"storage": "8Gi"}}}});
+    let set = json!({
+        "apiVersion": "apps/v1", "kind": "StatefulSet",
+        "spec": {"selector": {"matchLabels": old_selector()}, "volumeClaimTemplates": [claim]},
+    });
+    let page = |body: Value| {
+        axum::routing::get(([("content-type", "application/json")], body.to_string()))
+    };
+    let api = axum::Router::new()
+        .route("/version", page(json!({"gitVersion": "v1.33.0"})))
+        .route("/api", page(json!({"versions": ["v1"]})))
+        .route("/api/v1", page(resources("v1", &["Service", "ConfigMap"])))
+        .route("/apis", page(json!({"groups": groups})))
+        .route("/apis/policy/v1", page(resources("policy/v1", &["PodDisruptionBudget"])))
+        .route("/apis/apps/v1", page(resources("apps/v1", &["StatefulSet"])))
+        .route("/apis/apps/v1/namespaces/default/statefulsets/prod-etcd", page(set));
+    let listener = free_listener();
+    listener.set_nonblocking(true).unwrap();
+    let server = format!("--kube-apiserver=http://{}", listener.local_addr().unwrap());
+    tokio::spawn(
+        axum::serve(tokio::net::TcpListener::from_std(listener).unwrap(), api).into_future(),
+    );
+
+    let render = move || {
+        let args = ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation", &server];
+        Release::render(&json!({"nameOverride": "etcd"}), &args)
+    };
+    let release = tokio::task::spawn_blocking(render).await.unwrap().unwrap();
+    release.assert_selects(&old_selector());
+    assert_eq!(release.claim()["resources"]["requests"]["storage"], "8Gi");
+}
+
+#[test]
+fn security_contexts_can_be_left_to_the_platform() {
+    needs::require!(Program("helm"));
+    let contexts = |release: Release| {
+        [&release.pod()["spec"], release.container()].map(|of| of["securityContext"].clone())
+    };
+    let [pod, container] = contexts(Release::of(json!({})));
+    assert_eq!(pod, json!({"fsGroup": 1001, "fsGroupChangePolicy": "OnRootMismatch"}));
+    assert!(container["runAsUser"] == 1001 && container["enabled"].is_null(), "{container}");
+
+    let off =
+        Release::set("podSecurityContext.enabled=false,containerSecurityContext.enabled=false");
+    assert_eq!(contexts(off), [Value::Null, Value::Null]);
+
+    let openshift = Release::render(&json!({}), &["--api-versions=security.openshift.io/v1"]);
+    let [pod, container] = contexts(openshift.unwrap());
+    assert_eq!(pod, json!({"fsGroupChangePolicy": "OnRootMismatch"}));
+    assert!(container["runAsUser"].is_null() && container["runAsNonRoot"] == true, "{container}");
+}
+
+#[test]
+fn values_may_have_templates_and_the_variables_of_the_pod() {
+    needs::require!(Program("helm"));
+    let name = "{{ .Release.Name }}";
+    let release = Release::of(json!({
+        "extraEnvVars": [{"name": "A", "value": format!("{name}-$(MY_POD_IP)")}],
+        "podLabels": {"a": name},
+        "nodeSelector": format!("a: {name}"),
+        "auth": {"peer": {"secureTransport": true, "existingSecret": name}},
+        "autoCompactionRetention": 1_000_000,
+    }));
+    // Kubernetes expands only variables that come earlier.
+    let last = release.container()["env"].as_array().unwrap().last().unwrap();
+    assert_eq!(last["value"], "prod-$(MY_POD_IP)");
+    for (name, field) in [("MY_POD_NAME", "metadata.name"), ("MY_POD_IP", "status.podIP")] {
+        assert_eq!(release.variable(name)["valueFrom"]["fieldRef"]["fieldPath"], field);
+    }
+    assert_eq!(release.pod()["metadata"]["labels"]["a"], "prod");
+    assert_eq!(release.pod()["spec"]["nodeSelector"]["a"], "prod");
+    assert_eq!(release.pod()["spec"]["volumes"][0]["secret"]["secretName"], "prod");
+    assert_eq!(release.variable("ETCD_AUTO_COMPACTION_RETENTION")["value"], "1000000");
+}
+
+#[test]
+fn the_image_is_pulled_only_from_where_the_user_says() {
+    needs::require!(Program("helm"));
+    for (values, image, policy) in [
+        ("", "quorate:v", "Never"),
+        ("image.pullPolicy=Always", "quorate:v", "Always"),
+        ("image.registry=a.test", "a.test/quorate:v", "IfNotPresent"),
+        ("image.registry=a.test,global.imageRegistry=b.test", "b.test/quorate:v", "IfNotPresent"),
+        ("image.repository=a.test/q,image.digest=sha256:0", "a.test/q@sha256:0", "IfNotPresent"),
+    ] {
+        let release = Release::set(&format!("image.tag=v,{values}"));
+        assert_eq!(release.container()["image"], image);
+        assert_eq!(release.container()["imagePullPolicy"], policy, "{values}");
+    }
+    let release = Release::set("global.imagePullSecrets[0].name=a,image.pullSecrets={b}");
+    assert_eq!(release.pod()["spec"]["imagePullSecrets"], json!([{"name": "a"}, {"name": "b"}]));
+}
+
+#[test]
+fn a_security_value_without_effect_is_refused_by_name() {
+    needs::require!(Program("helm"));
+    for value in [
+        "auth.rbac.rootPassword=hunter2",
+        "auth.rbac.create=true",
+        "auth.rbac.existingSecret=s",
+        "auth.rbac.allowNoneAuthentication=false",
+        "auth.peer.useAutoTLS=true",
+        "auth.client.enableAuthentication=true",
+        "auth.client.securetransport=true",
+        "auth.token.type=jwt",
+        "auth.token.ttl=1m",
+        "networkPolicy.enabled=true",
+        "networkPolicy.allowExternal=false",
+        "service.loadBalancerSourceRanges={10.0.0.0/8}",
+        "existingConfigmap=c",
+        "extraEnvVarsSecret=s",
+        "extraEnvVars[0].name=ETCD_ROOT_PASSWORD,extraEnvVars[0].value=hunter2",
+        "extraEnvVars[0].name=ALLOW_NONE_AUTHENTICATION,extraEnvVars[0].value=no",
+        "serviceAccount.name=a",
+        "runtimeClassName=sandbox",
+        "metrics.podMonitor.scheme=https",
+        "disasterRecovery.enabled=true",
+    ] {
+        let Err(error) = Release::render(&json!({}), &["--set", value]) else {
+            panic!("{value} is ignored");
+        };
+        let name = value.split(['=', '[']).next().unwrap();
+        assert!(error.contains(&format!("  {name}: ")) && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
+fn a_missing_feature_may_be_switched_off() {
+    needs::require!(Program("helm"));
+    let off = Release::of(json!({
+        "auth": {
+            "rbac": {"create": false, "allowNoneAuthentication": true, "rootPassword": ""},
+            "peer": {"useAutoTLS": false},
+            "token": {"type": "simple", "privateKey": {"existingSecret": "s"}},
+        },
+        "networkPolicy": {"enabled": false, "allowExternal": false},
+        "sidecars": [],
+    }));
+    assert_eq!(off.0, Release::of(json!({})).0);
+}
+
+#[test]
+fn mtls_and_signed_tokens_reach_the_member() {
+    needs::require!(Program("helm"));
+    let tls = json!({"secureTransport": true, "existingSecret": "s", "enableAuthentication": true});
+    let token = json!({"type": "jwt", "ttl": "1m", "privateKey": {"existingSecret": "t"}});
+    let release = Release::of(json!({"auth": {"client": tls, "peer": tls, "token": token}}));
+    let jwt = "jwt,priv-key=/etc/quorate/token/jwt-token.pem,sign-method=RS256,ttl=1m";
+    assert_eq!(release.variable("ETCD_AUTH_TOKEN")["value"], jwt);
+    assert_eq!(release.pod()["spec"]["volumes"][2]["secret"]["secretName"], "t");
+    for name in ["ETCD_CLIENT_CERT_AUTH", "ETCD_PEER_CLIENT_CERT_AUTH"] {
+        assert_eq!(release.variable(name)["value"], "true");
+    }
+}
+
+#[test]
+fn the_initial_state_changes_without_a_rolling_update() {
+    needs::require!(Program("helm"));
+    let (new, existing) = (Release::of(json!({})), Release::set("initialClusterState=existing"));
+    assert_eq!(new.pod(), existing.pod());
+    for (release, state) in [(new, "new"), (existing, "existing")] {
+        let from = &release.variable("ETCD_INITIAL_CLUSTER_STATE")["valueFrom"]["configMapKeyRef"];
+        let map = release.object("ConfigMap");
+        assert_eq!(map["metadata"]["name"], from["name"]);
+        assert_eq!(map["data"][from["key"].as_str().unwrap()], state);
+    }
+}
+
+#[test]
+fn alerts_link_to_the_users_copy_of_the_runbook() {
+    needs::require!(Program("helm"));
+    let rule = json!({"enabled": true, "runbookUrl": "https://wiki.test/q"});
+    let release = Release::of(json!({"metrics": {"prometheusRule": rule}}));
+    let rules = release.object("PrometheusRule").to_string();
+    assert!(
+        rules.contains("\"https://wiki.test/q#quoratenospace\"") && !rules.contains("file:"),
+        "{rules}"
+    );
+}

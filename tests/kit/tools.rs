@@ -1,0 +1,35 @@
+//! etcd's programs for tests whose subject is something else. Where they are not installed, Quorate runs under their
+//! names: the test counts as skipped in part, and still checks Quorate.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use needs::Need;
+
+pub fn etcd() -> PathBuf {
+    installed_or_own("etcd")
+}
+
+pub fn etcdctl() -> PathBuf {
+    installed_or_own("etcdctl")
+}
+
+/// A `PATH` for shell commands that call `quorate` and [`etcdctl`].
+pub fn path() -> String {
+    let folder = |program: &Path| program.parent().expect("a folder").display().to_string();
+    let rest = std::env::var("PATH").unwrap_or_default();
+    format!("{}:{}:{rest}", folder(env!("CARGO_BIN_EXE_quorate").as_ref()), folder(&etcdctl()))
+}
+
+fn installed_or_own(name: &str) -> PathBuf {
+    if Need::Etcd34.is_met() {
+        return needs::path(name);
+    }
+    let links = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("links");
+    std::fs::create_dir_all(&links).unwrap();
+    let link = links.join(name);
+    if let Err(error) = std::os::unix::fs::symlink("../quorate", &link) {
+        assert_eq!(error.kind(), ErrorKind::AlreadyExists, "{}: {error}", link.display());
+    }
+    link
+}
