@@ -1,6 +1,6 @@
 //! Cipher suites and protocol versions, by Go's names.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
@@ -32,7 +32,7 @@ const SUITES: [(&str, SupportedCipherSuite); 8] = {
     ]
 };
 
-/// Suites that etcd offers and Quorate refuses. They have no forward secrecy, no authenticated encryption, or a
+/// Suites that etcd offers and Quorate leaves out. They have no forward secrecy, no authenticated encryption, or a
 /// broken cipher.
 const REFUSED: [&str; 14] = [
     "TLS_RSA_WITH_RC4_128_SHA",
@@ -79,7 +79,7 @@ impl Policy {
     /// empty list allows all of [`names`].
     ///
     /// # Errors
-    /// An unknown or unsupported suite.
+    /// An unknown suite, or only weak ones.
     pub fn new(
         min_version: &str,
         max_version: &str,
@@ -96,16 +96,25 @@ fn provider(names: &[String]) -> Result<CryptoProvider, TlsError> {
         return Ok(provider);
     }
     let mut chosen: Vec<SupportedCipherSuite> = Vec::new();
+    let mut weak = Vec::new();
     for name in names {
         match SUITES.iter().find(|(known, _)| known == name) {
             Some((_, suite)) if chosen.contains(suite) => {}
             Some((_, suite)) => chosen.push(*suite),
             None if ALWAYS.contains(&name.as_str()) => {}
             None if REFUSED.iter().chain(&REFUSED_SHA256).any(|known| known == name) => {
-                return Err(TlsError::WeakSuite { name: name.clone() });
+                weak.push(name.as_str());
             }
             None => return Err(TlsError::UnknownSuite(name.clone())),
         }
+    }
+    if weak.len() == names.len() {
+        return Err(TlsError::WeakSuite { name: names[0].clone() });
+    }
+    if !weak.is_empty() {
+        // The listeners for clients and for peers have the same list.
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| tracing::warn!(suites = weak.join(","), "ignoring weak cipher suites"));
     }
     provider.cipher_suites.retain(|suite| suite.tls13().is_some());
     provider.cipher_suites.extend(chosen);
@@ -149,6 +158,14 @@ mod tests {
             rustls::CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256
         );
         assert_eq!(provider.cipher_suites.len() - old.len(), 3, "all of TLS 1.3");
+    }
+
+    #[test]
+    fn weak_suites_are_left_out() {
+        let strong = "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256";
+        let mixed = chosen(&[&REFUSED[..], &[strong], &REFUSED_SHA256].concat()).unwrap();
+        assert_eq!(mixed.cipher_suites, chosen(&[strong]).unwrap().cipher_suites);
+        assert!(matches!(chosen(&REFUSED), Err(TlsError::WeakSuite { .. })));
     }
 
     #[test]
