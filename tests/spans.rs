@@ -205,6 +205,40 @@ async fn a_put_is_followed_through_the_member() {
 }
 
 #[tokio::test]
+async fn the_address_of_the_collector_may_be_any_endpoint() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("otlp");
+    let unix = tokio::net::UnixListener::bind(&socket).unwrap();
+    let mut collector = Collector::start();
+    let port = collector.port;
+    tokio::spawn(async move {
+        let (mut member, _) = unix.accept().await.unwrap();
+        let mut collector = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        tokio::io::copy_bidirectional(&mut member, &mut collector).await.ok();
+    });
+    let addresses = [
+        format!(":{port}"),
+        format!("dns:///127.0.0.1:{port}"),
+        format!("http://127.0.0.1:{port}"),
+        format!("unix://{}", socket.display()),
+    ];
+    let mut members = Vec::new();
+    for address in &addresses {
+        let flag = format!("--distributed-tracing-address={address}");
+        let member =
+            Member::with_flags(Kind::Memory, &["--enable-distributed-tracing", &flag]).await;
+        member.api().kv.put(within(SAMPLED, put_of(address))).await.unwrap();
+        members.push(member);
+    }
+    let mut missing = addresses.to_vec();
+    while !missing.is_empty() {
+        for taken in collector.until("put").await {
+            missing.retain(|address| taken.attributes().get("key") != Some(address));
+        }
+    }
+}
+
+#[tokio::test]
 async fn calls_begin_traces_of_their_own_and_the_last_are_sent_at_the_end() {
     let mut collector = Collector::start();
     let mut member = traced(Kind::Memory, collector.port, "1000000").await;

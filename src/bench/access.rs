@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{ArgAction, Args};
+use clap::Args;
 use quorate_client::{Credentials, Options, Security};
 use serde::Serialize;
 
@@ -27,15 +27,7 @@ pub struct Access {
     #[arg(long)]
     pub insecure_skip_tls_verify: bool,
     /// Speak no TLS to an endpoint without https:// unless a flag for TLS is given
-    #[arg(
-        long,
-        value_name = "BOOL",
-        default_value_t = true,
-        action = ArgAction::Set,
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "true"
-    )]
+    #[arg(long, default_value = "true")]
     pub insecure_transport: bool,
 }
 

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use clap::Parser;
+use clap::CommandFactory;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use cli::{Cli, Program, ReportArgs};
@@ -110,6 +110,11 @@ impl BenchError {
     }
 }
 
+/// The commands and their flags.
+pub fn command() -> clap::Command {
+    quorate_flags::command::with_rules(Cli::command())
+}
+
 /// Runs the benchmark that `args`, the words behind `bench`, ask for. Exit code 0: there is a result, even if single
 /// requests have failed. 1: there is no result, or an engine or a server has failed. 2: the command line is wrong.
 /// 130: interrupted.
@@ -123,7 +128,7 @@ pub fn run_to(
     out: &mut dyn Write,
     err: &mut dyn Write,
 ) -> u8 {
-    let cli = match Cli::try_parse_from(std::iter::once("bench".into()).chain(args)) {
+    let cli = match quorate_flags::command::parse::<Cli>(command(), &args.collect::<Vec<_>>()) {
         Ok(cli) => cli,
         Err(error) => {
             let to: &mut dyn Write = if error.use_stderr() { err } else { out };

@@ -4,16 +4,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 use quorate_client::Endpoint;
+use quorate_flags::value::or_default;
 use serde::{Serialize, Serializer};
 
 use super::access::Access;
 use super::session::{Budget, Compact, During, Shape};
 use super::wire::RangeShape;
 use super::work::{Keys, Reads, STAMP, Watching, Work};
-
-// The server's settings have durations of the same form.
-#[path = "../config/duration.rs"]
-mod go_duration;
 
 /// The workloads of one server, or of two side by side.
 #[derive(Subcommand, Serialize, Debug, Clone)]
@@ -94,7 +91,7 @@ pub struct Common {
     /// Processes of the second server
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "versus")]
     pub versus_pid: Vec<u32>,
-    /// Longest time to connect, also again after a connection is lost
+    /// Longest time to connect, also again after a connection is lost; 0 stands for a day
     #[arg(long, default_value = "5s", value_parser = duration)]
     #[serde(serialize_with = "in_seconds")]
     pub dial_timeout: Duration,
@@ -369,7 +366,7 @@ impl Command {
                         .then_some(put.compact.compact_index_delta),
                     defragment: has(Disturbance::Defragment),
                 };
-                plan.compact(&put.compact)
+                Ok(plan.compact(&put.compact))
             }
             Command::Range(range) => {
                 let keys = keys(&range.keys, range.keys.key_space_size)?;
@@ -400,7 +397,8 @@ impl Command {
                     return Err(OptionsError::TxnOps { ops: txn.txn_ops });
                 }
                 let work = Work::TxnPut { ops: txn.txn_ops };
-                plan("txn-put", &txn.common, work, keys, txn.values.val_size)?.compact(&txn.compact)
+                plan("txn-put", &txn.common, work, keys, txn.values.val_size)
+                    .map(|plan| plan.compact(&txn.compact))
             }
             Command::Watch(watch) => watch.plan("watch", 1000, 0.0),
             Command::WatchLatency(watch) => watch.plan("watch-latency", 100, 100.0),
@@ -418,8 +416,8 @@ impl Command {
                 let shape = RangeShape { serializable, ..RangeShape::default() };
                 let work = Work::Mixed { reads: mixed.rw_ratio / (1.0 + mixed.rw_ratio), shape };
                 plan("mixed", &mixed.common, work, keys, mixed.values.val_size)?
-                    .populate(mixed.populate, &mixed.keys)?
-                    .compact(&mixed.compact)
+                    .populate(mixed.populate, &mixed.keys)
+                    .map(|plan| plan.compact(&mixed.compact))
             }
         }
     }
@@ -458,12 +456,11 @@ impl Plan {
         Ok(self)
     }
 
-    fn compact(mut self, options: &CompactOptions) -> Result<Plan, OptionsError> {
-        if let Some(interval) = options.compact_interval {
-            let interval = nonzero(interval, "--compact-interval")?;
+    fn compact(mut self, options: &CompactOptions) -> Plan {
+        if let Some(interval) = options.compact_interval.filter(|interval| !interval.is_zero()) {
             self.shape.compact = Some(Compact { interval, keep: options.compact_index_delta });
         }
-        Ok(self)
+        self
     }
 }
 
@@ -506,7 +503,7 @@ fn plan(
         clients: common.clients as usize,
         rate: common.rate.filter(|&rate| rate > 0.0),
         compact: None,
-        client: common.access.options(nonzero(common.dial_timeout, "--dial-timeout")?),
+        client: common.access.options(or_default(common.dial_timeout, DURATION_MAX)),
         logins: None,
         during: During::default(),
         stall_timeout: nonzero(common.stall_timeout, "--stall-timeout")?,
@@ -519,7 +516,7 @@ const DURATION_MAX: Duration = Duration::from_secs(86_400);
 
 /// Reads a duration of at most a day, such as `1m30s`, `1.5s` or `200ms`.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    go_duration::parse(text)?
+    quorate_flags::duration::parse(text)?
         .to_std()
         .filter(|duration| *duration <= DURATION_MAX)
         .ok_or_else(|| format!("{text} is not between 0 and a day"))
@@ -542,7 +539,8 @@ fn rate(text: &str) -> Result<f64, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
+    use clap::{CommandFactory, Parser};
+    use quorate_flags::command::{parse, with_rules};
 
     use super::*;
 
@@ -553,8 +551,8 @@ mod tests {
     }
 
     fn planned(args: &str) -> Result<Plan, OptionsError> {
-        let args = std::iter::once("bench").chain(args.split_whitespace());
-        Asked::try_parse_from(args).unwrap().command.plan()
+        let args: Vec<&str> = args.split_whitespace().collect();
+        parse::<Asked>(with_rules(Asked::command()), &args).unwrap().command.plan()
     }
 
     #[test]
@@ -595,6 +593,9 @@ mod tests {
         assert_eq!(put.work, Work::Put { logins: false });
         let grant = planned("lease-grant --connections 3").unwrap();
         assert_eq!((grant.work, grant.shape.conns), (Work::LeaseGrant, 3));
+        assert!(
+            planned("put --compact-interval 0 --dial-timeout 0").unwrap().shape.compact.is_none()
+        );
         let during = planned("put --during defragment,compaction --compact-index-delta 5").unwrap();
         assert_eq!(during.work, Work::PutDuring);
         assert_eq!(during.shape.during, During { compaction: Some(5), defragment: true });

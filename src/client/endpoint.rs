@@ -94,14 +94,14 @@ impl FromStr for Endpoint {
         } else if let Some(path) = text.strip_prefix("unixs:") {
             return socket(Scheme::Https, path);
         }
-        let (scheme, rest) = match text.split_once("://") {
-            Some(("http", rest)) => (Scheme::Http, rest),
-            Some(("https", rest)) => (Scheme::Https, rest),
+        let (scheme, address) = quorate_flags::address::target(text);
+        let scheme = match scheme.as_deref() {
+            Some("http") => Scheme::Http,
+            Some("https") => Scheme::Https,
             Some(_) => return Err(error()),
-            None => (Scheme::Open, text),
+            None => Scheme::Open,
         };
-        let authority: Authority =
-            rest.strip_suffix('/').unwrap_or(rest).parse().map_err(|_| error())?;
+        let authority: Authority = address.parse().map_err(|_| error())?;
         // `port_u16` is also None for a port out of range.
         let is_whole = authority.port_u16().is_some() && !authority.host().is_empty();
         if !is_whole || authority.as_str().contains('@') {
@@ -139,12 +139,13 @@ mod tests {
         assert_eq!(parsed("127.0.0.1:2379").as_deref(), Ok("127.0.0.1:2379"));
         assert_eq!(parsed("http://[::1]:2379/").as_deref(), Ok("[::1]:2379"));
         assert_eq!(parsed("https://a:1").as_deref(), Ok("https://a:1"));
+        assert_eq!(parsed(":2379").as_deref(), Ok("localhost:2379"));
         let of_url = |text: &str| Endpoint::of_url(&text.parse().unwrap()).map(|at| at.to_string());
         assert_eq!(of_url("https://user:pass@a/path?x=1").as_deref(), Ok("https://a:443"));
         assert_eq!(of_url("http://[::1]/").as_deref(), Ok("[::1]:80"));
         assert!(of_url("/path").is_err() && of_url("ftp://a").is_err());
         for wrong in
-            ["", "host", ":2379", "host:", "host:66000", "unix:", "unix:///", "a:1/path", "u@h:1"]
+            ["", "host", ":", "host:", "host:66000", "unix:", "unix:///", "a:1/path", "u@h:1"]
         {
             assert_eq!(parsed(wrong), Err(EndpointError(wrong.into())), "{wrong}");
         }

@@ -82,7 +82,7 @@ impl Reply for pb::AlarmResponse {
 pub struct DefragArgs {
     /// All members of the cluster, not only --endpoints
     #[arg(long)]
-    cluster: bool,
+    pub cluster: bool,
 }
 
 pub async fn defrag(args: DefragArgs, globals: &Globals) -> Result<(), Failure> {

@@ -21,7 +21,7 @@ pub struct EndpointArgs {
     command: EndpointCommand,
     /// Ask all members of the cluster, not only --endpoints
     #[arg(long, global = true)]
-    cluster: bool,
+    pub cluster: bool,
 }
 
 #[derive(Subcommand, Debug)]

@@ -9,6 +9,8 @@ use http::{HeaderMap, HeaderValue};
 use quorate_client::{Credentials, Endpoint, KeepAlive, Options, Security};
 use quorate_discovery::dns::Resolver;
 use quorate_discovery::srv::{self, Domain};
+use quorate_flags::address;
+use quorate_flags::value::size_limit;
 
 use crate::failure::{Exit, Failure};
 use crate::output::{Format, Printer, tell};
@@ -46,17 +48,17 @@ pub struct Globals {
     /// Longest time for a short command
     #[arg(long, global = true, value_name = "duration", value_parser = duration, default_value = "5s")]
     pub command_timeout: Duration,
-    /// Pause between pings to a server (10s at least)
+    /// Pause between pings to a server (10s at least); 0 sends none
     #[arg(long, global = true, value_name = "duration", value_parser = duration, default_value = "2s")]
     pub keepalive_time: Duration,
     /// Longest time for the answer to a ping
     #[arg(long, global = true, value_name = "duration", value_parser = duration, default_value = "6s")]
     pub keepalive_timeout: Duration,
     /// Largest request in bytes; 0 stands for 2 MiB
-    #[arg(long, global = true, value_name = "int", default_value_t = 0)]
+    #[arg(long, global = true, value_name = "int", value_parser = size_limit, default_value_t = 0)]
     pub max_request_bytes: usize,
     /// Largest reply in bytes; 0 stands for 2 GiB
-    #[arg(long, global = true, value_name = "int", default_value_t = 0)]
+    #[arg(long, global = true, value_name = "int", value_parser = size_limit, default_value_t = 0)]
     pub max_recv_bytes: usize,
     /// Speak without TLS to endpoints that have no scheme, unless another flag for TLS is set
     #[arg(long, global = true, default_value = "true")]
@@ -181,15 +183,25 @@ impl Globals {
     /// The servers that the flags name.
     ///
     /// # Errors
-    /// If there is none, or if a text is no endpoint.
+    /// If no entry is valid.
     pub fn endpoints(&self) -> Result<Vec<Server>, Failure> {
-        let texts = self.endpoints.iter().filter(|text| !text.trim().is_empty());
-        let servers = texts.map(|text| Server::new(text)).collect::<Result<Vec<_>, _>>()?;
+        let warn = |error| tell(format_args!("ignoring {error}"));
+        let servers = address::endpoints(&self.endpoints, Server::new, warn)?;
         if servers.is_empty() {
             let failure = Failure::new(Exit::Connection, "etcdclient: no available endpoints");
             return Err(failure.hint("name a server with --endpoints"));
         }
         Ok(servers)
+    }
+
+    /// For commands that ask each server: they must not report success after an entry was left out.
+    ///
+    /// # Errors
+    /// If an entry of --endpoints is invalid.
+    pub fn check_endpoints(&self) -> Result<(), Failure> {
+        let mut checked = Ok(());
+        address::endpoints(&self.endpoints, Server::new, |error| checked = Err(error))?;
+        checked
     }
 
     /// # Errors
@@ -237,7 +249,8 @@ impl Globals {
         let every = self.keepalive_time.max(PING_PAUSE_MIN);
         Options {
             dial_timeout: self.dial_timeout,
-            keep_alive: Some(KeepAlive { every, timeout: self.keepalive_timeout }),
+            keep_alive: (!self.keepalive_time.is_zero())
+                .then_some(KeepAlive { every, timeout: self.keepalive_timeout }),
             ..Options::default()
         }
     }

@@ -36,6 +36,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
+use quorate_flags::command::{prepare, route};
 
 use cli::{Cli, Command};
 use failure::{Exit, Failure};
@@ -44,7 +45,6 @@ use output::tell;
 
 pub use completion::script as completion;
 pub use output::drawn as table;
-pub use parser::route;
 pub use values::size;
 
 /// The release whose output this is.
@@ -69,6 +69,11 @@ pub fn run(program: &str, args: Vec<OsString>, utl: Utl) -> ExitCode {
     }
 }
 
+/// The commands for the v3 API, and their flags.
+pub fn command() -> clap::Command {
+    parser::with_rules(Cli::command())
+}
+
 fn report(failure: &Failure) {
     if !failure.message.is_empty() {
         let style = console::Style::new().for_stderr().red().bold();
@@ -80,8 +85,9 @@ fn report(failure: &Failure) {
 }
 
 fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure> {
-    let root = parser::with_rules(Cli::command());
-    let (path, args) = parser::route(&root, args);
+    let root = command();
+    let (path, args) = prepare(&root, args);
+    let args = snapshot::global_flags_first(&path, args);
     let explain = || -> Result<ExitCode, Failure> {
         output::print(help::help(program, &path).as_bytes())?;
         Ok(ExitCode::SUCCESS)
@@ -117,7 +123,7 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
     }
     match command {
         Command::Help { command } => {
-            let (topic, _) = parser::route(&root, &command);
+            let (topic, _) = route(&root, &command);
             if topic.len() <= command.len() {
                 let names = command.iter().map(|name| name.to_string_lossy()).collect::<Vec<_>>();
                 tell(format_args!("there is no command {:?}", names.join(" ")));
@@ -182,6 +188,11 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
     // A runtime would compile this future, which has all commands in it, once for each way to run it.
     let run: Pin<Box<dyn Future<Output = Result<(), Failure>>>> = Box::pin(async {
         let globals = &globals.clone().discovered().await?;
+        let asks_each = match &command {
+            Command::Endpoint(args) => !args.cluster,
+            Command::Defrag(args) => !args.cluster,
+            _ => false,
+        };
         match command {
             Command::Get(args) => kv::get::run(args, globals).await,
             Command::Put(args) => kv::put::run(args, globals).await,
@@ -207,7 +218,8 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             Command::Completion(_) | Command::Help { .. } | Command::Options | Command::Version => {
                 unreachable!("`start` runs the commands without a server")
             }
-        }
+        }?;
+        if asks_each { globals.check_endpoints() } else { Ok(()) }
     });
     let done = runtime.block_on(run);
     // A thread may still wait for a child or for standard input.

@@ -70,7 +70,7 @@ fn urls(text: &str) -> Result<Vec<String>, Failure> {
     match text {
         "" => Err(Failure::arguments("member peer urls not provided")
             .hint("--peer-urls has the URLs at which the other members reach it")),
-        urls => Ok(urls.split(',').map(str::to_owned).collect()),
+        urls => Ok(quorate_flags::value::list(urls).map(str::to_owned).collect()),
     }
 }
 

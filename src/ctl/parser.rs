@@ -1,60 +1,42 @@
-//! Reads command lines by the rules of etcdctl's own parser, and explains wrong ones.
+//! What etcdctl adds to the rules of [`quorate_flags`], and its messages about wrong command lines.
 //!
-//! - Flags may stand anywhere before `--`, also in front of the command that has them. A flag with a value takes the next
-//!   argument whatever it is.
-//! - A flag without a value may have one: `--prefix=false`.
-//! - The last of several equal flags counts. Lists grow.
-//! - A command may be shortened while it stays unambiguous; a flag may not.
 //! - A command that takes no arguments ignores them.
 //! - A variable whose value its flag cannot have does not end the command. A switch is then off.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 
-use clap::builder::ValueParser;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgAction, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
+use quorate_flags::command::is_switch;
+use quorate_flags::value::{boolean, duration, size_limit};
 
 use crate::failure::{Exit, Failure};
 use crate::globals::variable;
-use crate::values::{duration, truth};
 
 /// `command` with these rules, and with the variables that set global flags.
 pub fn with_rules(command: Command) -> Command {
+    with_own_rules(quorate_flags::command::with_rules(command))
+}
+
+fn with_own_rules(command: Command) -> Command {
     let takes_words = command.get_positionals().next().is_some() || command.has_subcommands();
     let mut command = command
         .disable_help_flag(true)
         .disable_help_subcommand(true)
         .disable_version_flag(true)
-        .infer_subcommands(true)
-        .args_override_self(true)
-        .mut_args(flag_with_rules)
-        .mut_subcommands(with_rules);
+        .mut_args(with_variable)
+        .mut_subcommands(with_own_rules);
     if !takes_words {
         command = command.arg(Arg::new("ignored").num_args(0..).hide(true));
     }
     command
 }
 
-fn flag_with_rules(arg: Arg) -> Arg {
-    if arg.is_positional() {
-        return arg;
-    }
-    let is_switch = matches!(arg.get_action(), ArgAction::SetTrue);
-    let arg = if is_switch {
-        let default = if arg.get_default_values().is_empty() { "false" } else { "true" };
-        arg.action(ArgAction::Set)
-            .num_args(0..=1)
-            .require_equals(true)
-            .default_missing_value("true")
-            .default_value(default)
-            .value_parser(ValueParser::from(truth))
-    } else {
-        arg.allow_hyphen_values(true)
-    };
+fn with_variable(arg: Arg) -> Arg {
     match setting(&arg) {
         Some((name, value)) if can_have(&arg, &value.to_string_lossy()) => arg.env(name),
-        Some(_) if is_switch => arg.default_value("false"),
+        Some(_) if is_switch(&arg) => arg.default_value("false"),
         _ => arg,
     }
 }
@@ -68,13 +50,12 @@ pub fn setting(flag: &Arg) -> Option<(String, OsString)> {
 
 /// Whether the value of a variable is one that a global flag can have.
 pub fn can_have(flag: &Arg, value: &str) -> bool {
-    // The mark of a flag that may stand without a value.
-    if flag.is_require_equals_set() {
-        return truth(value).is_ok();
+    if is_switch(flag) {
+        return boolean(value).is_ok();
     }
     match flag.get_value_names() {
         Some([kind]) if kind.as_str() == "duration" => duration(value).is_ok(),
-        Some([kind]) if kind.as_str() == "int" => value.parse::<usize>().is_ok(),
+        Some([kind]) if kind.as_str() == "int" => size_limit(value).is_ok(),
         _ => true,
     }
 }
@@ -91,57 +72,6 @@ pub fn check_variables(command: &Command, matches: &ArgMatches) -> Result<(), Fa
         }
     }
     Ok(())
-}
-
-/// The commands that the words of a command line lead to, from the top, and the words with the names of these commands in
-/// front: a flag may stand before its command.
-pub fn route<'a, T: AsRef<OsStr> + Clone>(
-    root: &'a Command,
-    args: &[T],
-) -> (Vec<&'a Command>, Vec<T>) {
-    let (mut path, mut names, mut rest) = (vec![root], Vec::new(), args.to_vec());
-    while let Some(at) = first_argument(root, path[path.len() - 1], &rest) {
-        let next = subcommand(path[path.len() - 1], &rest[at].as_ref().to_string_lossy());
-        let Some(next) = next else { break };
-        path.push(next);
-        names.push(rest.remove(at));
-    }
-    names.extend(rest);
-    (path, names)
-}
-
-/// The place of the first word that is neither a flag nor a flag's value. A flag that `command` does not know may be a
-/// later command's, and is taken to have a value.
-fn first_argument<T: AsRef<OsStr>>(root: &Command, command: &Command, args: &[T]) -> Option<usize> {
-    let mut words = args.iter().map(|word| word.as_ref().to_string_lossy()).enumerate();
-    while let Some((at, word)) = words.next() {
-        if word == "--" {
-            return None;
-        }
-        if !word.starts_with('-') {
-            return Some(at);
-        }
-        let long = word.strip_prefix("--").filter(|name| !name.contains('='));
-        let short = word.strip_prefix('-').filter(|name| name.len() == 1);
-        let is_named = |arg: &&Arg| {
-            let named = arg.get_short().is_some_and(|name| short == Some(&*name.to_string()));
-            named || (long.is_some() && arg.get_long() == long)
-        };
-        let flag = root.get_arguments().chain(command.get_arguments()).find(is_named);
-        let is_switch = flag.is_some_and(Arg::is_require_equals_set);
-        if (long.is_some() || short.is_some()) && !is_switch {
-            words.next();
-        }
-    }
-    None
-}
-
-/// The command of that name, or the only command whose name begins so.
-fn subcommand<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
-    command.find_subcommand(word).or_else(|| {
-        let mut found = command.get_subcommands().filter(|next| next.get_name().starts_with(word));
-        found.next().filter(|_| found.next().is_none() && !word.is_empty())
-    })
 }
 
 fn texts(error: &clap::Error, kind: ContextKind) -> Vec<&str> {
@@ -204,6 +134,7 @@ pub fn explain(error: &clap::Error, name: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use clap::{CommandFactory, FromArgMatches};
+    use quorate_flags::command::route;
 
     use super::*;
     use crate::cli::{self, Cli};

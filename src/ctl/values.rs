@@ -2,32 +2,10 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::time::Duration;
 
 use bytes::Bytes;
-
-// The server's settings have durations of the same form.
-#[path = "../config/duration.rs"]
-mod go_duration;
-
-pub use go_duration::GoDuration;
-
-/// # Errors
-/// If the text is no duration, or a negative one.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let parsed = go_duration::parse(text)?;
-    parsed.to_std().ok_or_else(|| format!("{text} is negative"))
-}
-
-/// # Errors
-/// If the text is no truth value of Go.
-pub fn truth(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("want true or false".to_owned()),
-    }
-}
+pub use quorate_flags::duration::GoDuration;
+pub use quorate_flags::value::duration;
 
 /// Why a text is no number, in Go's words: scripts match them.
 fn no_number(function: &str, text: &str, is_digits: bool) -> String {

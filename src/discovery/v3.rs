@@ -58,9 +58,9 @@ impl Registry {
         let Settings { token, endpoints, mut options, login, max_request_bytes, max_recv_bytes } =
             settings;
         let list = endpoints.join(",");
-        let endpoints: Result<Vec<Endpoint>, _> =
-            endpoints.iter().map(|endpoint| endpoint.trim().parse()).collect();
-        let endpoints = endpoints?;
+        let warn = |error: quorate_client::EndpointError| tracing::warn!(%error, "ignoring an invalid endpoint");
+        let endpoints: Vec<Endpoint> =
+            quorate_flags::address::endpoints(&endpoints, str::parse, warn)?;
         if let Some((name, password)) = login {
             let client = Client::new(Dialer::new(options.clone())?, endpoints.clone());
             let request = AuthenticateRequest { name: name.clone(), password: password.clone() };

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use nix::sys::signal::Signal;
+use quorate_flags::value::{list, or_default};
 
 use super::LocalError;
 use crate::config::flags;
@@ -54,7 +55,7 @@ impl Layout {
     /// Any [`LocalError`] that needs no look at the machine.
     pub fn parse(args: &[String]) -> Result<Invocation, LocalError> {
         let mut members = "3".to_owned();
-        let mut base_dir = PathBuf::from("quorate-local");
+        let mut base_dir = PathBuf::new();
         let (mut client, mut peer) = ("2379".to_owned(), "2380".to_owned());
         let (mut engine, mut engines) = (None, None);
         let mut words = args.iter();
@@ -85,10 +86,11 @@ impl Layout {
                 "base-dir" => base_dir = PathBuf::from(value),
                 "client-port" => client = value,
                 "peer-port" => peer = value,
-                "engine" => engine = Some(value),
-                _ => engines = Some(value),
+                "engine" => engine = Some(value).filter(|name| !name.is_empty()),
+                _ => engines = Some(value).filter(|names| !names.is_empty()),
             }
         }
+        let base_dir = or_default(base_dir, PathBuf::from("quorate-local"));
         let count = members.parse().ok().filter(|count| (1..=MEMBERS_MAX).contains(count));
         let count = count.ok_or(LocalError::Members(members))?;
         let client = ports("client-port", &client, count)?;
@@ -100,7 +102,7 @@ impl Layout {
         let engines = match (engine, engines) {
             (Some(_), Some(_)) => return Err(LocalError::BothEngines),
             (Some(one), None) => vec![Some(one); count],
-            (None, Some(each)) => each.split(',').map(|name| Some(name.to_owned())).collect(),
+            (None, Some(each)) => list(&each).map(|name| Some(name.to_owned())).collect(),
             (None, None) => vec![None; count],
         };
         if engines.len() != count {
@@ -204,7 +206,7 @@ impl Layout {
 /// The ports of all members: a list with a port for each, or counted up from a single port as in etcd's own example
 /// of a local cluster.
 fn ports(flag: &'static str, text: &str, members: usize) -> Result<Vec<u16>, LocalError> {
-    let words: Vec<&str> = text.split(',').collect();
+    let words: Vec<&str> = list(text).collect();
     let mut given = Vec::new();
     for word in &words {
         let port = word.parse::<u16>().ok().filter(|port| *port > 0);

@@ -25,7 +25,7 @@ pub struct Srv {
     )]
     pub service: String,
     /// Accept records of members that speak no TLS
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = super::flags::boolean, action = clap::ArgAction::Set)]
+    #[arg(long)]
     pub insecure_discovery: bool,
 }
 

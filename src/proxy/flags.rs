@@ -1,15 +1,11 @@
-//! The common part of the programs' command lines: etcd's forms of values, and its exit codes.
+//! The common part of the programs' command lines: help, errors and optional paths.
 
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Parser;
 use clap::error::ErrorKind;
-
-// The server's settings have durations of the same form.
-#[path = "../config/duration.rs"]
-mod go_duration;
+use quorate_flags::command::{parse, with_rules};
 
 /// A command line that starts no program.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,7 +20,7 @@ pub struct Refusal {
 /// # Errors
 /// The help, or what is wrong with a word.
 pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, Refusal> {
-    T::try_parse_from(words).map_err(|error| {
+    parse(with_rules(T::command()), words.get(1..).unwrap_or_default()).map_err(|error| {
         let is_help = matches!(
             error.kind(),
             ErrorKind::DisplayHelp
@@ -38,18 +34,4 @@ pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, Refusal> {
 /// A path, which may be empty: then it is not given.
 pub(crate) fn path(text: &str) -> Result<PathBuf, Infallible> {
     Ok(PathBuf::from(text))
-}
-
-/// A boolean as Go reads it. clap needs a function that may fail.
-pub(crate) fn boolean(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "TRUE" | "true" | "True" => Ok(true),
-        "0" | "f" | "F" | "FALSE" | "false" | "False" => Ok(false),
-        _ => Err("want true or false".to_owned()),
-    }
-}
-
-/// A duration as Go reads it, but not below zero.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    go_duration::parse(text)?.to_std().ok_or_else(|| format!("{text} is negative"))
 }

@@ -20,7 +20,7 @@ use std::fmt::Display;
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 pub use flags::Refusal;
 
@@ -52,6 +52,11 @@ pub enum GrpcProxyCommand {
 struct Cli {
     #[command(subcommand)]
     program: Program,
+}
+
+/// The commands and their flags.
+pub fn command() -> clap::Command {
+    quorate_flags::command::with_rules(Cli::command())
 }
 
 impl Program {
@@ -117,8 +122,6 @@ fn block_on<E: Display>(program: impl Future<Output = Result<Infallible, E>>) ->
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

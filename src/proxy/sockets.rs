@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use nix::errno::Errno;
+pub(crate) use quorate_flags::address::split;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -16,18 +17,6 @@ const PROBE: Duration = Duration::from_secs(15);
 const VANISHED: Duration = Duration::from_secs(150);
 /// Pause after a connection could not be accepted, mostly because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// The parts of `host:port`, `:port` or `[host]:port`.
-pub(crate) fn split(text: &str) -> Option<(String, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let host = match host.strip_prefix('[') {
-        Some(host) => host.strip_suffix(']')?,
-        // An IPv6 address without brackets: its last part is no port.
-        None if host.contains(':') => return None,
-        None => host,
-    };
-    Some((host.to_owned(), port.parse().ok()?))
-}
 
 /// The addresses of a host to listen on, in the order in which they are tried. As in Go, a name is listened on by its
 /// IPv4 address, and an empty host, `0.0.0.0` and `::` stand for all addresses of the machine.

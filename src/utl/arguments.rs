@@ -1,17 +1,10 @@
-//! The commands and their flags, read by the rules of etcdutl:
-//!
-//! - A flag without a value may have a value: `--force=false`. The last of several equal flags counts.
-//! - A command may be shortened while it stays unambiguous.
-//! - `dump-logs` also takes flags with a single dash, as `etcd-dump-logs` does.
+//! The commands and their flags. `dump-logs` also takes flags with a single dash, as `etcd-dump-logs` does.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::ValueParser;
-use clap::{Arg, ArgAction, Args, Command, Parser, Subcommand};
-
-use quorate_server::config::duration;
-use quorate_server::config::slot::parse_bool;
+use clap::{Args, Parser, Subcommand};
+use quorate_flags::value::duration;
 
 use super::db::DbCommand;
 use super::logs::LogsArgs;
@@ -24,7 +17,7 @@ pub struct Cli {
     #[arg(short = 'w', long, value_name = "FORMAT", default_value = "simple", global = true)]
     pub write_out: String,
     /// How long to wait for a process that uses the files; 0s waits for ever
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = patience, global = true)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, global = true)]
     pub timeout: Duration,
     #[command(subcommand)]
     pub command: Task,
@@ -200,34 +193,6 @@ pub struct ConvertArgs {
     pub engine_options: String,
 }
 
-fn patience(text: &str) -> Result<Duration, String> {
-    duration::parse(text)?.to_std().ok_or_else(|| format!("{text} is negative"))
-}
-
-/// `command` and the commands below it with the rules of etcdutl.
-pub fn with_rules(command: Command) -> Command {
-    command
-        .infer_subcommands(true)
-        .args_override_self(true)
-        .mut_args(flag_with_rules)
-        .mut_subcommands(with_rules)
-}
-
-fn flag_with_rules(arg: Arg) -> Arg {
-    if !matches!(arg.get_action(), ArgAction::SetTrue) {
-        return arg;
-    }
-    let truth = |text: &str| parse_bool(text).ok_or("want true or false");
-    arg.action(ArgAction::Set)
-        .num_args(0..=1)
-        .require_equals(true)
-        .default_missing_value("true")
-        .default_value("false")
-        .hide_default_value(true)
-        .hide_possible_values(true)
-        .value_parser(ValueParser::from(truth))
-}
-
 /// The arguments of `dump-logs` with two dashes before each flag.
 pub fn with_two_dashes(args: &[String]) -> Vec<String> {
     let widened = args.iter().map(|arg| match arg.strip_prefix('-') {
@@ -250,18 +215,15 @@ fn is_wal_dir(arg: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, FromArgMatches};
-
     use super::*;
 
     fn parse(words: &[&str]) -> Result<Cli, clap::Error> {
-        let words = std::iter::once("utl").chain(words.iter().copied());
-        Cli::from_arg_matches(&with_rules(Cli::command()).try_get_matches_from(words)?)
+        quorate_flags::command::parse(crate::command(), words)
     }
 
     #[test]
     fn the_tree_of_commands_is_sound() {
-        with_rules(Cli::command()).debug_assert();
+        crate::command().debug_assert();
     }
 
     #[test]

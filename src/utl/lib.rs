@@ -22,8 +22,8 @@ mod verify;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::CommandFactory;
 use clap::error::ErrorKind;
-use clap::{CommandFactory, FromArgMatches};
 use engine_api::Options;
 
 use engine_built_in::{self as engines, BuiltIn};
@@ -33,9 +33,7 @@ use quorate_server::config::slot::parse_options;
 pub use error::UtlError;
 pub use progress::Progress;
 
-use arguments::{
-    Cli, ConvertArgs, EngineTask, RestoreArgs, SnapshotTask, Task, with_rules, with_two_dashes,
-};
+use arguments::{Cli, ConvertArgs, EngineTask, RestoreArgs, SnapshotTask, Task, with_two_dashes};
 use convert::{Converted, convert};
 use output::{Form, formatted, print, tell};
 use signals::{end_by_signal, is_signalled, note_signals};
@@ -66,14 +64,7 @@ pub fn run_as(program: &str, args: &[String]) -> ExitCode {
         args = with_two_dashes(&args);
     }
     let shown = if command.is_some() { "quorate utl" } else { program };
-    let rules = with_rules(Cli::command());
-    let (_, args) = quorate_ctl::route(&rules, &args);
-    let words = std::iter::once(shown.to_owned()).chain(args);
-    let parsed = rules
-        .bin_name(shown)
-        .try_get_matches_from(words)
-        .and_then(|matches| Cli::from_arg_matches(&matches));
-    let cli = match parsed {
+    let cli = match quorate_flags::command::parse(self::command().bin_name(shown), &args) {
         Ok(cli) => cli,
         Err(error) => return explain(&error),
     };
@@ -94,6 +85,11 @@ pub fn run_as(program: &str, args: &[String]) -> ExitCode {
             ExitCode::from(code)
         }
     }
+}
+
+/// The commands and their flags.
+pub fn command() -> clap::Command {
+    quorate_flags::command::with_rules(Cli::command())
 }
 
 /// Prints help, or the fault of a command line and the nearest correct word.
@@ -168,7 +164,7 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
                 ("write-out", &["fields", "json", "simple", "table"][..]),
                 ("engine", &engines[..]),
             ];
-            let command = with_rules(Cli::command());
+            let command = self::command();
             let script = quorate_ctl::completion(command, program, &args.shell, &choices);
             print(&String::from_utf8_lossy(&script.expect("the argument has no other values")))?;
         }

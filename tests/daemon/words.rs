@@ -55,9 +55,9 @@ fn what_is_wrong_on_the_command_line_is_told_by_text_and_exit_code() {
         (&["--log-level=loud"], 2, "loud"),
         (&["--engine=none"], 1, "unknown engine \"none\""),
         (
-            &["--enable-distributed-tracing", "--distributed-tracing-address=nowhere"],
+            &["--enable-distributed-tracing", "--distributed-tracing-address=no:where"],
             1,
-            "--distributed-tracing-address: \"nowhere\" is not an address such as localhost:4317",
+            "--distributed-tracing-address: \"no:where\" is not an address such as localhost:4317",
         ),
     ] {
         let (found, stdout, stderr) = out(&run(args));

@@ -15,7 +15,7 @@ use super::words;
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output;
-use crate::parser::{explain, route, with_rules};
+use crate::parser::{explain, with_rules};
 
 #[derive(Args, Debug)]
 pub struct TxnArgs {
@@ -49,7 +49,7 @@ fn request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
             .hint("want get, put or del with its arguments, or an empty line"));
     }
     let command = with_rules(<Line as clap::CommandFactory>::command()).no_binary_name(true);
-    let (_, words) = route(&command, &words);
+    let (_, words) = quorate_flags::command::prepare(&command, &words);
     let line = command.try_get_matches_from(words).and_then(|found| Line::from_arg_matches(&found));
     let line = line.map_err(|error| {
         let why = explain(&error, "txn");

@@ -11,6 +11,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{Stream, methods};
+use quorate_flags::command::{Word, words};
 use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::{Exit, Failure};
@@ -45,6 +46,19 @@ pub enum SnapshotCommand {
 pub struct OfflineArgs {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     args: Vec<OsString>,
+}
+
+/// Moves etcdctl's own flags in front of the [`OfflineArgs`], which would take them to a program that lacks them.
+/// `args` begin with the names of the subcommands in `path`.
+pub fn global_flags_first(path: &[&clap::Command], mut args: Vec<OsString>) -> Vec<OsString> {
+    let names: Vec<&str> = path.iter().map(|command| command.get_name()).collect();
+    if let [_, "snapshot", "restore" | "status"] = names[..] {
+        let is_shared = |flag: &clap::Arg| matches!(flag.get_long(), Some("help" | "write-out"));
+        let mut rest = words(path, &args.split_off(2));
+        rest.sort_by_key(|word| !matches!(word, Word::Flag(flag, _) if !is_shared(flag)));
+        args.extend(rest.into_iter().map(OsString::from));
+    }
+    args
 }
 
 /// Runs the command `name` for files on this machine.

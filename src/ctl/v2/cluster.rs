@@ -97,7 +97,7 @@ pub async fn remove(session: &Session, id: &str) -> Result<(), Ended> {
 }
 
 pub async fn update(session: &Session, id: &str, urls: &str) -> Result<(), Ended> {
-    let body = Urls { peer_urls: urls.split(',').collect() };
+    let body = Urls { peer_urls: quorate_flags::value::list(urls).collect() };
     let request = Request::new(Method::PUT, &format!("/v2/members/{id}")).json(&body);
     let updating = async { session.client.send(&request).await?.accepted() };
     session.manage(updating).await?;

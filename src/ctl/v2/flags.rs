@@ -1,6 +1,6 @@
 //! Flags as the old etcdctl takes them: with one dash or two, before or behind the other arguments.
 
-use crate::values::{duration, truth};
+use quorate_flags::value::{boolean, duration, parse_int};
 
 /// A flag, and its help.
 pub struct Flag {
@@ -29,6 +29,8 @@ pub enum Value {
 pub struct Parsed {
     flags: Vec<(&'static str, String)>,
     pub words: Vec<String>,
+    /// How many of the words stand before `--`, if it is there.
+    pub separator: Option<usize>,
 }
 
 impl Parsed {
@@ -43,12 +45,12 @@ impl Parsed {
     }
 
     pub fn is(&self, name: &str) -> bool {
-        truth(self.text(name)) == Ok(true)
+        boolean(self.text(name)) == Ok(true)
     }
 
     /// A number, or 0. A negative number counts as in Go, where it becomes a large index.
     pub fn number(&self, name: &str) -> i64 {
-        self.text(name).parse().unwrap_or_default()
+        number(self.text(name)).unwrap_or_default()
     }
 }
 
@@ -83,6 +85,7 @@ pub fn parse_anywhere(flags: &[Flag], args: &[String]) -> Result<Parsed, String>
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         if arg == "--" {
+            parsed.separator = Some(parsed.words.len());
             parsed.words.extend(rest.cloned());
             break;
         }
@@ -94,6 +97,11 @@ pub fn parse_anywhere(flags: &[Flag], args: &[String]) -> Result<Parsed, String>
         }
     }
     Ok(parsed)
+}
+
+/// `08` is no octal number, so it can only be decimal.
+fn number(text: &str) -> Option<i64> {
+    parse_int(text).ok().or_else(|| text.parse().ok())
 }
 
 fn is_flag(arg: &str) -> bool {
@@ -124,10 +132,8 @@ fn read(
     };
     let wrong = |what| Err(format!("invalid {what}-{name}: parse error"));
     match flag.value {
-        Value::Bool if truth(&value).is_err() => wrong(format!("boolean value {value:?} for ")),
-        Value::Number if value.parse::<i64>().is_err() => {
-            wrong(format!("value {value:?} for flag "))
-        }
+        Value::Bool if boolean(&value).is_err() => wrong(format!("boolean value {value:?} for ")),
+        Value::Number if number(&value).is_none() => wrong(format!("value {value:?} for flag ")),
         Value::Duration(_) if duration(&value).is_err() => {
             wrong(format!("value {value:?} for flag "))
         }

@@ -6,6 +6,7 @@ use quorate_client::v2::{Client, Error, Keys, Options, Request, Sent};
 use quorate_client::{Credentials, Endpoint, Security};
 use quorate_discovery::dns::Resolver;
 use quorate_discovery::srv::{self, Domain};
+use quorate_flags::address;
 use serde::Deserialize;
 
 use super::ended::{BAD_ARGS, BAD_CONNECTION, Ended, SERVER_ERROR, is_of_connection};
@@ -56,7 +57,8 @@ fn setting(globals: &Parsed, flag: &str, variables: &[&str]) -> String {
 
 pub fn endpoint(text: &str) -> Result<Endpoint, Ended> {
     let text = text.trim();
-    let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
+    let (scheme, address) = address::target(text);
+    let url = format!("{}://{address}", scheme.as_deref().unwrap_or("http"));
     let found = url.parse::<http::Uri>().ok().and_then(|url| Endpoint::of_url(&url).ok());
     found.ok_or_else(|| {
         Ended::with(BAD_ARGS, format_args!("endpoint {text:?}: want http://host:port"))
@@ -87,9 +89,14 @@ async fn endpoints(globals: &Parsed, domain: &str, insecure: bool) -> Result<Vec
         ];
         let given = flags.map(|(flag, variable)| setting(globals, flag, &[variable]));
         let given = given.into_iter().find(|given| !given.is_empty());
-        texts = given.as_deref().unwrap_or(DEFAULT).split(',').map(str::to_owned).collect();
+        texts.push(given.unwrap_or_else(|| DEFAULT.to_owned()));
     }
-    texts.iter().map(|text| endpoint(text)).collect()
+    let warn = |error: Ended| tell(format_args!("ignoring {}", error.said.trim_end()));
+    let endpoints = address::endpoints(&texts, endpoint, warn)?;
+    if endpoints.is_empty() {
+        return Err(Ended::with(BAD_ARGS, "no endpoints: name a server with --endpoints"));
+    }
+    Ok(endpoints)
 }
 
 /// Shows a request as a command that repeats it.

@@ -1,5 +1,7 @@
 //! `watch` and `exec-watch`.
 
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorate_client::v2::{Response, Watcher};
@@ -41,9 +43,35 @@ pub async fn watch(session: &Session, args: &Parsed) -> Result<(), Ended> {
     }
 }
 
+/// The key of `exec-watch` stands first or last. Without `--` behind it, the place of the program decides. If both
+/// places name a program, or neither does, leading slashes do.
+fn key_and_command(args: &Parsed, is_program: fn(&str) -> bool) -> Option<(&String, &[String])> {
+    let words = &args.words;
+    let (first, second, last) = (words.first()?, words.get(1)?, words.last()?);
+    let is_last = match (is_program(first), is_program(second)) {
+        _ if args.separator == Some(1) => false,
+        (true, false) => true,
+        (false, true) => false,
+        (true, true) => last.starts_with('/') || first.starts_with('/'),
+        (false, false) => last.starts_with('/') && !first.starts_with('/'),
+    };
+    if is_last { words.split_last() } else { words.split_first() }
+}
+
+fn is_program(name: &str) -> bool {
+    let is_executable = |path: &Path| {
+        path.metadata().is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+    };
+    if name.contains('/') {
+        return is_executable(Path::new(name));
+    }
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    std::env::split_paths(&path).any(|dir| is_executable(&dir.join(name)))
+}
+
 /// Runs a program for each change, without waiting for it.
 pub async fn exec(session: &Session, args: &Parsed) -> Result<(), Ended> {
-    let [key, program, arguments @ ..] = &args.words[..] else {
+    let Some((key, [program, arguments @ ..])) = key_and_command(args, is_program) else {
         return Err(Ended::error(BAD_ARGS, "key and command to exec required"));
     };
     let mut watch = watcher(session, args, key);

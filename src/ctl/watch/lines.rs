@@ -38,6 +38,7 @@ fn lines() -> mpsc::UnboundedReceiver<Vec<u8>> {
 
 fn parse(words: &[std::ffi::OsString]) -> Result<WatchArgs, Failure> {
     let command = with_rules(Line::command());
+    let (_, words) = quorate_flags::command::prepare(&command, words);
     let parsed =
         command.try_get_matches_from(words).and_then(|found| Line::from_arg_matches(&found));
     parsed.map(|line| line.watch).map_err(|error| explain(&error, "watch").exit(Exit::Arguments))

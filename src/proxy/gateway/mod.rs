@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_client::spawn;
+use quorate_flags::address;
+use quorate_flags::value::{duration, or_default};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
@@ -38,8 +40,8 @@ pub struct Options {
     /// No effect: clients check the certificates of members themselves
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true)]
     pub trusted_ca_file: String,
-    /// How often members that could not be reached are tried again
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = crate::flags::duration)]
+    /// How often members that could not be reached are tried again; 0 stands for 5m
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration)]
     pub retry_delay: Duration,
 }
 
@@ -74,7 +76,7 @@ impl Options {
         let (listener, records) = self.prepare().await?;
         let threads = Threads::start()?;
         let room = Room::new(allow_many_files(), 2, 0);
-        let gateway = Gateway::new(records, self.retry_delay);
+        let gateway = Gateway::new(records, or_default(self.retry_delay, Duration::from_secs(300)));
         ready();
         Ok(gateway.serve(listener, threads, room).await)
     }
@@ -83,7 +85,8 @@ impl Options {
     async fn prepare(&self) -> Result<(TcpListener, Vec<Record>), GatewayError> {
         let mut records = discovery::find(&self.srv).await?;
         if records.is_empty() {
-            records = self.endpoints.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
+            let warn = |error: GatewayError| tracing::warn!(%error, "ignoring an invalid endpoint");
+            records = address::endpoints(&self.endpoints, parse, warn)?;
         }
         if records.is_empty() {
             return Err(GatewayError::NoEndpoint);
@@ -117,7 +120,7 @@ fn is_reached_by(own: &SocketAddr, dialled: &SocketAddr) -> bool {
 
 /// Reads an endpoint. A scheme is of no use here.
 fn parse(text: &str) -> Result<Record, GatewayError> {
-    let bare = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let (_, bare) = address::target(text);
     let bare = bare.split('/').next().unwrap_or_default();
     match split(bare) {
         Some((host, port)) if !host.is_empty() && port != 0 => {
@@ -143,9 +146,7 @@ impl Gateway {
 
     /// Accepts connections for ever.
     async fn serve(self, listener: TcpListener, threads: Threads, room: Room) -> Infallible {
-        if !self.retry_delay.is_zero() {
-            spawn(self.clone().reactivate());
-        }
+        spawn(self.clone().reactivate());
         loop {
             let place = room.place().await;
             let client = sockets::accept(&listener).await;

@@ -27,6 +27,8 @@ use std::sync::atomic::AtomicI64;
 
 use http::{HeaderMap, Request, Response};
 use quorate_client::{Client, Dialer, Endpoint, EndpointError, Route, spawn};
+use quorate_flags::address;
+use quorate_flags::value::or_default;
 
 use self::cache::Cache;
 use self::calls::{Call, Calls};
@@ -90,7 +92,7 @@ impl Options {
         let tls = identity.clone().map(|pair| self.clients.server(pair)).transpose()?;
         let manners = Manners {
             tls: tls.clone(),
-            streams_max: self.max_concurrent_streams,
+            streams_max: or_default(self.max_concurrent_streams, u32::MAX),
             ping_interval: self.grpc_keepalive_interval,
             ping_timeout: self.grpc_keepalive_timeout,
         };
@@ -131,7 +133,9 @@ impl Options {
         });
         let mut endpoints = found.map(|text| text.parse()).collect::<Result<Vec<_>, _>>()?;
         if endpoints.is_empty() {
-            endpoints = self.endpoints.iter().map(|text| text.parse()).collect::<Result<_, _>>()?;
+            let warn =
+                |error: EndpointError| tracing::warn!(%error, "ignoring an invalid endpoint");
+            endpoints = address::endpoints(&self.endpoints, str::parse, warn)?;
         }
         match endpoints.is_empty() {
             true => Err(GrpcProxyError::NoEndpoint),
@@ -206,8 +210,8 @@ impl Options {
                 newest: self.experimental_serializable_ordering.then(AtomicI64::default),
                 leasing,
             },
-            request_max: self.max_send_bytes,
-            reply_max: self.max_recv_bytes,
+            request_max: or_default(self.max_send_bytes, 2 << 20),
+            reply_max: or_default(self.max_recv_bytes, i32::MAX as usize),
             logs_calls: self.experimental_enable_grpc_logging,
         }));
         Ok((proxy, chores))

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::ArgAction::Set;
 use quorate_client::{KeepAlive, Security};
+use quorate_flags::value::{duration, or_default, size_limit};
 use quorate_tls::{
     Allowed, AutoError, Pair, Policy, ServerSettings, Source, TlsError, common_name,
     own_certificate,
@@ -14,7 +14,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 
 use crate::discovery::{Srv, SrvError};
-use crate::flags::{boolean, duration, path};
+use crate::flags::path;
 
 /// Pings to members if the flags say nothing. Without them, a watch at a machine that has vanished stays silent.
 const PINGS: &str = "30s";
@@ -51,11 +51,11 @@ pub struct Options {
     /// Directory for the certificate of --auto-tls
     #[arg(long, value_name = "DIR", default_value = "default.proxy")]
     pub data_dir: PathBuf,
-    /// Longest request to members, in bytes
-    #[arg(long, value_name = "BYTES", default_value_t = 1_572_864)]
+    /// Longest request to members, in bytes; 0 stands for 2 MiB
+    #[arg(long, value_name = "BYTES", value_parser = size_limit, default_value_t = 1_572_864)]
     pub max_send_bytes: usize,
-    /// Longest reply of members, in bytes
-    #[arg(long, value_name = "BYTES", default_value_t = 2_147_483_647)]
+    /// Longest reply of members, in bytes; 0 stands for the default
+    #[arg(long, value_name = "BYTES", value_parser = size_limit, default_value_t = 2_147_483_647)]
     pub max_recv_bytes: usize,
     /// Time between pings to members with open streams; 0: no pings
     #[arg(long, value_name = "TIME", default_value = PINGS, value_parser = duration)]
@@ -64,7 +64,7 @@ pub struct Options {
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     pub dial_keepalive_timeout: Duration,
     /// No effect: connections without streams need no pings
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean, action = Set)]
+    #[arg(long)]
     pub permit_without_stream: bool,
     /// No effect: clients may ping as they like
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
@@ -75,7 +75,7 @@ pub struct Options {
     /// Longest wait for the answer to such a ping; 0: any
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration)]
     pub grpc_keepalive_timeout: Duration,
-    /// Open calls of a client's connection; at most 16384
+    /// Open calls of a client's connection; at most 16384, which 0 stands for
     #[arg(long, value_name = "NUMBER", default_value_t = u32::MAX)]
     pub max_concurrent_streams: u32,
     #[command(flatten)]
@@ -83,20 +83,20 @@ pub struct Options {
     #[command(flatten)]
     pub clients: ClientTls,
     /// Serializable reads never show an older revision than reads before them
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean, action = Set)]
+    #[arg(long)]
     pub experimental_serializable_ordering: bool,
     /// Own the keys that clients read, by keys with this prefix, and answer further reads from memory. All clients that
     /// write have to use such proxies
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub experimental_leasing_prefix: String,
     /// Log each call
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean, action = Set)]
+    #[arg(long)]
     pub experimental_enable_grpc_logging: bool,
     /// No effect yet: the proxy has no profiles
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean, action = Set)]
+    #[arg(long)]
     pub enable_pprof: bool,
     /// Log more
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean, action = Set)]
+    #[arg(long)]
     pub debug: bool,
 }
 
@@ -113,7 +113,7 @@ pub struct MemberTls {
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cacert: PathBuf,
     /// Trust every member. For tests only
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean, action = Set)]
+    #[arg(long)]
     pub insecure_skip_tls_verify: bool,
 }
 
@@ -130,7 +130,7 @@ pub struct ClientTls {
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub trusted_ca_file: PathBuf,
     /// Show a certificate that the proxy makes itself
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true", value_parser = boolean, action = Set)]
+    #[arg(long)]
     pub auto_tls: bool,
     /// Certificates of clients that are revoked
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
@@ -190,8 +190,9 @@ impl Options {
     }
 
     pub(super) fn pings(&self) -> Option<KeepAlive> {
-        let (every, timeout) = (self.dial_keepalive_time, self.dial_keepalive_timeout);
-        (!every.is_zero() && !timeout.is_zero()).then_some(KeepAlive { every, timeout })
+        let every = self.dial_keepalive_time;
+        let timeout = or_default(self.dial_keepalive_timeout, Duration::from_secs(20));
+        (!every.is_zero()).then_some(KeepAlive { every, timeout })
     }
 }
 

@@ -30,7 +30,7 @@ const QUIET: Duration = Duration::from_secs(60);
 /// The collector, and the names of this member in its spans.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// `host:port` of the collector.
+    /// The collector, in any form of an [`Endpoint`].
     pub address: String,
     pub service_name: String,
     /// Left out if it is empty.
@@ -97,13 +97,9 @@ impl Exporter {
     /// The address is not one.
     pub fn start(options: &Options) -> Result<Queue, ExportError> {
         let Options { address, service_name, instance_id, .. } = options;
-        let invalid = || ExportError { address: address.clone() };
-        let uri: http::Uri = format!("http://{address}").parse().map_err(|_| invalid())?;
-        let has_port = uri.port_u16().is_some_and(|port| port > 0);
-        if !has_port || uri.path() != "/" || uri.host().is_none_or(str::is_empty) {
-            return Err(invalid());
-        }
-        let endpoint: Endpoint = format!("http://{address}").parse().map_err(|_| invalid())?;
+        // Without a port, gRPC dials 443.
+        let endpoint = address.parse().or_else(|_| format!("{address}:443").parse());
+        let endpoint: Endpoint = endpoint.map_err(|_| ExportError { address: address.clone() })?;
         let options = quorate_client::Options { dial_timeout: PATIENCE, ..Default::default() };
         let dialer = Dialer::new(options).expect("no file is read without TLS");
         let mut attributes = vec![KeyValue::text("service.name", service_name.clone())];

@@ -106,8 +106,7 @@ pub fn run(args: &LogsArgs, json: bool) -> Result<(), UtlError> {
         return raw::run(&wal, args.start_index.unwrap_or(0));
     }
     let messages = Messages::new();
-    let mut filters: Vec<&str> =
-        args.entry_type.split(',').filter(|name| !name.is_empty()).collect();
+    let mut filters: Vec<&str> = quorate_flags::value::list(&args.entry_type).collect();
     if let Some(unknown) = filters.iter().find(|name| !is_filter(name, &messages)) {
         tell(format_args!(
             "warning: {unknown} is no kind of entry, and is left out: want Normal, ConfigChange, Request, \
