@@ -12,9 +12,9 @@ use quorate::config::{
     MetricsDetail, Notice, Origins, ProxyMode, Retention, Rotation, Surroundings, Telling, url,
 };
 
-type Answer = (Result<Asked, ConfigError>, Vec<Notice>);
+pub type Answer = (Result<Asked, ConfigError>, Vec<Notice>);
 
-fn load(args: &[&str], env: &[(&str, &str)]) -> Answer {
+pub fn load(args: &[&str], env: &[(&str, &str)]) -> Answer {
     let args: Vec<String> = args.iter().map(ToString::to_string).collect();
     let env: BTreeMap<String, String> =
         env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
@@ -25,7 +25,7 @@ fn load(args: &[&str], env: &[(&str, &str)]) -> Answer {
 }
 
 #[track_caller]
-fn served((asked, notices): Answer) -> (Config, Vec<Notice>) {
+pub fn served((asked, notices): Answer) -> (Config, Vec<Notice>) {
     match asked {
         Ok(Asked::Serve(config)) => (*config, notices),
         other => panic!("not a member to be served: {other:?}"),
@@ -33,7 +33,7 @@ fn served((asked, notices): Answer) -> (Config, Vec<Notice>) {
 }
 
 #[track_caller]
-fn flags(args: &[&str]) -> Config {
+pub fn flags(args: &[&str]) -> Config {
     served(load(args, &[])).0
 }
 
@@ -66,7 +66,7 @@ impl Written {
     }
 }
 
-fn file(text: &str) -> Answer {
+pub fn file(text: &str) -> Answer {
     Written::new(text).load()
 }
 
@@ -106,17 +106,8 @@ fn flags_have_the_syntax_of_go() {
         (&["--nope"][..], "flag provided but not defined: -nope"),
         (&["--nope=1"], "flag provided but not defined: -nope"),
         (
-            &["--log-output=x"],
-            "flag provided but not defined: -log-output; it is --log-outputs now",
-        ),
-        (
-            &["--experimental-corrupt-check-time=1s"],
-            "flag provided but not defined: -experimental-corrupt-check-time; it is --corrupt-check-time now",
-        ),
-        (
-            &["--experimental-initial-corrupt-check=true"],
-            "flag provided but not defined: -experimental-initial-corrupt-check; it is \
-             --feature-gates=InitialCorruptCheck=true now",
+            &["--debug=x"],
+            r#"invalid boolean value "x" for -debug: parse error: want true or false"#,
         ),
         (&["--name"], "flag needs an argument: -name"),
         (&["---name=a"], "bad flag syntax: ---name=a"),
@@ -150,8 +141,8 @@ fn flags_have_the_syntax_of_go() {
             r#"invalid value "old" for flag -initial-cluster-state: invalid value: want new or existing"#,
         ),
         (
-            &["--v2-deprecation=not-yet"],
-            r#"invalid value "not-yet" for flag -v2-deprecation: invalid value "not-yet""#,
+            &["--v2-deprecation=never"],
+            r#"invalid value "never" for flag -v2-deprecation: invalid value "never""#,
         ),
         (
             &["--listen-client-urls=localhost"],
@@ -225,7 +216,6 @@ fn variables_stand_behind_flags() {
             ("ETCD_WAL_DIR", ""),
             ("ETCD_PRE_VOTE", "f"),
             ("ETCD_NOPE", "1"),
-            ("ETCD_EXPERIMENTAL_INITIAL_CORRUPT_CHECK", "true"),
             ("QUORATE_ENGINE", "memory"),
             ("QUORATE_SERVICE_HOST", "10.0.0.1"),
             ("ETCDCTL_API", "3"),
@@ -248,14 +238,7 @@ fn variables_stand_behind_flags() {
             _ => None,
         })
         .collect();
-    assert_eq!(
-        unknown,
-        [
-            "unrecognized environment variable; it is --feature-gates=InitialCorruptCheck=true now",
-            "unrecognized environment variable",
-            "unrecognized environment variable"
-        ]
-    );
+    assert_eq!(unknown, ["unrecognized environment variable", "unrecognized environment variable"]);
     let empty = Notice::VariableEmpty { name: "ETCD_WAL_DIR".to_owned() };
     assert_eq!(empty.to_string(), "environment variable is empty and counts as not set");
     assert!(notices.contains(&empty));
@@ -377,7 +360,6 @@ fn a_flag_in_the_place_of_a_key_is_told_its_key() {
     let text = "
 cert-file: /c
 peer-transport-security: {peer-trusted-ca-file: /p, name: m}
-experimental-initial-corrupt-check: true
 client-crl-file: /r
 nope: 1
 ";
@@ -390,7 +372,6 @@ nope: 1
     let unknown = "unknown key in the configuration file is without effect";
     let ends = [
         "",
-        "; it is --feature-gates=InitialCorruptCheck=true now",
         "; the key is client-transport-security.cert-file",
         "; the key is name",
         "; the key is peer-transport-security.trusted-ca-file",
@@ -532,12 +513,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
 fn rules_are_told_in_the_words_of_etcd() {
     let file = "/tmp/never-opened.log";
     for (args, text) in [
-        (
-            &["--discovery-fallback=proxy", "--logger=x"][..],
-            r#"v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy""#,
-        ),
-        (&["--logger=capnslog"], "--logger=capnslog is removed in v3.5"),
-        (&["--logger=x", "--log-outputs=default,stdout"], r#"unknown logger option "x""#),
+        (&["--logger=x", "--log-outputs=default,stdout"][..], r#"unknown logger option "x""#),
         (
             &["--log-outputs=default,stdout"],
             r#"multi logoutput for "default" is not supported yet"#,
@@ -586,8 +562,8 @@ fn rules_are_told_in_the_words_of_etcd() {
         ),
         (&["--discovery-token=t"], "both --discovery-token and --discovery-endpoints must be set"),
         (
-            &["--discovery-token=t", "--discovery-endpoints=a, "],
-            "--discovery-endpoints must not contain empty endpoints",
+            &["--discovery-token=t", "--discovery-endpoints=, "],
+            "both --discovery-token and --discovery-endpoints must be set",
         ),
         (
             &["--heartbeat-interval=0", "--election-timeout=0"],

@@ -54,12 +54,14 @@ pub enum ConfigError {
     // Rules, in the order in which they are looked at.
     #[error("--{flag} must not be negative (set to {value})")]
     Negative { flag: String, value: GoDuration },
+    /// No longer returned. The variant stays for programs that name it.
     #[error("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"")]
     FallbackProxy,
     #[error("invalid value {0:?} for discovery-fallback: want exit or proxy")]
     Fallback(String),
     #[error("unknown proxy mode {0:?} (must be one of: off, readonly, on)")]
     ProxyMode(String),
+    /// No longer returned. The variant stays for programs that name it.
     #[error("--logger=capnslog is removed in v3.5")]
     Capnslog,
     #[error("unknown logger option {0:?}")]

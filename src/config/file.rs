@@ -13,6 +13,7 @@ use super::error::ConfigError;
 use super::flags::{FILE_ONLY, FLAGS, Flag, Group};
 use super::load::{Sources, negative_duration};
 use super::notice::Notice;
+use super::renamed::{self, Form};
 use super::slot::{Refusal, Slot};
 use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, yaml};
 
@@ -58,7 +59,10 @@ pub(super) fn parse(
                     known: own_keys().collect::<Vec<_>>().join(", "),
                 });
             }
-            sources.notices.push(Notice::KeyUnknown { key });
+            match renamed::find(&key.to_ascii_lowercase()) {
+                Some(old) => sources.renamed.record_old(old, Form::Key, value.clone()),
+                None => sources.notices.push(Notice::KeyUnknown { key }),
+            }
             continue;
         };
         if !seen.insert(setting.key) {
@@ -82,6 +86,7 @@ pub(super) fn parse(
         })?;
         if let Some(flag) = setting.flag {
             sources.set.insert(flag);
+            sources.renamed.record_new(flag, value);
         }
     }
     settle(config);

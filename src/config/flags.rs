@@ -4,6 +4,7 @@
 //! ARCHITECTURE.md lists the files to change for a new flag.
 
 use super::Config;
+use super::renamed::{self, Form};
 use super::slot::Slot;
 use super::types::words;
 
@@ -108,6 +109,7 @@ pub const IGNORED: &[&str] = &[
     "force",
     "max-result-buffer",
     "max-retry-attempts",
+    "next-cluster-version-compatible",
     "peer-heartbeat-interval",
     "peer-election-timeout",
     "retry-interval",
@@ -133,28 +135,11 @@ pub const DROPS_V2: &str = "--v2-deprecation is deprecated and scheduled for rem
                             ignoring user input, with one exception: if the snapshot file with the keys of the v2 API is \
                             lost, this member starts without these keys. Remove the flag after this start.";
 
-/// Flags of older releases, and their replacements. Flags that only lost `experimental-` are not listed.
-const REPLACED: &[(&str, &str)] = &[
-    ("debug", "--log-level=debug"),
-    ("log-output", "--log-outputs"),
-    ("log-package-levels", "--log-level"),
-    ("experimental-snapshot-catch-up-entries", "--snapshot-catchup-entries"),
-    ("experimental-enable-lease-checkpoint", "--feature-gates=LeaseCheckpoint=true"),
-    ("experimental-enable-lease-checkpoint-persist", "--feature-gates=LeaseCheckpointPersist=true"),
-    ("experimental-initial-corrupt-check", "--feature-gates=InitialCorruptCheck=true"),
-    ("experimental-compact-hash-check-enabled", "--feature-gates=CompactHashCheck=true"),
-    ("experimental-stop-grpc-service-on-defrag", "--feature-gates=StopGRPCServiceOnDefrag=true"),
-    (
-        "experimental-txn-mode-write-with-shared-buffer",
-        "--feature-gates=TxnModeWriteWithSharedBuffer=true",
-    ),
-];
-
 /// The replacement for the flag `name` of an older release, as it is written on the command line. `None` if no release
 /// had the flag, or if it has no replacement.
 pub fn successor(name: &str) -> Option<String> {
-    if let Some((_, now)) = REPLACED.iter().find(|(old, _)| *old == name) {
-        return Some((*now).to_owned());
+    if let Some(old) = renamed::find(name) {
+        return Some(old.replacement(Form::Flag, true));
     }
     find(name.strip_prefix("experimental-")?).map(|flag| format!("--{}", flag.name))
 }
@@ -194,7 +179,7 @@ pub const FILE_ONLY: &[FileOnly] = &[
 const CLUSTER_STATES: &[&str] = &["new", "existing"];
 const FALLBACKS: &[&str] = &["exit", "proxy"];
 const PROXY_MODES: &[&str] = &["off", "readonly", "on"];
-const V2_STAGES: &[&str] = &["write-only", "write-only-skip-check", DROP_V2, "gone"];
+const V2_STAGES: &[&str] = &["not-yet", "write-only", "write-only-skip-check", DROP_V2, "gone"];
 
 /// The value of `--v2-deprecation` that gives up keys of the v2 API whose file is lost. Other values have no effect.
 pub const DROP_V2: &str = "write-only-drop-data";
@@ -234,7 +219,7 @@ pub const FLAGS: &[Flag] = &[
     flag("memory-mlock", Group::Member, Key::Same, |c| Slot::Bool(&mut c.storage.memory_mlock), "Lock the memory of the process, so that it is never swapped out."),
     flag("max-txn-ops", Group::Member, Key::Same, |c| Slot::Uint(&mut c.limits.max_txn_ops), "Most operations in a transaction."),
     flag("max-request-bytes", Group::Member, Key::Same, |c| Slot::Uint(&mut c.limits.max_request_bytes), "Largest request that raft takes, in bytes."),
-    flag("max-concurrent-streams", Group::Member, Key::Same, |c| Slot::Uint32(&mut c.listen.max_concurrent_streams), "Most HTTP/2 streams in a client's connection; the default, which is no limit in etcd, stands for 16384."),
+    flag("max-concurrent-streams", Group::Member, Key::Same, |c| Slot::Uint32(&mut c.listen.max_concurrent_streams), "Most HTTP/2 streams in a client's connection; 0 and the default, which are no limit in etcd, stand for 16384."),
     flag("grpc-keepalive-min-time", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_min_time), "A client that pings more often than this is disconnected."),
     flag("grpc-keepalive-interval", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_interval), "Idle time after which a client is pinged; 0 never pings."),
     flag("grpc-keepalive-timeout", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_timeout), "Wait for the answer to a ping before the connection is closed; 0 never closes it."),
@@ -289,7 +274,7 @@ pub const FLAGS: &[Flag] = &[
     flag("auto-tls", Group::Security, Key::At("client-transport-security.auto-tls"), |c| Slot::Bool(&mut c.client_tls.auto), "Serve clients with a certificate made at the start."),
     flag("tls-min-version", Group::Security, Key::Same, |c| Slot::Text(&mut c.tls.min_version), "Oldest TLS version spoken: TLS1.2 or TLS1.3."),
     flag("tls-max-version", Group::Security, Key::Same, |c| Slot::Text(&mut c.tls.max_version), "Newest TLS version spoken; empty: the newest known."),
-    flag("cipher-suites", Group::Security, Key::Same, |c| Slot::List(&mut c.tls.cipher_suites), "TLS 1.2 cipher suites offered; empty: a safe choice."),
+    flag("cipher-suites", Group::Security, Key::Same, |c| Slot::List(&mut c.tls.cipher_suites), "TLS 1.2 cipher suites offered, except weak ones; empty: a safe choice."),
     flag("cors", Group::Security, Key::Same, |c| Slot::Origins(&mut c.listen.cors), "Origins whose pages may call from a browser, or *."),
     flag("host-whitelist", Group::Security, Key::Same, |c| Slot::Set(&mut c.listen.host_whitelist), "Host names under which plain HTTP is served, or *. Names guard against DNS rebinding."),
     flag("self-signed-cert-validity", Group::Security, Key::Same, |c| Slot::Uint(&mut c.tls.self_signed_validity_years), "Years for which certificates made at the start are valid."),
@@ -318,7 +303,7 @@ pub const FLAGS: &[Flag] = &[
     flag("warning-apply-duration", Group::Observe, Key::Same, |c| Slot::Duration(&mut c.observe.warning_apply_duration), "An apply or read slower than this is logged."),
     flag("warning-unary-request-duration", Group::Observe, Key::Same, |c| Slot::Duration(&mut c.observe.warning_unary_request_duration), "A request slower than this is logged; 0 stands for the default."),
     flag("enable-distributed-tracing", Group::Observe, Key::Same, |c| Slot::Bool(&mut c.tracing.enabled), "Send spans to OpenTelemetry."),
-    flag("distributed-tracing-address", Group::Observe, Key::Same, |c| Slot::Text(&mut c.tracing.address), "Address of the collector."),
+    flag("distributed-tracing-address", Group::Observe, Key::Same, |c| Slot::Text(&mut c.tracing.address), "Address of the collector, as host:port or unix:///path."),
     flag("distributed-tracing-service-name", Group::Observe, Key::Same, |c| Slot::Text(&mut c.tracing.service_name), "Name of the service in spans; equal for all members."),
     flag("distributed-tracing-instance-id", Group::Observe, Key::Same, |c| Slot::Text(&mut c.tracing.instance_id), "Name of this member in spans; different for each."),
     flag("distributed-tracing-sampling-rate", Group::Observe, Key::Same, |c| Slot::Int(&mut c.tracing.sampling_rate), "Calls in a million that begin a trace."),
@@ -399,7 +384,8 @@ mod tests {
 
     #[test]
     fn flags_of_older_releases_have_successors() {
-        for (old, now) in REPLACED {
+        for old in renamed::all().map(|old| old.name) {
+            let now = successor(old).unwrap();
             assert!(find(old).is_none(), "{old} is a flag");
             let name = now.trim_start_matches('-').split(['=', ' ']).next().unwrap();
             assert!(find(name).is_some(), "{now} is none");

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::slot::parse_bool;
+use quorate_flags::value::{list, parse_bool};
 
 macro_rules! gates {
     ($($(#[$doc:meta])* $name:ident = $stage:ident, $default:literal;)+) => {
@@ -131,7 +131,7 @@ impl FeatureGates {
     /// A text that says in etcd's words what is wrong. No gate is set then.
     pub fn set_text(&mut self, text: &str) -> Result<(), String> {
         let mut named = Vec::new();
-        for item in text.split(',').filter(|item| !item.is_empty()) {
+        for item in list(text) {
             let (name, value) = match item.split_once('=') {
                 Some((name, value)) => (name.trim(), value.trim()),
                 None => return Err(format!("missing bool value for {}", item.trim())),

@@ -12,7 +12,6 @@
 //! take every field as it is. Only the engine and its options may still depend on the data directory, which is not read
 //! here.
 
-pub mod duration;
 pub mod error;
 pub mod file;
 pub mod flags;
@@ -21,6 +20,7 @@ pub mod help;
 pub mod load;
 pub mod notice;
 pub mod number;
+mod renamed;
 pub mod slot;
 pub mod support;
 pub mod types;
@@ -41,6 +41,7 @@ pub use error::{ConfigError, Telling};
 pub use gates::{FeatureGates, Gate};
 pub use load::{Asked, Surroundings, load};
 pub use notice::Notice;
+pub use quorate_flags::duration;
 pub use types::{
     AuthToken, ClusterState, CompactionMode, JwtOptions, LogFormat, LogLevel, LogOutput,
     MetricsDetail, Origins, ProxyMode, Retention, Rotation,

@@ -7,6 +7,7 @@ use super::duration::GoDuration;
 use super::error::ConfigError;
 use super::flags::{self, DROP_V2, DROPS_V2, FLAGS, Flag};
 use super::notice::Notice;
+use super::renamed::{self, Form, Old, Renamed};
 use super::slot::{OUT_OF_RANGE, Refusal, Slot};
 use super::{Config, file, validate};
 
@@ -27,11 +28,11 @@ pub enum Asked {
 }
 
 /// The settings that do not have their default, and the way in which they were set.
+#[derive(Default)]
 pub(super) struct Sources {
-    /// Whether a file was read: then no flag or variable counts.
-    pub file: bool,
     /// Names of flags that were set by flag, variable or key.
     pub set: BTreeSet<&'static str>,
+    pub renamed: Renamed,
     pub notices: Vec<Notice>,
 }
 
@@ -45,7 +46,7 @@ pub fn load(
     surroundings: &Surroundings<'_>,
     notices: &mut Vec<Notice>,
 ) -> Result<Asked, ConfigError> {
-    let mut sources = Sources { file: false, set: BTreeSet::new(), notices: Vec::new() };
+    let mut sources = Sources::default();
     let asked = load_with(args, surroundings, &mut sources);
     *notices = sources.notices;
     asked
@@ -57,7 +58,7 @@ fn load_with(
     sources: &mut Sources,
 ) -> Result<Asked, ConfigError> {
     let mut config = Config::default();
-    if parse_args(args, &mut config, &mut sources.set)? == Parsed::Help {
+    if parse_args(args, &mut config, sources)? == Parsed::Help {
         return Ok(Asked::Help);
     }
     if config.given.version {
@@ -73,11 +74,11 @@ fn load_with(
         adjust_command_line(&mut config, &sources.set);
     } else {
         config = Config::default();
-        sources.set.clear();
-        sources.file = true;
+        *sources = Sources::default();
         file::read(Path::new(&path), &mut config, sources)?;
         sources.notices.push(Notice::FileUsed { path: path.into() });
     }
+    sources.renamed.apply(&mut config, &mut sources.notices);
     for &(flag, text) in flags::DEPRECATED {
         if sources.set.contains(flag) {
             let drops_v2 = flag == "v2-deprecation" && config.given.v2_deprecation == DROP_V2;
@@ -103,10 +104,12 @@ enum Parsed {
 fn parse_args(
     args: &[String],
     config: &mut Config,
-    set: &mut BTreeSet<&'static str>,
+    sources: &mut Sources,
 ) -> Result<Parsed, ConfigError> {
     let mut args = args.iter();
     let mut negative = None;
+    // The value of an old flag is only checked here.
+    let (mut scratch, mut switch) = (Config::default(), false);
     while let Some(arg) = args.next() {
         if arg == "--" {
             break;
@@ -122,35 +125,44 @@ fn parse_args(
             Some((name, value)) => (name, Some(value)),
             None => (body, None),
         };
-        let Some(flag) = flags::find(name) else {
+        let old = renamed::find(name);
+        let Some(flag) = old.map(Old::flag).or_else(|| flags::find(name)) else {
             match name {
                 "h" | "help" => return Ok(Parsed::Help),
                 _ if flags::IGNORED.contains(&name) => continue,
                 _ => return Err(ConfigError::UnknownFlag(name.to_owned())),
             }
         };
-        let mut slot = (flag.slot)(config);
+        let (name, mut slot) = match old {
+            Some(old) => (old.name, old.slot(&mut scratch, &mut switch)),
+            None => (flag.name, (flag.slot)(config)),
+        };
         let is_bool = slot.is_bool();
         let value = match value {
             Some(value) => value,
             None if is_bool => "true",
-            None => args.next().ok_or(ConfigError::NoValue(flag.name))?,
+            None => args.next().ok_or(ConfigError::NoValue(name))?,
         };
         match slot.set_text(value) {
             Ok(()) => {}
             Err(Refusal::Form(what)) => {
                 let (value, what) = (value.to_owned(), explain(flag, &slot, what));
                 return Err(match is_bool {
-                    true => ConfigError::FlagBool { flag: flag.name, value, what },
-                    false => ConfigError::FlagValue { flag: flag.name, value, what },
+                    true => ConfigError::FlagBool { flag: name, value, what },
+                    false => ConfigError::FlagValue { flag: name, value, what },
                 });
             }
             // The value breaks a rule, not the syntax. Errors of syntax are reported first.
             Err(Refusal::Negative(value)) => {
-                negative.get_or_insert(negative_duration(flag.name, value));
+                negative.get_or_insert(negative_duration(name, value));
             }
         }
-        set.insert(flag.name);
+        if let Some(old) = old {
+            sources.renamed.record_old(old, Form::Flag, value.into());
+        } else {
+            sources.set.insert(name);
+            sources.renamed.record_new(name, &value.into());
+        }
     }
     if let Some(rest) = args.next() {
         return Err(ConfigError::Positional(rest.clone()));
@@ -212,6 +224,7 @@ fn parse_env(
             Ok(()) => {
                 let value = if flag.is_secret() { "(hidden)" } else { value };
                 sources.set.insert(flag.name);
+                sources.renamed.record_new(flag.name, &value.into());
                 sources
                     .notices
                     .push(Notice::VariableUsed { name: variable.clone(), value: value.to_owned() });
@@ -226,6 +239,15 @@ fn parse_env(
                 });
             }
             Err(Refusal::Negative(value)) => wrong = Some(negative_duration(flag.name, value)),
+        }
+        used.insert(variable);
+    }
+    for old in renamed::all() {
+        let variable = old.written(Form::Variable);
+        match env.get(&variable).map(String::as_str) {
+            None => continue,
+            Some("") => sources.notices.push(Notice::VariableEmpty { name: variable.clone() }),
+            Some(value) => sources.renamed.record_old(old, Form::Variable, value.into()),
         }
         used.insert(variable);
     }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use quorate_flags::value::{OUT_OF_RANGE, parse_bool};
+use quorate_flags::value::{list, parse_int, parse_uint};
 use serde_json::Value;
 
 use super::duration::{self, GoDuration};
@@ -38,9 +40,6 @@ pub enum Slot<'a> {
     /// `name=value` with commas; in a file also a map.
     Options(&'a mut BTreeMap<String, String>),
 }
-
-/// Go's words for a number that has the right form and is too large.
-pub const OUT_OF_RANGE: &str = "value out of range";
 
 /// Why a value was refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -154,9 +153,10 @@ impl Slot<'_> {
                     }
                 };
             }
+            // Sets and lists name who is admitted. An empty entry stays, or an unset variable would admit everybody.
             Slot::Set(values) => **values = text.split(',').map(str::to_owned).collect(),
             Slot::UniqueList(values) => {
-                let unique: BTreeSet<String> = text.split(',').map(str::to_owned).collect();
+                let unique: BTreeSet<String> = list(text).map(str::to_owned).collect();
                 **values = unique.into_iter().collect();
             }
             Slot::List(values) => **values = text.split(',').map(str::to_owned).collect(),
@@ -177,7 +177,8 @@ impl Slot<'_> {
         }
         match self {
             Slot::Bool(slot) => {
-                **slot = value.as_bool().ok_or_else(|| wanted("true or false", value))?;
+                **slot =
+                    super::yaml::boolean(value).ok_or_else(|| wanted("true or false", value))?;
             }
             Slot::Uint(slot) => {
                 **slot = whole(value)
@@ -275,63 +276,13 @@ fn whole(value: &Value) -> Option<i128> {
     (float.fract() == 0.0 && float.abs() < 9_007_199_254_740_992.0).then_some(float as i128)
 }
 
-/// Go's words for true and false.
-pub fn parse_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
-}
-
-/// A whole number with Go's prefixes (`0x`, `0o`, `0b`, a leading 0 for octal) and underscores.
-fn parse_uint(text: &str) -> Result<u64, String> {
-    let (digits, radix) = match text.as_bytes() {
-        [b'0', b'x' | b'X', ..] => (&text[2..], 16),
-        [b'0', b'o' | b'O', ..] => (&text[2..], 8),
-        [b'0', b'b' | b'B', ..] => (&text[2..], 2),
-        [b'0', _, ..] => (&text[1..], 8),
-        _ => (text, 10),
-    };
-    let prefixed = digits.len() != text.len();
-    let mut plain = String::with_capacity(digits.len());
-    let mut after_digit = prefixed;
-    for c in digits.chars() {
-        match c {
-            // Underscores stand between digits or behind a prefix.
-            '_' if after_digit => after_digit = false,
-            _ if c.is_digit(radix) => {
-                plain.push(c);
-                after_digit = true;
-            }
-            _ => return Err("parse error".to_owned()),
-        }
-    }
-    if plain.is_empty() || !after_digit {
-        return Err("parse error".to_owned());
-    }
-    u64::from_str_radix(&plain, radix).map_err(|_| OUT_OF_RANGE.to_owned())
-}
-
-fn parse_int(text: &str) -> Result<i64, String> {
-    let out_of_range = || OUT_OF_RANGE.to_owned();
-    match text.as_bytes().first() {
-        Some(b'-') => {
-            let number = parse_uint(&text[1..])?;
-            0_i64.checked_sub_unsigned(number).ok_or_else(out_of_range)
-        }
-        Some(b'+') => i64::try_from(parse_uint(&text[1..])?).map_err(|_| out_of_range()),
-        _ => i64::try_from(parse_uint(text)?).map_err(|_| out_of_range()),
-    }
-}
-
 /// Reads `name=value,...`.
 ///
 /// # Errors
 /// A text that says what is wrong.
 pub fn parse_options(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut options = BTreeMap::new();
-    for item in text.split(',').filter(|item| !item.is_empty()) {
+    for item in list(text) {
         let (name, value) = item
             .split_once('=')
             .ok_or_else(|| format!("option {item:?} has not the form name=value"))?;
@@ -345,35 +296,6 @@ pub fn parse_options(text: &str) -> Result<BTreeMap<String, String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn numbers_have_the_forms_of_go() {
-        for (text, number) in [
-            ("0", Ok(0)),
-            ("10", Ok(10)),
-            ("0x10", Ok(16)),
-            ("0b11", Ok(3)),
-            ("0o17", Ok(15)),
-            ("017", Ok(15)),
-            ("0x_ff", Ok(255)),
-            ("18446744073709551615", Ok(u64::MAX)),
-            ("18446744073709551616", Err("value out of range")),
-            ("1_000", Ok(1000)),
-            ("_1", Err("parse error")),
-            ("1__0", Err("parse error")),
-            ("", Err("parse error")),
-            ("0x", Err("parse error")),
-            ("0x1_", Err("parse error")),
-            ("-1", Err("parse error")),
-            ("1.5", Err("parse error")),
-            ("08", Err("parse error")),
-        ] {
-            assert_eq!(parse_uint(text), number.map_err(str::to_owned), "{text}");
-        }
-        assert_eq!(parse_int("-9223372036854775808"), Ok(i64::MIN));
-        assert_eq!(parse_int("-9223372036854775809"), Err(OUT_OF_RANGE.to_owned()));
-        assert_eq!(parse_int("+5"), Ok(5));
-    }
 
     #[test]
     fn a_file_may_write_values_loosely() {

@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use quorate_flags::value::list;
+
 use super::types::words;
 
 words! {
@@ -133,9 +135,12 @@ impl Url {
     /// Reads URLs with commas between them. The result is sorted and has no duplicates.
     ///
     /// # Errors
-    /// The error of the first bad URL.
+    /// The error of the first bad URL, or of a list without URLs.
     pub fn parse_list(text: &str) -> Result<Vec<Self>, UrlError> {
-        let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<_>, _>>()?;
+        let mut urls = list(text).map(Url::parse).collect::<Result<Vec<_>, _>>()?;
+        if urls.is_empty() {
+            return Err(UrlError::Scheme(text.trim().to_owned()));
+        }
         urls.sort();
         urls.dedup();
         Ok(urls)

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use engine_api::Options;
 use quorate_client::Endpoint;
+use quorate_flags::value::{list, or_default};
 
 use super::duration::GoDuration;
 use super::error::{ConfigError, Unlisted};
@@ -31,7 +32,7 @@ const RECOMMENDED_QUOTA_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 /// Checks the rules, and turns texts into the typed settings.
 pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(), ConfigError> {
     fallback(config, sources)?;
-    logging(config)?;
+    logging(config, &mut sources.notices)?;
     let notices = &mut sources.notices;
 
     bindable(&config.listen.peer_urls)?;
@@ -90,6 +91,8 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     if config.member.name == DEFAULT_NAME {
         notices.push(Notice::DefaultName { name: config.member.name.clone() });
     }
+    config.tls.cipher_suites =
+        list(&config.tls.cipher_suites.join(",")).map(str::to_owned).collect();
     tls(config)?;
     let retention = match &*config.given.compaction_retention {
         "" => "0",
@@ -100,10 +103,14 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
 }
 
 /// The log is checked first, because all later messages go through it.
-fn logging(config: &mut Config) -> Result<(), ConfigError> {
+fn logging(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     match &*config.given.logger {
         "zap" => {}
-        "capnslog" => return Err(ConfigError::Capnslog),
+        // The default of etcd 3.4.
+        "capnslog" => notices.push(Notice::Deprecated {
+            flag: "logger",
+            text: "the logger capnslog is deprecated; using zap",
+        }),
         other => return Err(ConfigError::Logger(other.to_owned())),
     }
     if config.given.log_outputs.is_empty() {
@@ -182,11 +189,10 @@ fn hostless(urls: &[Url]) -> Option<String> {
         .map(Url::to_string)
 }
 
-/// Only --discovery has a proxy to fall back to. A file's word is ignored without it, as etcd's sample has the word.
+/// Only --discovery has a proxy to fall back to. Without it the word is ignored: it was the default of etcd 3.4.
 fn fallback(config: &mut Config, sources: &Sources) -> Result<(), ConfigError> {
     let has_url = !config.discovery.url.is_empty();
     let is_proxy = match &*config.given.discovery_fallback {
-        "proxy" if !has_url && !sources.file => return Err(ConfigError::FallbackProxy),
         "proxy" => true,
         "exit" | "" => !sources.set.contains("discovery-fallback"),
         other => return Err(ConfigError::Fallback(other.to_owned())),
@@ -212,7 +218,7 @@ fn discovery(config: &Config) -> Result<(), ConfigError> {
     if discovery.token.is_empty() != discovery.endpoints.is_empty() {
         return Err(ConfigError::DiscoveryPair);
     }
-    if discovery.endpoints.iter().any(|endpoint| endpoint.trim().is_empty()) {
+    if discovery.endpoints.iter().any(|endpoint| list(endpoint).next().is_none()) {
         return Err(ConfigError::DiscoveryEmpty);
     }
     Ok(())
@@ -370,16 +376,8 @@ pub fn parse_initial(text: &str) -> Result<BTreeMap<String, Vec<Url>>, UrlError>
 
 fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     let default = Config::default();
-    let or = |value: &mut u64, default: u64| {
-        if *value == 0 {
-            *value = default;
-        }
-    };
-    let or_time = |value: &mut Duration, default: Duration| {
-        if value.is_zero() {
-            *value = default;
-        }
-    };
+    let or = |value: &mut u64, default| *value = or_default(*value, default);
+    let or_time = |value: &mut Duration, default| *value = or_default(*value, default);
     or(&mut config.raft.snapshot_count, default.raft.snapshot_count);
     or(&mut config.raft.snapshot_catchup_entries, default.raft.snapshot_catchup_entries);
     or(&mut config.auth.token_ttl_s, default.auth.token_ttl_s);
@@ -390,6 +388,9 @@ fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(
         &mut config.observe.warning_unary_request_duration,
         default.observe.warning_unary_request_duration,
     );
+    config.listen.max_concurrent_streams =
+        or_default(config.listen.max_concurrent_streams, default.listen.max_concurrent_streams);
+    config.tracing.address = or_default(config.tracing.address.clone(), default.tracing.address);
     if config.storage.freelist_type != "array" {
         config.storage.freelist_type = default.storage.freelist_type;
     }

@@ -1,10 +1,15 @@
 //! The text of a YAML file as JSON values, read as etcd reads it: plain scalars have their meaning in YAML 1.1, where
 //! `yes` is true and `010` is eight.
+//!
+//! granit-parser reads the syntax. Its serde layer, serde-saphyr, is not used, because it types scalars otherwise than
+//! etcd: `!unsafe 010` would be a number.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, Tag};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use granit_parser::{ErrorKind, Event, Parser, ScanError, Span, Tag};
 use serde_json::{Map, Number, Value};
 
 /// Maps and lists inside each other.
@@ -12,6 +17,8 @@ const DEPTH_MAX: usize = 100;
 const TOO_DEEP: &str = "too many maps and lists inside each other";
 /// The most values in a file. The values that aliases repeat count again.
 const VALUES_MAX: usize = 100_000;
+/// The most calls of [`repair`] for a file. Each has the file parsed again.
+const REPAIRS_MAX: usize = 1000;
 
 /// Why a text is not a configuration in YAML.
 #[derive(thiserror::Error, Debug)]
@@ -49,10 +56,53 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
 /// # Errors
 /// [`YamlError::Syntax`], [`YamlError::Structure`].
 pub fn parse(text: &str) -> Result<Value, YamlError> {
+    let mut text = text.trim_end_matches('\u{feff}').to_owned();
+    for _ in 0..REPAIRS_MAX {
+        match first_document(&text) {
+            Err(YamlError::Syntax(error)) => {
+                text = repair(&text, &error).ok_or(YamlError::Syntax(error))?
+            }
+            parsed => return parsed,
+        }
+    }
+    first_document(&text)
+}
+
+/// The text without `error`, if the fault is harmless. etcd accepts a comment without a space before it, and tabs that
+/// indent inside brackets. Earlier builds accepted control characters in comments.
+fn repair(text: &str, error: &ScanError) -> Option<String> {
+    let (before, after) = text.split_at_checked(error.marker().byte_offset()?)?;
+    match error.kind() {
+        ErrorKind::CommentNotSeparated => Some(format!("{before} {after}")),
+        ErrorKind::UnexpectedCharacter { character } if character.is_control() => {
+            let line = before.rsplit('\n').next()?;
+            let after = after.strip_prefix(*character)?;
+            line.split_whitespace()
+                .any(|word| word.starts_with('#'))
+                .then(|| format!("{before} {after}"))
+        }
+        ErrorKind::TabInBlockIndentation => {
+            let lines = before.trim_end_matches([' ', '\t']);
+            let end = Parser::new_from_str(lines).find_map(Result::err)?;
+            let indent = " ".repeat(before.len() - lines.len());
+            matches!(end.kind(), ErrorKind::UnclosedFlowCollection { .. })
+                .then(|| format!("{lines}{indent}{after}"))
+        }
+        _ => None,
+    }
+}
+
+fn first_document(text: &str) -> Result<Value, YamlError> {
+    // As libyaml, from which etcd's parser derives.
+    let options = granit_parser::options! {
+        strict_indentation: false,
+        bom_inside_document_as_content: true,
+        block_scalar_eof_without_line_feed: true,
+    };
     let mut builder = Builder::default();
-    for event in Parser::new_from_str(text) {
+    for event in Parser::new_from_str_with_options(text, options) {
         let (event, span) = event.map_err(YamlError::Syntax)?;
-        if matches!(event, Event::DocumentEnd) {
+        if matches!(event, Event::DocumentEnd { .. }) {
             break;
         }
         builder.take(event).map_err(|what| {
@@ -81,11 +131,10 @@ struct Builder {
 impl Builder {
     fn take(&mut self, event: Event<'_>) -> Result<(), &'static str> {
         match event {
-            Event::Scalar(text, style, anchor, tag) => {
-                let plain = style == ScalarStyle::Plain;
-                self.put(scalar(&text, plain, tag.as_deref()), anchor)
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                self.put(scalar(&value, style.is_plain(), tag.as_deref())?, anchor_id)
             }
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let value = self.anchors.get(&anchor).ok_or("an alias inside its own anchor")?;
                 let (values, depth) = size(value);
                 self.values += values;
@@ -95,11 +144,13 @@ impl Builder {
                 let value = value.clone();
                 self.put(value, 0)
             }
-            Event::SequenceStart(anchor, _) => self.begin(Open::List(Vec::new(), anchor)),
-            Event::MappingStart(anchor, _) => {
+            Event::SequenceStart { anchor_id: anchor, .. } => {
+                self.begin(Open::List(Vec::new(), anchor))
+            }
+            Event::MappingStart { anchor_id: anchor, .. } => {
                 self.begin(Open::Map { map: Map::new(), merged: Map::new(), key: None, anchor })
             }
-            Event::SequenceEnd | Event::MappingEnd => match self.open.pop() {
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match self.open.pop() {
                 Some(Open::List(items, anchor)) => self.put(Value::Array(items), anchor),
                 Some(Open::Map { map, mut merged, anchor, .. }) => {
                     merged.extend(map);
@@ -152,6 +203,7 @@ fn merge(value: Value, merged: &mut Map<String, Value>) -> Result<(), &'static s
             Ok(())
         }
         Value::Array(maps) => maps.into_iter().try_for_each(|map| merge(map, merged)),
+        Value::Null => Ok(()),
         _ => Err("`<<` takes a map, or a list of them"),
     }
 }
@@ -178,13 +230,24 @@ fn name(value: Value) -> Result<String, &'static str> {
     }
 }
 
-/// The value of a scalar. A scalar in quotes is a text.
-fn scalar(text: &str, plain: bool, tag: Option<&Tag>) -> Value {
-    match tag.filter(|tag| tag.is_yaml_core_schema()).map(|tag| tag.suffix.as_str()) {
-        Some("str" | "binary") => text.into(),
-        Some(_) => resolve(text),
-        None if plain => resolve(text),
-        None => text.into(),
+/// The value of a scalar. It is a text if it has quotes, or a tag that etcd does not know.
+fn scalar(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Value, &'static str> {
+    let Some(tag) = tag else { return Ok(if plain { resolve(text) } else { text.into() }) };
+    Ok(match tag.suffix_in_namespace("tag:yaml.org,2002:").as_deref() {
+        Some("bool" | "int" | "float" | "null") => resolve(text),
+        Some("binary") => {
+            let bytes = BASE64_STANDARD.decode(text.split_whitespace().collect::<String>());
+            String::from_utf8_lossy(&bytes.map_err(|_| "`!!binary` takes base64")?).into()
+        }
+        _ => text.into(),
+    })
+}
+
+/// The value of a boolean setting. Words in mixed case, such as `TRue`, are texts in YAML, but release 0.1 took them.
+pub(super) fn boolean(value: &Value) -> Option<bool> {
+    match value.as_str() {
+        Some(word) if resolve(word).is_string() => resolve(&word.to_ascii_lowercase()).as_bool(),
+        _ => value.as_bool(),
     }
 }
 
@@ -286,7 +349,7 @@ mod tests {
     #[test]
     fn an_error_says_where() {
         for (text, message) in [
-            ("a: 1\nb: [", "line 3"),
+            ("a: 1\nb: [", "in line 2 column 4"),
             ("a: 1\n\tb: 2", "found a tab, in line"),
             ("{[1]: 2}", "a key that is no text, in line 1 column 4"),
         ] {
