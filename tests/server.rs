@@ -67,6 +67,7 @@ mod metrics;
 mod packages;
 mod peer;
 mod proxy;
+mod settings;
 mod spans;
 mod tls;
 mod utl;
