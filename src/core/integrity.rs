@@ -2,6 +2,9 @@
 //!
 //! Two hashes can be compared only if they were taken at the same revision, under the same compact revision. A hash
 //! that cannot be compared proves nothing: a member that is behind, or does not answer, is not suspect.
+//!
+//! A difference does not show which side is damaged. So a majority decides, and the member that compares has one vote
+//! like any other.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +42,7 @@ pub struct PeerAnswer {
 /// The result of a comparison at the start with a peer that is not simply equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AtStart {
-    /// The peer has other data under the same compact revision: this member must not start.
+    /// The peer has other data under the same compact revision.
     Different,
     /// The peer has other data under another compact revision, which proves nothing.
     OtherCompaction,
@@ -65,7 +68,51 @@ pub fn at_start(own: &Hashed, peer: &PeerAnswer) -> Option<AtStart> {
     }
 }
 
-/// Why a member is suspected by the periodic check.
+/// Whether a member may start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StartVerdict {
+    /// No comparable hash differs.
+    Agreed,
+    /// Some peers differ, but the majority has this member's hash.
+    InMajority,
+    /// The majority has another hash.
+    Outvoted,
+    /// Hashes differ, and none has a majority.
+    Undecided,
+}
+
+/// Counts the comparable hashes, with the member's own. The majority is that of these hashes and not of all members:
+/// a member has to be able to start while others are down.
+pub fn start_verdict(own: &Hashed, peers: &[PeerAnswer]) -> StartVerdict {
+    let mut votes = BTreeMap::from([(own.hash.hash, 1)]);
+    for peer in peers {
+        if let (Ok(theirs), None | Some(AtStart::Different)) = (&peer.answer, at_start(own, peer)) {
+            *votes.entry(theirs.hash.hash).or_default() += 1;
+        }
+    }
+    let compared: usize = votes.values().sum();
+    match votes.iter().find(|(_, count)| **count > compared / 2) {
+        _ if votes.len() == 1 => StartVerdict::Agreed,
+        Some((hash, _)) if *hash == own.hash.hash => StartVerdict::InMajority,
+        Some(_) => StartVerdict::Outvoted,
+        None => StartVerdict::Undecided,
+    }
+}
+
+/// The members to raise an alarm for, given groups with equal data: those outside the majority of all `members`, or 0
+/// (the cluster) if groups differ and none is a majority.
+fn outvoted<K>(groups: &BTreeMap<K, Vec<MemberId>>, members: usize) -> Vec<MemberId> {
+    let is_majority = |group: &Vec<MemberId>| group.len() > members / 2;
+    if groups.len() == 1 {
+        Vec::new()
+    } else if groups.values().any(is_majority) {
+        groups.values().filter(|group| !is_majority(group)).flatten().copied().collect()
+    } else {
+        vec![MemberId(0)]
+    }
+}
+
+/// How a member differs from the leader's first hash in the periodic check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Suspicion {
     /// The leader's own hash at one revision was another a moment later.
@@ -77,17 +124,50 @@ pub enum Suspicion {
     HashDiffers,
 }
 
-/// A member that the periodic check suspects.
+/// A member that differs from the leader's first hash. The damaged member may be the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Suspect {
     pub id: MemberId,
     pub why: Suspicion,
 }
 
+/// The result of a periodic check.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PeriodicVerdict {
+    pub suspects: Vec<Suspect>,
+    /// The members to raise an alarm for: those outside the majority, or 0 (the cluster) if there is no majority.
+    pub alarm: Vec<MemberId>,
+    /// There are peers, and each has answered with the leader's hash.
+    pub is_unanimous: bool,
+}
+
 /// The leader's periodic check: its own hash before and after it asked its peers, with a read index in between. So
-/// `second` covers everything that any member had applied when it answered. Of several suspects, only the first is
-/// alarmed: a round raises a single alarm.
+/// `second` covers everything that any member had applied when it answered.
 pub fn periodic(
+    leader: MemberId,
+    first: &Hashed,
+    second: &Hashed,
+    peers: &[PeerAnswer],
+) -> PeriodicVerdict {
+    let suspects = suspects(leader, first, second, peers);
+    let is_suspect = |id| suspects.iter().any(|suspect| suspect.id == id);
+    // Suspects are grouped by their data. `None` is the leader's group.
+    let mut groups = BTreeMap::from([(None, vec![leader])]);
+    for peer in peers {
+        let Ok(Hashed { hash, .. }) = &peer.answer else { continue };
+        let data = is_suspect(peer.id).then_some((hash.compact_revision, hash.hash));
+        if data.is_some() || hash.compact_revision == first.hash.compact_revision {
+            groups.entry(data).or_default().push(peer.id);
+        }
+    }
+    let members = peers.len() + 1;
+    // A leader that contradicts itself needs no vote.
+    let alarm = if is_suspect(leader) { vec![leader] } else { outvoted(&groups, members) };
+    let is_unanimous = alarm.is_empty() && members > 1 && groups[&None].len() == members;
+    PeriodicVerdict { suspects, alarm, is_unanimous }
+}
+
+fn suspects(
     leader: MemberId,
     first: &Hashed,
     second: &Hashed,
@@ -166,16 +246,7 @@ impl CompactionCheck {
             self.agreed = self.agreed.max(Some(own.revision));
             return CompactionVerdict::Agreed;
         }
-        let members = peers.len() + 1;
-        let quorum = members / 2 + 1;
-        let majority = groups.iter().find(|(_, members)| members.len() >= quorum);
-        let alarm = match majority.map(|(hash, _)| *hash) {
-            None => vec![MemberId(0)],
-            Some(right) => {
-                let others = groups.iter().filter(|(hash, _)| **hash != right);
-                others.flat_map(|(_, members)| members.iter().copied()).collect()
-            }
-        };
+        let alarm = outvoted(&groups, peers.len() + 1);
         CompactionVerdict::Different { groups, alarm }
     }
 }
@@ -200,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_starts_unless_a_peer_has_other_data() {
+    fn a_peer_differs_only_under_the_same_compact_revision() {
         let own = hashed(7, 3, 10);
         for (answer, expected) in [
             (Ok(hashed(7, 3, 10)), None),
@@ -247,7 +318,7 @@ mod tests {
         ] {
             let peers: Vec<_> =
                 answers.into_iter().zip(2..).map(|(answer, id)| peer(id, answer)).collect();
-            let suspects = periodic(LEADER, &own, &second, &peers);
+            let suspects = periodic(LEADER, &own, &second, &peers).suspects;
             let expected: Vec<_> =
                 expected.into_iter().map(|(id, why)| Suspect { id: MemberId(id), why }).collect();
             assert_eq!(suspects, expected, "{second:?} {peers:?}");
@@ -303,5 +374,57 @@ mod tests {
         // An older one does not open those between again.
         assert_eq!(check.compare(LEADER, &at(3), &[answer(at(3))]), CompactionVerdict::Agreed);
         assert_eq!(check.open([at(9), at(6), at(3)]), [at(9)]);
+    }
+
+    fn peers(answers: Vec<Result<Hashed, NoHash>>) -> Vec<PeerAnswer> {
+        answers.into_iter().zip(2..).map(|(answer, id)| peer(id, answer)).collect()
+    }
+
+    #[test]
+    fn the_majority_of_the_compared_hashes_decides_about_a_start() {
+        use StartVerdict::*;
+        let with = |hash| Ok(hashed(hash, 3, 10));
+        for (answers, expected) in [
+            (vec![], Agreed),
+            (vec![silent(), Ok(hashed(8, 4, 10))], Agreed),
+            (vec![with(7), with(7)], Agreed),
+            (vec![with(8), with(7)], InMajority),
+            (vec![with(8), with(7), silent(), silent()], InMajority),
+            (vec![with(8), with(8)], Outvoted),
+            (vec![with(7), with(8), with(8), with(8)], Outvoted),
+            (vec![with(8), silent()], Undecided),
+            (vec![with(8), with(9)], Undecided),
+        ] {
+            let peers = peers(answers);
+            assert_eq!(start_verdict(&hashed(7, 3, 10), &peers), expected, "{peers:?}");
+        }
+    }
+
+    #[test]
+    fn the_periodic_check_alarms_the_minority_or_the_cluster() {
+        let own = hashed(7, 3, 10);
+        let with = |hash| Ok(hashed(hash, 3, 10));
+        let (ahead, compacted) = (|| Ok(hashed(7, 3, 11)), || Ok(hashed(9, 4, 10)));
+        for (second, answers, alarm, is_unanimous) in [
+            (own, vec![with(7), with(7)], vec![], true),
+            (own, vec![], vec![], false),
+            (own, vec![with(7), silent()], vec![], false),
+            (own, vec![with(7), Ok(hashed(9, 2, 10))], vec![], false),
+            (own, vec![with(7), with(8)], vec![3], false),
+            (own, vec![ahead(), with(7)], vec![2], false),
+            (own, vec![with(8), with(7), with(9), with(7)], vec![2, 4], false),
+            // The leader has other data, has lost a revision or a compaction, or contradicts itself.
+            (own, vec![with(8), Ok(hashed(8, 3, 11))], vec![1], false),
+            (own, vec![ahead(), ahead()], vec![1], false),
+            (own, vec![compacted(), compacted()], vec![1], false),
+            (hashed(8, 3, 10), vec![with(7), with(7)], vec![1], false),
+            (own, vec![with(8), silent()], vec![0], false),
+            (own, vec![with(8), with(9)], vec![0], false),
+        ] {
+            let peers = peers(answers);
+            let verdict = periodic(LEADER, &own, &second, &peers);
+            let alarm: Vec<_> = alarm.into_iter().map(MemberId).collect();
+            assert_eq!((verdict.alarm, verdict.is_unanimous), (alarm, is_unanimous), "{peers:?}");
+        }
     }
 }

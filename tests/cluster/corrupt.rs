@@ -38,7 +38,7 @@ fn on_redb(test: impl Future<Output = ()>) {
 
 /// A cluster with ten keys, each put twice, that all members have applied.
 async fn filled(members: usize, args: &[&str]) -> Cluster {
-    // Elections are rare: a damaged member that came to lead would suspect the others.
+    // Elections are rare: the tests follow the log of the leader.
     let options = Options::calm().with(args);
     let cluster = Cluster::start(Program::from_env(), members, options).await;
     let client = cluster.client(0);
@@ -186,6 +186,8 @@ fn a_changed_value_is_found_by_comparing_all_data() {
         // Alarms survive a restart, and so do the pages about them.
         let sound = others(damaged).into_iter().find(|node| *node != leader).unwrap();
         cluster.terminate(sound).await;
+        // Rounds without a majority add no alarm for the cluster.
+        logs_again(&cluster, leader, PERIODIC_ROUND, 2).await;
         cluster.run(sound);
         cluster.wait_serving(sound).await;
         all_are_alarmed(&cluster, id).await;
@@ -277,6 +279,50 @@ fn a_member_that_compares_first_does_not_start_with_other_data() {
         cluster.wait_serving(damaged).await;
         assert_eq!(logged(&cluster, damaged, passed), 1);
         assert_eq!(cluster.client(sound).alarms().await.unwrap(), []);
+    });
+}
+
+#[test]
+fn a_damaged_leader_blames_itself_and_its_alarm_ends_after_its_removal() {
+    for (flags, compacts) in [(&[PERIODIC][..], false), (&COMPACTIONS[..], true)] {
+        on_redb(async {
+            let mut cluster = filled(3, flags).await;
+            let damaged = cluster.follower().await;
+            let (id, sound) = (cluster.id(damaged).await, others(damaged)[0]);
+            let client = cluster.client(sound);
+            restart_with(&mut cluster, damaged, WRONG).await;
+            if compacts {
+                client.compact(client.revision().await.unwrap()).await.unwrap();
+            }
+            wait_alarmed(&cluster, id).await;
+            cluster.let_lead(damaged).await;
+            client.disarm(corrupt(id)).await.unwrap();
+            wait_alarmed(&cluster, id).await;
+
+            cluster.let_lead(sound).await;
+            wait_for("the removal", async || {
+                client.member_remove(id).await.map_err(|error| error.to_string())
+            })
+            .await;
+            wait_for("a put", async || {
+                client.put(KEY, "more").await.map_err(|error| error.to_string())
+            })
+            .await;
+            assert_eq!(client.alarms().await.unwrap(), []);
+        });
+    }
+}
+
+#[test]
+fn a_sound_member_starts_while_a_damaged_one_runs() {
+    on_redb(async {
+        let mut cluster = filled(3, &[]).await;
+        restart_with(&mut cluster, 1, WRONG).await;
+        cluster.members[2].args.push("--feature-gates=InitialCorruptCheck=true".to_string());
+        cluster.terminate(2).await;
+        cluster.run(2);
+        cluster.wait_serving(2).await;
+        assert_eq!(logged(&cluster, 2, "the majority has this member's data"), 1);
     });
 }
 

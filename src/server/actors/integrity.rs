@@ -12,6 +12,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use futures_util::future::{BoxFuture, join_all};
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::sync::oneshot;
 
 use crate::actors::raft::Requests;
@@ -21,8 +22,8 @@ use crate::actors::spawn::blocking;
 use crate::config::duration::GoDuration;
 use crate::core::command::{Command, Logged};
 use crate::core::integrity::{
-    self, AtStart, CompactionCheck, CompactionVerdict, Hashed, NoHash, PeerAnswer, Suspect,
-    Suspicion,
+    self, AtStart, CompactionCheck, CompactionVerdict, Hashed, NoHash, PeerAnswer, PeriodicVerdict,
+    StartVerdict, Suspect, Suspicion,
 };
 use crate::core::membership::{MemberRecord, Version};
 use crate::core::mvcc::hash::KvHash;
@@ -102,7 +103,8 @@ async fn ask_all(shared: &Shared, peers: &dyn Peers, revision: i64) -> Vec<PeerA
 /// Compares this member's data with its peers' data before the member serves.
 ///
 /// # Errors
-/// If this member's data cannot be hashed, or a peer has other data. The member must not start then.
+/// If this member's data cannot be hashed, or hashes differ and this member's has no majority. The member must not
+/// start then.
 pub async fn check_at_start(
     shared: &Arc<Shared>,
     peers: &dyn Peers,
@@ -117,8 +119,9 @@ pub async fn check_at_start(
     let own = own_hash(shared)
         .await
         .map_err(|error| format!("{local} failed to fetch hash ({error})"))?;
-    let mut different = false;
-    for peer in ask_all(shared, peers, own.newest).await {
+    let answers = ask_all(shared, peers, own.newest).await;
+    let verdict = integrity::start_verdict(&own, &answers);
+    for peer in answers {
         let Some(found) = integrity::at_start(&own, &peer) else { continue };
         let text = match found {
             AtStart::Different => "found different hash values from remote peer",
@@ -127,7 +130,6 @@ pub async fn check_at_start(
             AtStart::LocalBehind => "cannot fetch hash from remote peer; local member is behind",
             AtStart::Silent => "failed to get hash from remote peer",
         };
-        different |= found == AtStart::Different;
         let theirs = peer.answer.ok();
         tracing::warn!(
             "local-member-id" = %local,
@@ -141,8 +143,25 @@ pub async fn check_at_start(
             "{text}"
         );
     }
-    if different {
-        return Err(format!("{local} found data inconsistency with peers"));
+    let refused = |why| Err(format!("{local} found data inconsistency with peers: {why}"));
+    match verdict {
+        StartVerdict::Agreed => {}
+        StartVerdict::InMajority => tracing::error!(
+            "local-member-id" = %local,
+            "the majority has this member's data; replace the peers with different hash values"
+        ),
+        StartVerdict::Outvoted => {
+            return refused(
+                "the majority has other data; remove this member, and add it again with an empty data directory",
+            );
+        }
+        StartVerdict::Undecided => {
+            return refused(
+                "no hash has a majority, so the damaged member is unknown; keep all data directories, start \
+                 the members with --feature-gates=InitialCorruptCheck=false while clients stay away, and \
+                 compare them with `etcdctl endpoint hashkv --cluster`",
+            );
+        }
     }
     tracing::info!(
         "local-member-id" = %local,
@@ -152,7 +171,7 @@ pub async fn check_at_start(
 }
 
 /// A periodic comparison.
-async fn periodic(links: &Links, options: Options) -> Result<(Vec<Suspect>, usize), RoundError> {
+async fn periodic(links: &Links, options: Options) -> Result<(PeriodicVerdict, usize), RoundError> {
     let first = own_hash(&links.shared).await?;
     let peers = ask_all(&links.shared, &*links.peers, first.newest).await;
     // After this read index, this member has all data that a peer had when it answered.
@@ -163,8 +182,8 @@ async fn periodic(links: &Links, options: Options) -> Result<(Vec<Suspect>, usiz
         return Err(RoundError::ReadIndex);
     }
     let second = own_hash(&links.shared).await?;
-    let suspects = integrity::periodic(links.shared.member_id, &first, &second, &peers);
-    Ok((suspects, peers.iter().filter(|peer| peer.answer.is_ok()).count()))
+    let verdict = integrity::periodic(links.shared.member_id, &first, &second, &peers);
+    Ok((verdict, peers.iter().filter(|peer| peer.answer.is_ok()).count()))
 }
 
 impl Integrity {
@@ -186,8 +205,8 @@ impl Integrity {
             let round = async move { periodic(&links, options).await }.into_actor(this);
             ctx.spawn(round.map(move |result, this, ctx| {
                 match result {
-                    Ok((suspects, checked)) => {
-                        this.suspect(&suspects, ctx);
+                    Ok((verdict, checked)) => {
+                        this.act_on(&verdict, ctx);
                         tracing::info!(
                             "number-of-peers-checked" = checked,
                             "finished peer corruption check"
@@ -200,8 +219,8 @@ impl Integrity {
         });
     }
 
-    fn suspect(&self, suspects: &[Suspect], ctx: &mut Context<Self>) {
-        for Suspect { id, why } in suspects {
+    fn act_on(&self, verdict: &PeriodicVerdict, ctx: &mut Context<Self>) {
+        for Suspect { id, why } in &verdict.suspects {
             let text = match why {
                 Suspicion::OwnHashChanged => "found hash mismatch",
                 Suspicion::RevisionAhead => {
@@ -212,10 +231,25 @@ impl Integrity {
                 }
                 Suspicion::HashDiffers => "same compact revision then hashes must match",
             };
-            tracing::warn!("suspected-member-id" = %id, "{text}");
+            let suspected = verdict.alarm.contains(id).then(|| id.to_string());
+            tracing::warn!("compared-member-id" = %id, "suspected-member-id" = suspected, "{text}");
         }
-        if let Some(first) = suspects.first() {
-            self.alarm(first.id, ctx);
+        for member in &verdict.alarm {
+            self.alarm(*member, ctx);
+        }
+        if verdict.is_unanimous {
+            self.lift_alarms_of_removed(ctx);
+        }
+    }
+
+    /// To be called when all members have equal data. A removal alone is no reason to lift an alarm: the damage may have
+    /// spread with a snapshot, or a leader that counts no majority may have named a sound member.
+    fn lift_alarms_of_removed(&self, ctx: &mut Context<Self>) {
+        let now = self.links.shared.published.load_full();
+        for member in now.members.removed().filter(|id| now.alarms.has(*id, pb::AlarmType::Corrupt))
+        {
+            tracing::info!("member-id" = %member, "all hashes match, lifting CORRUPT alarm of a removed member");
+            self.propose(AlarmAction::Deactivate, member, ctx);
         }
     }
 
@@ -269,6 +303,11 @@ impl Integrity {
                     "compact-revision" = own.compact_revision,
                     "successfully checked hash on whole cluster"
                 );
+                // Only the check that raises alarms can tell that their cause is gone.
+                let newest = self.links.shared.published.load().store.compact_revision();
+                if self.options.periodic.is_none() && own.revision == newest {
+                    self.lift_alarms_of_removed(ctx);
+                }
                 true
             }
             CompactionVerdict::Incomplete => {
@@ -299,13 +338,24 @@ impl Integrity {
 
     /// Raises the alarm for a member, 0 for the cluster, unless it is raised.
     fn alarm(&self, member: MemberId, ctx: &mut Context<Self>) {
-        let shared = &self.links.shared;
-        if shared.published.load().alarms.has(member, pb::AlarmType::Corrupt) {
+        let (now, kind) = (self.links.shared.published.load_full(), pb::AlarmType::Corrupt);
+        // The majority that has named a member is gone whenever one of it restarts. That is no new damage.
+        if now.alarms.has(member, kind) || member.0 == 0 && now.alarms.any(kind) {
             return;
         }
-        let id = shared.next_id();
+        match member.0 {
+            0 => tracing::error!(
+                "hashes differ and none has a majority, raising CORRUPT alarm for the cluster"
+            ),
+            _ => tracing::error!("suspected-member-id" = %member, "raising CORRUPT alarm"),
+        }
+        self.propose(AlarmAction::Activate, member, ctx);
+    }
+
+    fn propose(&self, action: AlarmAction, member: MemberId, ctx: &mut Context<Self>) {
+        let id = self.links.shared.next_id();
         let request = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Activate as i32,
+            action: action as i32,
             member_id: member.0,
             alarm: pb::AlarmType::Corrupt as i32,
         };
@@ -317,7 +367,8 @@ impl Integrity {
         ctx.spawn(raised.into_actor(self).map(move |raised, _, _| {
             // The next round finds the same and tries again.
             if !matches!(raised, Ok(Ok(Ok(_)))) {
-                tracing::warn!("suspected-member-id" = %member, "failed to raise corrupt alarm");
+                let verb = if action == AlarmAction::Activate { "raise" } else { "lift" };
+                tracing::warn!("suspected-member-id" = %member, "failed to {verb} corrupt alarm");
             }
         }));
     }
@@ -407,7 +458,7 @@ mod tests {
                 let logged = Logged::decode(proposal.data).unwrap();
                 let Command::Alarm(alarm) = logged.command else { panic!("{logged:?}") };
                 assert_eq!(alarm.alarm, pb::AlarmType::Corrupt as i32);
-                assert_eq!(alarm.action, pb::alarm_request::AlarmAction::Activate as i32);
+                assert_eq!(alarm.action, AlarmAction::Activate as i32);
                 self.alarms.lock().unwrap().push(alarm.member_id);
                 let answered = Answered { reply: Reply::Done, term: Default::default() };
                 proposal.reply.answer(Ok(answered));
@@ -480,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_alarms_a_peer_with_other_data() {
+    fn an_outvoted_leader_alarms_itself() {
         actix::System::new().block_on(async {
             let (bench, fake) = leader();
             let own = own(&bench.shared);
@@ -490,10 +541,9 @@ mod tests {
             assert!(run.alarms.lock().unwrap().is_empty());
             assert!(*run.reads.lock().unwrap() >= 2, "a read index in each round");
             assert!(run.asked().iter().all(|revision| *revision == own.newest));
-            // There are two suspects, and a round raises a single alarm.
             fake.answers.lock().unwrap().extend([(2, Ok(other(own))), (3, Ok(other(own)))]);
             run.until("an alarm", |run| !run.alarms.lock().unwrap().is_empty()).await;
-            assert!(run.alarms.lock().unwrap().iter().all(|member| *member == 2));
+            assert!(run.alarms.lock().unwrap().iter().all(|member| *member == 1));
         });
     }
 
@@ -535,18 +585,23 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_other_data_than_a_peer_may_not_start() {
+    fn a_member_with_other_data_than_the_majority_may_not_start() {
         actix::System::new().block_on(async {
             let (bench, fake) = leader();
             let own = own(&bench.shared);
             fake.answers.lock().unwrap().insert(2, Ok(own));
             assert_eq!(check_at_start(&bench.shared, &*fake, PATIENCE).await, Ok(()));
             fake.answers.lock().unwrap().insert(3, Ok(other(own)));
-            assert_eq!(
-                check_at_start(&bench.shared, &*fake, PATIENCE).await,
-                Err("1 found data inconsistency with peers".to_string())
-            );
-            assert_eq!(fake.asked.lock().unwrap()[..], [own.newest; 4]);
+            assert_eq!(check_at_start(&bench.shared, &*fake, PATIENCE).await, Ok(()));
+            for (answer, why) in
+                [(Ok(other(own)), "the majority has"), (Err(NoHash::Future), "no hash has")]
+            {
+                fake.answers.lock().unwrap().insert(2, answer);
+                let error = check_at_start(&bench.shared, &*fake, PATIENCE).await.unwrap_err();
+                let expected = format!("1 found data inconsistency with peers: {why}");
+                assert!(error.starts_with(&expected), "{error}");
+            }
+            assert_eq!(fake.asked.lock().unwrap()[..], [own.newest; 8]);
         });
     }
 }
