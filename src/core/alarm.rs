@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 
+use super::membership::Membership;
 use super::types::MemberId;
 
 /// The alarms in force.
@@ -48,6 +49,23 @@ impl Alarms {
             .collect()
     }
 
+    /// The former members that still have an alarm of this kind.
+    ///
+    /// A restored backup has no record of its former members, so an unknown ID counts too if its alarm was in force
+    /// `at_start`. Other unknown IDs, and 0 (the cluster), are what operators raise alarms for by hand.
+    pub fn orphaned(
+        &self,
+        kind: AlarmType,
+        members: &Membership,
+        at_start: &Alarms,
+    ) -> Vec<MemberId> {
+        let owners = self.active.iter().filter(|(k, _)| *k == kind as i32).map(|(_, id)| *id);
+        owners
+            .filter(|id| id.0 != 0 && members.get(*id).is_none())
+            .filter(|id| at_start.has(*id, kind) || members.removed().any(|gone| gone == *id))
+            .collect()
+    }
+
     /// The key of the `alarm` bucket that stands for an alarm; its value is empty.
     pub fn record(member: MemberId, kind: i32) -> Bytes {
         AlarmMember { member_id: member.0, alarm: kind }.encode_to_vec().into()
@@ -66,6 +84,8 @@ impl Alarms {
 
 #[cfg(test)]
 mod tests {
+    use super::super::membership::MemberRecord;
+    use super::super::types::ClusterId;
     use super::*;
 
     #[test]
@@ -83,5 +103,19 @@ mod tests {
         assert_eq!(alarms.list(Some(corrupt as i32)), vec![]);
         assert!(alarms.deactivate(MemberId(7), nospace as i32));
         assert!(!alarms.any(nospace));
+    }
+
+    #[test]
+    fn only_alarms_of_former_members_are_orphaned() {
+        let [cluster, member, removed, restored, invented] = [0, 1, 2, 3, 4].map(MemberId);
+        let mut members = Membership::new(ClusterId(1), member, 1);
+        members.restore([MemberRecord { id: member.0, ..MemberRecord::default() }], [removed]);
+        let of = |ids: &[MemberId]| Alarms {
+            active: ids.iter().map(|id| (AlarmType::Nospace as i32, *id)).collect(),
+        };
+        let at_start = of(&[cluster, member, restored]);
+        let now = of(&[cluster, member, removed, restored, invented]);
+        assert_eq!(now.orphaned(AlarmType::Nospace, &members, &at_start), [removed, restored]);
+        assert!(now.orphaned(AlarmType::Corrupt, &members, &at_start).is_empty());
     }
 }

@@ -37,8 +37,8 @@ async fn empty(cluster: &Cluster) {
     client.compact(deleted.header.unwrap().revision).await.unwrap();
 }
 
-async fn no_alarms(cluster: &Cluster) {
-    for node in 0..3 {
+async fn no_alarms_at(cluster: &Cluster, nodes: &[usize]) {
+    for &node in nodes {
         wait_for("the end of all alarms", async || {
             let alarms = cluster.client(node).alarms().await.map_err(|error| error.to_string())?;
             if alarms.is_empty() { Ok(()) } else { Err(format!("{alarms:?}")) }
@@ -65,7 +65,7 @@ fn each_member_lifts_its_own_alarm() {
             assert!(!raised.is_empty());
             let before: Vec<usize> = (0..3).map(|node| lifted(&cluster, node)).collect();
             empty(&cluster).await;
-            no_alarms(&cluster).await;
+            no_alarms_at(&cluster, &[0, 1, 2]).await;
             for (node, before) in before.into_iter().enumerate() {
                 let own = raised.contains(&cluster.id(node).await);
                 assert_eq!(lifted(&cluster, node) > before, own, "member {node} of {raised:?}");
@@ -79,4 +79,32 @@ fn each_member_lifts_its_own_alarm() {
 
 fn lifted(cluster: &Cluster, node: usize) -> usize {
     cluster.members[node].log_text().matches(LIFTED).count()
+}
+
+#[test]
+fn the_leader_lifts_the_alarm_of_a_removed_member() {
+    if Program::from_env() == Program::Etcd {
+        println!("SKIPPED: etcd lifts no alarm");
+        return;
+    }
+    run(async {
+        let own_args = vec![vec![], vec![], vec!["--quota-backend-bytes=1000000".to_owned()]];
+        let cluster =
+            Cluster::start(Program::from_env(), 3, Options { own_args, ..Options::calm() }).await;
+        cluster.let_lead(0).await;
+        let (client, id) = (cluster.client(0), cluster.id(2).await);
+        client.put("long", vec![b'v'; 1_200_000]).await.unwrap();
+        wait_for("an alarm", async || match cluster.client(2).put("k", "v").await {
+            Err(status) if status.code() == Code::ResourceExhausted => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert_eq!(client.put("k", "v").await.unwrap_err().code(), Code::ResourceExhausted);
+        wait_for("the removal", async || {
+            client.member_remove(id).await.map_err(|error| error.to_string())
+        })
+        .await;
+        no_alarms_at(&cluster, &[0, 1]).await;
+        client.put("k", "v").await.unwrap();
+    });
 }

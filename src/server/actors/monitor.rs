@@ -22,11 +22,12 @@ use crate::actors::integrity::Peers;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::actors::shared::{Published, Shared};
+use crate::core::alarm::Alarms;
 use crate::core::cluster_version;
 use crate::core::command::{Command, Logged};
 use crate::core::membership::{MemberRecord, Version};
 use crate::core::quota::{Quota, Recovery, Sizes};
-use crate::core::types::{Index, Term};
+use crate::core::types::{Index, MemberId, Term};
 use crate::core::v2;
 use crate::metrics::{Metrics, OpenFiles, RequestKind};
 
@@ -41,7 +42,7 @@ const FILES_INTERVAL: Duration = Duration::from_secs(600);
 /// Share of the file limit, in percent, above which there is a warning.
 const FILES_WARNING_PERCENT: u64 = 80;
 
-/// How the member's own NOSPACE alarm is lifted.
+/// How NOSPACE alarms are lifted: the member's own, and those of former members while it leads.
 #[derive(Clone, Copy, Debug)]
 pub struct AlarmOptions {
     /// Whether this member lifts the alarm. Otherwise an operator has to lift it.
@@ -63,6 +64,7 @@ pub struct Monitor {
     negotiating: bool,
     alarm: AlarmOptions,
     recovery: Recovery,
+    alarms_at_start: Alarms,
     /// The commit index at the last check of the alarm.
     committed: Option<Index>,
     disarming: bool,
@@ -107,9 +109,11 @@ impl Monitor {
         alarm: AlarmOptions,
     ) -> Self {
         let in_force = nospace(&shared, &shared.published.load());
+        let alarms_at_start = Alarms::clone(&shared.published.load().alarms);
         Monitor {
             alarm,
             recovery: Recovery::new(in_force),
+            alarms_at_start,
             committed: None,
             disarming: false,
             shared,
@@ -187,7 +191,8 @@ impl Monitor {
         std::mem::replace(&mut self.downgrade, target) != target
     }
 
-    /// Asks for the end of this member's NOSPACE alarm when its space is back.
+    /// Asks for the end of this member's NOSPACE alarm when its space is back. The leader does the same for former
+    /// members, which cannot ask.
     fn look_at_alarm(&mut self, now: &Published, sizes: Sizes, ctx: &mut Context<Self>) {
         let in_force = nospace(&self.shared, now);
         let raised = self.shared.nospace_raised.swap(false, Ordering::AcqRel)
@@ -199,19 +204,33 @@ impl Monitor {
         let counted = before.is_some_and(|before| self.shared.measured() >= before);
         let is_back = counted && self.alarm.quota.is_back(sizes);
         let due = self.recovery.step(raised, in_force, is_back);
-        if !due || !self.alarm.auto_disarm || self.disarming {
+        if !self.alarm.auto_disarm || self.disarming {
             return;
         }
-        tracing::info!(
-            "live-bytes" = sizes.live,
-            "physical-bytes" = sizes.physical,
-            "space is back, lifting alarm"
-        );
+        if due {
+            tracing::info!(
+                "live-bytes" = sizes.live,
+                "physical-bytes" = sizes.physical,
+                "space is back, lifting alarm"
+            );
+            self.disarm(self.shared.member_id, ctx);
+        } else if is_back && self.shared.is_leading() {
+            // Not before space is back: the end of an alarm gives full members room beyond their quota.
+            let orphaned =
+                now.alarms.orphaned(pb::AlarmType::Nospace, &now.members, &self.alarms_at_start);
+            if let Some(&member) = orphaned.first() {
+                tracing::info!("member-id" = %member, "lifting NOSPACE alarm of a former member");
+                self.disarm(member, ctx);
+            }
+        }
+    }
+
+    fn disarm(&mut self, member: MemberId, ctx: &mut Context<Self>) {
         self.disarming = true;
         let id = self.shared.next_id();
         let command = Command::Alarm(pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Deactivate as i32,
-            member_id: self.shared.member_id.0,
+            member_id: member.0,
             alarm: pb::AlarmType::Nospace as i32,
         });
         let data = Logged::new(id, command).encode();

@@ -290,7 +290,7 @@ async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
     let serve = async {
         for at in 0..size {
             while !client.put_at(at).await {
-                // Only its own member lifts an alarm by itself. That of a removed member is left to the operator.
+                // A leader that is short of space leaves the alarm of a removed member to the operator.
                 let now = world.process(at).map(|process| process.access.member.now());
                 for removed in now.iter().flat_map(|now| now.members.removed()) {
                     disarm(world, at, Some(removed.0)).await;
