@@ -12,6 +12,7 @@ mod leases;
 mod links;
 mod lock;
 mod lost_state;
+mod log_lines;
 mod measured;
 mod members;
 mod metrics;

@@ -334,7 +334,7 @@ async fn stream(
                 "local-member-id" = %net.local,
                 "remote-peer-id-from" = %from,
                 "remote-peer-id-to" = to,
-                "closed stream since it asks for another member"
+                "ignored streaming request; ID mismatch"
             );
             refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch")
         }

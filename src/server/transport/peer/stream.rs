@@ -44,6 +44,9 @@ const REFUSAL_MAX: usize = 4 << 10;
 /// The most messages that raft gets at once.
 const STEP_MESSAGES: usize = 1024;
 
+/// The refusal of a member of another cluster.
+const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+
 struct Chunk {
     bytes: Bytes,
     messages: usize,
@@ -162,6 +165,9 @@ pub enum StreamError {
     NotStream(&'static str),
     #[error("{status}: {text}")]
     Refused { status: u16, text: String },
+    /// Start scripts match `"error":"cluster ID mismatch"` in the log, so the text has no status.
+    #[error("{CLUSTER_MISMATCH}")]
+    OtherCluster,
     /// The other side has applied this member's removal.
     #[error("{url} answers that this member was removed from the cluster")]
     Removed { url: String },
@@ -348,7 +354,10 @@ impl Reader {
                 tokio::time::timeout(self.net.options.read_timeout, reading).await.ok();
                 buffer.truncate(wanted);
                 let text = String::from_utf8_lossy(&buffer).trim().to_string();
-                Err(StreamError::Refused { status, text })
+                Err(match (status, &*text) {
+                    (412, CLUSTER_MISMATCH) => StreamError::OtherCluster,
+                    _ => StreamError::Refused { status, text },
+                })
             }
         }
     }
