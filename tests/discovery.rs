@@ -221,6 +221,27 @@ fn members_of_both_kinds_meet_below_a_key_of_another_cluster() {
     });
 }
 
+#[test]
+fn a_member_may_restart_during_the_discovery_but_not_return_without_its_data() {
+    let mut service = Setup::new(&["--enable-v2"]);
+    service.args.push(format!("--discovery-service=http://{}", service.client));
+    let _service = service.start();
+    let token = http(service.client, "GET", "/new?size=2", &[]).body;
+    let setups = ["a", "b"].map(|name| member(name, &[format!("--discovery={token}")]));
+    let mut waiting = setups[0].spawn();
+    waiting.wait_logged("found peers from discovery server; waiting for more");
+    waiting.kill();
+    let [mut a, mut b] = setups.each_ref().map(Setup::spawn);
+    a.wait_ready();
+    b.wait_ready();
+    wait_named(setups[1].client, &["a", "b"]);
+
+    a.kill();
+    std::fs::remove_dir_all(&setups[0].data).unwrap();
+    let refused = setups[0].refused();
+    assert!(refused.contains("has already been bootstrapped"), "{refused}");
+}
+
 /// What the members of a test run in: a network of their own, with a DNS server that knows them. The script stands for the
 /// members; it ends with the answer of the first member.
 const NAMESPACE: &str = r#"

@@ -169,7 +169,7 @@ impl Registry {
         }
     }
 
-    /// Creates the own record.
+    /// Creates the own record, unless an earlier start or an attempt whose answer was lost has created it.
     async fn register(
         &self,
         id: &str,
@@ -177,25 +177,24 @@ impl Registry {
         retry: &mut Retry,
     ) -> Result<(), DiscoveryError> {
         let key = format!("{}/{id}", self.dir);
-        let mut may_be_there = false;
         loop {
             let error = match self.keys.create(&key, urls).await {
                 Ok(_) => return Ok(()),
+                Err(error) if error.code() == Some(Refused::KEY_EXISTS) => {
+                    match self.keys.get(&key).await {
+                        Ok(Response { node: Some(node), .. }) if node.value == urls => {
+                            return Ok(());
+                        }
+                        Ok(_) => return Err(DiscoveryError::DuplicateId { key }),
+                        Err(error) => error,
+                    }
+                }
                 Err(error) => error,
             };
-            if error.code() == Some(Refused::KEY_EXISTS) {
-                // An attempt whose answer was lost may have created it.
-                let found = if may_be_there { self.keys.get(&key).await.ok() } else { None };
-                return match found.and_then(|found| found.node) {
-                    Some(node) if node.value == urls => Ok(()),
-                    _ => Err(DiscoveryError::DuplicateId { key }),
-                };
-            }
             if !matches!(error, Error::Unavailable(_)) {
                 return Err(DiscoveryError::V2(error));
             }
             self.failed(&error);
-            may_be_there = true;
             retry.pause(&self.url, "register member itself").await;
         }
     }

@@ -105,7 +105,24 @@ async fn a_record_whose_creation_was_not_answered_is_the_own() {
     ])
     .await;
     assert_eq!(joined.unwrap(), "b=http://b:1");
-    let (joined, _) = join(vec![size("1"), list(&[]), refused(105)]).await;
+}
+
+#[tokio::test]
+async fn a_member_that_restarts_takes_its_record_but_not_that_of_another_name() {
+    let own = format!(r#"{{"action":"get","node":{}}}"#, record("b", 9));
+    let renamed = own.replace("b=http", "x=http");
+    let begin = vec![size("2"), list(&[("b", 9)]), refused(105)];
+    let rest = vec![
+        (503, String::new()),
+        refused(105),
+        (200, own),
+        size("2"),
+        list(&[("b", 9)]),
+        created("c", 12),
+    ];
+    let (joined, _) = join([begin.clone(), rest].concat()).await;
+    assert_eq!(joined.unwrap(), "b=http://b:1,c=http://c:1");
+    let (joined, _) = join([begin, vec![(200, renamed)]].concat()).await;
     assert!(joined.unwrap_err().starts_with("discovery: found duplicate id"));
 }
 

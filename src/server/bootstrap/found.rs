@@ -85,8 +85,7 @@ pub fn birth(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> Birth
 pub async fn found(config: &Config, dialer: &Dialer) -> Result<Birth, BootstrapError> {
     let members = founders(&config.cluster.initial, &config.cluster.token)?;
     let own = own(&members, &config.member.name);
-    let others = others(&config.cluster.initial, &config.member.name);
-    prior_run::check(dialer, &others, own).await?;
+    prior_run::check(dialer, &others(&config.cluster.initial, &config.member.name), own).await?;
     match discover::registered(config, own).await? {
         None => Ok(birth(&members, own)),
         Some(found) => {
@@ -96,6 +95,8 @@ pub async fn found(config: &Config, dialer: &Dialer) -> Result<Birth, BootstrapE
                 let why = format!("member {own} is missing");
                 return Err(DiscoveryError::BadCluster { cluster, why }.into());
             }
+            // The registry accepts the member's own record of an earlier start.
+            prior_run::check(dialer, &others(&found, &config.member.name), own).await?;
             Ok(birth(&members, own))
         }
     }
