@@ -157,6 +157,8 @@ async fn talk_by_library(
     origin: Origin,
 ) {
     let mut builder = auto::Builder::new(TokioExecutor::new());
+    // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
+    builder.http1().title_case_headers(true);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
     builder
         .http2()

@@ -5,6 +5,7 @@
 //! accounting. `body.rs` reads requests and bounds their size, `metadata.rs` translates headers.
 
 mod body;
+mod header_case;
 mod metadata;
 mod reply;
 mod routes;
@@ -79,7 +80,10 @@ impl Gateway {
 
 async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
     if websocket::is_upgrade(request.headers()) {
-        return websocket::upgrade(gateway, request);
+        let spellings = Box::pin(header_case::websocket()).await;
+        let mut response = websocket::upgrade(gateway, request);
+        response.extensions_mut().extend(spellings);
+        return response;
     }
     gateway.handle(request).await
 }

@@ -260,6 +260,8 @@ fn http_builder(
     // As in etcd, a gRPC response has no date. Only a port with TLS also serves plain HTTP over HTTP/2.
     let dated = served.http.is_some() && (tls || served.grpc.is_none());
     let mut builder = auto::Builder::new(ThisThread);
+    // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
+    builder.http1().title_case_headers(true);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(true);
     builder
         .http2()

@@ -20,12 +20,12 @@ impl Heads {
     /// For the replies of a cluster. [`Heads::date`] comes before the first.
     pub fn new(cluster: ClusterId) -> Self {
         let common = format!(
-            "\r\ncontent-type: application/json\r\n\
-             x-etcd-cluster-id: {cluster}\r\n\
-             access-control-allow-methods: POST, GET, OPTIONS, PUT, DELETE\r\n\
-             access-control-allow-origin: *\r\n\
-             access-control-allow-headers: accept, content-type, authorization\r\n\
-             date: "
+            "\r\nContent-Type: application/json\r\n\
+             X-Etcd-Cluster-Id: {cluster}\r\n\
+             Access-Control-Allow-Methods: POST, GET, OPTIONS, PUT, DELETE\r\n\
+             Access-Control-Allow-Origin: *\r\n\
+             Access-Control-Allow-Headers: accept, content-type, authorization\r\n\
+             Date: "
         );
         Heads { date_at: common.len(), common, second: None }
     }
@@ -55,15 +55,15 @@ impl Heads {
                 out.extend_from_slice(status.canonical_reason().unwrap_or_default().as_bytes());
             }
         }
-        number(out, b"\r\nx-etcd-index: ", *index);
+        number(out, b"\r\nX-Etcd-Index: ", *index);
         if let Some(Place { index, term }) = *place {
-            number(out, b"\r\nx-raft-index: ", index);
-            number(out, b"\r\nx-raft-term: ", term);
+            number(out, b"\r\nX-Raft-Index: ", index);
+            number(out, b"\r\nX-Raft-Term: ", term);
         }
         if is_last {
-            out.extend_from_slice(b"\r\nconnection: close");
+            out.extend_from_slice(b"\r\nConnection: close");
         }
-        number(out, b"\r\ncontent-length: ", body.len() as u64);
+        number(out, b"\r\nContent-Length: ", body.len() as u64);
         out.extend_from_slice(self.common.as_bytes());
         out.extend_from_slice(body);
     }

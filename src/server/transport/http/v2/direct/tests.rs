@@ -76,7 +76,7 @@ async fn response(client: &mut (impl AsyncRead + Unpin)) -> (Vec<String>, String
     let head = String::from_utf8(head).unwrap();
     let mut lines: Vec<String> = head.trim_end().lines().map(str::to_owned).collect();
     lines[1..].sort();
-    let length = lines.iter().find_map(|line| line.strip_prefix("content-length: "));
+    let length = lines.iter().find_map(|line| line.strip_prefix("Content-Length: "));
     let mut body = vec![0; length.unwrap().parse().unwrap()];
     client.read_exact(&mut body).await.unwrap();
     (lines, String::from_utf8(body).unwrap())
@@ -88,7 +88,8 @@ async fn of_library(router: &mut Router, target: &str) -> (Vec<String>, String) 
     let (head, body) = router.call(request).await.unwrap().into_parts();
     let body = body.collect().await.unwrap().to_bytes();
     let field = |(name, value): (&http::HeaderName, &http::HeaderValue)| {
-        format!("{name}: {}", value.to_str().unwrap())
+        let words = name.as_str().split('-').map(|word| word[..1].to_uppercase() + &word[1..]);
+        format!("{}: {}", words.collect::<Vec<_>>().join("-"), value.to_str().unwrap())
     };
     let mut fields: Vec<String> = head.headers.iter().map(field).collect();
     fields.sort();
@@ -183,7 +184,7 @@ fn replies_are_those_of_the_library() {
                 let (mut lines, body) = response(&mut served.client).await;
                 // The rules of the port and the library add these.
                 lines.retain(|line| {
-                    !line.starts_with("date: ") && !line.starts_with("access-control")
+                    !line.starts_with("Date: ") && !line.starts_with("Access-Control")
                 });
                 assert_eq!((lines, body), of_library(&mut router, target).await, "{target}");
             }
@@ -269,7 +270,7 @@ fn the_last_reply_of_a_connection_says_so() {
                 pause().await;
                 for number in 1..=replies {
                     let (head, _) = response(&mut client).await;
-                    assert_eq!(head.contains(&"connection: close".into()), number == replies);
+                    assert_eq!(head.contains(&"Connection: close".into()), number == replies);
                 }
                 assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
             };
