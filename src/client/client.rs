@@ -1,10 +1,11 @@
 //! Calls to a cluster: any of several servers may answer.
 
 mod pass;
+mod probe;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -14,12 +15,13 @@ use prost::Message;
 use super::channel::Channel;
 use super::connection::{Connection, Dialer};
 use super::endpoint::Endpoint;
-use super::error::{CallError, ConnectError};
+use super::error::{CallError, ConnectError, DEADLINE_EXCEEDED};
 use super::frame::{decoded, encoded};
 use super::methods::Method;
 use super::stream::Stream;
 
 pub use pass::Route;
+pub(crate) use probe::Suspects;
 
 /// How long an endpoint is left out after its first failure. The time doubles with each further failure in a row.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
@@ -52,6 +54,8 @@ struct Server {
     /// its failure.
     connecting: tokio::sync::Mutex<Option<(Instant, ConnectError)>>,
     failures: Mutex<Failures>,
+    /// Set until the server answers a probe. `None`: there are no probes, see [`Dialer::with_probes`].
+    suspect: Option<Arc<AtomicBool>>,
 }
 
 /// The way to a server.
@@ -106,6 +110,10 @@ impl fmt::Display for ClientError {
 impl std::error::Error for ClientError {}
 
 impl Server {
+    fn is_suspect(&self) -> bool {
+        self.suspect.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
+    }
+
     fn failures(&self) -> MutexGuard<'_, Failures> {
         // No code panics while it holds the lock.
         self.failures.lock().unwrap_or_else(PoisonError::into_inner)
@@ -186,7 +194,7 @@ impl Server {
 
 /// The attempts at a call.
 struct Tries<'a> {
-    client: &'a Inner,
+    client: &'a Arc<Inner>,
     /// The number of the server whose turn it was.
     turn: usize,
     /// The server that is asked now.
@@ -199,6 +207,17 @@ struct Tries<'a> {
     is_renewed: bool,
     /// Whether `rest` has got back a server that lost its connection.
     has_returned: bool,
+    /// Whether the call has its result.
+    is_done: bool,
+}
+
+impl Drop for Tries<'_> {
+    fn drop(&mut self) {
+        // The caller has given up. That is the only sign of a server that hangs.
+        if !self.is_done {
+            probe::suspect(self.client, self.server);
+        }
+    }
 }
 
 impl Tries<'_> {
@@ -224,6 +243,7 @@ impl Tries<'_> {
     ) -> Option<Result<T, ClientError>> {
         let error = match done {
             Ok(done) => {
+                self.is_done = true;
                 self.server.note(None);
                 self.server.keep(used);
                 return Some(Ok(done));
@@ -243,6 +263,9 @@ impl Tries<'_> {
     fn go_on(&mut self, error: CallError) -> Option<ClientError> {
         let Tries { client, turn, server, .. } = *self;
         server.note(Some(&error));
+        if error.is_of_endpoint() || error.code() == DEADLINE_EXCEEDED {
+            probe::suspect(client, server);
+        }
         let rest = self.rest.get_or_insert_with(|| {
             let mut others = client.order(turn);
             others.retain(|other| !std::ptr::eq(*other, server));
@@ -259,18 +282,24 @@ impl Tries<'_> {
                 (self.server, self.is_renewed) = (next, false);
                 None
             }
-            _ => Some(ClientError { endpoint: server.endpoint.clone(), error }),
+            _ => {
+                self.is_done = true;
+                Some(ClientError { endpoint: server.endpoint.clone(), error })
+            }
         }
     }
 }
 
 impl Inner {
-    /// All servers, the next in turn first. Servers that are left out come last, ordered by the end of their pause.
+    /// All servers, the next in turn first. Servers that are left out come last, ordered by the end of their pause,
+    /// and suspects behind them.
     fn order(&self, turn: usize) -> VecDeque<&Server> {
         let (before, rest) = self.servers.split_at(turn);
         let mut order: Vec<&Server> = rest.iter().chain(before).collect();
         let now = Instant::now();
-        order.sort_by_cached_key(|server| server.failures().until.filter(|until| *until > now));
+        order.sort_by_cached_key(|server| {
+            (server.is_suspect(), server.failures().until.filter(|until| *until > now))
+        });
         order.into()
     }
 }
@@ -282,7 +311,10 @@ impl Client {
     /// If there is no endpoint.
     pub fn new(dialer: Dialer, endpoints: Vec<Endpoint>) -> Self {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
+        // A single server gets all calls in any case.
+        let suspects = dialer.suspects().filter(|_| endpoints.len() > 1);
         let server = |endpoint| Server {
+            suspect: suspects.map(|suspects| suspects.flag(&endpoint)),
             endpoint,
             link: Mutex::default(),
             connecting: tokio::sync::Mutex::default(),
@@ -298,16 +330,25 @@ impl Client {
 
     /// Begins with the server whose turn it is, unless it is left out.
     fn tries(&self, repeatable: bool) -> Tries<'_> {
-        let client = &*self.0;
+        let client = &self.0;
         let turn = client.next.fetch_add(1, Ordering::Relaxed) % client.servers.len();
         let (mut server, mut rest) = (&client.servers[turn], None);
         let has_failed = server.failures().count > 0;
-        if has_failed {
+        if has_failed || server.is_suspect() {
             let mut order = client.order(turn);
             server = order.pop_front().expect("a client has a server");
             rest = Some(order);
         }
-        Tries { client, turn, server, rest, repeatable, is_renewed: false, has_returned: false }
+        Tries {
+            client,
+            turn,
+            server,
+            rest,
+            repeatable,
+            is_renewed: false,
+            has_returned: false,
+            is_done: false,
+        }
     }
 
     /// The bytes of a reply's message, and the server that it comes from.
@@ -388,6 +429,7 @@ mod tests {
             link: Default::default(),
             connecting: Default::default(),
             failures: Default::default(),
+            suspect: None,
         };
         for _ in 0..100 {
             server.note(Some(&CallError::Late(PAUSE_FIRST)));

@@ -25,6 +25,7 @@ use tokio_util::either::Either;
 
 use super::Boxed;
 use super::channel::Channel;
+use super::client::Suspects;
 use super::endpoint::Endpoint;
 use super::error::{CallError, ConnectError};
 use super::frame::decoded;
@@ -99,10 +100,12 @@ impl Default for Options {
 #[derive(Clone)]
 pub struct Dialer(Arc<Inner>);
 
+#[derive(Clone)]
 struct Inner {
     options: Options,
     tls: Tls,
     windows: Windows,
+    suspects: Option<Arc<Suspects>>,
 }
 
 impl Dialer {
@@ -118,14 +121,23 @@ impl Dialer {
                 *limit = NO_LIMIT;
             }
         }
-        Ok(Dialer(Arc::new(Inner { options, tls, windows: FAST })))
+        Ok(Dialer(Arc::new(Inner { options, tls, windows: FAST, suspects: None })))
     }
 
     /// The same for streams that are handed on to others, who may stop reading. Such a stream does not hold up the
     /// other streams of its connection, and ties up less memory.
     pub fn for_slow_readers(&self) -> Self {
-        let Inner { options, tls, .. } = &*self.0;
-        Dialer(Arc::new(Inner { options: options.clone(), tls: tls.clone(), windows: SLOW }))
+        Dialer(Arc::new(Inner { windows: SLOW, ..Inner::clone(&self.0) }))
+    }
+
+    /// The same for long-lived [`Client`](crate::Client)s. When a server fails a call, or a caller gives up on it, all
+    /// these clients ask it last until it answers a read in the background.
+    pub fn with_probes(&self) -> Self {
+        Dialer(Arc::new(Inner { suspects: Some(Arc::default()), ..Inner::clone(&self.0) }))
+    }
+
+    pub(super) fn suspects(&self) -> Option<&Suspects> {
+        self.0.suspects.as_deref()
     }
 
     pub fn options(&self) -> &Options {

@@ -10,7 +10,7 @@ use super::frame::Malformed;
 
 /// gRPC's codes for failures that the client finds itself.
 const UNKNOWN: u32 = 2;
-const DEADLINE_EXCEEDED: u32 = 4;
+pub(super) const DEADLINE_EXCEEDED: u32 = 4;
 const INTERNAL: u32 = 13;
 const UNAVAILABLE: u32 = 14;
 

@@ -17,13 +17,20 @@ struct Endpoint {
     failed_until: Option<Instant>,
     /// It comes last until then.
     deferred_until: Option<Instant>,
+    /// It may hang, and comes last until it answers a probe.
+    is_suspect: bool,
 }
 
 impl Endpoints {
-    /// Takes the result of a look-up. All endpoints are available again.
+    /// Takes the result of a look-up. All endpoints are available again, but suspects stay suspects.
     pub(super) fn replace(&mut self, urls: impl IntoIterator<Item = String>) {
-        let endpoint =
-            |url: String| Endpoint { url: url.into(), failed_until: None, deferred_until: None };
+        let suspects = self.suspects();
+        let endpoint = |url: String| Endpoint {
+            is_suspect: suspects.iter().any(|suspect| **suspect == *url),
+            url: url.into(),
+            failed_until: None,
+            deferred_until: None,
+        };
         self.0 = urls.into_iter().map(endpoint).collect();
     }
 
@@ -39,6 +46,17 @@ impl Endpoints {
         for endpoint in self.0.iter_mut().filter(|endpoint| *endpoint.url == *url) {
             endpoint.deferred_until = Some(until);
         }
+    }
+
+    pub(super) fn set_suspect(&mut self, url: &str, is_suspect: bool) {
+        for endpoint in self.0.iter_mut().filter(|endpoint| *endpoint.url == *url) {
+            endpoint.is_suspect = is_suspect;
+        }
+    }
+
+    pub(super) fn suspects(&self) -> Vec<Arc<str>> {
+        let suspects = self.0.iter().filter(|endpoint| endpoint.is_suspect);
+        suspects.map(|endpoint| endpoint.url.clone()).collect()
     }
 
     fn remaining(&self, now: Instant) -> impl Iterator<Item = &Endpoint> {
@@ -60,7 +78,7 @@ impl Endpoints {
             let mut hasher = FxHasher::default();
             (client, &endpoint.url).hash(&mut hasher);
             let is_deferred = endpoint.deferred_until.is_some_and(|until| until > now);
-            (is_deferred, hasher.finish(), endpoint.url.clone())
+            (endpoint.is_suspect, is_deferred, hasher.finish(), endpoint.url.clone())
         });
         order.into_iter().map(|endpoint| endpoint.url.clone()).collect()
     }
@@ -88,7 +106,7 @@ mod tests {
         before.iter().for_each(|url| *counts.entry(url.clone()).or_insert(0) += 1);
         assert!(counts.len() == 3 && counts.values().all(|count| *count > 40), "{counts:?}");
         // The order of a look-up says nothing.
-        endpoints.replace(urls.into_iter().rev());
+        endpoints.replace(urls.clone().into_iter().rev());
         assert_eq!(first(&endpoints), before);
         let wait = Duration::from_secs(5);
         let moves_only_from_b = |endpoints: &Endpoints| {
@@ -96,6 +114,11 @@ mod tests {
                 assert_eq!(is == *was, **was != *"http://b:1", "{was} {is}");
             }
         };
+        endpoints.set_suspect("http://b:1", true);
+        endpoints.replace(urls);
+        moves_only_from_b(&endpoints);
+        endpoints.set_suspect("http://b:1", false);
+        assert_eq!(first(&endpoints), before);
         endpoints.defer("http://b:1", now + wait);
         moves_only_from_b(&endpoints);
         let last = endpoints.order(IpAddr::from([10, 0, 0, 1]), now).pop();

@@ -8,6 +8,7 @@ mod endpoints;
 mod lookup;
 mod metrics;
 mod pages;
+mod probe;
 mod proxy;
 mod reads;
 
@@ -133,6 +134,10 @@ impl Settings {
         // Clients that come first already find endpoints.
         follower.refresh().await;
         spawn(follower.follow(self.refresh_interval));
+        spawn(probe::run(
+            proxy.clone(),
+            Plain::new(plain::tls(&self.security)?, dial_timeout, Limits::default()),
+        ));
         let members = proxy.0.endpoints.lock().available(Instant::now()).count();
         // A member that cannot answer keeps idle connections, while clients use others.
         let reserve = links(threads.count(), members) + (threads.count() * IDLE_MAX) as u64;

@@ -90,6 +90,7 @@ impl Drop for Waiting<'_> {
             && !reads::waits_for_clients(self.path)
         {
             proxy.defer(self.url, &"a client has waited in vain");
+            proxy.endpoints.lock().set_suspect(self.url, true);
         }
     }
 }

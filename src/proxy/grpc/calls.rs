@@ -263,10 +263,11 @@ impl Calls {
         {
             return Ok(encoded(&Box::pin(leasing.txn(call, own)).await?));
         }
+        let route = Route { repeatable: only_reads, ..methods::TXN.into() };
         if self.namespace.is_all() {
-            return call.forward(methods::TXN).await;
+            return call.forward(route).await;
         }
-        let reply = call.ask(methods::TXN, encoded(&request)).await?;
+        let reply = call.ask(route, encoded(&request)).await?;
         let mut reply: pb::TxnResponse = read(&reply)?;
         self.namespace.leave(&mut reply);
         Ok(encoded(&reply))

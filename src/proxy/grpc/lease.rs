@@ -14,7 +14,7 @@ use http::{HeaderMap, Response, header};
 use hyper::body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_client::{CallError, frame, methods, spawn};
+use quorate_client::{CallError, Client, ClientError, frame, methods, spawn};
 use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
@@ -29,6 +29,27 @@ use crate::web::status::{self, GRPC, Status, code};
 const UNDER_WAY_MAX: usize = 256;
 /// The longest wait for a single member. A lease has to survive a member that hangs.
 pub(super) const ANSWER: Duration = Duration::from_secs(5);
+
+/// The wait in the first round over the members. It has to be shorter than the shortest TTLs.
+const FIRST_ANSWER: Duration = Duration::from_secs(1);
+
+/// Renews a lease at any member. Answers the frame of the reply.
+pub(super) async fn renew(
+    client: &Client,
+    headers: &HeaderMap,
+    id: i64,
+) -> Result<Bytes, ClientError> {
+    let request = frame::encoded(&LeaseKeepAliveRequest { id });
+    let method = methods::LEASE_KEEP_ALIVE.into();
+    if client.endpoints().len() > 1 {
+        match client.forward_within(FIRST_ANSWER, method, headers, request.clone()).await {
+            // All members may be slow, as during an election.
+            Err(failed) if failed.error.is_of_endpoint() => {}
+            done => return done,
+        }
+    }
+    client.forward_within(ANSWER, method, headers, request).await
+}
 
 /// The frame of a reply.
 type Outcome = Result<Bytes, Status>;
@@ -63,10 +84,7 @@ impl Renewals {
         let (renewals, links) = (self.clone(), links.clone());
         // The client that began it may go, and others wait for it.
         spawn(async move {
-            let request = frame::encoded(&LeaseKeepAliveRequest { id: lease });
-            let method = methods::LEASE_KEEP_ALIVE.into();
-            let headers = lock.0.headers();
-            let done = links.client().forward_within(ANSWER, method, &headers, request).await;
+            let done = renew(&links.client(), &lock.0.headers(), lease).await;
             let outcome = done.map_err(|error| match error.error {
                 // Clients ask again after this code.
                 CallError::Late(_) => Status::new(code::UNAVAILABLE, error.to_string()),

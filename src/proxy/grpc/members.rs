@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::calls::read;
-use super::lease::ANSWER;
+use super::lease::renew;
 use super::links::Links;
 use super::namespace::Namespace;
 
@@ -116,10 +116,8 @@ impl Proxies {
         let mut failures = 0;
         loop {
             sleep(pause).await;
-            let request = encoded(&pb::LeaseKeepAliveRequest { id: lease.id });
-            let (method, headers) = (methods::LEASE_KEEP_ALIVE.into(), HeaderMap::new());
             // A single failure leaves time for the next attempts.
-            match links.client().forward_within(ANSWER, method, &headers, request).await {
+            match renew(&links.client(), &HeaderMap::new(), lease.id).await {
                 Ok(reply) => {
                     failures = 0;
                     let reply = read::<pb::LeaseKeepAliveResponse>(&reply);

@@ -155,9 +155,11 @@ impl Options {
             security,
             keep_alive: self.pings(),
             dial_timeout: DIAL_TIMEOUT,
+            // For the proxy's own calls. Forwarded calls have the deadlines of their clients.
+            call_timeout: Some(lease::ANSWER),
             ..Default::default()
         };
-        Ok(Dialer::new(options)?)
+        Ok(Dialer::new(options)?.with_probes())
     }
 
     /// The proxy, and what it has to do to own keys.

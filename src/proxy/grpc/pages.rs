@@ -19,14 +19,16 @@ use super::metrics::Metrics;
 use super::namespace::Namespace;
 use crate::web::body::Body;
 use crate::web::plain::{Plain, PlainError};
+use crate::web::status::AUTH_REFUSALS;
 use crate::web::text;
 
 /// The format of Prometheus.
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
-/// A cluster that does not answer a read in this time is not healthy.
+/// A member that does not answer a read in this time is not healthy.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
+const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Pages {
     /// Whether members speak TLS whose endpoints have no scheme.
@@ -42,10 +44,7 @@ pub(crate) struct Pages {
 impl Pages {
     pub(crate) async fn answer<B>(&self, request: &Request<B>, links: &Links) -> Response<Body> {
         match request.uri().path() {
-            "/metrics" => self.member_metrics(links).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot read the metrics of a member");
-                text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, "Internal server error\n")
-            }),
+            "/metrics" => self.any_metrics(links).await,
             "/proxy/metrics" => text(StatusCode::OK, METRICS, self.metrics.page(self.cache.len())),
             "/health" | "/proxy/health" if request.method() != Method::GET => {
                 let mut response =
@@ -61,9 +60,23 @@ impl Pages {
         }
     }
 
-    async fn member_metrics(&self, links: &Links) -> Result<Response<Body>, PlainError> {
-        let endpoint = fastrand::choice(links.client().endpoints()).map(Endpoint::to_string);
-        let member = match endpoint.unwrap_or_default() {
+    /// The metrics of any member that answers.
+    async fn any_metrics(&self, links: &Links) -> Response<Body> {
+        let mut endpoints: Vec<Endpoint> = links.client().endpoints().cloned().collect();
+        fastrand::shuffle(&mut endpoints);
+        for endpoint in endpoints {
+            let error = match timeout(METRICS_TIMEOUT, self.member_metrics(&endpoint)).await {
+                Ok(Ok(page)) => return page,
+                Ok(Err(error)) => error.to_string(),
+                Err(late) => late.to_string(),
+            };
+            tracing::warn!(%endpoint, error, "cannot read the metrics of a member");
+        }
+        text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, "Internal server error\n")
+    }
+
+    async fn member_metrics(&self, endpoint: &Endpoint) -> Result<Response<Body>, PlainError> {
+        let member = match endpoint.to_string() {
             url if url.contains("://") => url,
             bare if self.speaks_tls => format!("https://{bare}"),
             bare => format!("http://{bare}"),
@@ -86,12 +99,17 @@ impl Pages {
 /// Reads a key. A cluster that refuses the reader answers, so it is healthy.
 async fn read(client: &Client, key: &Bytes) -> Result<(), String> {
     let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    match timeout(READ_TIMEOUT, client.call(methods::RANGE, &request)).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) if error.error.message() == "etcdserver: permission denied" => Ok(()),
-        Ok(Err(error)) => Err(format!("GET ERROR:{error}")),
-        Err(_) => Err("GET ERROR:context deadline exceeded".to_owned()),
+    // After a timeout, the client turns to another member. If more than half of them hang, there is no quorum.
+    for _ in 0..=client.endpoints().len() / 2 {
+        match timeout(READ_TIMEOUT, client.call(methods::RANGE, &request)).await {
+            Ok(Err(error)) if !AUTH_REFUSALS.contains(&&*error.error.message()) => {
+                return Err(format!("GET ERROR:{error}"));
+            }
+            Ok(_) => return Ok(()),
+            Err(_) => {}
+        }
     }
+    Err("GET ERROR:context deadline exceeded".to_owned())
 }
 
 /// Waits for the first response to a watch.

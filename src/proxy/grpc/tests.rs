@@ -30,6 +30,11 @@ impl Service for Played {
     async fn answer(&self, request: Request<Incoming>, _: Origin) -> Response<Body> {
         let path = request.uri().path().to_owned();
         let frame = request_frame(request.into_body(), 1 << 20).await.unwrap();
+        if pb::RangeRequest::decode(&frame[HEADER..]).is_ok_and(|range| range.key == "health") {
+            // A probe, which is no call of the test.
+            drop(self.0.may_answer.acquire().await);
+            return reply(encoded(&pb::RangeResponse::default()));
+        }
         self.0.calls.fetch_add(1, Ordering::Relaxed);
         self.0.may_answer.acquire().await.unwrap().forget();
         match (self.0.answer)(&path, frame.slice(HEADER..)) {
@@ -145,6 +150,8 @@ async fn a_write_that_may_have_been_executed_is_not_repeated() {
     assert_eq!(calls(), 1);
     client.call(methods::RANGE, &pb::RangeRequest::default()).await.unwrap_err();
     assert_eq!(calls(), 4, "a read is tried everywhere");
+    client.call(methods::TXN, &pb::TxnRequest::default()).await.unwrap_err();
+    assert_eq!(calls(), 7, "so is a transaction without writes");
 }
 
 #[tokio::test]
@@ -211,4 +218,48 @@ async fn a_compressed_call_has_a_compressed_reply() {
     let response = timeout(PATIENCE, passing.response).await.unwrap().unwrap();
     assert_eq!(response.headers()["grpc-encoding"], "gzip");
     assert_eq!(response.into_body().data().await.unwrap().unwrap(), compressed());
+}
+
+#[tokio::test]
+async fn a_member_that_hangs_gets_no_calls_until_it_answers_a_probe() {
+    let (proxy, _, members) = proxied(2, |_, _| Ok(encoded(&pb::PutResponse::default()))).await;
+    members[1].0.may_answer.add_permits(1 << 20);
+    let put = async |client: Arc<Client>| {
+        let request = encoded(&pb::PutRequest::default());
+        client.forward(methods::PUT.into(), &HeaderMap::new(), request).await.unwrap();
+    };
+    let calls = || members[0].0.calls.load(Ordering::Relaxed);
+    let arrived = async {
+        while calls() == 0 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::select! {
+        () = put(proxy.0.links[0].client()) => panic!("the first member does not answer"),
+        arrived = timeout(PATIENCE, arrived) => arrived.unwrap(),
+    }
+    for links in &proxy.0.links {
+        for client in [links.client(), links.client(), links.bulk_client(), links.bulk_client()] {
+            timeout(PATIENCE, put(client)).await.unwrap();
+        }
+    }
+    assert_eq!(calls(), 1);
+    members[0].0.may_answer.add_permits(10);
+    let is_used_again = async {
+        while calls() == 1 {
+            put(proxy.0.links[0].client()).await;
+        }
+    };
+    timeout(PATIENCE, is_used_again).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_proxy_is_healthy_with_authentication_and_a_member_that_hangs() {
+    let (proxy, _, members) = proxied(3, |_, _| {
+        Err(Status::new(code::INVALID_ARGUMENT, "etcdserver: user name is empty"))
+    })
+    .await;
+    members[1..].iter().for_each(|member| member.0.may_answer.add_permits(10));
+    let request = Request::get("/health").body(()).unwrap();
+    assert_eq!(proxy.0.pages.answer(&request, &proxy.0.links[0]).await.status(), StatusCode::OK);
 }

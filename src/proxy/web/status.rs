@@ -5,15 +5,16 @@ use quorate_client::{CallError, ClientError};
 
 use super::body::Body;
 
-/// gRPC's codes that a proxy answers itself.
+/// gRPC's codes that a proxy answers or looks for.
 pub(crate) mod code {
+    pub const CANCELLED: u32 = 1;
     pub const UNKNOWN: u32 = 2;
     pub const INVALID_ARGUMENT: u32 = 3;
+    pub const DEADLINE_EXCEEDED: u32 = 4;
     pub const RESOURCE_EXHAUSTED: u32 = 8;
     pub const UNIMPLEMENTED: u32 = 12;
     pub const INTERNAL: u32 = 13;
     pub const UNAVAILABLE: u32 = 14;
-    pub const UNAUTHENTICATED: u32 = 16;
 }
 
 pub(crate) const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
@@ -48,6 +49,22 @@ impl Status {
         response.headers_mut().insert(header::CONTENT_TYPE, GRPC);
         response
     }
+}
+
+/// A member's answers to a caller whose login is missing, expired or insufficient. etcd 3.4 refuses a watch with the last
+/// of them in all these cases.
+pub(crate) const AUTH_REFUSALS: [&str; 4] = [
+    "etcdserver: user name is empty",
+    "etcdserver: invalid auth token",
+    "etcdserver: revision of auth store is old",
+    "etcdserver: permission denied",
+];
+
+/// Whether the same request may succeed later or at another member. A member that stops cancels its calls.
+pub(crate) fn is_transient(error: &CallError) -> bool {
+    error.is_of_endpoint()
+        || matches!(error.code(), code::CANCELLED | code::DEADLINE_EXCEEDED)
+        || error.message() == "etcdserver: too many requests"
 }
 
 /// The trailers of a call that went well.

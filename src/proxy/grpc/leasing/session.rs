@@ -24,7 +24,7 @@ use super::{Leasing, requests};
 use crate::grpc::cache::Keys;
 use crate::grpc::caller::Caller;
 use crate::grpc::links::Links;
-use crate::web::status::code;
+use crate::web::status::{code, is_transient};
 
 /// Seconds that the lease lives without a renewal, as in etcd. Writers wait so long for a proxy that has died.
 const TTL: i64 = 60;
@@ -301,7 +301,7 @@ impl Leasing {
             });
             let request = pb::TxnRequest { success: operations.collect(), ..Default::default() };
             while let Err(error) = links.client().call(methods::TXN, &request).await {
-                if error.error.code() != code::UNAVAILABLE {
+                if !is_transient(&error.error) {
                     // The lease has to end, so that nobody waits for these keys for ever.
                     return Err(error.into());
                 }

@@ -4,7 +4,7 @@ use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
+use super::outage::Outage;
 use super::share::{Asked, Effect, Scope, Sharing, StreamId};
 use super::stream::{Outbox, Sent};
 use super::wire::{Events, Response, Told};
@@ -25,7 +26,7 @@ use crate::grpc::caller::Caller;
 use crate::grpc::links::Links;
 use crate::grpc::metrics::Metrics;
 use crate::grpc::namespace::Namespace;
-use crate::web::status::{Status, code};
+use crate::web::status::{AUTH_REFUSALS, Status, code};
 
 /// How often the member is asked how far idle watchers are.
 const MARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -38,10 +39,6 @@ const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 /// Messages of clients that are handled before the member is asked.
 const BATCH: usize = 256;
-
-/// Why a member refuses a token that was good before.
-const LOGIN_REFUSED: [&str; 2] =
-    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"];
 
 /// A message from the stream of a client to its group.
 pub(super) enum Input {
@@ -125,6 +122,7 @@ impl Group {
     async fn run(mut self) {
         let mut trunk: Option<Trunk> = None;
         let mut retry = RETRY_FIRST;
+        let mut outage = Outage::default();
         let mut opening: Option<Opening> = Some(self.open(Duration::ZERO));
         let mut marks = interval(MARK_INTERVAL);
         marks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -162,11 +160,15 @@ impl Group {
                     }
                 }
                 Next::Message(Ok(message)) => {
-                    retry = RETRY_FIRST;
+                    (retry, outage) = (RETRY_FIRST, Outage::default());
                     self.receive(&message).err()
                 }
                 Next::Message(Err(error)) => Some(error),
                 Next::Mark => {
+                    // A stream without watchers gets no message that would end the outage.
+                    if trunk.is_some() {
+                        outage = Outage::default();
+                    }
                     self.sharing.mark_progress();
                     None
                 }
@@ -174,7 +176,10 @@ impl Group {
             if let Some(error) = lost {
                 trunk = None;
                 self.sharing.lost();
-                if let Some(status) = self.final_status(&error) {
+                if let Some(status) =
+                    outage.failed(&error, self.caller.needs_leader(), Instant::now())
+                {
+                    outage = Outage::default();
                     self.end(&status);
                 }
                 tracing::debug!(%error, "watches go on at another member");
@@ -218,23 +223,6 @@ impl Group {
         })
     }
 
-    /// The status with which the clients' streams end, if another member would not do better.
-    fn final_status(&self, error: &CallError) -> Option<Status> {
-        match error {
-            CallError::Status { code, message } => {
-                let is_passing =
-                    matches!(*code, code::UNAVAILABLE | code::INTERNAL | code::UNKNOWN)
-                        && !message.contains("no leader");
-                (!is_passing).then(|| Status::new(*code, message))
-            }
-            // A client that asks for a leader wants to know that there is no member either.
-            CallError::Connect(_) if self.caller.needs_leader() => {
-                Some(Status::new(code::UNAVAILABLE, "etcdserver: no leader"))
-            }
-            _ => None,
-        }
-    }
-
     fn end(&mut self, status: &Status) {
         for stream in self.sharing.close_all() {
             if let Some(outbox) = self.outboxes.remove(&stream) {
@@ -272,10 +260,12 @@ impl Group {
         if response.created
             && response.canceled
             && self.sharing.resumes_next()
-            && let Some(text) = LOGIN_REFUSED.iter().find(|text| response.tells(text))
+            && let Some(text) = AUTH_REFUSALS.iter().find(|text| response.tells(text))
         {
-            // The clients log in again when their streams end so, and go on.
-            return Err(CallError::Status { code: code::UNAUTHENTICATED, message: (*text).into() });
+            // As after the loss of a member, the clients log in again and resume. `Unauthenticated` would end their
+            // watches. A client that is refused again gets the member's own answer, because its watcher is new then.
+            self.end(&Status::new(code::UNAVAILABLE, *text));
+            return Err(CallError::Ended);
         }
         if !response.events.is_empty() {
             self.forget_cached(&response.events);

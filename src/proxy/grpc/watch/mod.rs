@@ -5,6 +5,7 @@
 //! the watches go on at another member.
 
 mod group;
+mod outage;
 mod share;
 mod stream;
 mod wire;

@@ -1,0 +1,71 @@
+//! Keeps calls away from a server that hangs, until it answers a probe.
+//!
+//! A pause alone does not do: after each pause, a call would have to time out to show that the server still hangs.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue};
+use quorate_proto::etcdserverpb::RangeRequest;
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+use super::{Inner, Server};
+use crate::error::CallError;
+use crate::frame::encoded;
+use crate::{Dialer, Endpoint, methods, spawn};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Whether each endpoint is suspect. The clients of a dialer share this, so that only one of them loses a call.
+#[derive(Default)]
+pub(crate) struct Suspects(Mutex<Vec<(Endpoint, Arc<AtomicBool>)>>);
+
+impl Suspects {
+    pub(super) fn flag(&self, endpoint: &Endpoint) -> Arc<AtomicBool> {
+        let mut flags = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        flags.retain(|(_, flag)| Arc::strong_count(flag) > 1);
+        if let Some((_, flag)) = flags.iter().find(|(known, _)| known == endpoint) {
+            return flag.clone();
+        }
+        let flag = Arc::<AtomicBool>::default();
+        flags.push((endpoint.clone(), flag.clone()));
+        flag
+    }
+}
+
+/// Has `server` come last until it answers a probe. A wrong suspicion ends after one round trip.
+pub(super) fn suspect(client: &Arc<Inner>, server: &Server) {
+    let Some(flag) = &server.suspect else { return };
+    // A call may be dropped after its runtime.
+    if Handle::try_current().is_err() || flag.swap(true, Ordering::Relaxed) {
+        return;
+    }
+    let (client, endpoint, flag) = (Arc::downgrade(client), server.endpoint.clone(), flag.clone());
+    spawn(async move {
+        while still_fails(&client, &endpoint).await == Some(true) {
+            sleep(PAUSE).await;
+        }
+        flag.store(false, Ordering::Relaxed);
+    });
+}
+
+/// `None` if the client is gone.
+async fn still_fails(client: &Weak<Inner>, endpoint: &Endpoint) -> Option<bool> {
+    let client = client.upgrade()?;
+    let server = client.servers.iter().find(|server| server.endpoint == *endpoint)?;
+    let answer = timeout(TIMEOUT, probe(server, &client.dialer)).await;
+    // The refusal of a reader without a login is an answer.
+    Some(answer.unwrap_or(Err(CallError::Late(TIMEOUT))).is_err_and(|error| error.is_of_endpoint()))
+}
+
+/// A linearizable read, which also fails at a server that is cut off from its cluster.
+async fn probe(server: &Server, dialer: &Dialer) -> Result<(), CallError> {
+    let request = RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
+    let mut headers = HeaderMap::new();
+    headers.insert("hasleader", HeaderValue::from_static("true"));
+    let mut channel = server.channel(dialer).await?;
+    channel.forward(methods::RANGE.path, &headers, encoded(&request)).await.map(drop)
+}

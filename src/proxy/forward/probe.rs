@@ -1,0 +1,36 @@
+//! Finds out when a member that did not answer a client is back, so that no further client has to time out for it.
+
+use std::time::Duration;
+
+use http::{Request, StatusCode, Uri};
+use tokio::time::{sleep, timeout};
+
+use super::proxy::Proxy;
+use crate::web::body::Body;
+use crate::web::plain::Plain;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Alarms are the same at all members.
+const HEALTH: &str = "/health?exclude=NOSPACE&exclude=CORRUPT";
+
+/// Probes the suspects, for ever.
+pub(super) async fn run(Proxy(proxy): Proxy, plain: Plain) {
+    loop {
+        sleep(INTERVAL).await;
+        let suspects = proxy.endpoints.lock().suspects();
+        for url in suspects {
+            let mut request = Request::new(Body::empty());
+            *request.uri_mut() = Uri::from_static(HEALTH);
+            let is_back = match timeout(TIMEOUT, plain.send(&url, request)).await {
+                Ok(Ok(reply)) => reply.status() != StatusCode::SERVICE_UNAVAILABLE,
+                // A port that serves only gRPC takes the request and closes the connection.
+                Ok(Err(error)) => !error.is_before_execution(),
+                Err(_) => false,
+            };
+            if is_back {
+                proxy.endpoints.lock().set_suspect(&url, false);
+            }
+        }
+    }
+}
