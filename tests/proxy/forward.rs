@@ -24,7 +24,7 @@ pub async fn proxy(data_dir: &Path, initial_cluster: &str, flags: &[&str]) -> Fr
     Front::at(address, &[&data_dir, &cluster, &listen], flags).await
 }
 
-async fn before(member: &Member, flags: &[&str]) -> Front {
+pub async fn before(member: &Member, flags: &[&str]) -> Front {
     let data_dir = member.scratch().join(format!("proxy-{}", free_address().port()));
     proxy(&data_dir, &format!("default={}", member.peer_url()), flags).await
 }

@@ -3,8 +3,10 @@
 mod forward;
 mod gateway;
 mod grpc;
+mod headers;
 mod leasing;
 mod replacement;
+mod restarts;
 
 use std::net::SocketAddr;
 use std::path::Path;
