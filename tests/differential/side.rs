@@ -50,7 +50,11 @@ impl Side {
         let dir = if memory.is_dir() { TempDir::new_in(memory) } else { TempDir::new() }.unwrap();
         let data_dir = dir.path().join("data");
         // No token is to expire.
-        let flags = ["--auth-token-ttl", "1000000"];
+        let mut flags = vec!["--auth-token-ttl", "1000000"];
+        if matches!(kind, Kind::Redb | Kind::Memory) {
+            // After a crash, the member would lift alarms that etcd keeps.
+            flags.push("--auto-disarm-nospace=false");
+        }
         let member = Member::over(kind, dir, data_dir, &flags).await;
         let api = Api::new(member.channel());
         let mut maintenance = api.maintenance.clone();
