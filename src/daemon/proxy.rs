@@ -18,6 +18,7 @@ use crate::transport::tls;
 
 /// The file that a member locks.
 const LOCK: &str = "lock";
+const LOST_FOUND: &str = "lost+found";
 
 /// Whether the process is a proxy. If the directory has data, the data decides, and otherwise `--proxy`.
 pub(super) fn is_wanted(config: &Config) -> Result<bool, StartError> {
@@ -88,6 +89,7 @@ pub(super) async fn serve(
 /// Whether a member has begun in its directory. A start that has failed leaves a lock and empty directories.
 fn has_data(dir: &Path) -> bool {
     std::fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| match entry.path() {
+        path if path.ends_with(LOST_FOUND) => false,
         path if path.is_dir() => has_data(&path),
         path => path.file_name().is_some_and(|name| name != LOCK),
     })
@@ -105,10 +107,29 @@ fn remove_unused(config: &Config) -> Result<(), StartError> {
     let lock = DataDirLock::take(&OsDisk, data_dir, &wal_dir)?;
     let removed = match has_data(&member) {
         true => Ok(()),
-        false => std::fs::remove_dir_all(&member),
+        false => remove_empty(&member),
     };
     drop(lock);
     removed.map_err(|source| StartError::Dir { path: member, source })
+}
+
+/// Removes locks and empty directories. A symlink, a mount point and `lost+found` stay.
+fn remove_empty(dir: &Path) -> std::io::Result<()> {
+    use std::io::ErrorKind::{DirectoryNotEmpty, NotADirectory, ResourceBusy};
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_name() == LOCK {
+            std::fs::remove_file(entry.path())?;
+        } else if entry.file_type()?.is_dir() && entry.file_name() != LOST_FOUND {
+            remove_empty(&entry.path())?;
+        }
+    }
+    match std::fs::remove_dir(dir) {
+        Err(error) if matches!(error.kind(), DirectoryNotEmpty | NotADirectory | ResourceBusy) => {
+            Ok(())
+        }
+        removed => removed,
+    }
 }
 
 fn bind(config: &Config) -> Result<Vec<Listener>, StartError> {

@@ -9,6 +9,7 @@ mod index;
 mod limits;
 mod pages;
 mod remedies;
+mod paths;
 mod signals;
 mod space;
 mod terminal;

@@ -110,12 +110,32 @@ fn address(url: &Url) -> (&str, u16) {
     (host, url.port())
 }
 
-fn remove_stale(path: &Path) -> io::Result<()> {
+/// Removes a unix socket on which no process listens.
+pub(super) fn remove_stale(path: &Path) -> io::Result<()> {
     match std::fs::symlink_metadata(path) {
-        Ok(found) if found.file_type().is_socket() => std::fs::remove_file(path),
+        Ok(found) if found.file_type().is_socket() => match has_listener(path)? {
+            true => Err(nix::errno::Errno::EADDRINUSE.into()),
+            false => std::fs::remove_file(path),
+        },
         Ok(_) => Err(io::Error::other("the path exists and is no socket")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+fn has_listener(path: &Path) -> io::Result<bool> {
+    use socket2::{Domain, SockAddr, Socket, Type};
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    // The backlog of a listener that hangs may be full.
+    socket.set_nonblocking(true)?;
+    match socket.connect(&SockAddr::unix(path)?) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(false),
+        Err(error) => Err(io::Error::new(
+            error.kind(),
+            format!("the socket exists, and may be in use: remove it if it is not ({error})"),
+        )),
     }
 }
 

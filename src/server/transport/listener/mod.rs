@@ -223,9 +223,10 @@ pub async fn accept(
             Err(error) => return Err(error),
         }
     }
-    if let Listener::Unix(_, path) = &listener {
+    if let Listener::Unix(socket, path) = listener {
+        drop(socket);
         // The removal may fail, because the next start removes a stale socket too.
-        std::fs::remove_file(path).ok();
+        bind::remove_stale(&path).ok();
     }
     stop.mark_unchanged();
     Ok(())
