@@ -335,7 +335,7 @@ fn defragment(config: &Config, engine: &dyn Engine) -> Result<(), StartError> {
         );
         return Ok(());
     }
-    let (size, in_use) = (engine.size()?, engine.size_in_use()?);
+    let (size, in_use) = (engine.size()?, engine.size_after_reclaim()?);
     if size.saturating_sub(in_use) < threshold {
         tracing::info!(
             "current-db-size-bytes" = size,

@@ -61,7 +61,7 @@ async fn until(what: &str, client: &Client, expected: &[AlarmType]) {
 /// Live bytes when the member last looked, right before it looked at its alarm.
 fn live(daemon: &Daemon) -> f64 {
     let page = crate::page::parse(&daemon.http("/metrics").body);
-    page["etcd_mvcc_db_total_size_in_use_in_bytes"].samples[""]
+    page["quorate_db_live_bytes"].samples[""]
 }
 
 fn live_until(daemon: &Daemon, what: &str, reached: impl Fn(f64) -> bool) {

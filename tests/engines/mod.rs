@@ -8,6 +8,7 @@ mod convert;
 mod docs;
 mod etcd;
 mod list;
+mod sizes;
 
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

@@ -203,11 +203,21 @@ pub trait Engine: Send + Sync + 'static {
     /// `Io` if the file cannot be examined.
     fn size(&self) -> Result<u64, EngineError>;
 
-    /// Bytes of [`Engine::size`] that hold live data, the rest being free for reuse.
+    /// Bytes of [`Engine::size`] that hold live data. The quota counts them.
     ///
     /// # Errors
     /// As [`Engine::view`].
     fn size_in_use(&self) -> Result<u64, EngineError>;
+
+    /// Bytes of [`Engine::size`] that a [`reclaim`](Engine::reclaim) cannot free: live data, and the padding around it.
+    /// Clients see them as `dbSizeInUse`, and tools defragment until the two sizes agree. An engine need not implement
+    /// this method if [`Engine::size_in_use`] includes its padding.
+    ///
+    /// # Errors
+    /// As [`Engine::view`].
+    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
+        self.size_in_use()
+    }
 
     /// Gives free space back to the file system, while views and commits go on. The result is
     /// durable. Returns the size before and after.

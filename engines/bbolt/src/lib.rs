@@ -44,6 +44,7 @@ use engine_api::{
 use engine_shared::files::{create_dir, failed, parent, remove_if_there};
 use engine_shared::poison::Poison;
 use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, Turn, reclaim_rate};
+use engine_shared::replace::{beside, dir_of, follow_links};
 use failpoint::failpoint;
 use parking_lot::{Mutex, RwLock};
 
@@ -56,8 +57,8 @@ use version::Snapshot;
 
 /// The name of the file in its directory.
 pub const DATA: &str = "db";
-/// The name of an unfinished copy. A start of etcd or Quorate removes files whose names begin like this.
-const NEW: &str = "db.tmp.reclaim";
+/// Ends the name of an unfinished copy. A start of etcd or Quorate removes files whose names begin with `db.tmp`.
+const NEW_SUFFIX: &str = ".tmp.reclaim";
 
 const CACHE_BYTES: &str = "cache-bytes";
 const SYNC_FREELIST: &str = "sync-freelist";
@@ -93,7 +94,8 @@ pub const ABOUT: About = About {
 
 /// The engine over one directory.
 pub struct Bbolt {
-    dir: PathBuf,
+    /// The file [`DATA`], or its target if it is a symlink.
+    data: PathBuf,
     settings: Settings,
     /// The bytes a second that reclaim copies; 0 if no rate is set.
     reclaim_rate: u64,
@@ -132,7 +134,9 @@ impl Bbolt {
             sync_freelist: options.flag(SYNC_FREELIST),
         };
         create_dir(dir)?;
-        let (data, new) = (dir.join(DATA), dir.join(NEW));
+        let named = dir.join(DATA);
+        let data = follow_links(&named).map_err(|error| failed("open", &named, error))?;
+        let (dir, new) = (dir_of(&data), beside(&data, NEW_SUFFIX));
         let in_use = |path: &Path| {
             EngineError::Unusable(format!("{} is in use by another process", path.display()))
         };
@@ -162,7 +166,7 @@ impl Bbolt {
         };
         let newest = Arc::new(committer.snapshot());
         Ok(Bbolt {
-            dir: dir.to_path_buf(),
+            data,
             settings,
             reclaim_rate: reclaim_rate(options),
             files,

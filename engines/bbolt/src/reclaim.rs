@@ -4,17 +4,19 @@
 //! Once the copy has caught up with the commits, commits wait for a last small slice and for the rename. The new file
 //! is complete and synced before the rename. A crash before the rename leaves the old file, which no step has changed.
 
+use std::fs::File;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use engine_api::{Batch, Durability, EngineError, Reclaimed, Table};
 use engine_shared::files::{failed, remove_if_there};
 use engine_shared::reclaim::{Committed, Copier};
+use engine_shared::replace::{beside, dir_of, own_like};
 use failpoint::failpoint;
 
 use crate::committer::Committer;
 use crate::tree::Root;
-use crate::{Bbolt, DATA, NEW, Writer, sync_dir};
+use crate::{Bbolt, NEW_SUFFIX, Writer, sync_dir};
 
 impl Bbolt {
     /// Copies all rows into a new file, which then takes the place of the old file. The copy has a rate of `rate` bytes
@@ -24,7 +26,7 @@ impl Bbolt {
         self.poison.check()?;
         self.refuse_foreign_buckets()?;
         let before = self.snapshot().store.size();
-        let new = self.dir.join(NEW);
+        let new = beside(&self.data, NEW_SUFFIX);
         let result = self.copy_and_switch(rate);
         self.writer.lock().changes.end();
         if result.is_err() {
@@ -50,7 +52,7 @@ impl Bbolt {
         match foreign {
             Some(name) => Err(EngineError::Unusable(format!(
                 "{} has a bucket {name:?}, which is not etcd's and would be lost",
-                self.dir.join(DATA).display()
+                self.data.display()
             ))),
             None => Ok(()),
         }
@@ -58,12 +60,13 @@ impl Bbolt {
 
     /// Answers the size of the new file.
     fn copy_and_switch(&self, rate: u64) -> Result<u64, EngineError> {
-        let (data, new) = (self.dir.join(DATA), self.dir.join(NEW));
+        let (data, new) = (&self.data, beside(&self.data, NEW_SUFFIX));
         remove_if_there(&new)?;
         let disk = self.files.open(&new, true).map_err(|error| failed("create", &new, error))?;
         let disk = disk.ok_or_else(|| {
             EngineError::Unusable(format!("{} is in use by another process", new.display()))
         })?;
+        own_like(&File::open(&new).map_err(|error| failed("open", &new, error))?, data);
         let mut target = Committer::create(disk, &new, self.settings)?;
         self.writer.lock().changes.begin();
         let live = self.snapshot().store.size_in_use();
@@ -74,7 +77,7 @@ impl Bbolt {
         copier.copy_all(&mut next, &mut newer, &mut |batch, durability| {
             target.commit(batch, durability).map(drop)
         })?;
-        target.rename(&data);
+        target.rename(data);
         copier.catch_up(&mut next, &mut |batch, durability| {
             target.commit(batch, durability).map(drop)
         })?;
@@ -94,11 +97,11 @@ impl Bbolt {
             |batch: &Batch, durability: Durability| target.commit(batch, durability).map(drop);
         copier.complete(&mut || self.committed(&mut writer), &mut commit)?;
         let size = target.store().size();
-        let (data, new) = (self.dir.join(DATA), self.dir.join(NEW));
+        let (data, new) = (&self.data, beside(&self.data, NEW_SUFFIX));
         failpoint!("defragBeforeRename");
-        self.files.rename(&new, &data).map_err(|error| failed("rename", &new, error))?;
+        self.files.rename(&new, data).map_err(|error| failed("rename", &new, error))?;
         // the old name may come back in a crash until this is done: no commit may succeed before
-        sync_dir(&*self.files, &self.dir).map_err(|error| self.poison.stop(error))?;
+        sync_dir(&*self.files, dir_of(data)).map_err(|error| self.poison.stop(error))?;
         let newest = Arc::new(target.snapshot());
         let replaced = std::mem::replace(&mut *self.newest.write(), newest);
         let old = std::mem::replace(&mut writer.committer, target);

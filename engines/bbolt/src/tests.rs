@@ -42,6 +42,8 @@ fn try_open(dir: &Path, options: &Options) -> Result<Bbolt, EngineError> {
     undisturbed(|dir: &Path| Bbolt::open_with(dir, options, Arc::new(Unsynced)))(dir)
 }
 
+const NEW: &str = "db.tmp.reclaim";
+
 fn open(dir: &Path) -> Bbolt {
     try_open(dir, &Options::defaults(&ABOUT)).unwrap()
 }

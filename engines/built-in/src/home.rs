@@ -1,7 +1,10 @@
 //! The place of an engine's files: a directory of its own, or a single file in a directory of others.
 
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use engine_shared::replace::{beside, dir_of, follow_links};
 
 /// The place of an engine's files in a member's directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,19 +37,21 @@ impl Home {
         self.path().try_exists()
     }
 
-    /// The directory where the engine's successor is filled.
+    /// The directory where the engine's successor is filled. It is on the file system of what it replaces.
     pub fn installing(&self) -> PathBuf {
-        beside(&self.dir, ".installing")
+        let device = |path: &Path| Some(path.metadata().ok()?.dev());
+        let is_mounted =
+            || device(&self.dir).is_some_and(|own| Some(own) != device(dir_of(&self.dir)));
+        match follow_links(&self.path()) {
+            Ok(file) if self.file.is_some() && (file != self.path() || is_mounted()) => {
+                beside(&file, ".installing")
+            }
+            _ => beside(&self.dir, ".installing"),
+        }
     }
 
     /// The directory of the old engine while a new engine takes its place.
     pub fn replaced(&self) -> PathBuf {
         beside(&self.dir, ".replaced")
     }
-}
-
-fn beside(dir: &Path, what: &str) -> PathBuf {
-    let mut name = dir.as_os_str().to_owned();
-    name.push(what);
-    PathBuf::from(name)
 }

@@ -87,6 +87,11 @@ impl<A: Engine, B: Engine> Engine for Mirror<A, B> {
         both("size_in_use", self.first.size_in_use(), second).map(|(size, _)| size)
     }
 
+    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
+        let second = self.second.size_after_reclaim();
+        both("size_after_reclaim", self.first.size_after_reclaim(), second).map(|(size, _)| size)
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         reclaimed(self.first.reclaim(), self.second.reclaim())
     }

@@ -29,6 +29,7 @@
 //! A commit waits while two sealed generations are still unwritten, or when compaction has fallen far behind. Large
 //! values are kept with their keys.
 
+mod damage;
 mod journal;
 mod mark;
 mod space;
@@ -400,6 +401,13 @@ impl Engine for Fjall {
         let own = self.current.read().own;
         let live = own.bytes.saturating_add(own.rows.saturating_mul(24));
         Ok(live.min(self.size()?))
+    }
+
+    /// Adds upper bounds for the headers and index entries of blocks, and for the files that even empty trees have.
+    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
+        const FIXED_BYTES: u64 = 128 << 10;
+        let live = self.size_in_use()?;
+        Ok((live + live / 32 + FIXED_BYTES).min(self.size()?))
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {

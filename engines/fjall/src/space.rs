@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use engine_api::{Batch, Durability, Engine, EngineError, Reclaimed};
-use engine_shared::files::{failed, free_bytes};
+use engine_shared::files::{LOST_FOUND, failed, free_bytes};
 use fjall::{AbstractTree, PersistMode};
 
 use crate::journal::{self, FILL_BYTES_MIN};
@@ -49,6 +49,7 @@ fn occupied_in(dir: &Path, dirs: &mut Vec<PathBuf>) -> Result<u64, EngineError> 
     for entry in fs::read_dir(dir).map_err(|error| failed("list", dir, error))? {
         let entry = entry.map_err(|error| failed("list", dir, error))?;
         match entry.metadata() {
+            Ok(_) if entry.file_name() == LOST_FOUND => {}
             Ok(metadata) if metadata.is_dir() => dirs.push(entry.path()),
             Ok(metadata) => bytes += metadata.len().min(metadata.blocks() * 512),
             // removed meanwhile, as tables are

@@ -16,6 +16,7 @@ use fjall::{
 };
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::damage;
 use crate::journal;
 use crate::mark::Mark;
 use crate::space;
@@ -312,9 +313,10 @@ pub(crate) fn convert(doing: &str, dir: &Path, error: fjall::Error) -> EngineErr
             Some(version) => format!("{} is of version {version} of fjall", dir.display()),
             None => format!("{} is not a fjall database", dir.display()),
         }),
-        fjall::Error::JournalRecovery(error) => corrupt(format!("its journal: {error:?}")),
-        fjall::Error::Storage(error) => corrupt(format!("{error:?}")),
-        error => corrupt(format!("{error:?}")),
+        fjall::Error::JournalRecovery(error) => {
+            corrupt(format!("a journal cannot be replayed ({error:?})"))
+        }
+        error => corrupt(damage::describe(&error)),
     }
 }
 
@@ -332,7 +334,7 @@ fn database(path: &Path, cache_bytes: u64) -> Result<Database, EngineError> {
         .max_journaling_size(u64::MAX)
         .worker_threads(1)
         .open()
-        .map_err(|error| convert("open", path, error))
+        .map_err(|error| damage::locate(path, convert("open", path, error)))
 }
 
 fn settings(compression: &str) -> KeyspaceCreateOptions {

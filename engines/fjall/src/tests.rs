@@ -872,3 +872,41 @@ fn counted_rows_and_bytes_are_exact_and_kept() {
         assert_eq!(kept(&engine), count(&engine));
     }
 }
+
+#[test]
+fn a_failed_opening_names_the_damaged_file() {
+    let sound = tempfile::tempdir().unwrap();
+    let engine = open(sound.path());
+    engine.commit(&numbered(1), Durability::Durable).unwrap();
+    engine.reclaim().unwrap();
+    let keys = &engine.shared.tables[position(Table::Key)];
+    let tree = Path::new(FJALL).join(TREES).join(keys.id().to_string());
+    let version = keys.tree.current_version();
+    let manifest = format!("v{}", version.id());
+    let table = format!("tables/{}", version.iter_tables().next().unwrap().id());
+    drop((version, engine));
+    let found = damage::locate(
+        &sound.path().join(FJALL),
+        failed("open", &tree, std::io::Error::other("other")),
+    );
+    assert!(matches!(found, EngineError::Io { .. }), "{found}");
+    for (name, zeros, cause) in [
+        (&*table, None, "the table is missing"),
+        (&*table, Some(0), "the table is cut short"),
+        (&*table, Some(500), "its end is overwritten"),
+        (&*manifest, None, "the manifest is missing"),
+        (&*manifest, Some(500), "its end is overwritten"),
+        ("current", Some(3), "the file is cut short"),
+        ("tables/notes.txt", Some(3), "is no table"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        copy_dir(sound.path(), dir.path());
+        let path = dir.path().join(&tree).join(name);
+        match zeros {
+            Some(bytes) => fs::write(&path, vec![0; bytes]).unwrap(),
+            None => fs::remove_file(&path).unwrap(),
+        }
+        let said = error_of(dir.path()).to_string();
+        assert!(said.contains(path.to_str().unwrap()) && said.contains(cause), "{name}: {said}");
+    }
+}

@@ -52,6 +52,7 @@ impl Lmdb {
         let target = Store::create(&self.dir.join(data_name(generation)), self.settings)?;
         self.writer.lock().changes.begin();
         let store = self.store();
+        target.own_like(&store);
         let live = store.bytes_in_use()?;
         let mut copier = Copier::new(&self.reclaiming, store.path().to_path_buf(), live, rate);
         drop(store);

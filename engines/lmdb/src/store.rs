@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 use bytes::Bytes;
 use engine_api::{Batch, EngineError, Op, Table, View, is_empty_range};
 use engine_shared::files::{failed, private_file, remove_if_there};
+use engine_shared::replace::own_like;
 use failpoint::failpoint;
 use heed::{
     CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, MdbError, PutFlags, RoTxn, RwTxn,
@@ -354,6 +355,11 @@ impl Store {
     pub(crate) fn used_bytes(&self) -> u64 {
         let page_bytes = u64::from(self.env.unnamed_database_stat().page_size);
         (self.env.info().last_page_number as u64 + 1) * page_bytes
+    }
+
+    /// Gives the file the owner and the mode of the file that it will replace.
+    pub(crate) fn own_like(&self, old: &Store) {
+        own_like(&self.file, &old.path);
     }
 
     /// The length of the file.

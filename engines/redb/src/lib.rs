@@ -24,6 +24,7 @@ mod own;
 mod parts;
 mod reclaim;
 mod store;
+mod usage;
 mod values;
 mod write;
 
@@ -207,6 +208,11 @@ impl Engine for Redb {
     /// of all rows, and a sixteenth for page headers and branches. Pages that deletes have thinned out are not counted.
     fn size_in_use(&self) -> Result<u64, EngineError> {
         Ok(occupied(self.store().live_bytes()))
+    }
+
+    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
+        let expected = self.store().usage().size_after_reclaim();
+        Ok(expected.max(self.size_in_use()?).min(self.size()?))
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {

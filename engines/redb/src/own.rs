@@ -4,11 +4,16 @@ use engine_api::EngineError;
 use redb::{ReadTransaction, TableDefinition, TableError, TableHandle, WriteTransaction};
 
 use crate::store::Place;
+use crate::usage::{Measured, Usage};
 
 const OWN: TableDefinition<'static, &str, u64> = TableDefinition::new("quorate");
 const FORMAT: &str = "format";
 const LIVE_BYTES: &str = "live_bytes";
 const VALUES: &str = "values";
+// These rows are optional in every format.
+const PADDING_BYTES: &str = "padding_bytes";
+const RECLAIMED_PADDED: &str = "reclaimed_padded";
+const RECLAIMED_SIZE: &str = "reclaimed_size";
 
 /// The format of a file whose rows have always had their whole values. Release 0.2.0 reads only this one.
 const WHOLE_VALUES: u64 = 1;
@@ -16,7 +21,7 @@ const WHOLE_VALUES: u64 = 1;
 const POINTERS: u64 = 3;
 
 pub(crate) struct Own {
-    pub live_bytes: u64,
+    pub usage: Usage,
     /// The number of the file of values.
     pub values: u64,
 }
@@ -40,7 +45,15 @@ pub(crate) fn read(read: &ReadTransaction, place: &Place) -> Result<Own, EngineE
     };
     match number(FORMAT, None)? {
         WHOLE_VALUES..=POINTERS => {
-            Ok(Own { live_bytes: number(LIVE_BYTES, None)?, values: number(VALUES, Some(0))? })
+            let usage = Usage {
+                live: number(LIVE_BYTES, None)?,
+                padding: number(PADDING_BYTES, Some(0))?,
+                reclaimed: Measured {
+                    padded: number(RECLAIMED_PADDED, Some(0))?,
+                    size: number(RECLAIMED_SIZE, Some(0))?,
+                },
+            };
+            Ok(Own { usage, values: number(VALUES, Some(0))? })
         }
         other => Err(EngineError::Unusable(format!(
             "{path} has format {other}; this version reads {WHOLE_VALUES} to {POINTERS}"
@@ -60,12 +73,22 @@ pub(crate) fn create(
 /// Enters what a batch has changed.
 pub(crate) fn update(
     write: &WriteTransaction,
-    live_bytes: u64,
+    usage: Usage,
     has_pointers: bool,
     place: &Place,
 ) -> Result<(), EngineError> {
     let format = has_pointers.then_some((FORMAT, POINTERS));
-    insert(write, format.into_iter().chain([(LIVE_BYTES, live_bytes)]), place)
+    let counts = [(LIVE_BYTES, usage.live), (PADDING_BYTES, usage.padding)];
+    insert(write, format.into_iter().chain(counts), place)
+}
+
+/// Enters the result of a reclaim.
+pub(crate) fn set_reclaimed(
+    write: &WriteTransaction,
+    measured: Measured,
+    place: &Place,
+) -> Result<(), EngineError> {
+    insert(write, [(RECLAIMED_PADDED, measured.padded), (RECLAIMED_SIZE, measured.size)], place)
 }
 
 fn insert(

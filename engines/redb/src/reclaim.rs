@@ -55,9 +55,11 @@ impl Redb {
         let mut next = || self.committed(&mut self.writer.lock());
         let mut newer =
             || self.writer.try_lock().map(|mut now| self.committed(&mut now)).transpose();
+        let mut padded_max = 0;
         target.send_meanwhile(|written| {
             copier.copy_all(&mut next, &mut newer, &mut |batch, durability| {
                 target.commit(batch, durability)?;
+                padded_max = target.usage().padded().max(padded_max);
                 written();
                 Ok(())
             })
@@ -66,6 +68,7 @@ impl Redb {
         // that it is whole
         drop(target);
         let target = Store::open(&new, &data, self.cache_bytes)?;
+        target.record_reclaim(padded_max)?;
         copier.catch_up(&mut next, &mut |batch, durability| target.commit(batch, durability))?;
         self.switch(target, copier)
     }

@@ -5,21 +5,24 @@ use std::fs::File;
 use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use engine_api::{Batch, Durability, EngineError, Table, View, is_empty_range};
-use engine_shared::files::{own_like, private_file};
+use engine_shared::files::private_file;
+use engine_shared::replace::own_like;
 use failpoint::failpoint;
+use parking_lot::Mutex;
 use redb::{
     CommitError, Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase,
-    ReadableTable, StorageError, TableDefinition, TableError, TransactionError,
+    ReadableTable, StorageError, TableDefinition, TableError, TransactionError, WriteTransaction,
 };
 
 use crate::disk::{Disk, DiskState};
 use crate::own::{self, Own};
 use crate::parts;
+use crate::usage::{Measured, Usage};
 use crate::values::{Hold, Pointer, Values};
 use crate::write::apply;
 
@@ -131,7 +134,7 @@ impl Drop for Inner {
 /// An open redb file, and the known facts about its content.
 pub(crate) struct Store {
     inner: Arc<Inner>,
-    live_bytes: AtomicU64,
+    usage: Mutex<Usage>,
     repaired: bool,
 }
 
@@ -192,11 +195,11 @@ impl Store {
         let (database, disk) = opened.map_err(|error| place.open(error))?;
         prepare(&database)?;
         let read = database.begin_read().map_err(|error| place.begin(error))?;
-        let Own { live_bytes, values } = own::read(&read, &place)?;
+        let Own { usage, values } = own::read(&read, &place)?;
         let values = Values::open(path, values, &read, &place)?;
         Ok(Store {
             inner: Arc::new(Inner { database, disk, values, place }),
-            live_bytes: AtomicU64::new(live_bytes),
+            usage: Mutex::new(usage),
             repaired: repaired.load(Ordering::Acquire),
         })
     }
@@ -251,7 +254,34 @@ impl Store {
     /// Bytes of all rows, each with redb's overhead in a leaf; pages are not full, so the rows occupy more space than
     /// this.
     pub(crate) fn live_bytes(&self) -> u64 {
-        self.live_bytes.load(Ordering::Acquire)
+        self.usage().live
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        *self.usage.lock()
+    }
+
+    /// Records the current size as the result of a reclaim that has copied `padded` bytes. The next durable commit
+    /// brings the record to the disk.
+    pub(crate) fn record_reclaim(&self, padded: u64) -> Result<(), EngineError> {
+        let (place, measured) = (&self.inner.place, Measured { padded, size: self.size()? });
+        let write = self.begin(Durability::Buffered)?;
+        own::set_reclaimed(&write, measured, place)?;
+        write.commit().map_err(|error| place.commit(error))?;
+        self.usage.lock().reclaimed = measured;
+        Ok(())
+    }
+
+    fn begin(&self, durability: Durability) -> Result<WriteTransaction, EngineError> {
+        let mut write =
+            self.inner.database.begin_write().map_err(|error| self.inner.place.begin(error))?;
+        match durability {
+            Durability::Buffered => write
+                .set_durability(redb::Durability::None)
+                .expect("only savepoints forbid a change of durability, and there are none"),
+            Durability::Durable => write.set_quick_repair(true),
+        }
+        Ok(write)
     }
 
     /// Applies `batch` and commits.
@@ -263,14 +293,8 @@ impl Store {
         let place = &self.inner.place;
         self.values().file.check()?;
         failpoint!("beforeStartDBTxn");
-        let mut write = self.inner.database.begin_write().map_err(|error| place.begin(error))?;
+        let write = self.begin(durability)?;
         failpoint!("afterStartDBTxn");
-        match durability {
-            Durability::Buffered => write
-                .set_durability(redb::Durability::None)
-                .expect("only savepoints forbid a change of durability, and there are none"),
-            Durability::Durable => write.set_quick_repair(true),
-        }
         let mut values = self.values().edit();
         let change = match apply(&write, batch, &mut values, place) {
             Ok(change) => change,
@@ -280,11 +304,12 @@ impl Store {
                 return Err(error);
             }
         };
-        let live_bytes = self.live_bytes().checked_add_signed(change).ok_or_else(|| {
-            place.corrupt(format!("{} live bytes changed by {change}", self.live_bytes()))
+        let before = self.usage();
+        let usage = before.after(change).ok_or_else(|| {
+            place.corrupt(format!("{} live bytes changed by {}", before.live, change.live))
         })?;
-        if change != 0 || values.has_added() {
-            own::update(&write, live_bytes, values.has_added(), place)?;
+        if usage != before || values.has_added() {
+            own::update(&write, usage, values.has_added(), place)?;
         }
         let (committed, written) = match durability {
             Durability::Buffered => (write.commit(), Ok(())),
@@ -296,7 +321,7 @@ impl Store {
         committed.map_err(|error| place.commit(error))?;
         written.map_err(|error| place.io("write", error))?;
         values.committed(durability);
-        self.live_bytes.store(live_bytes, Ordering::Release);
+        *self.usage.lock() = usage;
         Ok(())
     }
 

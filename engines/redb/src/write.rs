@@ -8,21 +8,19 @@ use redb::{CursorError, ReadableTable, StorageError, TableDefinition, WriteTrans
 
 use crate::parts::{self, Rows};
 use crate::store::Place;
+use crate::usage::{Change, Row};
 use crate::values::{Edit, Pointer};
 
 /// The least number of ascending puts that are worth moving a cursor to the table's end.
 const APPEND_MIN: usize = 4;
 
-/// Bytes that redb adds to a row in a leaf: the ends of key and value.
-const ROW_OVERHEAD: usize = 8;
-
-/// Applies the operations of each table in their order. Answers by how much the live bytes change.
+/// Applies the operations of each table in their order. Answers by how much their space changes.
 pub(crate) fn apply<'b>(
     write: &WriteTransaction,
     batch: &'b Batch,
     values: &mut Edit<'b>,
     place: &Place,
-) -> Result<i64, EngineError> {
+) -> Result<Change, EngineError> {
     let table_of = |op: &Op| match op {
         Op::Put { table, .. } | Op::Delete { table, .. } => *table,
     };
@@ -30,7 +28,7 @@ pub(crate) fn apply<'b>(
     for op in &batch.ops {
         touched[table_of(op) as usize] = true;
     }
-    let mut change = 0;
+    let mut change = Change::default();
     let mut ops = Vec::new();
     for table in Table::ALL.into_iter().filter(|table| touched[*table as usize]) {
         ops.clear();
@@ -51,8 +49,11 @@ fn open<'w>(
     write.open_table(TableDefinition::new(name)).map_err(|error| place.table("write", error))
 }
 
-fn row_bytes(key: &[u8], value: &[u8]) -> i64 {
-    (key.len() + value.len() + ROW_OVERHEAD) as i64
+fn new_row(key: &[u8], value: &[u8]) -> Row {
+    match Pointer::is_needed(value) {
+        true => Row::long(key, value.len() as u64),
+        false => Row::inline(key, value.len() as u64),
+    }
 }
 
 /// Changes a table.
@@ -64,8 +65,7 @@ struct Writer<'w, 'b> {
     /// The later parts of its values, once they are needed.
     parts: Option<Rows<'w>>,
     values: &'w mut Edit<'b>,
-    /// Of the live bytes.
-    change: &'w mut i64,
+    change: &'w mut Change,
 }
 
 impl<'w, 'b> Writer<'w, 'b> {
@@ -106,7 +106,7 @@ impl<'w, 'b> Writer<'w, 'b> {
                 CursorError::Storage(error) => failed(place)(error),
                 other => place.corrupt(format!("append to table {table}: {other}")),
             })?;
-            *self.change += row_bytes(key, value);
+            self.change.add(new_row(key, value));
         }
         cursor.close().map_err(failed(place))
     }
@@ -114,7 +114,9 @@ impl<'w, 'b> Writer<'w, 'b> {
     /// Puts a row, or deletes it if `value` is `None`.
     fn change(&mut self, key: &[u8], value: Option<&'b [u8]>) -> Result<(), EngineError> {
         let failed = failed(self.place);
-        *self.change += value.map_or(0, |value| row_bytes(key, value));
+        if let Some(value) = value {
+            self.change.add(new_row(key, value));
+        }
         let may_go_on = {
             let old = match value {
                 Some(value) => self.rows.insert(key, &*self.values.store(value)?),
@@ -122,17 +124,15 @@ impl<'w, 'b> Writer<'w, 'b> {
             };
             let Some(old) = old.map_err(&failed)? else { return Ok(()) };
             if let Some(pointer) = Pointer::decode(old.value()) {
-                // A damaged length is noticed when the edit is completed.
-                *self.change =
-                    (*self.change - row_bytes(key, &[])).wrapping_sub_unsigned(pointer.length);
+                self.change.remove(Row::long(key, pointer.length));
                 self.values.remove(pointer);
                 return Ok(());
             }
-            *self.change -= row_bytes(key, old.value());
+            self.change.remove(Row::inline(key, old.value().len() as u64));
             parts::may_go_on(key, old.value())
         };
         if may_go_on {
-            *self.change -= parts::remove(self.parts()?, key).map_err(&failed)? as i64;
+            self.change.live -= parts::remove(self.parts()?, key).map_err(&failed)? as i64;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, IoSlice};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use engine_api::EngineError;
@@ -11,6 +11,9 @@ use crate::last;
 
 /// The lock file in each engine's directory. It is empty.
 const LOCK: &str = "lock";
+
+/// The directory that many file systems have at their top. Only root may list it.
+pub const LOST_FOUND: &str = "lost+found";
 
 /// Buffers of one write: the system's limit.
 const BUFFERS_MAX: usize = 1024;
@@ -27,14 +30,6 @@ pub fn private_file() -> OpenOptions {
     options
 }
 
-/// Gives a new file the owner of `other`, if this exists and the user may. Otherwise a tool that the administrator runs
-/// would leave a file that the member cannot open.
-pub fn own_like(file: &File, other: &Path) {
-    if let Ok(other) = fs::metadata(other) {
-        let _ = fchown(file, Some(other.uid()), Some(other.gid()));
-    }
-}
-
 /// Creates `dir` and its missing parent directories, with access for the owner alone. Existing directories stay as they
 /// are.
 ///
@@ -45,7 +40,8 @@ pub fn create_dir(dir: &Path) -> Result<(), EngineError> {
     created.map_err(|error| failed("create directory", dir, error))
 }
 
-/// Removes all permissions of group and others from `dir` and everything in it.
+/// Removes all permissions of group and others from `dir` and everything in it. Files of other users keep their
+/// modes, also if root calls this: a member may reach them only through their group.
 ///
 /// # Errors
 /// `Io`.
@@ -70,11 +66,11 @@ pub fn restrict(dir: &Path) -> Result<(), EngineError> {
 fn restrict_one(path: &Path) -> Result<(), EngineError> {
     const OTHERS: u32 = 0o077;
     let restricted = || {
-        let mode = fs::metadata(path)?.permissions().mode();
-        match mode & OTHERS {
-            0 => Ok(()),
-            _ => fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)),
+        let found = fs::metadata(path)?;
+        if found.mode() & OTHERS == 0 || found.uid() != rustix::process::geteuid().as_raw() {
+            return Ok(());
         }
+        fs::set_permissions(path, Permissions::from_mode(found.mode() & !OTHERS))
     };
     if_ours(restricted(), "restrict", path).map(drop)
 }

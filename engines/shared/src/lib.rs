@@ -3,6 +3,7 @@
 //! - [`blocks`] has the memory for writes past the system's cache.
 //! - [`files`] keeps other processes and other users out of a directory, and makes names durable.
 //! - [`reclaim`] gives space back by copying, while commits go on.
+//! - [`replace`] keeps the owner, the mode and the symlinks of a file that is replaced.
 //! - [`long_keys`] stores keys that are longer than a file can hold.
 //! - [`mapped`] says why a process ends when a mapped file cannot be read.
 //! - [`poison`] stops an engine after a failure.
@@ -24,6 +25,7 @@ pub mod mapped;
 pub mod poison;
 pub mod priority;
 pub mod reclaim;
+pub mod replace;
 pub mod write_back;
 
 use parking_lot::Mutex;

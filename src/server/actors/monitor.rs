@@ -135,7 +135,7 @@ impl Monitor {
         self.shared.measure(&*now.engine);
         let sizes = self.shared.sizes();
         self.metrics.applier_queue.set(self.shared.apply_lag() as f64);
-        self.metrics.show_space(self.alarm.quota, sizes, now.engine.about().reclaim);
+        self.metrics.show_space(self.alarm.quota, sizes, &*now.engine);
         if self.alarm.quota.lifted(sizes.live).is_none() {
             self.shared.set_lifted(None);
         }

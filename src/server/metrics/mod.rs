@@ -249,7 +249,7 @@ catalogue! {
     db_size: Gauge = "etcd_mvcc_db_total_size_in_bytes", [], NONE,
         "Bytes that the storage engine occupies.";
     db_size_in_use: Gauge = "etcd_mvcc_db_total_size_in_use_in_bytes", [], NONE,
-        "Bytes of the storage engine that hold data; the rest is free for reuse.";
+        "Bytes of the storage engine that a defragmentation cannot free.";
     db_open_read_txns: Gauge = "etcd_mvcc_db_open_read_transactions", [], NONE,
         "Read views of the storage engine that snapshots and hashes hold open.";
     hash_seconds: Histogram = "etcd_mvcc_hash_duration_seconds", [], exponential(0.01, 2.0, 15),

@@ -16,7 +16,7 @@
 //!
 //! The gauges `quorate_db_*` and `quorate_quota_*` show the plain sizes and limits.
 
-use engine_api::Reclaim;
+use engine_api::{Engine, Reclaim};
 
 use super::Metrics;
 use crate::core::quota::{Quota, Sizes};
@@ -54,10 +54,13 @@ impl Space {
 
 impl Metrics {
     /// Sets all gauges of the store's size.
-    pub fn show_space(&self, quota: Quota, sizes: Sizes, reclaim: Reclaim) {
-        let Space { total, in_use, quota: shown } = Space::shown(quota, sizes, reclaim);
+    pub fn show_space(&self, quota: Quota, sizes: Sizes, engine: &dyn Engine) {
+        let Space { total, in_use, quota: shown } =
+            Space::shown(quota, sizes, engine.about().reclaim);
+        // Padding is in use too, although the quota does not count it. The next write reports a failed engine.
+        let padded = engine.size_after_reclaim().unwrap_or(0).min(sizes.physical);
         self.db_size.set(total);
-        self.db_size_in_use.set(in_use);
+        self.db_size_in_use.set(in_use.max(padded as f64));
         self.quota_backend_bytes.set(shown);
         self.db_live_bytes.set(sizes.live as f64);
         self.db_physical_bytes.set(sizes.physical as f64);

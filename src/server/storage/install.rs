@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{Durability, Engine, EngineError, Table};
+use engine_shared::replace::follow_links;
 use quorate_proto::raftpb;
 
 use super::FileError;
@@ -193,8 +194,9 @@ impl Installer {
         drop(engine);
         if let Some(file) = home.file {
             // Its readers go on in the old file, which has no name any more.
-            self.rename(&aside.join(file), &home.path())?;
-            self.sync(&home.dir)?;
+            let place = follow_links(&home.path()).map_err(FileError::at("find", &home.path()))?;
+            self.rename(&aside.join(file), &place)?;
+            self.sync_parent(&place)?;
         } else {
             if self.exists(&home.dir)? {
                 self.rename(&home.dir, &home.replaced())?;

@@ -8,7 +8,8 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::EngineError;
-use engine_shared::files::{exists, failed, own_like, parent, private_file, sync_dir, write_parts};
+use engine_shared::files::{exists, failed, parent, private_file, sync_dir, write_parts};
+use engine_shared::replace::own_like;
 use engine_shared::write_back::WriteBack;
 use parking_lot::Mutex;
 

@@ -25,8 +25,8 @@ use parking_lot::{Mutex, MutexGuard};
 use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
 pub(crate) use self::file::{ValueFile, any_filled, path, paths};
-pub(crate) use self::pointer::Pointer;
-use self::pointer::{SECTOR, sectors};
+use self::pointer::sectors;
+pub(crate) use self::pointer::{Pointer, SECTOR};
 use self::space::Space;
 use crate::store::Place;
 

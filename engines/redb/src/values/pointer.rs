@@ -8,7 +8,7 @@ use twox_hash::XxHash3_64;
 const LONG: usize = 16 << 10;
 
 /// No two values share a sector of the disk, so a write that a power failure tears spoils no other value.
-pub(super) const SECTOR: u64 = 4096;
+pub(crate) const SECTOR: u64 = 4096;
 
 /// The first bytes of a pointer. Neither a protobuf message nor a text begins with a zero, so no row of an earlier format
 /// looks like this.
@@ -26,7 +26,7 @@ pub(crate) struct Pointer {
 
 impl Pointer {
     /// Whether the row of this value gets a pointer. A value that looks like a pointer does, so it is never taken for one.
-    pub(super) fn is_needed(value: &[u8]) -> bool {
+    pub(crate) fn is_needed(value: &[u8]) -> bool {
         value.len() >= LONG || Pointer::decode(value).is_some()
     }
 

@@ -126,6 +126,24 @@ fn a_name_of_any_length_comes_with_a_snapshot() {
 }
 
 #[test]
+fn a_snapshot_replaces_the_target_of_a_symlinked_db() {
+    let [dir, elsewhere] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let home = Home { dir: dir.path().join("snap"), file: Some(engine_bbolt::DATA) };
+    receive(dir.path(), 9, &content(9, &[member(1, false)], &[]));
+    std::os::unix::fs::symlink(elsewhere.path().join("etcd.db"), home.path()).unwrap();
+    let snaps = SnapDir::open(Arc::new(OsDisk), &home.dir).unwrap();
+    let options = engine_api::Options::defaults(&engine_bbolt::ABOUT);
+    let open: OpenEngine =
+        Arc::new(move |dir| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, &options)?)));
+    let installer = Installer::new(Arc::new(OsDisk), snaps, Some(home.clone()), open, version());
+    let _old = installer.open().unwrap();
+    let new = installer.install(&snapshot(9, &[1], &[])).unwrap();
+    assert_eq!(stored(&*new).applied.0, 9);
+    assert!(home.path().is_symlink() && home.installing().starts_with(&elsewhere));
+    assert_eq!(OsDisk.list(elsewhere.path()).unwrap(), ["etcd.db"]);
+}
+
+#[test]
 fn a_crash_at_any_step_leaves_the_old_engine_or_the_new_one() {
     let mut seen = Vec::new();
     for halt in 0.. {

@@ -84,7 +84,7 @@ impl Maintenance {
             raft_term: now.term.0,
             raft_applied_index: now.applied.0,
             errors,
-            db_size_in_use: now.engine.size_in_use().map_err(storage_error)? as i64,
+            db_size_in_use: now.engine.size_after_reclaim().map_err(storage_error)? as i64,
             is_learner: now.members.is_learner(),
             storage_version: member.storage_version().map_or(String::new(), |v| v.to_string()),
             db_size_quota: member.limits().quota_reported,
