@@ -1,10 +1,11 @@
 //! A file that appears under its name only when it is whole.
 
-use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+
+use engine_shared::replace::{beside, dir_of, follow_links, own_like};
 
 use crate::failure::{Exit, Failure};
 
@@ -21,9 +22,26 @@ fn failed(what: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Interrupted, format!("could not {what} {} ({error})", path.display()))
 }
 
+/// The file that a backup under this name replaces.
+fn destination(path: &Path) -> io::Result<PathBuf> {
+    refuse_special(fs::metadata(path))?;
+    follow_links(path)
+}
+
+fn refuse_special(found: io::Result<fs::Metadata>) -> io::Result<()> {
+    match found {
+        Ok(found) if !found.is_file() => {
+            Err(io::Error::other("it exists and is not a regular file: choose another name"))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Opens a file, locks it and empties it.
 fn open(part: &Path) -> io::Result<File> {
     loop {
+        // The target of a symlink is no file that the user has named.
+        refuse_special(fs::symlink_metadata(part))?;
         // Backups hold secrets.
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(0o600).open(part)?;
@@ -48,11 +66,10 @@ impl PartFile {
     /// # Errors
     /// If the file cannot be created, or another process writes to it.
     pub fn create(path: &Path) -> Result<Self, Failure> {
-        let mut part = OsString::from(path);
-        part.push(".part");
-        let part = PathBuf::from(part);
+        let path = destination(path).map_err(|error| failed("create", path, &error))?;
+        let part = beside(&path, ".part");
         let file = open(&part).map_err(|error| failed("open", &part, &error))?;
-        Ok(PartFile { path: path.to_owned(), part, file, is_finished: false })
+        Ok(PartFile { path, part, file, is_finished: false })
     }
 
     /// # Errors
@@ -64,18 +81,33 @@ impl PartFile {
     /// Brings the file to the disk, and gives it its name in place of an older file.
     ///
     /// # Errors
-    /// If this fails. The older file is then as it was.
+    /// If this fails. The older file is then as it was, unless it is a mount point.
     pub fn finish(mut self) -> Result<(), Failure> {
+        own_like(&self.file, &self.path);
         self.file.sync_all().map_err(|error| failed("sync", &self.part, &error))?;
-        fs::rename(&self.part, &self.path).map_err(|error| failed("create", &self.path, &error))?;
+        match fs::rename(&self.part, &self.path) {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return self.overwrite(),
+            renamed => renamed.map_err(|error| failed("create", &self.path, &error))?,
+        }
         self.is_finished = true;
-        let folder = match self.path.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => folder,
-            _ => Path::new("."),
-        };
+        let folder = dir_of(&self.path);
         // Only then the new name survives a loss of power.
         let synced = File::open(folder).and_then(|folder| folder.sync_all());
         synced.map_err(|error| failed("sync", folder, &error))
+    }
+
+    /// Copies the backup into a file that is a mount point, as in a container. No rename can replace it.
+    fn overwrite(mut self) -> Result<(), Failure> {
+        let copied = File::open(&self.part).and_then(|mut part| {
+            let mut file = File::create(&self.path)?;
+            io::copy(&mut part, &mut file)?;
+            file.sync_all()
+        });
+        copied.map_err(|error| {
+            self.is_finished = true;
+            failed("write", &self.path, &error)
+                .hint(format!("the backup is in {}", self.part.display()))
+        })
     }
 }
 
@@ -90,6 +122,8 @@ impl Drop for PartFile {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt, symlink};
+
     use super::*;
 
     #[test]
@@ -123,5 +157,34 @@ mod tests {
         slow.finish().unwrap();
         drop(PartFile::create(&path).unwrap());
         assert_eq!(fs::read(&path).unwrap(), b"one, whole");
+    }
+
+    #[test]
+    fn a_symlink_and_the_mode_of_its_target_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let (link, target) = (folder.path().join("link"), folder.path().join("target"));
+        fs::write(&target, "old").unwrap();
+        fs::set_permissions(&target, fs::Permissions::from_mode(0o640)).unwrap();
+        symlink("target", &link).unwrap();
+        let mut file = PartFile::create(&link).unwrap();
+        file.write(b"new").unwrap();
+        file.finish().unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(fs::read(&target).unwrap(), b"new");
+        assert_eq!(fs::metadata(&target).unwrap().mode() & 0o777, 0o640);
+    }
+
+    #[test]
+    fn only_regular_files_are_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name| folder.path().join(name);
+        fs::write(at("notes"), "mine").unwrap();
+        symlink("notes", at("a.db.part")).unwrap();
+        std::os::unix::net::UnixListener::bind(at("socket")).unwrap();
+        for name in ["a.db", "socket"] {
+            let failure = PartFile::create(&at(name)).err().unwrap();
+            assert!(failure.message.contains("not a regular file"), "{failure}");
+        }
+        assert_eq!(fs::read(at("a.db.part")).unwrap(), b"mine");
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use engine_shared::replace::{follow_links, own_like};
 use parking_lot::Mutex;
 
 use super::stamp::{file_stamp, is_file_stamp};
@@ -29,14 +30,15 @@ struct RotatingState {
 }
 
 impl Rotating {
-    /// Opens the file, and sees to the old files beside it.
+    /// Opens the file, and sees to the old files beside it. Of a symlink, the target is rotated.
     ///
     /// # Errors
     /// The system's.
     pub(super) fn open(path: &Path, rotation: &Rotation) -> io::Result<Self> {
-        let (file, bytes) = Self::open_file(path)?;
+        let path = follow_links(path)?;
+        let (file, bytes) = Self::open_file(&path)?;
         let rotating = Rotating {
-            path: path.to_owned(),
+            path,
             rotation: rotation.clone(),
             state: Mutex::new(RotatingState { file, bytes }),
             tidying: Arc::default(),
@@ -63,12 +65,13 @@ impl Rotating {
         let stamp = file_stamp(now, self.rotation.localtime);
         let (stem, extension) = stem_and_extension(&self.path);
         let old = self.path.with_file_name(format!("{stem}-{stamp}{extension}"));
-        match fs::rename(&self.path, old) {
+        match fs::rename(&self.path, &old) {
             // Another program has moved it, or the last rotation could not open a new file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
         let (file, bytes) = Self::open_file(&self.path)?;
+        own_like(&file, &old);
         *state = RotatingState { file, bytes };
         self.tidy();
         Ok(())
@@ -181,7 +184,9 @@ fn compress(old: &Path, compressed: &Path) -> io::Result<()> {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let level = flate2::Compression::default();
-        let mut encoder = flate2::write::GzEncoder::new(options.open(&partial)?, level);
+        let file = options.open(&partial)?;
+        own_like(&file, old);
+        let mut encoder = flate2::write::GzEncoder::new(file, level);
         io::copy(&mut File::open(old)?, &mut encoder)?;
         encoder.finish()?.sync_all()?;
         fs::rename(&partial, compressed)
@@ -250,5 +255,26 @@ mod tests {
         let path = directory.path().join("q.log");
         tidy_files(&path, &rotation, SystemTime::now()).expect_err("one cannot be compressed");
         assert_eq!(old.map(|file| file.exists()), [false, true]);
+    }
+
+    #[test]
+    fn a_symlink_and_the_mode_stay() {
+        use std::os::unix::fs::{PermissionsExt, symlink};
+
+        let [here, there] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (link, target) = (here.path().join("q.log"), there.path().join("q.log"));
+        fs::write(&target, "old").unwrap();
+        fs::set_permissions(&target, fs::Permissions::from_mode(0o640)).unwrap();
+        symlink(&target, &link).unwrap();
+        let rotating = Rotating::open(&link, &Rotation::default()).unwrap();
+        rotating.rotate(&mut rotating.state.lock(), SystemTime::now()).unwrap();
+        let compressing = Rotation { compress: true, ..Default::default() };
+        tidy_files(&target, &compressing, SystemTime::now()).unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(fs::read(&link).unwrap(), b"");
+        let files = fs::read_dir(there.path()).unwrap();
+        let modes =
+            files.map(|file| file.unwrap().metadata().unwrap().permissions().mode() & 0o777);
+        assert_eq!(modes.collect::<Vec<_>>(), [0o640; 2]);
     }
 }

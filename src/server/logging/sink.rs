@@ -66,7 +66,9 @@ pub(super) fn open(config: &Log, terminals: Terminals<'_>) -> Result<Vec<Box<dyn
             }
             LogOutput::File(path) => {
                 let fail = |source| LogError::Open { path: path.clone(), source };
-                match &config.rotation {
+                // A rotation would take a device or a FIFO away from its other users.
+                let is_special = path.metadata().is_ok_and(|found| !found.is_file());
+                match config.rotation.as_ref().filter(|_| !is_special) {
                     Some(rotation) => Box::new(Rotating::open(path, rotation).map_err(fail)?),
                     None => {
                         let file = OpenOptions::new().append(true).create(true).open(path);
