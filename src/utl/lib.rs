@@ -13,6 +13,7 @@ mod logs;
 mod migrate;
 mod opened;
 mod output;
+mod owner;
 mod progress;
 mod quote;
 mod signals;

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 use engine_api::{Batch, Durability, Engine, EngineError, Options, Table, View};
 
 use engine_built_in::{self as engines, BuiltIn};
+use engine_shared::files::private_file;
+use engine_shared::replace::own_like;
 use quorate_core::bbolt::{LONG_KEYS, ReadAt, Reader};
 use quorate_core::mvcc::ReadError;
 use quorate_server::storage::FileError;
@@ -18,6 +20,7 @@ use quorate_server::storage::fill::{Visit, fill};
 use quorate_server::storage::lock::{DataDirLock, LockError};
 
 use super::error::UtlError;
+use super::owner::AsOwner;
 use super::progress::Run;
 use super::signals::is_signalled;
 
@@ -91,6 +94,8 @@ impl Opened {
 pub struct InPlace {
     pub opened: Opened,
     _lock: DataDirLock,
+    // Last, because an engine may create files while it closes.
+    _owner: Option<AsOwner>,
 }
 
 /// Asks again until `attempt` succeeds or `patience` is at its end; without patience, for ever.
@@ -148,7 +153,17 @@ impl InPlace {
     /// As [`engine_of`]; `Lock`, `Engine`.
     pub fn open(data_dir: &Path, patience: Duration) -> Result<Self, UtlError> {
         let built_in = engine_of(data_dir)?;
-        let wal = data_dir.join("member").join("wal");
+        let home = built_in.home(data_dir).expect("its files are there");
+        let member = data_dir.join("member");
+        let owner = AsOwner::of(&[&member, &home.path()]);
+        // A directory of etcd has no lock file. Whoever can open its database has to be able to open that too. If it
+        // cannot be created, taking the lock says why.
+        if home.file.is_some()
+            && let Ok(lock) = private_file().write(true).create_new(true).open(member.join("lock"))
+        {
+            own_like(&lock, &home.path());
+        }
+        let wal = member.join("wal");
         let mut held = None;
         let lock = wait(patience, || match DataDirLock::take(&OsDisk, data_dir, &wal) {
             Ok(lock) => Ok(Some(lock)),
@@ -163,9 +178,8 @@ impl InPlace {
         };
         // The engine takes this lock itself.
         lock.release_db();
-        let home = built_in.home(data_dir).expect("its files are there");
         let opened = Opened::open(built_in, home.dir, &Options::defaults(built_in.about))?;
-        Ok(InPlace { opened, _lock: lock })
+        Ok(InPlace { opened, _lock: lock, _owner: owner })
     }
 }
 

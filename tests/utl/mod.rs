@@ -4,6 +4,7 @@
 mod check;
 mod compared;
 mod dump;
+mod paths;
 mod restore;
 
 use std::path::{Path, PathBuf};

@@ -13,7 +13,7 @@ use crate::tmpfs::Tmpfs;
 use super::{KEYS, done, persistent, saved, str, text, utl, with_engine, written};
 
 /// Restores for a setup, whose flags it repeats.
-fn restore(backup: &Path, setup: &Setup, flags: &[&str]) {
+pub fn restore(backup: &Path, setup: &Setup, flags: &[&str]) {
     let args = ["snapshot", "restore", str(backup), "--data-dir", str(&setup.data)];
     let output = utl(&[&args, flags].concat()).output().unwrap();
     let said = text(&output.stderr);
@@ -94,7 +94,8 @@ fn a_log_elsewhere_is_made_too() {
     let wal = member.temp.path().join("fast/wal");
     restore(&backup, &member, &["--wal-dir", str(&wal)]);
     assert!(!member.wal_dir().exists());
-    assert_eq!(fs::read_dir(&wal).unwrap().count(), 1);
+    let names = fs::read_dir(&wal).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(names.filter(|name| name != "synced.tmp").count(), 1);
     member.args.push(format!("--wal-dir={}", wal.display()));
     let daemon = member.start();
     runtime().block_on(async { assert_eq!(daemon.client().count().await.unwrap(), KEYS) });
@@ -160,8 +161,7 @@ fn damaged_and_foreign_files_leave_nothing() {
     let taken = format!("--data-dir={}", setup.data.display());
     let said = format!("data-dir {:?} not empty or could not be read: it holds", setup.data);
     refused(&[str(&backup), &taken], root, &[&said]);
-    fs::create_dir(root.join("wal")).unwrap();
-    let wal = format!("--wal-dir={}", root.join("wal").display());
+    let wal = format!("--wal-dir={}", setup.wal_dir().display());
     refused(&[str(&backup), &to, &wal], root, &["wal-dir", "exists"]);
 }
 
@@ -259,4 +259,30 @@ fn links_are_the_tools_of_etcd() {
         assert!(printed.starts_with(wanted), "{name}: {printed}");
     }
     drop(backup);
+}
+
+#[test]
+fn a_restore_warns_of_old_ids_and_old_revisions() {
+    let (setup, backup) = saved(DEFAULT.name());
+    let at = |name: &str| setup.temp.path().join(name);
+    let said = |from: &Path, to: &str, flags: &[&str]| {
+        let output = utl(&["snapshot", "restore", str(from), "--data-dir", str(&at(to))])
+            .args(flags)
+            .output()
+            .unwrap();
+        assert_eq!(written(&output), "");
+        text(&output.stderr)
+    };
+    let (warning, own) = ("never one alone", "--initial-advertise-peer-urls=http://127.0.0.1:1");
+    let one = "--initial-cluster=default=http://127.0.0.1:1";
+    let two = "--initial-cluster=default=http://127.0.0.1:1,b=http://127.0.0.1:2";
+    let first = said(&backup, "old", &[own, two]);
+    assert!(first.ends_with("--bump-revision 1000000000 --mark-compacted\n"), "{first}");
+    assert!(!first.contains(warning), "{first}");
+    let same = said(&at("old"), "same", &[own, two, "--bump-revision=9", "--mark-compacted"]);
+    assert!(same.contains(warning) && !same.contains("--bump-revision"), "{same}");
+    assert!(
+        !said(&at("old"), "token", &[own, two, "--initial-cluster-token=new"]).contains(warning)
+    );
+    assert!(!said(&at("old"), "single", &[own, one]).contains(warning));
 }

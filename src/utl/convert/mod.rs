@@ -144,7 +144,7 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Converted, UtlError> {
     let source = Source::take(&plan.from, plan.from_wal.as_deref(), plan.patience)?;
     let from_options = Options::new(source.engine.about, &plan.from_options)
         .map_err(|error| UtlError::Refused(format!("--from-engine-options: {error}")))?;
-    let target = Target::begin(&CONVERSION, &source.dir, &plan.to, plan.engine.name())?;
+    let target = Target::begin(&CONVERSION, &source.dir, &plan.to, None, plan.engine.name())?;
     let work = target.work();
     let aside = work.join("source");
 

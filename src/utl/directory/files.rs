@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
 
+use engine_shared::files::LOST_FOUND;
 use engine_shared::write_back;
 use nix::sys::statvfs::statvfs;
 
@@ -72,7 +73,7 @@ impl Tree {
         for entry in fs::read_dir(from).map_err(FileError::at("list", from))? {
             let entry = entry.map_err(FileError::at("list", from))?;
             let (path, name) = (entry.path(), entry.file_name());
-            if takes.is_some_and(|takes| !name.to_str().is_some_and(takes)) {
+            if name == LOST_FOUND || takes.is_some_and(|takes| !name.to_str().is_some_and(takes)) {
                 continue;
             }
             let found = fs::metadata(&path).map_err(FileError::at("examine", &path))?;

@@ -6,6 +6,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Component, Path, PathBuf};
 
+use engine_shared::files::LOST_FOUND;
+use engine_shared::replace::follow_links;
 use serde_json::json;
 
 use quorate_server::storage::FileError;
@@ -34,8 +36,6 @@ pub static RESTORE: Making = Making { work: RESTORING, noun: "restore" };
 const NOTE: &str = "from.json";
 /// Generated certificates, which stand beside the member.
 const FIXTURES: &str = "fixtures";
-/// A directory that file systems have at their top.
-const LOST_FOUND: &str = "lost+found";
 /// The lock of a data directory. The last step leaves it in the place where a member looks for it.
 const LOCK: &str = "lock";
 
@@ -51,7 +51,7 @@ pub struct Target {
 
 impl Target {
     /// Makes `to`, or takes an empty directory. Removes the rest of an interrupted run. `source` may neither be in `to`
-    /// nor around it.
+    /// nor around it. `wal` is a WAL directory without links, which may be in `to` already.
     ///
     /// # Errors
     /// `Refused`, `File`.
@@ -59,6 +59,7 @@ impl Target {
         making: &'static Making,
         source: &Path,
         to: &Path,
+        wal: Option<&Path>,
         engine: &str,
     ) -> Result<Self, UtlError> {
         let Making { work, noun } = *making;
@@ -78,7 +79,10 @@ impl Target {
             let names = OsDisk.list(&dir).map_err(FileError::at("list", &dir))?;
             let resumed = names.iter().any(|name| name == work);
             let known = |name: &String| {
-                *name == LOST_FOUND || (resumed && (*name == work || *name == FIXTURES))
+                let is_wal = name != "member"
+                    && name != FIXTURES
+                    && wal.is_some_and(|wal| wal == dir.join(name));
+                is_wal || *name == LOST_FOUND || (resumed && (*name == work || *name == FIXTURES))
             };
             if let Some(name) = names.iter().find(|name| !known(name)) {
                 let why = format!("it holds {name}, and a {noun} replaces nothing");
@@ -200,8 +204,8 @@ impl Drop for Target {
 }
 
 /// `to` without links, and the topmost directory of it that does not exist yet.
-fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), UtlError> {
-    let to = std::path::absolute(to).map_err(FileError::at("find", to))?;
+pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), UtlError> {
+    let to = follow_links(to).and_then(std::path::absolute).map_err(FileError::at("find", to))?;
     let above = to.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
     let found = fs::canonicalize(above).map_err(FileError::at("find", above))?;
     if !found.is_dir() {
@@ -226,7 +230,7 @@ mod tests {
     use super::*;
 
     fn begin(source: &Path, to: &Path) -> Result<Target, String> {
-        Target::begin(&CONVERSION, source, to, "x").map_err(|error| error.to_string())
+        Target::begin(&CONVERSION, source, to, None, "x").map_err(|error| error.to_string())
     }
 
     fn names(dir: &Path) -> Vec<String> {

@@ -2,3 +2,4 @@
 
 pub mod restore;
 pub mod status;
+mod wal_dir;

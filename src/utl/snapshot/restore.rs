@@ -27,11 +27,13 @@ use engine_api::{Batch, Durability, EngineError, Options, Table, View};
 use quorate_ctl::size;
 use quorate_proto::{raftpb, walpb};
 
+use super::wal_dir::WalDir;
 use crate::directory::files::{copy_part, create_dir, has_room, remove, sync_below};
-use crate::directory::target::{RESTORE, RESTORING, Target};
+use crate::directory::target::{RESTORE, RESTORING, Target, place};
 use crate::error::UtlError;
 use crate::opened::{Opened, Subject};
 use crate::output::tell;
+use crate::owner::AsOwner;
 use crate::progress::{Progress, Run};
 use engine_built_in::BuiltIn;
 use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
@@ -41,6 +43,7 @@ use quorate_core::mvcc::compact::SCHEDULED;
 use quorate_core::mvcc::keyspace::{parse_revision_key, revision_key};
 use quorate_core::snap::{V2Member, V2Membership};
 use quorate_core::types::{MemberId, Revision};
+use quorate_core::wal::SegmentName;
 use quorate_server::bootstrap::found::{birth, founders, own};
 use quorate_server::bootstrap::{Birth, resolve};
 use quorate_server::config::validate::parse_initial;
@@ -50,7 +53,7 @@ use quorate_server::storage::disk::{OsDisk, SharedDisk};
 use quorate_server::storage::fill::foreign_buckets;
 use quorate_server::storage::sha::FastSha;
 use quorate_server::storage::snap_dir::SnapDir;
-use quorate_server::storage::wal_log::{self, WalError, WalLog, WalOptions};
+use quorate_server::storage::wal_log::{self, WalLog, WalOptions};
 
 /// The plan of a restore: the source, and the new member.
 #[derive(Debug)]
@@ -86,6 +89,8 @@ pub struct Restored {
     /// All members of the new cluster.
     pub members: Vec<MemberRecord>,
     pub revision: i64,
+    /// Whether one of `members` has the ID of a member in the backup.
+    pub reuses_ids: bool,
 }
 
 impl fmt::Display for Restored {
@@ -140,10 +145,9 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
             plan.engine.name()
         )));
     }
-    let left = plan.wal_dir.as_ref().filter(|wal| wal.exists());
-    if let Some(wal) = left.filter(|wal| !is_left(plan, wal, &born)) {
-        return Err(UtlError::Refused(format!("wal-dir {:?} exists", wal.display().to_string())));
-    }
+    let is_resumed = plan.data_dir.join(RESTORING).exists();
+    let wal =
+        plan.wal_dir.as_deref().map(|wal| check_wal_dir(wal, &born, is_resumed)).transpose()?;
     let source = Subject::open(&plan.from, plan.patience).map_err(|error| {
         // Of a damaged backup, the SHA-256 says it best.
         if matches!(error, UtlError::Database { .. })
@@ -156,9 +160,15 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
     })?;
     let sealed = is_sealed(plan, &source)?;
     let from = std::fs::canonicalize(&plan.from).map_err(FileError::at("find", &plan.from))?;
-    let target = Target::begin(&RESTORE, &from, &plan.data_dir, plan.engine.name())?;
-    if let Some(wal) = left {
-        remove(wal)?;
+    // Directories that were prepared for the member say who it runs as.
+    let prepared: Vec<&Path> = [&*plan.data_dir].into_iter().chain(wal.as_deref()).collect();
+    let _owner = AsOwner::of(&prepared);
+    let target =
+        Target::begin(&RESTORE, &from, &plan.data_dir, wal.as_deref(), plan.engine.name())?;
+    if let Some(wal) = wal.as_ref().filter(|_| is_resumed)
+        && is_left(wal, &born)
+    {
+        remove(&wal.join(SegmentName { seq: 0, index: 0 }.to_string()))?;
     }
     let work = target.work();
     let mut bytes = match &source {
@@ -174,7 +184,7 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
     has_room(target.dir(), bytes, "restore")?;
 
     run.progress.step("restoring", bytes);
-    let revision = while_checked(source.path(), sealed, run, |run| {
+    let (revision, reuses_ids) = while_checked(source.path(), sealed, run, |run| {
         let engine = rows(plan, &source, &work, run)?;
         run.check()?;
         let view = engine.view()?;
@@ -182,12 +192,13 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
             Changes::Engine(error) => engine.failed(error),
             Changes::Refused(what) => UtlError::Refused(what),
         })?;
+        let reuses_ids = has_any(&*view, &members).map_err(|error| engine.failed(error))?;
         drop(view);
         engine
             .engine
             .commit(&batch.0, Durability::Durable)
             .map_err(|error| engine.failed(error))?;
-        Ok(batch.1)
+        Ok((batch.1, reuses_ids))
     })?;
     run.check()?;
     // A log elsewhere appears just before the member that needs it.
@@ -195,53 +206,65 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
     let disk: SharedDisk = Arc::new(OsDisk);
     let snaps = SnapDir::open(disk.clone(), &work.join("snap"))?;
     snaps.save(&snapshot)?;
-    let wal = plan.wal_dir.clone().unwrap_or_else(|| work.join("wal"));
-    let member = target.dir().join("member");
-    let written = write_log(&disk, &wal, &born, &snapshot)
-        .and_then(|()| Ok(sync_below(&work)?))
-        .and_then(|()| {
-            let dir = target.dir().to_path_buf();
-            target.finish().map(|()| dir)
-        });
-    let data_dir = match written {
-        Ok(dir) => dir,
-        Err(error) => {
-            let is_anothers = matches!(error, UtlError::Wal(WalError::Exists { .. }));
-            if let Some(wal) = plan.wal_dir.as_ref().filter(|_| !is_anothers)
-                && let Err(error) = undo_log(wal, &member)
-            {
-                tell(format_args!("warning: the log of an unfinished restore stays: {error}"));
-            }
-            return Err(error);
+    let data_dir = target.dir().to_path_buf();
+    let member = data_dir.join("member");
+    let wal = wal.unwrap_or_else(|| member.join("wal"));
+    let mut wal = WalDir::new(
+        wal.strip_prefix(&member).map_or_else(|_| wal.clone(), |below| work.join(below)),
+    );
+    let written = wal
+        .fill(|dir| write_log(&disk, dir, &born, &snapshot))
+        .and_then(|()| Ok(sync_below(&work)?));
+    let undo = |_: &UtlError| {
+        if let Err(error) = wal.undo(&member) {
+            tell(format_args!("warning: the log of an unfinished restore stays: {error}"));
         }
     };
+    written.inspect_err(undo)?;
+    target.finish().inspect_err(undo)?;
     Ok(Restored {
         data_dir,
         engine: plan.engine.name(),
         member: born.member_id,
         members: members.into_values().collect(),
         revision,
+        reuses_ids,
     })
 }
 
-/// Whether a restore that was killed has left the log at `wal`: the new directory is unfinished, and the log is the one
-/// that this restore writes.
-fn is_left(plan: &Plan, wal: &Path, born: &Birth) -> bool {
-    plan.data_dir.join(RESTORING).exists()
-        && wal_log::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
-            log.metadata == born.metadata()
-                && log.entries == born.entries
-                && log.hard_state == born.hard_state
-        })
+/// Refuses the WAL directory of a member. Answers the path without links.
+fn check_wal_dir(wal: &Path, born: &Birth, is_resumed: bool) -> Result<PathBuf, UtlError> {
+    let (dir, _) = place(wal)?;
+    if wal_log::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
+        // Begins with etcdutl's words: scripts match them.
+        return Err(UtlError::Refused(format!(
+            "wal-dir {:?} exists and holds a WAL: move its files away, or name another directory",
+            wal.display().to_string()
+        )));
+    }
+    Ok(dir)
 }
 
-/// Removes the log at `wal` after a failure, unless `member` is there. The last sync can fail after the directory is
-/// complete, and then the log belongs to it.
-fn undo_log(wal: &Path, member: &Path) -> Result<(), FileError> {
-    if member.exists() {
-        return Ok(());
+/// Whether the log at `wal` is the one that this restore writes. A restore that was killed can leave it.
+fn is_left(wal: &Path, born: &Birth) -> bool {
+    wal_log::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
+        log.metadata == born.metadata()
+            && log.entries == born.entries
+            && log.hard_state == born.hard_state
+    })
+}
+
+/// Whether the backup has a member with the ID of one of `members`.
+fn has_any(
+    view: &dyn View,
+    members: &BTreeMap<MemberId, MemberRecord>,
+) -> Result<bool, EngineError> {
+    for id in members.keys() {
+        if view.get(Table::Members, id.to_string().as_bytes())?.is_some() {
+            return Ok(true);
+        }
     }
-    remove(wal)
+    Ok(false)
 }
 
 /// Whether the backup has a SHA-256 that has to be right.
@@ -485,9 +508,6 @@ fn write_log(
     snapshot: &raftpb::Snapshot,
 ) -> Result<(), UtlError> {
     let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
-    if let Some(above) = dir.parent().filter(|above| !above.as_os_str().is_empty()) {
-        create_dir(above)?;
-    }
     let (entries, state) = (&born.entries, &born.hard_state);
     let metadata = born.metadata();
     let mut log = WalLog::create_holding(disk.clone(), dir, &metadata, entries, state, options)?;
@@ -497,30 +517,26 @@ fn write_log(
     Ok(log.close()?)
 }
 
-/// The line about a restored directory, for people.
+/// The lines about a restored directory, for people.
 pub fn told(restored: &Restored, seconds: f64, plan: &Plan) -> String {
-    match std::fs::metadata(&plan.from) {
+    let mut text = match std::fs::metadata(&plan.from) {
         Ok(found) if found.is_file() => {
             format!("{restored}; {} in {seconds:.1} s", size(found.len()))
         }
         _ => format!("{restored}; {seconds:.1} s"),
+    };
+    if restored.reuses_ids && restored.members.len() > 1 {
+        text.push_str(
+            "\nwarning: the new cluster has member IDs of the cluster in the backup. Stop all members and restore all of \
+             them from this backup, never one alone. To replace a single member, use `etcdctl member remove` and \
+             `etcdctl member add` instead",
+        );
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_log_of_a_complete_directory_stays() {
-        let temp = tempfile::tempdir().unwrap();
-        let (wal, member) = (temp.path().join("wal"), temp.path().join("to/member"));
-        std::fs::create_dir_all(&member).unwrap();
-        std::fs::create_dir(&wal).unwrap();
-        undo_log(&wal, &member).unwrap();
-        assert!(wal.exists());
-        std::fs::remove_dir(&member).unwrap();
-        undo_log(&wal, &member).unwrap();
-        assert!(!wal.exists());
+    if plan.bump_revision == 0 {
+        text.push_str(
+            "\nnote: clients that have seen later revisions, such as Kubernetes, can miss changes. Restart them, or \
+             restore with --bump-revision 1000000000 --mark-compacted",
+        );
     }
+    text
 }

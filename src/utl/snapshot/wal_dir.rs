@@ -1,0 +1,111 @@
+//! The `--wal-dir` of a restore. It may be a mount point, or hold other files. So the WAL is built in a subdirectory and
+//! its files are moved up, and a failure removes only these.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use engine_shared::replace::dir_of;
+use quorate_server::storage::FileError;
+use quorate_server::storage::disk::{Disk, OsDisk};
+use quorate_server::storage::wal_log::{WalError, has_log};
+
+use crate::directory::files::{create_dir, remove, sync_dir};
+use crate::error::UtlError;
+
+const UNFINISHED: &str = "wal.restoring";
+
+/// A WAL directory, and what a restore has added to it.
+pub struct WalDir {
+    dir: PathBuf,
+    /// Innermost first.
+    new_dirs: Vec<PathBuf>,
+    new_files: Vec<PathBuf>,
+}
+
+impl WalDir {
+    /// `dir` is an absolute path.
+    pub fn new(dir: PathBuf) -> Self {
+        let new_dirs =
+            dir.ancestors().take_while(|dir| !dir.exists()).map(Path::to_path_buf).collect();
+        WalDir { dir, new_dirs, new_files: Vec::new() }
+    }
+
+    /// Adds the WAL that `write` creates in the directory that it is given. The WAL is durable when this returns.
+    pub fn fill(
+        &mut self,
+        write: impl FnOnce(&Path) -> Result<(), UtlError>,
+    ) -> Result<(), UtlError> {
+        let work = self.dir.join(UNFINISHED);
+        create_dir(&self.dir)?;
+        remove(&work)?;
+        write(&work)?;
+        // A member may have started there while the backup was copied.
+        if has_log(&OsDisk, &self.dir)? {
+            return Err(WalError::Exists { dir: self.dir.clone() }.into());
+        }
+        let mut names = OsDisk.list(&work).map_err(FileError::at("list", &work))?;
+        // With its segment, the WAL counts as complete.
+        names.sort_by_key(|name| name.ends_with(".wal"));
+        for name in names {
+            let (from, to) = (work.join(&name), self.dir.join(&name));
+            fs::rename(&from, &to).map_err(FileError::at("rename", &from))?;
+            self.new_files.push(to);
+        }
+        remove(&work)?;
+        sync_dir(&self.dir)?;
+        Ok(self.new_dirs.iter().try_for_each(|dir| sync_dir(dir_of(dir)))?)
+    }
+
+    /// Removes what was added, unless `member` is there. The last sync can fail after that directory is complete, and
+    /// then the WAL belongs to it.
+    pub fn undo(&self, member: &Path) -> Result<(), FileError> {
+        if member.exists() {
+            return Ok(());
+        }
+        self.new_files.iter().rev().try_for_each(|file| remove(file))?;
+        remove(&self.dir.join(UNFINISHED))?;
+        let mut made = self.new_dirs.iter().filter(|dir| dir.exists());
+        made.try_for_each(|dir| fs::remove_dir(dir).map_err(FileError::at("remove", dir)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
+
+    fn write(dir: &Path) -> Result<(), UtlError> {
+        fs::create_dir(dir).unwrap();
+        Ok(fs::write(dir.join(SEGMENT), "").map_err(FileError::at("write", dir))?)
+    }
+
+    #[test]
+    fn a_failure_removes_only_what_was_added() {
+        let temp = tempfile::tempdir().unwrap();
+        let root = temp.path();
+        fs::write(root.join("notes"), "").unwrap();
+        for dir in [root.to_path_buf(), root.join("new/wal")] {
+            for end in [Ok(()), Err(UtlError::Interrupted)] {
+                let mut wal = WalDir::new(dir.clone());
+                let filled = wal.fill(|dir| write(dir).and(end));
+                assert_eq!(dir.join(SEGMENT).exists(), filled.is_ok());
+                wal.undo(&root.join("member")).unwrap();
+                assert_eq!(OsDisk.list(root).unwrap(), ["notes"]);
+            }
+        }
+    }
+
+    #[test]
+    fn the_wal_of_a_member_stays() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = temp.path().join("wal");
+        let mut complete = WalDir::new(dir.clone());
+        complete.fill(write).unwrap();
+        complete.undo(temp.path()).unwrap();
+        let mut second = WalDir::new(dir.clone());
+        second.fill(write).unwrap_err();
+        second.undo(&temp.path().join("member")).unwrap();
+        assert_eq!(OsDisk.list(&dir).unwrap(), [SEGMENT]);
+    }
+}
