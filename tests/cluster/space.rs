@@ -84,7 +84,7 @@ fn lifted(cluster: &Cluster, node: usize) -> usize {
 #[test]
 fn the_leader_lifts_the_alarm_of_a_removed_member() {
     if Program::from_env() == Program::Etcd {
-        println!("SKIPPED: etcd lifts no alarm");
+        needs::missing("etcd lifts no alarm");
         return;
     }
     run(async {

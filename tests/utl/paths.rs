@@ -24,7 +24,7 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 fn give_away(path: &Path) -> bool {
     let given = tree(path).iter().all(|path| chown(path, Some(OWNER.0), Some(OWNER.1)).is_ok());
     if !given {
-        println!("SKIPPED: this user may not change the owner of a file");
+        needs::forbidden("this user may not change the owner of a file");
     }
     given
 }
@@ -115,7 +115,6 @@ fn a_restore_fills_mount_points() {
     let wal = member.data.join("wal");
     let (Some(_data), Some(_wal)) = (Tmpfs::mount(&member.data, 64), Tmpfs::mount(&wal, 256))
     else {
-        println!("SKIPPED: this user may not mount a file system");
         return;
     };
     let kept = [&member.data, &wal].map(|dir| dir.join("lost+found"));

@@ -547,8 +547,8 @@ mod tests {
         let wal = WalOptions { segment_bytes: 4096, prepare_ahead: false, ..WalOptions::default() };
         let ground = Ground { wal, ..ground(&config, &snapshots) };
         let newest = older + 30;
-        let open = || log::open(&config, &ground, Index(newest)).unwrap();
-        let log::Opened { mut log, recovered, mut snapshot, .. } = open();
+        let open = |applied| log::open(&config, &ground, Index(applied)).unwrap();
+        let log::Opened { mut log, recovered, mut snapshot, .. } = open(older);
         let term = recovered.start.term();
         for index in older + 2..=newest {
             let entry = raftpb::Entry { term, index, data: vec![1; 500].into(), r#type: 0 };
@@ -561,12 +561,12 @@ mod tests {
         log.save_snapshot(&walpb::Snapshot { index: Some(newest), ..recovered.start }).unwrap();
         log.close().unwrap();
 
-        let Recovered { start, snapshots: records, .. } = open().recovered;
+        let Recovered { start, snapshots: records, .. } = open(newest).recovered;
         assert_eq!((start.index(), records.len()), (newest, 1));
         let file = snapshots.dir().join(SnapName { term, index: newest }.to_string());
         std::fs::write(file, "damaged").unwrap();
         std::fs::remove_file(snapshots.dir().with_extension("copy")).unwrap();
-        let Recovered { start, entries, .. } = open().recovered;
+        let Recovered { start, entries, .. } = open(newest).recovered;
         assert_eq!((start.index(), entries.len()), (older, 30));
     }
 

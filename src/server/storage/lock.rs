@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::FileError;
+use crate::core::wal::SegmentName;
 use crate::storage::disk::{Disk, DiskFile, LockKind, Open};
 
 /// Why a data directory cannot be used.
@@ -54,7 +55,7 @@ impl DataDirLock {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => return Err(FileError::at("list", wal_dir)(error).into()),
         };
-        for name in segments.iter().filter(|name| name.ends_with(".wal")) {
+        for name in segments.iter().filter(|name| SegmentName::parse(name).is_some()) {
             let path = wal_dir.join(name);
             if try_lock(disk, &path, LockKind::Range)?.is_none() {
                 return Err(held(path));

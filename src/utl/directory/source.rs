@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 
 use engine_built_in::{self as engines, BuiltIn};
+use quorate_core::wal::SegmentName;
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::OsDisk;
 use quorate_server::storage::lock::LockError;
@@ -123,8 +124,7 @@ impl Source {
     pub fn other_files(&self, to: &Path) -> Result<Tree, UtlError> {
         let mut tree = Tree::default();
         // A member makes the other files anew: unfinished segments and databases.
-        let of_wal = |name: &str| name.ends_with(".wal") || name.ends_with(".broken");
-        tree.add(&self.wal, &to.join("wal"), Some(&of_wal))?;
+        tree.add(&self.wal, &to.join("wal"), Some(&wal_log::is_part))?;
         let of_snap = |name: &str| {
             [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end))
                 && !name.starts_with("tmp")
@@ -158,7 +158,7 @@ fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, UtlError> {
     }
     for entry in fs::read_dir(wal).map_err(FileError::at("list", wal))? {
         let path = entry.map_err(FileError::at("list", wal))?.path();
-        if path.extension().is_none_or(|extension| extension != "wal") {
+        if path.file_name().and_then(|name| SegmentName::parse(name.to_str()?)).is_none() {
             continue;
         }
         let file = File::open(&path).map_err(FileError::at("open", &path))?;

@@ -446,10 +446,10 @@ impl WalLog {
     }
 }
 
-/// Whether a file of this name in a log's directory belongs to the log. All other files there are the user's.
-pub fn owns(name: &str) -> bool {
+/// Whether a file of this name in a log's directory is part of the closed log. The user may have other files there.
+pub fn is_part(name: &str) -> bool {
     let segment = name.strip_suffix(".broken").unwrap_or(name);
-    SegmentName::parse(segment).is_some() || SPARES.contains(&name) || name == SYNC_MARK
+    SegmentName::parse(segment).is_some() || name == SYNC_MARK
 }
 
 /// Removes the oldest segments that no log holds locked, until `keep` remain; 0 keeps all. Returns the removed files.

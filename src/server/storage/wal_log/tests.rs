@@ -827,7 +827,9 @@ fn the_real_disk_with_segments_prepared_ahead() {
         Err(WalError::Locked { .. })
     ));
     log.close().unwrap();
-    assert!(disk.list(&dir).unwrap().iter().all(|name| name.ends_with(".wal")));
+    assert!(
+        disk.list(&dir).unwrap().iter().all(|name| name.ends_with(".wal") || name == SYNC_MARK)
+    );
     let (log, recovered) = WalLog::open_with(disk, &dir, options, beginning).unwrap();
     assert_eq!(recovered.last_index, 200);
     assert!(recovered.entries.iter().all(|e| *e == entry(1, e.index, 100_000)));

@@ -32,7 +32,7 @@ fn a_log_leaves_its_directory_and_all_other_files_alone() {
         assert_eq!(fs::read_to_string(path).unwrap(), "mine");
     }
     let mut after = OsDisk.list(&real).unwrap();
-    after.retain(|name| !owns(name));
+    after.retain(|name| !is_part(name));
     assert_eq!(after, names);
 }
 
