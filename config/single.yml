@@ -386,6 +386,7 @@ quorate:
   # and compacting do not help. The member has to be defragmented.
   quota-physical-bytes: 0
   # A member lifts the NOSPACE alarm that it raised, when both sizes are below 90% of their limits.
+  # The leader does the same for a removed member.
   # false: an operator has to lift it, as with etcd.
   auto-disarm-nospace: true
 
