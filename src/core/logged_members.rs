@@ -98,8 +98,16 @@ pub fn mend(
     if stored.term.0 == 0 || restored && stored.term.0 != term {
         mending.batch.put(Table::Meta, TERM, term.to_be_bytes().to_vec());
     }
-    let Some(members) = members_after(&stored.members, snapshot, done)? else { return Ok(mending) };
-    if agree(&stored.members, &members) {
+    let Some(mut members) = members_after(&stored.members, snapshot, done)? else {
+        return Ok(mending);
+    };
+    // Client URLs would tell the other founders that they have run in this cluster before.
+    let is_stale = |member: &&MemberRecord| restored && !member.client_urls.is_empty();
+    let stale: Vec<MemberRecord> = members.members().filter(is_stale).cloned().collect();
+    for member in &stale {
+        members.set_attributes(MemberId(member.id), &member.name, &[]);
+    }
+    if stale.is_empty() && agree(&stored.members, &members) {
         return Ok(mending);
     }
     let ids = |members: &Membership| members.members().map(|member| member.id).collect::<Vec<_>>();
@@ -373,6 +381,13 @@ mod tests {
             value: 1_u64.to_be_bytes().to_vec().into(),
         };
         assert!(mending.batch.ops.contains(&term));
+
+        // With the old token, the founders have their old IDs.
+        let published = founders
+            .clone()
+            .map(|member| MemberRecord { client_urls: vec!["http://c:1".into()], ..member });
+        let mending = mend(&stored(2, 5, &published, &[9]), true, &begin, &[]).unwrap();
+        assert_eq!(mended(&mending), (founders.to_vec(), vec![9]));
     }
 
     #[test]

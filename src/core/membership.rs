@@ -87,8 +87,8 @@ pub struct ChangeContext {
 /// The way out for a member whose data is damaged or lost. It needs a new ID, because it may have forgotten votes and
 /// acknowledged entries.
 pub const REPLACE_MEMBER: &str = "remove this member from its cluster (`etcdctl member remove`), add it again \
-    (`etcdctl member add`), and start it with an empty data directory and --initial-cluster-state=existing; if it is \
-    the only member, restore a backup";
+    (`etcdctl member add`), and start it with an empty data directory, no WAL in --wal-dir, and \
+    --initial-cluster-state=existing; if it is the only member, restore a backup";
 
 /// The release of etcd whose behaviour is kept.
 pub const ETCD_VERSION: &str = "3.7.1";

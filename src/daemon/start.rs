@@ -98,10 +98,10 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     }
     let revision = found.machine.store.now().revision();
     let founder = founder.map(|founder| founder.with_revision(revision));
+    let founding_revision = founder.as_ref().filter(|it| !it.is_alone()).map(|_| revision);
     let mut node = assembly::restore_node(&config, &mut found, shared::random())?;
     node.set_quarantined(founder.is_some());
-    let shared =
-        share(&config, &found, tracer, founder.is_some().then_some(revision), birth.is_some());
+    let shared = share(&config, &found, tracer, founding_revision, birth.is_some());
     // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
     if found.saved_index.is_some() {
         read_ahead(found.engine.row_files(), found.machine.store.now().live_keys()).await;
@@ -137,11 +137,12 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let Started { access, actors, wal } =
         assembly::start(&config, ground, found, node, parts, &mut arbiters);
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
-    if let Some(founder) = founder {
-        task(end_quarantine(founder, dialer.clone(), actors.raft.clone(), exit.clone()));
-    }
     let links = net_links(&config, &shared, &actors, exit, dialer, snapshots);
     let door = connect_peers(&config, links, network, remotes, &raft_thread);
+    if let Some(founder) = founder {
+        let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
+        task(end_quarantine(founder, door.net.clone(), heartbeat, actors.raft.clone()));
+    }
 
     let offer = Offer {
         config: &config,
@@ -236,11 +237,20 @@ async fn check_restart(config: &Config, disk: &SharedDisk) -> Result<Option<Foun
     Ok(founder)
 }
 
-/// Lets a founder vote once a quorum has confirmed that it is new, or stops it.
-async fn end_quarantine(founder: Founder, dialer: Dialer, raft: Addr<RaftActor>, exit: Exit) {
-    match founder.wait_for_quorum(&dialer).await {
+/// Lets a founder vote if no peer knows an earlier run of it, or stops it.
+async fn end_quarantine(
+    founder: Founder,
+    net: Arc<Net>,
+    heartbeat: Duration,
+    raft: Addr<RaftActor>,
+) {
+    let checked = match founder.is_alone() {
+        true => founder.wait_for_dials(&net, heartbeat).await,
+        false => founder.wait_for_quorum(&net.dialer).await,
+    };
+    match checked {
         Ok(()) => raft.do_send(EndQuarantine),
-        Err(error) => exit.fail("bootstrap", &error),
+        Err(error) => net.exit.fail("bootstrap", &error),
     }
 }
 

@@ -33,7 +33,7 @@ pub fn installed(
     fs::create_dir(&dir).unwrap();
     if let Err(reason) = make(&dir) {
         // Not `eprintln!`, whose output the harness hides for a test that passes.
-        writeln!(std::io::stderr(), "cannot install {name}: {reason}").unwrap();
+        writeln!(std::io::stderr(), "cannot install {name}: {reason}").ok();
         needs::missing(&format!("the client library {name} cannot be installed, see above"));
         return None;
     }

@@ -93,24 +93,28 @@ fn wipe(cluster: &Cluster, node: Node) {
     fs::remove_dir_all(cluster.members[node].data.join("member")).unwrap();
 }
 
-fn quorate(args: &[&str], file: &Path) {
-    let output = Command::new(Program::Quorate.path()).args(args).arg(file).output().unwrap();
+fn tool(program: &[&str], args: &[&str], file: &Path) {
+    let output =
+        Command::new(program[0]).args(&program[1..]).args(args).arg(file).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn save(cluster: &Cluster) -> PathBuf {
     let backup = cluster.path().join("backup.db");
     let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.members[A].client_port);
-    quorate(&["ctl", &endpoint, "snapshot", "save"], &backup);
+    tool(&[Program::Quorate.path(), "ctl"], &[&endpoint, "snapshot", "save"], &backup);
     backup
 }
 
 /// Restores a member with the names and the token of before, so it gets its old IDs.
 fn restore(cluster: &Cluster, node: Node, backup: &Path) {
-    wipe(cluster, node);
+    restore_by(&[Program::Quorate.path(), "utl"], cluster, node, backup);
+}
+
+fn restore_by(program: &[&str], cluster: &Cluster, node: Node, backup: &Path) {
     let member = &cluster.members[node];
+    fs::remove_dir_all(&member.data).unwrap();
     let args = [
-        "utl",
         "snapshot",
         "restore",
         &format!("--name={}", member.name),
@@ -119,7 +123,7 @@ fn restore(cluster: &Cluster, node: Node, backup: &Path) {
         &format!("--initial-cluster-token={}", member.token),
         &format!("--initial-advertise-peer-urls={}", member.peer_url),
     ];
-    quorate(&args, backup);
+    tool(program, &args, backup);
 }
 
 #[test]
@@ -202,5 +206,45 @@ fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
         cluster.members[B].args.push("--initial-cluster-state=existing".to_owned());
         cluster.run(B);
         has_all_puts(&mut cluster, B).await;
+    });
+}
+
+/// This release leaves the old client URLs in the database.
+#[test]
+fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
+    needs::require!(Etcd34);
+    with_own_cluster(async {
+        let mut cluster = three().await;
+        put_all(&cluster).await;
+        has_all_puts(&mut cluster, A).await;
+        let backup = save(&cluster);
+        for node in [A, B, C] {
+            cluster.kill(node);
+            restore_by(&["etcdctl"], &cluster, node, &backup);
+        }
+        cluster.heal();
+        for node in [A, B, C] {
+            has_all_puts(&mut cluster, node).await;
+        }
+    });
+}
+
+#[test]
+fn the_wiped_first_member_of_a_grown_cluster_does_not_found_it_again() {
+    with_own_cluster(async {
+        let mut cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+        let second = cluster.place_joining(&[A]);
+        cluster.client(A).member_add(&cluster.members[second].peer_url, false).await.unwrap();
+        cluster.run(second);
+        cluster.wait_serving(second).await;
+        cluster.kill(A);
+        wipe(&cluster, A);
+        // So the other member dials in time on a busy machine too.
+        let slow = ["--heartbeat-interval=1500", "--election-timeout=15000"];
+        cluster.members[A].args.extend(slow.map(str::to_owned));
+        for _ in 0..2 {
+            let (status, log) = cluster.refused(A).await;
+            assert!(status.code() == Some(1) && log.contains(WIPED), "{log}");
+        }
     });
 }

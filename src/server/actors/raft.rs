@@ -702,8 +702,10 @@ impl Handler<ConfChanged> for RaftActor {
 impl Handler<EndQuarantine> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, _: EndQuarantine, _: &mut Self::Context) {
+    fn handle(&mut self, _: EndQuarantine, ctx: &mut Self::Context) {
         self.node.set_quarantined(false);
+        self.campaign_if_alone();
+        self.drive_soon(ctx);
     }
 }
 

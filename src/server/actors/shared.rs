@@ -83,7 +83,7 @@ pub struct Shared {
     pub lowered: AtomicU64,
     /// The commit index in the log when this member started.
     pub committed_at_start: Index,
-    /// The revision at the start, if this member has started as a founder.
+    /// The revision at the start, if this member has started as one of several founders.
     pub founding_revision: Option<i64>,
     /// `None` unless calls are traced.
     pub tracer: Option<Tracer>,

@@ -47,20 +47,22 @@ pub enum BootstrapError {
         "member {0} has already been bootstrapped: the cluster knows it, but its write-ahead log is not here. \
          Correct --data-dir or --wal-dir if the log is elsewhere. If it is lost, remove the member with \
          `etcdctl member remove {0}`, add it with `etcdctl member add`, and start it with an empty data \
-         directory and --initial-cluster-state=existing"
+         directory, no WAL in --wal-dir, and --initial-cluster-state=existing"
     )]
     AlreadyBootstrapped(MemberId),
     #[error(
         "member {own} was restored from a backup, but member {peer} still runs the cluster that it was in before: \
          their data would differ. To repair this member alone, remove it with `etcdctl member remove {own}`, add it \
-         with `etcdctl member add`, and start it with an empty data directory and --initial-cluster-state=existing. \
+         with `etcdctl member add`, and start it with an empty data directory, no WAL in --wal-dir, and \
+         --initial-cluster-state=existing. \
          To go back to the backup, stop all members and restore each of them, with a new --initial-cluster-token"
     )]
     RestoredAlone { own: MemberId, peer: MemberId },
     #[error(
         "this member begins at revision {ours}, but member {peer} has begun the same cluster at revision {theirs}: their \
          data would differ. Restore all members from the same backup, with the same --bump-revision. Or start this \
-         member with an empty data directory and --initial-cluster-state=existing, so that it gets the data of the others"
+         member with an empty data directory, no WAL in --wal-dir, and \
+         --initial-cluster-state=existing, so that it gets the data of the others"
     )]
     OtherBackup { ours: i64, peer: MemberId, theirs: i64 },
     #[error("cannot fetch cluster info from peer urls: {0}")]

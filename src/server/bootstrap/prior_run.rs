@@ -5,6 +5,8 @@
 //! client URLs before it serves, and a restore drops them. This works with peers of etcd too.
 //!
 //! The logs of all founders are alike, whichever backup they have, or none. So they also compare their revisions.
+//!
+//! A cluster may have grown from a single founder, as with kubeadm. This founder knows no peer to ask, but they dial it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,6 +23,7 @@ use crate::logging::seldom::Seldom;
 use crate::storage::wal_log::Recovered;
 use crate::transport::peer::ask::{self, RemoteCluster};
 use crate::transport::peer::client::Dialer;
+use crate::transport::peer::net::Net;
 
 /// The term of the entries with which a founded or restored log begins. Any leader has a higher term.
 pub const FOUNDING_TERM: u64 = 1;
@@ -29,6 +32,8 @@ pub const FOUNDING_TERM: u64 = 1;
 const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of questions.
 const RETRY: Duration = Duration::from_millis(50);
+/// Members of Quorate and of etcd dial a missing peer this often.
+const REDIAL: Duration = Duration::from_millis(100);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Whether `running` shows that `own` has published its client URLs, so it has run before.
@@ -66,14 +71,13 @@ pub struct Founder {
 }
 
 impl Founder {
-    /// The founder that `log` belongs to, which was read from its beginning. `None` for any other member, and for a
-    /// founder without peers.
+    /// The founder that `log` belongs to, which was read from its beginning. `None` for any other member.
     pub fn of(log: &Recovered) -> Option<Self> {
         let added = |entry: &raftpb::Entry| {
             let change = confchange::decode(&entry.data).ok()?;
             Some(serde_json::from_slice::<ChangeContext>(&change.context).ok()?.member)
         };
-        if log.hard_state.term != FOUNDING_TERM || log.entries.len() < 2 {
+        if log.hard_state.term != FOUNDING_TERM || log.entries.is_empty() {
             return None;
         }
         Some(Founder {
@@ -120,6 +124,33 @@ impl Founder {
         Ok(())
     }
 
+    /// Whether the log names no other member.
+    pub fn is_alone(&self) -> bool {
+        self.peers().next().is_none()
+    }
+
+    /// Gives the members that a single founder has forgotten the time to dial it: three attempts, or three heartbeats
+    /// in a slow network.
+    ///
+    /// # Errors
+    /// `AlreadyBootstrapped`, `RestoredAlone`.
+    pub async fn wait_for_dials(
+        self,
+        net: &Net,
+        heartbeat: Duration,
+    ) -> Result<(), BootstrapError> {
+        tokio::time::sleep(3 * heartbeat.max(REDIAL)).await;
+        net.unknown_peer.get().map_or(Ok(()), |peer| Err(self.known_to(*peer)))
+    }
+
+    /// The refusal if `peer` knows an earlier run of this member.
+    fn known_to(&self, peer: MemberId) -> BootstrapError {
+        match self.is_restored {
+            true => BootstrapError::RestoredAlone { own: self.own, peer },
+            false => BootstrapError::AlreadyBootstrapped(self.own),
+        }
+    }
+
     fn peers(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.iter().filter(|member| member.id != self.own.0)
     }
@@ -144,10 +175,7 @@ impl Founder {
                 continue;
             }
             if has_run(&cluster, self.own) {
-                return Err(match self.is_restored {
-                    true => BootstrapError::RestoredAlone { own: self.own, peer: MemberId(peer) },
-                    false => BootstrapError::AlreadyBootstrapped(self.own),
-                });
+                return Err(self.known_to(MemberId(peer)));
             }
             let serves = has_run(&cluster, MemberId(peer));
             if let Some((ours, theirs)) = self.revision.zip(cluster.founding_revision)

@@ -125,6 +125,7 @@ impl Source {
         let mut tree = Tree::default();
         // A member makes the other files anew: unfinished segments and databases.
         tree.add(&self.wal, &to.join("wal"), Some(&wal_log::is_part))?;
+        tree.add(&self.dir.join("member"), to, Some(&|name| name == "snap.copy"))?;
         let of_snap = |name: &str| {
             [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end))
                 && !name.starts_with("tmp")

@@ -17,7 +17,7 @@ use crate::spans::Tracer;
 
 /// The member and its settings.
 impl Member {
-    /// The revision at the start, if this member has started as a founder.
+    /// The revision at the start, if this member has started as one of several founders.
     pub fn founding_revision(&self) -> Option<i64> {
         self.shared.founding_revision
     }

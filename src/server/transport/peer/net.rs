@@ -1,6 +1,6 @@
 //! The state that all parts of the members' network share: this member's identity, its raft, and the dialler.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -102,6 +102,8 @@ pub struct Net {
     /// Decides which log lines tell of messages that a member does not get, because it does not apply the v2 API. Raft
     /// sends them again with each heartbeat.
     pub held_back: Seldom,
+    /// The first member that has dialled this one by its cluster ID and member ID, but was not known here.
+    pub unknown_peer: OnceLock<MemberId>,
     headers: Vec<(&'static str, HeaderValue)>,
     head_lines: String,
 }
@@ -151,6 +153,7 @@ impl Net {
             snapshots: links.snapshots,
             strangers: Seldom::every(STRANGERS_TOLD_EVERY),
             held_back: Seldom::every(STRANGERS_TOLD_EVERY),
+            unknown_peer: OnceLock::new(),
             head_lines,
             headers: headers.map(|(name, value)| (name, header(&value))).into(),
         })

@@ -343,6 +343,9 @@ async fn stream(
             introduced(with_cluster(net, Response::new(Body::new(outflow))))
         }
         Ok(Attached::Unknown) => {
+            if for_us {
+                net.unknown_peer.get_or_init(|| from);
+            }
             tracing::warn!(
                 "local-member-id" = %net.local,
                 "remote-peer-id-from" = %from,
