@@ -147,11 +147,12 @@ json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "versio
 
     let render = move || {
         let args = ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation", &server];
-        Release::render(&json!({"nameOverride": "etcd"}), &args)
+        Release::render(&json!({"nameOverride": "etcd", "global": {"storageClass": "ssd"}}), &args)
     };
     let release = tokio::task::spawn_blocking(render).await.unwrap().unwrap();
     release.assert_selects(&old_selector());
     assert_eq!(release.claim()["resources"]["requests"]["storage"], "8Gi");
+    assert!(release.claim()["storageClassName"].is_null());
 }
 
 #[test]

@@ -562,7 +562,7 @@ fn rules_are_told_in_the_words_of_etcd() {
         ),
         (&["--discovery-token=t"], "both --discovery-token and --discovery-endpoints must be set"),
         (
-            &["--discovery-token=t", "--discovery-endpoints=, "],
+            &["--discovery-token=", "--discovery-endpoints="],
             "both --discovery-token and --discovery-endpoints must be set",
         ),
         (

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_flags::value::list;
 use serde_json::Value;
 
-use super::Config;
 use super::flags::{self, ETCD_PREFIX, Flag};
 use super::gates::Gate;
 use super::notice::Notice;
 use super::slot::{Refusal, Slot};
+use super::{Config, validate};
 
 /// A name that etcd 3.7 no longer has.
 #[derive(Clone, Copy)]
@@ -156,6 +156,10 @@ pub(super) struct Renamed {
     new: BTreeSet<String>,
 }
 
+fn is_valid(config: &Config) -> bool {
+    validate::features(config).is_ok()
+}
+
 fn is_empty(value: &Value) -> bool {
     value.is_null() || value == ""
 }
@@ -192,10 +196,14 @@ impl Renamed {
             } else if self.new.contains(new) {
                 format!(" and ignored, because {new} is set too; remove it")
             } else {
-                match old.set(config, value) {
-                    Ok(switch) => format!("; {}", instead(switch)),
+                let mut changed = config.clone();
+                match old.set(&mut changed, value) {
+                    Ok(switch) if form == Form::Flag || is_valid(&changed) => {
+                        *config = changed;
+                        format!("; {}", instead(switch))
+                    }
                     // No error: etcd 3.7 starts with any value of such a variable or key.
-                    Err(_) => {
+                    _ => {
                         format!(" and ignored, because {value} is invalid; {}", instead(true))
                     }
                 }

@@ -157,7 +157,11 @@ impl Slot<'_> {
             Slot::Set(values) => **values = text.split(',').map(str::to_owned).collect(),
             Slot::UniqueList(values) => {
                 let unique: BTreeSet<String> = list(text).map(str::to_owned).collect();
-                **values = unique.into_iter().collect();
+                // An unset variable must not turn discovery off: each member would found a cluster of its own.
+                **values = match unique.is_empty() {
+                    true => vec![String::new()],
+                    false => unique.into_iter().collect(),
+                };
             }
             Slot::List(values) => **values = text.split(',').map(str::to_owned).collect(),
             Slot::Gates(gates) => gates.set_text(text)?,

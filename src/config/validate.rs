@@ -77,17 +77,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
         word => CompactionMode::from_name(word)
             .ok_or_else(|| ConfigError::CompactionMode(word.to_owned()))?,
     };
-    if config.tracing.enabled {
-        match config.tracing.sampling_rate {
-            ..0 => return Err(ConfigError::SamplingNegative),
-            1_000_001.. => return Err(ConfigError::SamplingTooHigh),
-            _ => {}
-        }
-    }
-    gates(config)?;
-    if config.checks.compact_hash_check_time.is_zero() {
-        return Err(ConfigError::CompactHashTime(GoDuration(0)));
-    }
+    features(config)?;
     if config.member.name == DEFAULT_NAME {
         notices.push(Notice::DefaultName { name: config.member.name.clone() });
     }
@@ -113,6 +103,7 @@ fn logging(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigE
         }),
         other => return Err(ConfigError::Logger(other.to_owned())),
     }
+    config.given.log_outputs.retain(|word| !word.is_empty());
     if config.given.log_outputs.is_empty() {
         config.given.log_outputs.push("default".to_owned());
     }
@@ -237,6 +228,22 @@ fn ticks(config: &Config) -> Result<(), ConfigError> {
     }
     if election_ms > MAX_ELECTION_MS {
         return Err(ConfigError::ElectionTooLong { election_ms });
+    }
+    Ok(())
+}
+
+/// The rules for tracing, feature gates and corruption checks.
+pub(super) fn features(config: &Config) -> Result<(), ConfigError> {
+    if config.tracing.enabled {
+        match config.tracing.sampling_rate {
+            ..0 => return Err(ConfigError::SamplingNegative),
+            1_000_001.. => return Err(ConfigError::SamplingTooHigh),
+            _ => {}
+        }
+    }
+    gates(config)?;
+    if config.checks.compact_hash_check_time.is_zero() {
+        return Err(ConfigError::CompactHashTime(GoDuration(0)));
     }
     Ok(())
 }

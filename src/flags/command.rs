@@ -99,6 +99,10 @@ fn plain(flag: &Arg, text: &str) -> Option<String> {
 /// A flag that must tell an empty value from none takes an `OsString`, or has a default.
 fn is_unset_if_empty(flag: &Arg) -> bool {
     let is_optional = flag.get_default_values().is_empty() && !flag.is_required_set();
+    // Without these files, a client would connect in clear.
+    if is_optional && matches!(flag.get_long(), Some("cacert" | "cert" | "key")) {
+        return false;
+    }
     takes::<PathBuf>(flag) || is_optional && !takes::<OsString>(flag)
 }
 

@@ -110,7 +110,8 @@ fn exec_watch_takes_the_key_first_or_last() {
         ("/k printenv ETCD_WATCH_KEY", "/k"),
         ("printenv ETCD_WATCH_KEY /k", "/k"),
         ("-- printenv ETCD_WATCH_KEY k", "/k"),
-        ("env printenv ETCD_WATCH_KEY /k", "/k"),
+        ("sh -c printenv${IFS}ETCD_WATCH_KEY /k", "/k"),
+        ("env echo /x", "/x"),
         ("env printenv ETCD_WATCH_KEY", "/env"),
         ("env -- echo /x", "/x"),
     ] {

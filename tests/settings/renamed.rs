@@ -110,6 +110,10 @@ fn old_defaults_and_invalid_old_keys_change_nothing() {
             "log-package-levels: a=DEBUG",
             "log-package-levels is deprecated and has no effect; use log-level",
         ),
+        (
+            "experimental-compact-hash-check-time: 0",
+            "experimental-compact-hash-check-time is deprecated and ignored, because 0 is invalid; use compact-hash-check-time",
+        ),
         ("debug: 7", "debug is deprecated and ignored, because 7 is invalid; use log-level: debug"),
     ] {
         assert_eq!(outcome(file(text)), (Config::default(), vec![warning.to_owned()]));

@@ -53,7 +53,11 @@ fn check(root: &Command, names: &[&str], flag: &Arg) {
         expect(&[&format!("{sample}, {sample},")], &[sample, sample]);
     }
     let kind = flag.get_value_parser().type_id();
-    if kind == TypeId::of::<PathBuf>() {
+    if root.get_name().contains("bench")
+        && matches!(flag.get_long(), Some("cacert" | "cert" | "key"))
+    {
+        assert_eq!(read(&[""]), None, "{place}");
+    } else if kind == TypeId::of::<PathBuf>() {
         assert_eq!(read(&[sample, ""]), read(&[]), "{place}");
     } else if sample == "128" && read(&["1.5"]).is_none() {
         expect(&["0x8_0"], &["128"]);

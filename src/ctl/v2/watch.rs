@@ -52,7 +52,8 @@ fn key_and_command(args: &Parsed, is_program: fn(&str) -> bool) -> Option<(&Stri
         _ if args.separator == Some(1) => false,
         (true, false) => true,
         (false, true) => false,
-        (true, true) => last.starts_with('/') || first.starts_with('/'),
+        // A key may have the name of a program, such as `reboot`, and must never be run.
+        (true, true) => first.starts_with('/'),
         (false, false) => last.starts_with('/') && !first.starts_with('/'),
     };
     if is_last { words.split_last() } else { words.split_first() }

@@ -42,6 +42,18 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
+{{/* The storage class of a member's volume. A global value does not change that of a StatefulSet that exists. */}}
+{{- define "quorate.storageClass" -}}
+{{- $class := coalesce (.Values.global).storageClass .Values.persistence.storageClass (.Values.global).defaultStorageClass -}}
+{{- $existing := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.fullname" .) -}}
+{{- range (dig "spec" "volumeClaimTemplates" list $existing) -}}
+{{- if and (eq .metadata.name "data") (ne (toString $class) (toString $.Values.persistence.storageClass)) -}}
+{{- $class = ternary (.spec.storageClassName | default "-") "" (hasKey .spec "storageClassName") -}}
+{{- end -}}
+{{- end -}}
+{{- $class | default "" -}}
+{{- end -}}
+
 {{/* The size of a member's volume. Kubernetes does not let it change, so the size of a StatefulSet that exists stays. */}}
 {{- define "quorate.size" -}}
 {{- $size := "10Gi" -}}
@@ -79,7 +91,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 
 {{/* The image without its tag. */}}
 {{- define "quorate.repository" -}}
-{{- list ((.Values.global).imageRegistry | default .Values.image.registry) .Values.image.repository | compact | join "/" -}}
+{{- $registry := (.Values.global).imageRegistry | default .Values.image.registry | default "" -}}
+{{- list $registry (trimPrefix (print $registry "/") .Values.image.repository) | compact | join "/" -}}
 {{- end -}}
 
 {{/* A security context, or nothing if it is disabled. Takes a list of the root context and the value. */}}

@@ -203,7 +203,7 @@ spec:
         {{- with .Values.persistence.selector }}
         selector: {{- include "quorate.render" (list $ .) | nindent 10 }}
         {{- end }}
-        {{- with coalesce $global.storageClass .Values.persistence.storageClass $global.defaultStorageClass }}
+        {{- with include "quorate.storageClass" . }}
         storageClassName: {{ ternary "" . (eq . "-") | quote }}
         {{- end }}
         resources:

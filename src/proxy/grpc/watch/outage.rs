@@ -17,7 +17,8 @@ const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct Outage {
     since: Option<Instant>,
-    leaderless_since: Option<Instant>,
+    /// The first and the last answer `no leader`.
+    leaderless: Option<(Instant, Instant)>,
 }
 
 impl Outage {
@@ -30,8 +31,11 @@ impl Outage {
     ) -> Option<Status> {
         let lasted = now - *self.since.get_or_insert(now);
         if error.message() == NO_LEADER {
-            let lasted = now - *self.leaderless_since.get_or_insert(now);
-            return (lasted >= LEADERLESS_MAX).then(|| Status::from(error));
+            // After a gap, a restarted member answers. Failed dials alone say nothing: they may be of other members.
+            let recent = self.leaderless.filter(|(_, last)| now - *last < LEADERLESS_MAX);
+            let first = recent.map_or(now, |(first, _)| first);
+            self.leaderless = Some((first, now));
+            return (now - first >= LEADERLESS_MAX).then(|| Status::from(error));
         }
         if !is_transient(error) && !matches!(error.code(), code::INTERNAL | code::UNKNOWN) {
             return Some(Status::from(error));
@@ -80,8 +84,10 @@ mod tests {
     fn a_restarted_member_has_time_to_find_its_leader() {
         let (mut outage, now) = (Outage::default(), Instant::now());
         let (leaderless, back) = (status(14, NO_LEADER), now + 2 * LEADERLESS_MAX);
+        assert_eq!(outage.failed(&leaderless, true, now), None);
         assert_eq!(outage.failed(&refused(), true, now), None);
         assert_eq!(outage.failed(&leaderless, true, back), None);
+        assert_eq!(outage.failed(&leaderless, true, back + LEADERLESS_MAX / 2), None);
         let told = outage.failed(&leaderless, true, back + LEADERLESS_MAX);
         assert_eq!(told, Some(Status::new(14, NO_LEADER)));
     }
