@@ -19,6 +19,8 @@ const TOO_DEEP: &str = "too many maps and lists inside each other";
 const VALUES_MAX: usize = 100_000;
 /// The most calls of [`repair`] for a file. Each has the file parsed again.
 const REPAIRS_MAX: usize = 1000;
+/// The private-use characters from here on stand for control characters while a text is parsed.
+const MASK: u32 = 0x10_ff00;
 
 /// Why a text is not a configuration in YAML.
 #[derive(thiserror::Error, Debug)]
@@ -56,7 +58,7 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
 /// # Errors
 /// [`YamlError::Syntax`], [`YamlError::Structure`].
 pub fn parse(text: &str) -> Result<Value, YamlError> {
-    let mut text = text.trim_end_matches('\u{feff}').to_owned();
+    let mut text: String = text.trim_end_matches('\u{feff}').chars().map(mask).collect();
     for _ in 0..REPAIRS_MAX {
         match first_document(&text) {
             Err(YamlError::Syntax(error)) => {
@@ -68,18 +70,35 @@ pub fn parse(text: &str) -> Result<Value, YamlError> {
     first_document(&text)
 }
 
+/// Whether the parser refuses `c`, although earlier releases read it. NUL stays an error: it means UTF-16 or damage.
+fn needs_mask(c: char) -> bool {
+    c.is_control() && !matches!(c, '\0' | '\t' | '\n' | '\r' | '\u{85}')
+}
+
+fn mask(c: char) -> char {
+    char::from_u32(MASK + u32::from(c)).filter(|_| needs_mask(c)).unwrap_or(c)
+}
+
+fn unmask(c: char) -> char {
+    u32::from(c).checked_sub(MASK).and_then(char::from_u32).filter(|c| needs_mask(*c)).unwrap_or(c)
+}
+
 /// The text without `error`, if the fault is harmless. etcd accepts a comment without a space before it, and tabs that
-/// indent inside brackets. Earlier builds accepted control characters in comments.
+/// indent inside brackets. Earlier releases accepted a byte-order mark behind the document, as `cat` leaves it, and a
+/// colon that begins a line inside braces.
 fn repair(text: &str, error: &ScanError) -> Option<String> {
     let (before, after) = text.split_at_checked(error.marker().byte_offset()?)?;
     match error.kind() {
         ErrorKind::CommentNotSeparated => Some(format!("{before} {after}")),
-        ErrorKind::UnexpectedCharacter { character } if character.is_control() => {
-            let line = before.rsplit('\n').next()?;
-            let after = after.strip_prefix(*character)?;
-            line.split_whitespace()
-                .any(|word| word.starts_with('#'))
-                .then(|| format!("{before} {after}"))
+        ErrorKind::SimpleKeyExpected => {
+            Some(format!("{before}{}", after.strip_prefix('\u{feff}')?))
+        }
+        ErrorKind::InvalidColonPlacement => {
+            let (lines, indent) = before.rsplit_once('\n')?;
+            // Deeper than the sections of a configuration.
+            let width = 32;
+            (indent.trim().is_empty() && indent.len() < width)
+                .then(|| format!("{lines}\n{}{after}", " ".repeat(width)))
         }
         ErrorKind::TabInBlockIndentation => {
             let lines = before.trim_end_matches([' ', '\t']);
@@ -132,6 +151,7 @@ impl Builder {
     fn take(&mut self, event: Event<'_>) -> Result<(), &'static str> {
         match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
+                let value: String = value.chars().map(unmask).collect();
                 self.put(scalar(&value, style.is_plain(), tag.as_deref())?, anchor_id)
             }
             Event::Alias { anchor_id: anchor, .. } => {
@@ -373,6 +393,22 @@ mod tests {
         }
         // The parser has a limit of its own.
         parse(&deep(10_000)).expect_err("too deep");
+    }
+
+    #[test]
+    fn forms_that_only_earlier_releases_read_keep_their_values() {
+        for (text, same) in [
+            ("a: m\u{1b}1", r#"a: "m\e1""#),
+            ("a: 'x #\u{7f}' # \u{92}", r#"a: "x #\x7f""#),
+            ("a: 1\n\u{feff}...\n", "a: 1"),
+            ("a: 1\n\u{feff}---\nb: 2", "a: 1"),
+            ("a: {k\n: 1}", "a: {k: 1}"),
+        ] {
+            assert_eq!(parse(text).expect(text), parse(same).expect(same), "{text:?}");
+        }
+        for text in ["a: \0", "a: [k\n: 1]"] {
+            parse(text).expect_err(text);
+        }
     }
 
     #[test]
