@@ -87,8 +87,13 @@ fn a_damaged_engine_is_refused_with_the_way_out() {
 
 #[test]
 fn check_and_start_agree_about_a_lost_snapshot_file() {
-    let setup = Setup::new(&["--snapshot-count=10"]);
-    fill(&setup).stop();
+    let mut setup = Setup::new(&["--snapshot-count=10"]);
+    let mut daemon = fill(&setup);
+    daemon.wait_logged("saved snapshot to disk");
+    daemon.stop();
+    // A stop between a snapshot's file and its record leaves the copy of that file. The next start corrects this.
+    setup.args.clear();
+    setup.start().stop();
     let snap = setup.member_dir().join("snap");
     let damage = |has_copy: bool| {
         for name in files(&snap).into_keys() {
