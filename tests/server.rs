@@ -67,6 +67,8 @@ mod metrics;
 mod packages;
 mod peer;
 mod proxy;
+#[path = "released/binary.rs"]
+mod released;
 mod settings;
 mod spans;
 mod tls;

@@ -28,9 +28,34 @@ pub enum YamlError {
     #[error("its bytes are no {0} text: save it as UTF-8")]
     Encoding(&'static str),
     #[error("{}, in line {} column {}", .0.info(), .0.marker().line(), .0.marker().col() + 1)]
-    Syntax(ScanError),
+    Syntax(saphyr_parser::ScanError),
     #[error("{what}, in line {line} column {column}")]
     Structure { what: &'static str, line: usize, column: usize },
+}
+
+/// Keeps the parser's own error, which [`repair`] needs.
+enum ParseError {
+    Syntax(ScanError),
+    Other(YamlError),
+}
+
+impl From<YamlError> for ParseError {
+    fn from(error: YamlError) -> Self {
+        ParseError::Other(error)
+    }
+}
+
+impl ParseError {
+    fn into_public(self) -> YamlError {
+        match self {
+            ParseError::Syntax(error) => {
+                let at = error.marker();
+                let at = saphyr_parser::Marker::new(at.index(), at.line(), at.col());
+                YamlError::Syntax(saphyr_parser::ScanError::new(at, error.info()))
+            }
+            ParseError::Other(error) => error,
+        }
+    }
 }
 
 /// The text that a file's bytes are: UTF-8, or UTF-16 behind a byte-order mark, as Windows saves it.
@@ -61,13 +86,14 @@ pub fn parse(text: &str) -> Result<Value, YamlError> {
     let mut text: String = text.trim_end_matches('\u{feff}').chars().map(mask).collect();
     for _ in 0..REPAIRS_MAX {
         match first_document(&text) {
-            Err(YamlError::Syntax(error)) => {
-                text = repair(&text, &error).ok_or(YamlError::Syntax(error))?
+            Err(ParseError::Syntax(error)) => {
+                text =
+                    repair(&text, &error).ok_or_else(|| ParseError::Syntax(error).into_public())?
             }
-            parsed => return parsed,
+            parsed => return parsed.map_err(ParseError::into_public),
         }
     }
-    first_document(&text)
+    first_document(&text).map_err(ParseError::into_public)
 }
 
 /// Whether the parser refuses `c`, although earlier releases read it. NUL stays an error: it means UTF-16 or damage.
@@ -111,7 +137,7 @@ fn repair(text: &str, error: &ScanError) -> Option<String> {
     }
 }
 
-fn first_document(text: &str) -> Result<Value, YamlError> {
+fn first_document(text: &str) -> Result<Value, ParseError> {
     // As libyaml, from which etcd's parser derives.
     let options = granit_parser::options! {
         strict_indentation: false,
@@ -120,7 +146,7 @@ fn first_document(text: &str) -> Result<Value, YamlError> {
     };
     let mut builder = Builder::default();
     for event in Parser::new_from_str_with_options(text, options) {
-        let (event, span) = event.map_err(YamlError::Syntax)?;
+        let (event, span) = event.map_err(ParseError::Syntax)?;
         if matches!(event, Event::DocumentEnd { .. }) {
             break;
         }

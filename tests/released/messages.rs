@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::{
     self, PutRequest, PutResponse, RangeRequest, RangeResponse, request_op,
 };
-use quorate_proto::json::{self, Json};
+use quorate_proto::json::{self, Error, Input, Json, Object};
 use quorate_proto::{
     DESCRIPTORS, KeyValue, KeyValueBytes, authpb, health, leasepb, membershippb, mvccpb, raftpb,
     snappb, v3electionpb, v3lockpb, walpb,
@@ -91,4 +91,24 @@ fn _connect(to: &'static str) -> impl Sized {
 
 fn _serve<T: Kv>(service: T) -> KvServer<T> {
     KvServer::new(service)
+}
+
+/// A message of the program's own, with only the required methods.
+#[derive(Default, PartialEq, Debug)]
+struct Own(i64);
+
+impl Json for Own {
+    fn fields(&self, out: &mut Object<'_>) {
+        out.int64("number", self.0);
+    }
+
+    fn field(&mut self, name: &str, _: &mut u64, input: &mut Input<'_>) -> Result<bool, Error> {
+        self.0 = input.int64(name)?;
+        Ok(true)
+    }
+}
+
+#[test]
+fn a_message_of_the_program_has_a_json_form() {
+    assert_eq!(through_json(&Own(7)), (r#"{"number":"7"}"#.into(), Own(7)));
 }

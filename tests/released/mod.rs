@@ -1,10 +1,29 @@
-//! A program by another author. It uses everything that release 0.1 offers to Rust programs: the crates `engine-api`,
+//! A program by another author. It uses everything that releases 0.1 and 0.2 offer to Rust programs: the crates `engine-api`,
 //! `engine-conformance` and `quorate-proto`, and the modules `cli`, `config`, `daemon`, `engines` and `logging` of
 //! `quorate`. If a public item of theirs is removed or gets another name or type, the program no longer compiles.
 //! Change the product then, not the program: keep the old name beside the new name.
+//!
+//! `binary.rs` does the same for commands, routes and metrics. It starts members, so it is a module of `tests/server.rs`.
 
 mod engine;
+mod items;
 mod messages;
-mod names;
 mod server;
 mod settings;
+
+#[test]
+fn cargo_features_stay() {
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    for (manifest, features, default) in [
+        ("Cargo.toml", &["no-trace", "failpoints"][..], "no-trace"),
+        ("src/proto/Cargo.toml", &["channel"], "channel"),
+    ] {
+        let text = std::fs::read_to_string(root.join(manifest)).unwrap();
+        let table = text.split("\n[").find(|table| table.starts_with("features]")).unwrap();
+        let find = |name| table.lines().find(|line| line.starts_with(&format!("{name} = ")));
+        for feature in features {
+            assert!(find(*feature).is_some(), "{manifest} lacks {feature}");
+        }
+        assert!(find("default").unwrap().contains(default), "{manifest}: {default} is off");
+    }
+}

@@ -130,3 +130,18 @@ fn the_table_of_flags_is_open() {
     let keys = BTreeSet::from_iter(keys.expect("YAML"));
     assert!(keys.contains("name") && keys.contains("client-transport-security.auto-tls"));
 }
+
+#[test]
+fn flags_variables_and_keys_stay() {
+    for line in include_str!("settings.txt").lines().skip(1) {
+        let stays = match Vec::from_iter(line.split(' '))[..] {
+            ["-", "-", key] => flags::FILE_ONLY.iter().any(|setting| setting.key == key),
+            [name, "-", "-"] => flags::IGNORED.contains(&name),
+            [name, variable, key] => flags::find(name).is_some_and(|flag| {
+                flag.env() == variable && (key == "-" || flag.key() == Some(key))
+            }),
+            _ => panic!("not three columns: {line}"),
+        };
+        assert!(stays, "{line}");
+    }
+}

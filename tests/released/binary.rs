@@ -1,0 +1,137 @@
+//! The commands, flags, variables, routes and metrics of the released binary. The lists only ever grow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
+
+use crate::ports::free_address;
+use crate::process::{BINARY, Daemon, PATIENCE, Setup, http, wait_for};
+
+fn rows(list: &str) -> impl Iterator<Item = &str> {
+    list.lines().filter(|line| !line.starts_with('#'))
+}
+
+/// Both outputs of a command line in the form of commands.txt.
+fn output(line: &str, env: &[(&str, &str)]) -> String {
+    let mut words = line.split(' ').peekable();
+    let mut command = Command::new(BINARY);
+    command.env_clear().envs(env.iter().copied());
+    command.envs(words.next_if_eq(&"v2").map(|_| ("ETCDCTL_API", "2")));
+    let output = command.arg0(words.next().unwrap()).args(words).output().unwrap();
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+#[test]
+fn commands_and_their_flags_stay() {
+    for row in rows(include_str!("commands.txt")) {
+        let (command, names) = row.split_once(": ").unwrap();
+        let flag = if command.ends_with(" options") { "" } else { " --help" };
+        let help = output(&format!("{command}{flag}"), &[]);
+        // Only the first column and the aliases count, because descriptions mention other flags.
+        let listed: BTreeSet<&str> = help
+            .lines()
+            .filter(|line| line.starts_with(' '))
+            .flat_map(|line| {
+                let is_description = line.starts_with("        ");
+                let column = line.trim().split("  ").next().filter(|_| !is_description);
+                column.into_iter().chain(line.split("[alias").nth(1))
+            })
+            .flat_map(|column| column.split([' ', ',', '[', ']', '=']))
+            .collect();
+        for name in names.split(' ') {
+            assert!(listed.contains(name), "{command} lacks {name}:\n{help}");
+        }
+    }
+}
+
+/// Those that are not named after a flag of the v3 commands. Each gets a value that the error then shows.
+#[test]
+fn variables_of_etcdctl_stay() {
+    let closed = free_address().to_string();
+    let (url, other) = (format!("http://{closed}"), free_address());
+    // They come before `--peers`, which keeps the command away from the default port.
+    for variable in ["ETCDCTL_ENDPOINTS", "ETCDCTL_ENDPOINT"] {
+        let error = output(&format!("v2 etcdctl --peers=http://{other} ls"), &[(variable, &url)]);
+        assert!(error.contains(&closed), "{variable}: {error}");
+    }
+    let ls = format!("v2 etcdctl --endpoints=https://{closed} ls");
+    let watch = format!("etcdctl --endpoints={closed} watch");
+    for (command, env, shown) in [
+        (&ls, &[("ETCDCTL_CA_FILE", "no-ca")][..], "no-ca"),
+        (&ls, &[("ETCDCTL_CERT_FILE", "no-cert"), ("ETCDCTL_KEY_FILE", "no-key")], "no-cert"),
+        (&watch, &[("ETCDCTL_WATCH_RANGE_END", "z")], "ETCDCTL_WATCH_RANGE_END=\"z\""),
+        (&format!("{watch} a"), &[("ETCDCTL_WATCH_KEY", "b")], "ETCDCTL_WATCH_KEY"),
+    ] {
+        let error = output(command, env);
+        assert!(error.contains(shown), "{env:?}: {error}");
+    }
+}
+
+/// The status of a GET, whose body need not be text.
+fn status_of(address: SocketAddr, path: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer)?;
+    Ok(String::from_utf8_lossy(&answer).split(' ').nth(1).unwrap_or_default().to_owned())
+}
+
+#[test]
+fn routes_and_the_metrics_of_proxies_stay() {
+    let [metrics, grpc_proxy, proxy] = [(); 3].map(|()| free_address());
+    let listen_metrics = format!("--listen-metrics-urls=http://{metrics}");
+    let setup = Setup::new(&["--enable-v2", "--enable-pprof", &listen_metrics]);
+    let (member, client, peer) = (setup.start(), setup.client, setup.peer);
+    let start = |address, args: String| {
+        let mut command = Command::new(BINARY);
+        command.env_clear().current_dir(&setup.temp).args(args.split(' ')).stderr(Stdio::piped());
+        Daemon::of(command, address)
+    };
+    let _grpc_proxy = start(
+        grpc_proxy,
+        format!(
+            "grpc-proxy start --listen-addr={grpc_proxy} --advertise-client-url={grpc_proxy} \
+             --endpoints={client} --experimental-leasing-prefix=leasing/"
+        ),
+    );
+    let _proxy = start(
+        proxy,
+        format!("--proxy=on --listen-client-urls=http://{proxy} --initial-cluster=m=http://{peer}"),
+    );
+    let ports = BTreeMap::from([
+        ("client", client),
+        ("peer", peer),
+        ("metrics", metrics),
+        ("grpc-proxy", grpc_proxy),
+        ("proxy", proxy),
+    ]);
+
+    for row in rows(include_str!("routes.txt")) {
+        let words = Vec::from_iter(row.split(' '));
+        let [port, status, paths @ ..] = &words[..] else { panic!("too few columns: {row}") };
+        for path in paths {
+            // The proxies may still be starting.
+            wait_for(&format!("{status} for {path} on the port {port}"), || {
+                let found = status_of(ports[port], path).map_err(|error| error.to_string())?;
+                if found == *status { Ok(()) } else { Err(found) }
+            });
+        }
+    }
+
+    // The counter of dropped requests has no sample before the first.
+    member.kill();
+    assert!(http(proxy, "GET", "/v2/keys", &[]).status >= 500);
+    for row in rows(include_str!("metrics.txt")) {
+        let words = Vec::from_iter(row.split(' '));
+        let [port, name, kind, labels @ ..] = &words[..] else { panic!("too few columns: {row}") };
+        let path = if *port == "proxy" { "/metrics" } else { "/proxy/metrics" };
+        let page = http(ports[port], "GET", path, &[]).body;
+        assert!(page.contains(&format!("# TYPE {name} {kind}\n")), "{row}:\n{page}");
+        let sample = page.lines().rfind(|line| line.starts_with(name)).expect(row);
+        let found = sample.split(['{', ',']).filter_map(|pair| Some(pair.split_once('=')?.0));
+        assert!(BTreeSet::from_iter(found).iter().eq(labels), "{row}: {sample}");
+    }
+}
