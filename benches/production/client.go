@@ -1,0 +1,73 @@
+package main
+
+// Connections of the official client.
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func (r *run) config(i int, options ...grpc.DialOption) clientv3.Config {
+	files := transport.TLSInfo{CertFile: r.file("root.crt"), KeyFile: r.file("root.key"), TrustedCAFile: r.file("ca.crt")}
+	return clientv3.Config{Endpoints: []string{r.members[i].clientURL}, TLS: must(files.ClientConfig()),
+		Context: r.ctx, Logger: zap.NewNop(), DialOptions: options}
+}
+
+// admin connects to member i, for work that is not measured.
+func (r *run) admin(i int, options ...grpc.DialOption) *clientv3.Client {
+	c := must(clientv3.New(r.config(i, options...)))
+	r.cleanups = append(r.cleanups, func() { c.Close() })
+	return c
+}
+
+// client connects to member i, and counts as errors what the library hides: lost connections, and calls that it repeats.
+func (r *run) client(who string, i int) *clientv3.Client {
+	var dials atomic.Int64
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		if err == nil && dials.Add(1) > 1 {
+			r.countError("%s lost its connection", who)
+		}
+		if mbit := r.settings["mbit"]; err == nil && mbit > 0 {
+			conn = &slowLink{Conn: conn, mbit: mbit}
+		}
+		return conn, err
+	}
+	attempt := func(ctx context.Context, method string, in, out any, conn *grpc.ClientConn,
+		invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+		err := invoke(ctx, method, in, out, conn, options...)
+		if status.Code(err) == codes.Unavailable && r.ctx.Err() == nil {
+			r.countError("%s, an attempt: %.140s", who, status.Convert(err).Message())
+		}
+		return err
+	}
+	c := r.admin(i, grpc.WithContextDialer(dial), grpc.WithChainUnaryInterceptor(attempt))
+	must(c.Get(r.ctx, "connect"))
+	return c
+}
+
+// A slowLink reads steadily, at the speed of a network.
+type slowLink struct {
+	net.Conn
+	mbit int
+	owed time.Duration
+}
+
+func (l *slowLink) Read(buffer []byte) (int, error) {
+	n, err := l.Conn.Read(buffer)
+	if l.owed += time.Duration(n * 8000 / l.mbit); l.owed > 2*time.Millisecond {
+		began := time.Now()
+		time.Sleep(l.owed)
+		l.owed -= time.Since(began)
+	}
+	return n, err
+}

@@ -1,0 +1,136 @@
+// The production benchmark compares servers that take etcd's flags, over mTLS with the official Go client.
+// README.md is its manual.
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"net/url"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+type server struct{ name, binary string }
+
+var (
+	rounds = flag.Int("rounds", 5, "runs of each scenario on each server")
+	logDir = flag.String("logs", "", "`directory` in which the members' logs are kept")
+)
+
+func main() {
+	// The client shares the CPUs with the members, so it should spend little on garbage collection.
+	debug.SetGCPercent(400)
+	debug.SetMemoryLimit(4 << 30)
+	if len(os.Args) == 4 && os.Args[1] == probeCommand {
+		probe(os.Args[2], os.Args[3])
+		return
+	}
+	flag.Usage = usage
+	flag.Parse()
+	servers, workloads, err := parseArguments(flag.Args())
+	if err == nil {
+		err = compare(servers, workloads)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+func usage() {
+	fmt.Fprintln(os.Stderr, "usage: go run -C benches/production . [flags] NAME=BINARY... [all | SCENARIO[,setting=number]...]...")
+	flag.PrintDefaults()
+	fmt.Fprintln(os.Stderr, "The default scenario is kube. Settings of all scenarios:", commonDefaults)
+	for _, s := range scenarios {
+		fmt.Fprintf(os.Stderr, "  %-20s %s\n", s.name, s.defaults)
+	}
+}
+
+func parseArguments(args []string) (servers []server, workloads []workload, err error) {
+	var asked []string
+	for _, arg := range args {
+		name, binary, hasValue := strings.Cut(arg, "=")
+		switch {
+		case strings.HasPrefix(arg, "-"):
+			return nil, nil, fmt.Errorf("put %s before the servers", arg)
+		case hasValue && !strings.Contains(name, ","):
+			if slices.ContainsFunc(servers, func(s server) bool { return s.name == name }) {
+				return nil, nil, fmt.Errorf("two servers are named %q: rename one", name)
+			}
+			if _, err := exec.LookPath(binary); err != nil {
+				return nil, nil, fmt.Errorf("server %s: %w: give the absolute path of a program", name, err)
+			}
+			servers = append(servers, server{name, binary})
+		case arg == "all":
+			for _, s := range scenarios {
+				asked = append(asked, s.name)
+			}
+		default:
+			asked = append(asked, arg)
+		}
+	}
+	if len(servers) == 0 || *rounds < 1 {
+		return nil, nil, errors.New("at least one server (NAME=BINARY) and one round are needed: see -help")
+	}
+	if len(asked) == 0 {
+		asked = []string{"kube"}
+	}
+	for _, text := range asked {
+		w, err := parseWorkload(text)
+		if err != nil {
+			return nil, nil, err
+		}
+		workloads = append(workloads, w)
+	}
+	return servers, workloads, nil
+}
+
+// compare prints a table for each workload. After an interrupt, it prints what it has.
+func compare(servers []server, workloads []workload) error {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	dir, err := os.MkdirTemp("", "production")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	logs := cmp.Or(*logDir, dir)
+	if err := errors.Join(os.MkdirAll(logs, 0o755), writeCertificates(dir)); err != nil {
+		return err
+	}
+	var failure error
+	for _, w := range workloads {
+		results := make([][]result, len(servers))
+		for turn := 0; turn < *rounds*len(servers) && ctx.Err() == nil; turn++ {
+			round, i := schedule(turn, len(servers))
+			label, began := fmt.Sprintf("%s-%s-round%d", w.title, servers[i].name, round+1), time.Now()
+			outcome := execute(ctx, w, servers[i].binary, dir, filepath.Join(logs, url.QueryEscape(label)))
+			fmt.Fprintf(os.Stderr, "%s: %.0f s, %d errors %s\n", label, time.Since(began).Seconds(), outcome.errorCount(), outcome.Failure)
+			if outcome.Failure != "" || outcome.errorCount() > 0 {
+				failure = errors.New("some runs failed or had errors: see below their tables")
+			}
+			results[i] = append(results[i], outcome)
+		}
+		printTable(os.Stdout, w.title, servers, results)
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+	}
+	return failure
+}
+
+// schedule begins each round with the next server, so that a drift of the machine affects all servers alike.
+func schedule(turn, servers int) (round, server int) {
+	round = turn / servers
+	return round, (turn + round) % servers
+}

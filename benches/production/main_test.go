@@ -1,0 +1,38 @@
+package main
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestEachRoundBeginsWithTheNextServer(t *testing.T) {
+	for turn, want := range []int{0, 1, 2, 1, 2, 0, 2, 0, 1} {
+		if round, got := schedule(turn, 3); got != want || round != turn/3 {
+			t.Errorf("turn %d: got server %d in round %d, want server %d", turn, got, round, want)
+		}
+	}
+}
+
+func TestArguments(t *testing.T) {
+	for args, title := range map[string]string{"a=true": "kube", "a=true get": "get", "put,n=1 a=true b=true": "put,n=1"} {
+		_, workloads, err := parseArguments(strings.Fields(args))
+		if err != nil || len(workloads) != 1 || workloads[0].title != title || workloads[0].settings["members"] != 3 {
+			t.Errorf("%s: got %v, %v", args, workloads, err)
+		}
+	}
+	for _, args := range []string{"kube", "a=/missing", "a=true a=true", "a=true cube", "a=true put,pods=1", "a=true put,n=0", "a=true -rounds=1"} {
+		if _, _, err := parseArguments(strings.Fields(args)); err == nil {
+			t.Errorf("%s is accepted", args)
+		}
+	}
+}
+
+func TestAMemberThatEndsFailsTheRun(t *testing.T) {
+	dir := t.TempDir()
+	check(writeCertificates(dir))
+	outcome := execute(t.Context(), must(parseWorkload("put")), "false", dir, filepath.Join(dir, "log"))
+	if !strings.Contains(outcome.Failure, "exit status 1") {
+		t.Errorf("got %+v", outcome)
+	}
+}

@@ -1,0 +1,101 @@
+package main
+
+// One workload on one new cluster.
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"runtime/debug"
+	"slices"
+	"sync"
+)
+
+type measurement struct {
+	Name  string
+	Value float64
+}
+
+type result struct {
+	Measurements []measurement
+	Errors       map[string]int // how often each happened
+	Failure      string         // why the run did not finish
+}
+
+func (r result) errorCount() (count int) {
+	for _, times := range r.Errors {
+		count += times
+	}
+	return count
+}
+
+type run struct {
+	ctx      context.Context // ends when a member does
+	dir      string          // certificates and data directories
+	settings map[string]int
+	members  []*member
+	cleanups []func()
+
+	mu     sync.Mutex
+	result result
+}
+
+func newRun(ctx context.Context, dir string, settings map[string]int) *run {
+	return &run{ctx: ctx, dir: dir, settings: settings, result: result{Errors: map[string]int{}}}
+}
+
+func (r *run) report(name string, value float64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.result.Measurements = append(r.result.Measurements, measurement{name, value})
+}
+
+func (r *run) countError(format string, args ...any) { r.countErrors(fmt.Sprintf(format, args...), 1) }
+
+func (r *run) countErrors(text string, times int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if times > 0 {
+		r.result.Errors[text] += times
+	}
+}
+
+// snapshot is the result so far. Watchers may still be running.
+func (r *run) snapshot() result {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return result{Measurements: r.result.Measurements, Errors: maps.Clone(r.result.Errors)}
+}
+
+func execute(ctx context.Context, w workload, binary, dir, logPrefix string) (outcome result) {
+	r := newRun(ctx, dir, w.settings)
+	defer func() {
+		outcome = r.snapshot()
+		if failure := recover(); r.ctx.Err() != nil {
+			outcome.Failure = context.Cause(r.ctx).Error()
+		} else if failure != nil {
+			outcome.Failure = fmt.Sprint(failure)
+		}
+		for _, cleanup := range slices.Backward(r.cleanups) {
+			cleanup()
+		}
+		debug.FreeOSMemory()
+	}()
+	r.startCluster(binary, logPrefix)
+	w.load(r)
+	return
+}
+
+// check ends the run, not the program.
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
+
+func errOf[T any](_ T, err error) error { return err }

@@ -1,0 +1,74 @@
+package main
+
+// The table of scenarios, and their settings.
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+type scenario struct {
+	name, defaults string
+	load           func(*run)
+}
+
+// README.md explains the settings.
+const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0"
+
+var scenarios = []scenario{
+	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut},
+	{"get", "members=3,keys=100000,n=200,conns=10,seconds=8", plainGet},
+	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100", kubeFixed},
+	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200", kubeMax},
+	{"neighbour-none", "", noNeighbour},
+	{"neighbour-list", "n=20,keys=10000,bytes=20000", listUnpaged},
+	{"neighbour-stream", "n=20,keys=10000,bytes=20000", listStreamed},
+	{"neighbour-pages", "n=50,keys=10000,bytes=20000", listPaged},
+	{"neighbour-count", "n=20,keys=500000,rounds=1", countKeys},
+	{"neighbour-sort", "n=20,keys=500000", newestKey},
+	{"neighbour-flood", "n=50,bytes=1000000,puts=3000", largePuts},
+	{"neighbour-watchers", "n=1000,conns=10,keys=2000,bytes=1000,seconds=25", oldWatchers},
+	{"neighbour-delete", "n=1,keys=500000,bytes=256,seconds=25", deletePrefix},
+	{"neighbour-expiry", "leases=50000,ttl=20", expiry},
+	{"neighbour-login", "n=20", logins},
+	{"history", "keys=100000,rounds=20", history},
+	{"history-lists", "", listCosts},
+}
+
+// A workload is a scenario with its settings.
+type workload struct {
+	title    string
+	settings map[string]int
+	load     func(*run)
+}
+
+// parseWorkload reads SCENARIO[,setting=number]...
+func parseWorkload(text string) (workload, error) {
+	name, given, _ := strings.Cut(text, ",")
+	at := slices.IndexFunc(scenarios, func(s scenario) bool { return s.name == name })
+	if at < 0 {
+		return workload{}, fmt.Errorf("there is no scenario %q: -help lists them", name)
+	}
+	settings, defaults := map[string]int{}, ","+commonDefaults+","+scenarios[at].defaults+","
+	for pair := range strings.FieldsFuncSeq(defaults+given, func(c rune) bool { return c == ',' }) {
+		key, value, _ := strings.Cut(pair, "=")
+		if !strings.Contains(defaults, ","+key+"=") {
+			return workload{}, fmt.Errorf("%s has no setting %q: -help lists them", name, key)
+		}
+		least := 1
+		if key == "mbit" || key == "split" {
+			least = 0
+		}
+		number, err := strconv.Atoi(value)
+		if err != nil || number < least {
+			return workload{}, fmt.Errorf("%s: %q needs a whole number from %d", name, pair, least)
+		}
+		if key == "bytes" && number >= len(randomBytes) {
+			return workload{}, fmt.Errorf("%s: %q needs a number below %d", name, pair, len(randomBytes))
+		}
+		settings[key] = number
+	}
+	return workload{text, settings, scenarios[at].load}, nil
+}
