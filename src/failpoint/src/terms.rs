@@ -158,7 +158,8 @@ fn duration(text: &str) -> Result<Duration, String> {
             _ => return Err(bad()),
         };
         let number: f64 = number.parse().map_err(|_| bad())?;
-        total += Duration::try_from_secs_f64(number * seconds).map_err(|_| bad())?;
+        let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| bad())?;
+        total = total.checked_add(part).ok_or_else(bad)?;
         rest = after;
     }
     if text.is_empty() { Err(bad()) } else { Ok(total) }
