@@ -370,6 +370,12 @@ impl Drop for Bar {
     }
 }
 
+/// Parsers for tests/fuzz.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use crate::wire::{WatchReply, lease_reply, locked_key, range_found, txn_succeeded};
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

@@ -36,7 +36,7 @@ pub(super) fn decoded<R: Message + Default>(message: Bytes) -> Result<R, Malform
 }
 
 /// The length of the first frame in `buf`, header included. `None` if more bytes are needed.
-pub(super) fn split(buf: &[u8]) -> Result<Option<usize>, Malformed> {
+pub fn split(buf: &[u8]) -> Result<Option<usize>, Malformed> {
     let Some(header) = buf.first_chunk::<HEADER>() else { return Ok(None) };
     let [compressed, len @ ..] = *header;
     if compressed != 0 {

@@ -226,3 +226,9 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
     runtime.shutdown_background();
     done.map(|()| ExitCode::SUCCESS)
 }
+
+/// Parsers for tests/fuzz.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use crate::kv::{compare::parse as comparison, words::split as words};
+}

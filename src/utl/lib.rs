@@ -246,3 +246,19 @@ fn told(converted: &Converted, json: bool) -> Result<(), UtlError> {
         false => format!("{converted}\n"),
     })
 }
+
+/// Parsers for tests/fuzz.
+#[doc(hidden)]
+pub mod fuzzing {
+    use std::sync::LazyLock;
+
+    pub use crate::db::row::decoded as row;
+    use crate::logs::message::Messages;
+
+    /// A log entry as `dump-logs` shows it.
+    pub fn entry(data: &[u8]) -> Option<(String, serde_json::Value)> {
+        static MESSAGES: LazyLock<Messages> = LazyLock::new(Messages::new);
+        let shown = MESSAGES.read(".etcdserverpb.InternalRaftRequest", data)?;
+        Some((shown.text(), shown.json()))
+    }
+}

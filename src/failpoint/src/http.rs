@@ -43,13 +43,13 @@ fn bind(mut found: Vec<SocketAddr>) -> io::Result<TcpListener> {
     TcpListener::bind(&found[..])
 }
 
-struct Request {
+pub struct Request {
     method: String,
     path: String,
-    body: String,
+    pub body: String,
 }
 
-fn read(client: &TcpStream) -> io::Result<Request> {
+pub fn read(client: impl Read) -> io::Result<Request> {
     let mut reader = BufReader::new(client.take(2 * BYTES_MAX));
     let mut line = String::new();
     reader.read_line(&mut line)?;

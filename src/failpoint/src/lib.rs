@@ -90,3 +90,14 @@ pub fn start() -> Result<(), String> {
 pub fn start() -> Result<(), String> {
     Ok(())
 }
+
+/// Parsers for tests/fuzz.
+#[cfg(debug_assertions)]
+#[doc(hidden)]
+pub mod fuzzing {
+    /// The terms in the body of an HTTP request. No point is set.
+    pub fn terms(request: &[u8]) -> Option<String> {
+        let body = crate::http::read(request).ok()?.body;
+        Some(crate::terms::Terms::parse(&body).ok()?.text().to_owned())
+    }
+}

@@ -375,3 +375,9 @@ impl Service for PagesAlone {
         proxy.pages.answer(&request, &proxy.links[origin.thread]).await
     }
 }
+
+/// Parsers for tests/fuzz.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use super::watch::wire::Response;
+}

@@ -1,7 +1,7 @@
 //! `dump-db`: shows the tables of a database file, or of the engine in a data directory.
 
 mod pages;
-mod row;
+pub mod row;
 
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};

@@ -4,7 +4,8 @@ use std::cell::OnceCell;
 use std::fs;
 use std::path::Path;
 
-use engine_api::{EngineError, Options};
+use engine_api::{Batch, Durability, Engine, EngineError, Options, Table};
+use engine_redb::Redb;
 use tempfile::TempDir;
 
 use super::heap::bounded;
@@ -45,4 +46,14 @@ pub fn fjall_journal(data: &[u8]) {
     };
     let (end, last) = scan(data);
     assert_eq!(scan(&data[..end as usize]), (end, last));
+}
+
+/// A value that may look like a pointer into redb's value file is read back as it was written.
+pub fn redb_pointer(data: &[u8]) {
+    let dir = scratch::directory();
+    let engine = Redb::open(dir.path(), &Options::defaults(&engine_redb::ABOUT)).unwrap();
+    let mut batch = Batch::default();
+    batch.put(Table::Key, "key", data.to_vec());
+    engine.commit(&batch, Durability::Buffered).unwrap();
+    assert_eq!(engine.view().unwrap().get(Table::Key, b"key").unwrap().as_deref(), Some(data));
 }

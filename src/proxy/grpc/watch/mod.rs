@@ -8,7 +8,7 @@ mod group;
 mod outage;
 mod share;
 mod stream;
-mod wire;
+pub(super) mod wire;
 
 pub(crate) use group::Watches;
 pub(crate) use wire::Events;

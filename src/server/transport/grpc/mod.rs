@@ -21,7 +21,7 @@ mod library;
 pub mod lock;
 pub mod maintenance;
 mod reply;
-mod requests;
+pub mod requests;
 mod slow;
 mod snapshot;
 mod stream;

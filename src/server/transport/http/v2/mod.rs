@@ -148,6 +148,13 @@ fn cleaned(path: &[u8]) -> Option<Vec<u8>> {
     (clean != path).then_some(clean)
 }
 
+/// Parsers for tests/fuzz.
+#[doc(hidden)]
+pub mod fuzzing {
+    pub use super::call::Call;
+    pub use super::form::Form;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
