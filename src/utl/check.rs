@@ -1,10 +1,9 @@
-//! `check`: reads all of a data directory, and says what is damaged and what to do.
+//! Reads all of a data directory, and says what is damaged and what to do.
 
 use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_proto::{raftpb, walpb};
 use serde::Serialize;
@@ -12,17 +11,16 @@ use serde::Serialize;
 use quorate_core::membership::REPLACE_MEMBER;
 use quorate_core::mvcc::Store;
 use quorate_core::snap::{SnapName, decode};
-use quorate_server::assembly::lost_snapshot_remedy;
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::OsDisk;
 use quorate_server::storage::snap_dir::SnapDir;
-use quorate_server::storage::snap_fallback::{self, Fallback};
+use quorate_server::storage::snap_fallback::{self, Fallback, lost_snapshot_remedy};
 use quorate_server::storage::wal_log::{self, WalError, newest};
 
-use super::directory::agreement::{Agreement, Place, agree};
-use super::error::UtlError;
-use super::logs::snapshot_names;
-use super::opened::{Subject, engine_of};
+use super::directory::agreement::{Consistency, DataDir, check_consistency};
+use super::opened::{Backend, engine_of};
+use crate::job::Job;
+use crate::offline_error::OfflineError;
 
 /// Damage, and the way out.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
@@ -65,12 +63,12 @@ impl Report {
     }
 }
 
-/// Checks the data directory `dir`, whose log is in `wal` or in its usual place. Waits so long for a member that uses the
+/// Checks the data directory `dir`, whose log is in `wal` or in its usual place. Waits for a member that uses the
 /// directory.
 ///
 /// # Errors
 /// `File` and `Refused` if `dir` is not a data directory, `Lock` if it is in use. Damage is no error.
-pub fn check(dir: &Path, wal: Option<&Path>, patience: Duration) -> Result<Report, UtlError> {
+pub fn check(dir: &Path, wal: Option<&Path>, job: &Job<'_>) -> Result<Report, OfflineError> {
     let member = dir.join("member");
     let wal = wal.map_or_else(|| member.join("wal"), Path::to_path_buf);
     let engine = engine_of(dir)?.name();
@@ -79,15 +77,15 @@ pub fn check(dir: &Path, wal: Option<&Path>, patience: Duration) -> Result<Repor
     let start = check_log(&wal, dir, &mut report);
     let log_is_whole = start.is_some();
     check_snapshots(&member.join("snap"), &mut report)?;
-    let subject = match Subject::open(dir, patience) {
-        Ok(subject) => subject,
-        Err(error @ (UtlError::Engine { .. } | UtlError::Database { .. })) => {
+    let backend = match Backend::open(dir, job) {
+        Ok(backend) => backend,
+        Err(error @ (OfflineError::Engine { .. } | OfflineError::Database { .. })) => {
             report.problem(error, lost_engine(log_is_whole));
             return Ok(report);
         }
         Err(error) => return Err(error),
     };
-    match check_engine(&subject, engine) {
+    match check_engine(&backend, engine) {
         Ok(found) => report.found.push(found),
         Err(error) => {
             report.problem(error, lost_engine(log_is_whole));
@@ -96,10 +94,10 @@ pub fn check(dir: &Path, wal: Option<&Path>, patience: Duration) -> Result<Repor
     }
     let Some(start) = start else { return Ok(report) };
     let snap = member.join("snap");
-    let place = Place { dir, wal: &wal, engine };
-    let view = subject.view()?;
-    match agree(&place, &*view, &|record, _| Ok(snapshot_of(&snap, record))) {
-        Ok(Agreement { applied, waiting, mended, .. }) => {
+    let place = DataDir { dir, wal: &wal, engine };
+    let view = backend.view()?;
+    match check_consistency(&place, &*view, &|record, _| Ok(snapshot_of(&snap, record))) {
+        Ok(Consistency { applied, waiting, mended, .. }) => {
             let mut line = format!("agreement: the engine has applied entry {applied}");
             if waiting > 0 {
                 write!(line, "; {waiting} more wait in the log").expect("a String grows");
@@ -177,7 +175,18 @@ fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> Option<walpb::Snaps
     }
 }
 
-fn check_snapshots(snap: &Path, report: &mut Report) -> Result<(), UtlError> {
+/// The snapshot files in a directory, in the order of their names.
+pub fn snapshot_names(dir: &Path) -> Result<Vec<SnapName>, OfflineError> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir).map_err(FileError::at("list", dir))? {
+        let entry = entry.map_err(FileError::at("list", dir))?;
+        names.extend(entry.file_name().to_str().and_then(SnapName::parse));
+    }
+    names.sort_unstable();
+    Ok(names)
+}
+
+fn check_snapshots(snap: &Path, report: &mut Report) -> Result<(), OfflineError> {
     let names = if snap.is_dir() { snapshot_names(snap)? } else { Vec::new() };
     let mut newest = None;
     for name in &names {
@@ -200,7 +209,7 @@ fn check_newest_snapshot(
     record: &walpb::Snapshot,
     applied: u64,
     report: &mut Report,
-) -> Result<(), UtlError> {
+) -> Result<(), OfflineError> {
     let snapshots = SnapDir::at(Arc::new(OsDisk), snap);
     if record.index() == 0 || snapshots.load(record)?.is_some() {
         return Ok(());
@@ -224,9 +233,7 @@ fn check_newest_snapshot(
 
 /// The snapshot in the file of the record. Without the file, the snapshot has only the fields of the record.
 fn snapshot_of(dir: &Path, record: &walpb::Snapshot) -> raftpb::Snapshot {
-    let name = SnapName { term: record.term(), index: record.index() };
-    let read =
-        fs::read(dir.join(name.to_string())).ok().and_then(|bytes| decode(bytes.into()).ok());
+    let read = SnapDir::at(Arc::new(OsDisk), dir).load(record).ok().flatten();
     read.unwrap_or_else(|| raftpb::Snapshot {
         data: Default::default(),
         metadata: Some(raftpb::SnapshotMetadata {
@@ -238,14 +245,14 @@ fn snapshot_of(dir: &Path, record: &walpb::Snapshot) -> raftpb::Snapshot {
 }
 
 /// Reads all rows.
-fn check_engine(subject: &Subject, engine: &str) -> Result<String, UtlError> {
-    if let Subject::File(database) = subject {
+fn check_engine(backend: &Backend, engine: &str) -> Result<String, OfflineError> {
+    if let Backend::File(database) = backend {
         database.reader.check(&mut |_, _, _| {}).map_err(|error| database.damaged(error))?;
     }
-    let view = subject.view()?;
-    let restored = Store::restore(&*view).map_err(|error| subject.unreadable(error.into()))?;
+    let view = backend.view()?;
+    let restored = Store::restore(&*view).map_err(|error| backend.unreadable(error.into()))?;
     let now = restored.store.now();
-    let hash = now.hash_kv(&*view, 0).map_err(|error| subject.unreadable(error))?;
+    let hash = now.hash_kv(&*view, 0).map_err(|error| backend.unreadable(error))?;
     Ok(format!(
         "engine {engine}: {} keys at revision {}, HashKV {}",
         now.live_keys(),

@@ -1,27 +1,27 @@
 //! `defrag`: gives the free space of a directory's engine back to the file system.
 
 use std::path::Path;
-use std::time::Duration;
 
 use engine_api::{Reclaim, Reclaimed};
 use quorate_ctl::size;
 
 use super::error::UtlError;
-use super::opened::InPlace;
+use super::opened::LockedEngine;
+use crate::job::Job;
 
-/// Gives space back in the data directory `dir`. Waits up to `patience` for a member that uses it. Answers the text to
+/// Gives space back in the data directory `dir`. Waits for a member that uses it. Answers the text to
 /// print.
 ///
 /// # Errors
 /// `Refused`, in the words of etcdutl.
-pub fn defrag(dir: &Path, patience: Duration) -> Result<String, UtlError> {
-    reclaim(dir, patience).map_err(|error| {
+pub fn defrag(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
+    reclaim(dir, job).map_err(|error| {
         UtlError::Refused(format!("Failed to defragment etcd data[{}] ({error})", dir.display()))
     })
 }
 
-fn reclaim(dir: &Path, patience: Duration) -> Result<String, UtlError> {
-    let place = InPlace::open(dir, patience)?;
+fn reclaim(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
+    let place = LockedEngine::open(dir, job)?;
     let opened = &place.opened;
     if opened.engine.about().reclaim != Reclaim::Online {
         return Ok(format!(

@@ -1,7 +1,6 @@
 //! `hashkv`: the hash by which members compare their keys, of a file or a directory.
 
 use std::path::Path;
-use std::time::Duration;
 
 use serde::Serialize;
 
@@ -9,8 +8,9 @@ use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, Store};
 
 use super::error::UtlError;
-use super::opened::Subject;
+use super::opened::Backend;
 use super::output::Cell;
+use crate::job::Job;
 
 /// The hash, as `-w json` has it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]
@@ -34,15 +34,15 @@ impl Hash {
     }
 }
 
-/// Hashes the revisions up to `revision`, 0 meaning the newest one. Waits so long for a member that uses the file or the
+/// Hashes the revisions up to `revision`, 0 meaning the newest one. Waits for a member that uses the file or the
 /// directory at `path`.
 ///
 /// # Errors
-/// The errors of [`Subject::open`]; `Refused` for a revision that cannot be read.
-pub fn hash_kv(path: &Path, revision: i64, patience: Duration) -> Result<Hash, UtlError> {
-    let subject = Subject::open(path, patience)?;
-    let view = subject.view()?;
-    let restored = Store::restore(&*view).map_err(|error| subject.unreadable(error.into()))?;
+/// The errors of [`Backend::open`]; `Refused` for a revision that cannot be read.
+pub fn hash_kv(path: &Path, revision: i64, job: &Job<'_>) -> Result<Hash, UtlError> {
+    let backend = Backend::open(path, job)?;
+    let view = backend.view()?;
+    let restored = Store::restore(&*view).map_err(|error| backend.unreadable(error.into()))?;
     let hashed = restored.store.now().hash_kv(&*view, revision);
     let KvHash { hash, compact_revision, revision } = hashed.map_err(|error| match error {
         ReadError::Compacted { asked, compacted } => UtlError::Refused(format!(
@@ -51,7 +51,7 @@ pub fn hash_kv(path: &Path, revision: i64, patience: Duration) -> Result<Hash, U
         ReadError::Future { asked, current } => UtlError::Refused(format!(
             "mvcc: required revision is a future revision: {asked} is above {current}"
         )),
-        error => subject.unreadable(error),
+        error => backend.unreadable(error).into(),
     })?;
     Ok(Hash { hash, hash_revision: revision, compact_revision })
 }

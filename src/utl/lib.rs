@@ -9,8 +9,10 @@ mod defrag;
 pub mod directory;
 mod error;
 mod hashkv;
+mod job;
 mod logs;
 mod migrate;
+mod offline_error;
 mod opened;
 mod output;
 mod owner;
@@ -21,7 +23,7 @@ pub mod snapshot;
 mod verify;
 
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
@@ -31,14 +33,16 @@ use engine_built_in::{self as engines, BuiltIn};
 use quorate_core::membership::ETCD_VERSION;
 use quorate_server::config::slot::parse_options;
 
-pub use error::UtlError;
-pub use progress::Progress;
-
-use arguments::{Cli, ConvertArgs, EngineTask, RestoreArgs, SnapshotTask, Task, with_two_dashes};
+use arguments::{Cli, ConvertArgs, EngineTask, SnapshotTask, Task, with_two_dashes};
 use convert::{Converted, convert};
-use output::{Form, formatted, print, tell};
+use error::UtlError;
+use job::Job;
+use offline_error::OfflineError;
+use output::{Format, formatted, print, tell};
+use progress::TerminalProgress;
 use signals::{end_by_signal, is_signalled, note_signals};
-use snapshot::restore::{self, restore};
+use snapshot::restore::restore;
+use snapshot::restore_command;
 
 /// The tools of etcd that the binary becomes through links with their names, and their commands here.
 const LINKS: [(&str, Option<&str>); 3] =
@@ -71,7 +75,7 @@ pub fn run_as(program: &str, args: &[String]) -> ExitCode {
     };
     match run_task(cli, shown) {
         Ok(code) => code,
-        Err(UtlError::Interrupted) => {
+        Err(UtlError::Offline(OfflineError::Interrupted)) => {
             tell(
                 "Error: interrupted: nothing is left of what was made, and nothing else has changed",
             );
@@ -109,6 +113,8 @@ fn explain(error: &clap::Error) -> ExitCode {
 
 fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
     let Cli { write_out, timeout, command } = cli;
+    let progress = TerminalProgress::new();
+    let job = &Job { progress: &progress, interrupted: &is_signalled, lock_timeout: timeout };
     match command {
         Task::Snapshot(SnapshotTask::Status { files }) => {
             let [file] = &files[..] else {
@@ -118,30 +124,31 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             };
             std::fs::metadata(file)
                 .map_err(quorate_server::storage::FileError::at("find", file))?;
-            let form = Form::named(&write_out)?;
-            let status = snapshot::status::status(file, timeout)?;
+            let form = Format::named(&write_out)?;
+            let status = snapshot::status::status(file, job)?;
             print(&formatted(form, &status.cells(), &status))?;
         }
         Task::Snapshot(SnapshotTask::Restore(args)) => {
-            let plan = restore_plan(args, timeout)?;
+            let plan = restore_command::plan(args)?;
             note_signals();
             let begun = Instant::now();
-            let restored = restore(&plan, &Progress::on_terminal(), &is_signalled)?;
-            tell(restore::told(&restored, begun.elapsed().as_secs_f64(), &plan));
+            let restored = restore(&plan, job)?;
+            progress.finish();
+            tell(restore_command::summary(&restored, begun.elapsed().as_secs_f64(), &plan));
         }
         Task::Hashkv(args) => {
-            let form = Form::named(&write_out)?;
-            let hash = hashkv::hash_kv(&args.path, args.rev, timeout)?;
+            let form = Format::named(&write_out)?;
+            let hash = hashkv::hash_kv(&args.path, args.rev, job)?;
             print(&formatted(form, &hash.cells(), &hash))?;
         }
-        Task::Defrag(args) => tell(defrag::defrag(&args.data_dir, timeout)?),
+        Task::Defrag(args) => tell(defrag::defrag(&args.data_dir, job)?),
         Task::Migrate(args) => {
             let target = migrate::target(&args.target_version)?;
-            migrate::run(&args.data_dir, target, args.force, timeout)?;
+            migrate::run(&args.data_dir, target, args.force, job)?;
         }
         Task::Check(args) => {
-            let json = Form::is_json(&write_out)?;
-            let report = check::check(&args.dir, args.wal_dir.as_deref(), timeout)?;
+            let json = Format::is_json(&write_out)?;
+            let report = check::check(&args.dir, args.wal_dir.as_deref(), job)?;
             print(&match json {
                 true => format!("{}\n", serde_json::json!(report)),
                 false => report.text(),
@@ -150,14 +157,15 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        Task::DumpLogs(args) => logs::run(&args, Form::is_json(&write_out)?)?,
-        Task::DumpDb(command) => db::run(&command, timeout)?,
+        Task::DumpLogs(args) => logs::run(&args, Format::is_json(&write_out)?)?,
+        Task::DumpDb(command) => db::run(&command, job)?,
         Task::Engine(EngineTask::Convert(args)) => {
-            let json = Form::is_json(&write_out)?;
-            let plan = convert_plan(args, timeout)?;
+            let json = Format::is_json(&write_out)?;
+            let plan = convert_plan(args)?;
             note_signals();
-            let converted = convert(&plan, &Progress::on_terminal(), &is_signalled)?;
-            told(&converted, json)?;
+            let converted = convert(&plan, job)?;
+            progress.finish();
+            print_converted(&converted, json)?;
         }
         Task::Completion(args) => {
             let engines: Vec<&str> = engines::ALL.iter().map(|engine| engine.name()).collect();
@@ -190,36 +198,7 @@ fn engine(name: &str, options: &str) -> Result<(&'static BuiltIn, Options), UtlE
     Ok((engine, options))
 }
 
-fn restore_plan(args: RestoreArgs, patience: Duration) -> Result<restore::Plan, UtlError> {
-    let Ok([from]) = <[_; 1]>::try_from(args.files) else {
-        return Err(UtlError::Arguments(
-            "snapshot restore requires exactly one argument".to_owned(),
-        ));
-    };
-    if (args.bump_revision > 0) != args.mark_compacted {
-        return Err(UtlError::Arguments(
-            "--mark-compacted required if --bump-revision > 0, and without effect otherwise: give both flags or none"
-                .to_owned(),
-        ));
-    }
-    let (engine, options) = engine(&args.engine, &args.engine_options)?;
-    Ok(restore::Plan {
-        from,
-        patience,
-        skip_hash_check: args.skip_hash_check,
-        data_dir: args.data_dir.unwrap_or_else(|| format!("{}.etcd", args.name).into()),
-        name: args.name,
-        initial_cluster: args.initial_cluster,
-        token: args.initial_cluster_token,
-        peer_urls: args.initial_advertise_peer_urls,
-        wal_dir: args.wal_dir,
-        bump_revision: args.bump_revision,
-        engine,
-        options,
-    })
-}
-
-fn convert_plan(args: ConvertArgs, patience: Duration) -> Result<convert::Plan, UtlError> {
+fn convert_plan(args: ConvertArgs) -> Result<convert::Plan, UtlError> {
     let (engine, options) = engine(&args.engine, &args.engine_options)?;
     let from_options = parse_options(&args.from_engine_options)
         .map_err(|what| UtlError::Refused(format!("--from-engine-options: {what}")))?;
@@ -227,14 +206,13 @@ fn convert_plan(args: ConvertArgs, patience: Duration) -> Result<convert::Plan, 
         from: args.from_dir,
         from_wal: args.from_wal_dir,
         from_options,
-        patience,
         to: args.to_dir,
         engine,
         options,
     })
 }
 
-fn told(converted: &Converted, json: bool) -> Result<(), UtlError> {
+fn print_converted(converted: &Converted, json: bool) -> Result<(), UtlError> {
     for bucket in &converted.left_out {
         tell(format_args!("warning: left out bucket {bucket:?}, which is not etcd's"));
     }

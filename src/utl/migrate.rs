@@ -1,7 +1,6 @@
 //! `migrate`: gives the tables of a data directory the version of another release.
 
 use std::path::Path;
-use std::time::Duration;
 
 use engine_api::{Batch, Durability};
 use quorate_proto::walpb;
@@ -12,8 +11,9 @@ use quorate_server::storage::disk::OsDisk;
 use quorate_server::storage::wal_log;
 
 use super::error::UtlError;
-use super::opened::InPlace;
+use super::opened::LockedEngine;
 use super::output::tell;
+use crate::job::Job;
 
 /// The oldest version that there is a way to.
 const OLDEST: Version = Version { major: 3, minor: 5, patch: 0 };
@@ -44,12 +44,12 @@ pub fn target(text: &str) -> Result<Version, UtlError> {
 }
 
 /// Gives the data directory `dir` the version `target`. With `force`, also if the log has entries that the release does
-/// not know. Waits up to `patience` for a member that uses the directory.
+/// not know. Waits for a member that uses the directory.
 ///
 /// # Errors
-/// `Migration` if there is no way to this version; `Refused`, `Wal`, and the errors of [`InPlace::open`].
-pub fn run(dir: &Path, target: Version, force: bool, patience: Duration) -> Result<(), UtlError> {
-    let place = InPlace::open(dir, patience)?;
+/// `Migration` if there is no way to this version; `Refused`, `Wal`, and the errors of [`LockedEngine::open`].
+pub fn run(dir: &Path, target: Version, force: bool, job: &Job<'_>) -> Result<(), UtlError> {
+    let place = LockedEngine::open(dir, job)?;
     let opened = &place.opened;
     let current = detect(&*opened.view()?).map_err(|error| opened.failed(error))?;
     let current = current.ok_or_else(|| {

@@ -1,11 +1,10 @@
-//! The subject of a command: the engine of a data directory, or a database file.
+//! Opens the rows of a member that does not run: the engine of a data directory, or a bbolt file.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
 
 use engine_api::{Batch, Durability, Engine, EngineError, Options, Table, View};
 
@@ -19,36 +18,35 @@ use quorate_server::storage::disk::OsDisk;
 use quorate_server::storage::fill::{Visit, fill};
 use quorate_server::storage::lock::{DataDirLock, LockError};
 
-use super::error::UtlError;
 use super::owner::AsOwner;
-use super::progress::Run;
-use super::signals::is_signalled;
+use crate::job::Job;
+use crate::offline_error::OfflineError;
 
 /// An open engine, and its name in messages.
-pub struct Opened {
+pub struct NamedEngine {
     pub engine: Arc<dyn Engine>,
     pub name: &'static str,
     pub dir: PathBuf,
 }
 
-impl Opened {
+impl NamedEngine {
     /// # Errors
     /// `Engine`.
-    pub fn open(built_in: &BuiltIn, dir: PathBuf, options: &Options) -> Result<Self, UtlError> {
+    pub fn open(built_in: &BuiltIn, dir: PathBuf, options: &Options) -> Result<Self, OfflineError> {
         let name = built_in.name();
         match built_in.open(&dir, options) {
-            Ok(engine) => Ok(Opened { engine, name, dir }),
-            Err(source) => Err(UtlError::Engine { engine: name, dir, source }),
+            Ok(engine) => Ok(NamedEngine { engine, name, dir }),
+            Err(source) => Err(OfflineError::Engine { engine: name, dir, source }),
         }
     }
 
-    pub fn failed(&self, source: EngineError) -> UtlError {
-        UtlError::Engine { engine: self.name, dir: self.dir.clone(), source }
+    pub fn failed(&self, source: EngineError) -> OfflineError {
+        OfflineError::Engine { engine: self.name, dir: self.dir.clone(), source }
     }
 
     /// # Errors
     /// `Engine`.
-    pub fn view(&self) -> Result<Box<dyn View + '_>, UtlError> {
+    pub fn view(&self) -> Result<Box<dyn View + '_>, OfflineError> {
         self.engine.view().map_err(|error| self.failed(error))
     }
 
@@ -59,24 +57,24 @@ impl Opened {
     /// `Engine`, `Interrupted`; the errors of `scan`.
     pub fn fill(
         &self,
-        scan: &mut dyn FnMut(Table, &mut Visit<'_>) -> Result<(), UtlError>,
-        run: &Run<'_>,
-    ) -> Result<(), UtlError> {
+        scan: &mut dyn FnMut(Table, &mut Visit<'_>) -> Result<(), OfflineError>,
+        job: &Job<'_>,
+    ) -> Result<(), OfflineError> {
         // It has no room, so at most two batches are in memory.
         let (sender, batches) = mpsc::sync_channel::<(Batch, Durability)>(0);
         let (scanned, committed) = std::thread::scope(|scope| {
-            let committing = scope.spawn(move || -> Result<(), UtlError> {
+            let committing = scope.spawn(move || -> Result<(), OfflineError> {
                 for (batch, durability) in batches {
-                    run.check()?;
+                    job.check()?;
                     let committed = self.engine.commit(&batch, durability);
                     committed.map_err(|error| self.failed(error))?;
-                    run.progress.add(batch.ops.iter().map(|op| op.len() as u64).sum());
+                    job.progress.add(batch.ops.iter().map(|op| op.len() as u64).sum());
                 }
                 Ok(())
             });
             let scanned = fill(scan, &mut |batch, durability| {
                 // It fails only after an error of the thread, which is the one to tell.
-                sender.send((batch, durability)).map_err(|_| UtlError::Interrupted)
+                sender.send((batch, durability)).map_err(|_| OfflineError::Interrupted)
             });
             drop(sender);
             (scanned, committing.join().expect("the thread does not panic"))
@@ -85,59 +83,37 @@ impl Opened {
         scanned
     }
 
-    pub fn unreadable(&self, source: ReadError) -> UtlError {
-        UtlError::Data { engine: self.name, dir: self.dir.clone(), source }
+    pub fn unreadable(&self, source: ReadError) -> OfflineError {
+        OfflineError::Data { engine: self.name, dir: self.dir.clone(), source }
     }
 }
 
 /// The engine of a data directory that no member uses meanwhile.
-pub struct InPlace {
-    pub opened: Opened,
+pub struct LockedEngine {
+    pub opened: NamedEngine,
     _lock: DataDirLock,
     // Last, because an engine may create files while it closes.
     _owner: Option<AsOwner>,
-}
-
-/// Asks again until `attempt` succeeds or `patience` is at its end; without patience, for ever.
-///
-/// # Errors
-/// `Interrupted`; the errors of `attempt`.
-pub fn wait<T>(
-    patience: Duration,
-    mut attempt: impl FnMut() -> Result<Option<T>, UtlError>,
-) -> Result<Option<T>, UtlError> {
-    let begun = Instant::now();
-    loop {
-        let taken = attempt()?;
-        if taken.is_some() || (patience > Duration::ZERO && begun.elapsed() >= patience) {
-            return Ok(taken);
-        }
-        // Some commands note signals, which do not end the process then.
-        if is_signalled() {
-            return Err(UtlError::Interrupted);
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// The engine whose files a data directory holds.
 ///
 /// # Errors
 /// `Refused` if there is none, or more than one; `File`.
-pub fn engine_of(data_dir: &Path) -> Result<&'static BuiltIn, UtlError> {
+pub fn engine_of(data_dir: &Path) -> Result<&'static BuiltIn, OfflineError> {
     let dir = data_dir.display();
     let member = data_dir.join("member");
     fs::metadata(&member).map_err(FileError::at("find", &member))?;
     let present = engines::present(data_dir).map_err(FileError::at("examine", data_dir))?;
     match &present[..] {
         [engine] => Ok(*engine),
-        [] => Err(UtlError::Refused(format!(
+        [] => Err(OfflineError::Refused(format!(
             "data directory {dir} holds the files of none of the engines {}",
             engines::names()
         ))),
         several => {
             let names: Vec<&str> = several.iter().map(|engine| engine.name()).collect();
-            Err(UtlError::Refused(format!(
+            Err(OfflineError::Refused(format!(
                 "data directory {dir} holds the files of several engines ({}): move those away that the member does not \
                  use",
                 names.join(", ")
@@ -146,16 +122,16 @@ pub fn engine_of(data_dir: &Path) -> Result<&'static BuiltIn, UtlError> {
     }
 }
 
-impl InPlace {
-    /// Opens the engine of a data directory. Waits so long for a member that uses it.
+impl LockedEngine {
+    /// Opens the engine of a data directory. Waits for a member that uses it.
     ///
     /// # Errors
     /// As [`engine_of`]; `Lock`, `Engine`.
-    pub fn open(data_dir: &Path, patience: Duration) -> Result<Self, UtlError> {
+    pub fn open(data_dir: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let built_in = engine_of(data_dir)?;
         let home = built_in.home(data_dir).expect("its files are there");
         let member = data_dir.join("member");
-        let owner = AsOwner::of(&[&member, &home.path()]);
+        let owner = AsOwner::of(&[&member, &home.path()], job);
         // A directory of etcd has no lock file. Whoever can open its database has to be able to open that too. If it
         // cannot be created, taking the lock says why.
         if home.file.is_some()
@@ -165,7 +141,7 @@ impl InPlace {
         }
         let wal = member.join("wal");
         let mut held = None;
-        let lock = wait(patience, || match DataDirLock::take(&OsDisk, data_dir, &wal) {
+        let lock = job.wait_for_lock(|| match DataDirLock::take(&OsDisk, data_dir, &wal) {
             Ok(lock) => Ok(Some(lock)),
             Err(LockError::Io(error)) => Err(error.into()),
             Err(error) => {
@@ -178,16 +154,16 @@ impl InPlace {
         };
         // The engine takes this lock itself.
         lock.release_db();
-        let opened = Opened::open(built_in, home.dir, &Options::defaults(built_in.about))?;
-        Ok(InPlace { opened, _lock: lock, _owner: owner })
+        let opened = NamedEngine::open(built_in, home.dir, &Options::defaults(built_in.about))?;
+        Ok(LockedEngine { opened, _lock: lock, _owner: owner })
     }
 }
 
 /// A file that no program writes while it is open.
 #[derive(Debug)]
-pub struct Still(File);
+pub struct LockedFile(File);
 
-impl ReadAt for Still {
+impl ReadAt for LockedFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }
@@ -209,25 +185,25 @@ impl ReadAt for Still {
 /// A database file: a backup, or etcd's own `db`.
 pub struct Database {
     pub path: PathBuf,
-    pub reader: Arc<Reader<Still>>,
+    pub reader: Arc<Reader<LockedFile>>,
 }
 
 impl Database {
-    /// Opens a file to read it. Waits so long for a server that writes it.
+    /// Opens a file to read it. Waits for a server that writes it.
     ///
     /// # Errors
     /// `File`, `Refused`, `Database`.
-    pub fn open(path: &Path, patience: Duration) -> Result<Self, UtlError> {
-        let file = open_still(path, patience)?;
+    pub fn open(path: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
+        let file = open_locked(path, job)?;
         let path = path.to_path_buf();
         match Reader::open(file) {
             Ok(reader) => Ok(Database { path, reader: Arc::new(reader) }),
-            Err(source) => Err(UtlError::Database { path, source }),
+            Err(source) => Err(OfflineError::Database { path, source }),
         }
     }
 
-    pub fn damaged(&self, source: quorate_core::bbolt::BboltError) -> UtlError {
-        UtlError::Database { path: self.path.clone(), source }
+    pub fn damaged(&self, source: quorate_core::bbolt::BboltError) -> OfflineError {
+        OfflineError::Database { path: self.path.clone(), source }
     }
 }
 
@@ -235,12 +211,15 @@ impl Database {
 ///
 /// # Errors
 /// `File`, `Refused`.
-pub fn open_still(path: &Path, patience: Duration) -> Result<Still, UtlError> {
+pub fn open_locked(path: &Path, job: &Job<'_>) -> Result<LockedFile, OfflineError> {
     let file = File::open(path).map_err(FileError::at("open", path))?;
     if file.metadata().is_ok_and(|found| found.is_dir()) {
-        return Err(UtlError::Refused(format!("{} is a directory, not a file", path.display())));
+        return Err(OfflineError::Refused(format!(
+            "{} is a directory, not a file",
+            path.display()
+        )));
     }
-    let locked = wait(patience, || match file.try_lock_shared() {
+    let locked = job.wait_for_lock(|| match file.try_lock_shared() {
         Ok(()) => Ok(Some(())),
         Err(TryLockError::WouldBlock) => Ok(None),
         // A file system without locks.
@@ -250,45 +229,45 @@ pub fn open_still(path: &Path, patience: Duration) -> Result<Still, UtlError> {
         Err(TryLockError::Error(error)) => Err(FileError::at("lock", path)(error).into()),
     })?;
     match locked {
-        Some(()) => Ok(Still(file)),
-        None => Err(UtlError::Refused(format!(
+        Some(()) => Ok(LockedFile(file)),
+        None => Err(OfflineError::Refused(format!(
             "{} is in use by another process: stop the member, or save a snapshot from it",
             path.display()
         ))),
     }
 }
 
-/// The thing that an argument names.
-pub enum Subject {
+/// The rows at a path.
+pub enum Backend {
     File(Database),
-    Directory(InPlace),
+    Directory(LockedEngine),
 }
 
-impl Subject {
+impl Backend {
     /// Opens a database file, or the engine of a data directory.
     ///
     /// # Errors
-    /// The errors of [`Database::open`] and [`InPlace::open`].
-    pub fn open(path: &Path, patience: Duration) -> Result<Self, UtlError> {
+    /// The errors of [`Database::open`] and [`LockedEngine::open`].
+    pub fn open(path: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let found = fs::metadata(path).map_err(FileError::at("open", path))?;
         if !found.is_dir() {
-            return Ok(Subject::File(Database::open(path, patience)?));
+            return Ok(Backend::File(Database::open(path, job)?));
         }
         let engine = engine_of(path)?;
         match engine.home(path) {
             // etcd's own file can be read without an engine, which would write to it.
             Some(home) if home.file.is_some() => {
-                Ok(Subject::File(Database::open(&home.path(), patience)?))
+                Ok(Backend::File(Database::open(&home.path(), job)?))
             }
-            _ => Ok(Subject::Directory(InPlace::open(path, patience)?)),
+            _ => Ok(Backend::Directory(LockedEngine::open(path, job)?)),
         }
     }
 
     /// The path of the file, or of the engine's directory.
     pub fn path(&self) -> &Path {
         match self {
-            Subject::File(database) => &database.path,
-            Subject::Directory(place) => &place.opened.dir,
+            Backend::File(database) => &database.path,
+            Backend::Directory(place) => &place.opened.dir,
         }
     }
 
@@ -296,23 +275,23 @@ impl Subject {
     ///
     /// # Errors
     /// `Engine`.
-    pub fn view(&self) -> Result<Box<dyn View + '_>, UtlError> {
+    pub fn view(&self) -> Result<Box<dyn View + '_>, OfflineError> {
         match self {
-            Subject::File(database) => Ok(Box::new(LONG_KEYS.view(database.reader.clone()))),
-            Subject::Directory(place) => place.opened.view(),
+            Backend::File(database) => Ok(Box::new(LONG_KEYS.view(database.reader.clone()))),
+            Backend::Directory(place) => place.opened.view(),
         }
     }
 
     /// The error for a failed read.
-    pub fn unreadable(&self, source: ReadError) -> UtlError {
+    pub fn unreadable(&self, source: ReadError) -> OfflineError {
         match (self, source) {
-            (Subject::File(database), ReadError::Storage(source)) => {
-                UtlError::Rows { path: database.path.clone(), source }
+            (Backend::File(database), ReadError::Storage(source)) => {
+                OfflineError::Rows { path: database.path.clone(), source }
             }
-            (Subject::File(database), source) => {
-                UtlError::Refused(format!("database {}: {source}", database.path.display()))
+            (Backend::File(database), source) => {
+                OfflineError::Refused(format!("database {}: {source}", database.path.display()))
             }
-            (Subject::Directory(place), source) => place.opened.unreadable(source),
+            (Backend::Directory(place), source) => place.opened.unreadable(source),
         }
     }
 }
@@ -323,16 +302,14 @@ mod tests {
     use engine_memory::Memory;
 
     use super::*;
-    use crate::progress::Progress;
 
     #[test]
     fn the_first_error_of_either_thread_ends_a_fill() {
-        let (progress, never) = (Progress::hidden(), || false);
-        let run = Run { progress: &progress, interrupted: &never };
+        let job = Job::silent();
         // Fills an engine that fails at a commit with numbers; answers how many were read.
-        let fill = |failing_at, numbers: u64, end: Result<(), UtlError>| {
+        let fill = |failing_at, numbers: u64, end: Result<(), OfflineError>| {
             let engine = Arc::new(Failing::new(Memory::new(), failing_at));
-            let new = Opened { engine, name: "failing", dir: PathBuf::new() };
+            let new = NamedEngine { engine, name: "failing", dir: PathBuf::new() };
             let (mut read, mut end) = (0_u64, Some(end));
             let filled = new.fill(
                 &mut |table, visit| {
@@ -344,7 +321,7 @@ mod tests {
                     }
                     end.take().expect("the table is read once")
                 },
-                &run,
+                &job,
             );
             let last = new.view().ok().and_then(|view| view.last(Table::Key).unwrap());
             (filled, read, last.map(|(key, _)| key))
@@ -354,11 +331,11 @@ mod tests {
         assert_eq!(last.as_deref(), Some(&24_999_u64.to_be_bytes()[..]));
 
         let (filled, read, _) = fill(3, 1_000_000, Ok(()));
-        assert!(matches!(filled, Err(UtlError::Engine { .. })), "{filled:?}");
+        assert!(matches!(filled, Err(OfflineError::Engine { .. })), "{filled:?}");
         assert!(read < 100_000, "{read} rows were read");
 
-        let damaged = Err(UtlError::Refused("damaged".into()));
+        let damaged = Err(OfflineError::Refused("damaged".into()));
         let (filled, ..) = fill(100, 25_000, damaged);
-        assert!(matches!(filled, Err(UtlError::Refused(_))), "{filled:?}");
+        assert!(matches!(filled, Err(OfflineError::Refused(_))), "{filled:?}");
     }
 }

@@ -8,24 +8,24 @@ use super::error::UtlError;
 
 /// A format of results.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Form {
+pub enum Format {
     Simple,
     Fields,
     Json,
     Table,
 }
 
-impl Form {
+impl Format {
     /// The format that `--write-out` names.
     ///
     /// # Errors
     /// `Format`, in the words of etcdutl.
     pub fn named(name: &str) -> Result<Self, UtlError> {
         match name {
-            "simple" => Ok(Form::Simple),
-            "fields" => Ok(Form::Fields),
-            "json" => Ok(Form::Json),
-            "table" => Ok(Form::Table),
+            "simple" => Ok(Format::Simple),
+            "fields" => Ok(Format::Fields),
+            "json" => Ok(Format::Json),
+            "table" => Ok(Format::Table),
             "protobuf" => Err(UtlError::Format(format!("{name} not supported as output format"))),
             _ => Err(UtlError::Format(
                 "unsupported output format: want simple, fields, json or table".to_owned(),
@@ -38,10 +38,10 @@ impl Form {
     /// # Errors
     /// `Format`.
     pub fn is_json(name: &str) -> Result<bool, UtlError> {
-        match Form::named(name)? {
-            Form::Simple => Ok(false),
-            Form::Json => Ok(true),
-            Form::Fields | Form::Table => {
+        match Format::named(name)? {
+            Format::Simple => Ok(false),
+            Format::Json => Ok(true),
+            Format::Fields | Format::Table => {
                 Err(UtlError::Format(format!("{name} not supported as output format")))
             }
         }
@@ -61,21 +61,21 @@ pub struct Cell {
 }
 
 /// A result with these cells, in a format. `json` has the same values.
-pub fn formatted(form: Form, cells: &[Cell], json: &impl Serialize) -> String {
+pub fn formatted(form: Format, cells: &[Cell], json: &impl Serialize) -> String {
     match form {
-        Form::Simple => {
+        Format::Simple => {
             let texts: Vec<&str> = cells.iter().map(|cell| &*cell.text).collect();
             format!("{}\n", texts.join(", "))
         }
-        Form::Fields => {
+        Format::Fields => {
             let lines = cells.iter().map(|cell| format!("\"{}\" : {}\n", cell.field, cell.exact));
             lines.collect()
         }
-        Form::Json => {
+        Format::Json => {
             let text = serde_json::to_string(json).expect("a result has names and numbers");
             format!("{text}\n")
         }
-        Form::Table => {
+        Format::Table => {
             let heading: Vec<&str> = cells.iter().map(|cell| cell.heading).collect();
             let row = cells.iter().map(|cell| cell.text.clone()).collect();
             quorate_ctl::table(&heading, &[row])
@@ -115,11 +115,11 @@ mod tests {
         ];
         let json = serde_json::json!({ "hash": 2_607_444_843_u32 });
         for (form, text) in [
-            (Form::Simple, "9b6a736b, 20 kB\n"),
-            (Form::Fields, "\"Hash\" : 2607444843\n\"Size\" : 20480\n"),
-            (Form::Json, "{\"hash\":2607444843}\n"),
+            (Format::Simple, "9b6a736b, 20 kB\n"),
+            (Format::Fields, "\"Hash\" : 2607444843\n\"Size\" : 20480\n"),
+            (Format::Json, "{\"hash\":2607444843}\n"),
             (
-                Form::Table,
+                Format::Table,
                 "┌──────────┬────────────┐\n│   HASH   │ TOTAL SIZE │\n├──────────┼────────────┤\n\
                  │ 9b6a736b │      20 kB │\n└──────────┴────────────┘\n",
             ),

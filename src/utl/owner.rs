@@ -9,7 +9,7 @@ use std::path::Path;
 use nix::unistd::{Gid, Uid, geteuid, setfsgid, setfsuid};
 use rustix::thread::{capabilities, set_capabilities};
 
-use crate::output::tell;
+use crate::job::Job;
 
 /// While this lives, the new files of its thread belong to another user. It has to be dropped on that thread.
 pub struct AsOwner {
@@ -19,7 +19,7 @@ pub struct AsOwner {
 impl AsOwner {
     /// Takes the owner of the first of `paths` that exists and is not root's, or else such a group. `None` if there is
     /// none, or if the process is not root's.
-    pub fn of(paths: &[&Path]) -> Option<AsOwner> {
+    pub fn of(paths: &[&Path], job: &Job<'_>) -> Option<AsOwner> {
         if !geteuid().is_root() {
             return None;
         }
@@ -30,8 +30,8 @@ impl AsOwner {
         let before = switch_to(owner);
         // The calls report no failure, only the IDs that were in force.
         if switch_to(owner) != owner {
-            tell(format_args!(
-                "warning: cannot create files as {uid}:{gid} without CAP_SETUID and CAP_SETGID: run `chown -R \
+            job.progress.warn(format!(
+                "cannot create files as {uid}:{gid} without CAP_SETUID and CAP_SETGID: run `chown -R \
                  {uid}:{gid}` on the member's directories afterwards"
             ));
         }

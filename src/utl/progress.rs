@@ -1,40 +1,21 @@
-//! Shows the progress of long work: a bar on a terminal, nothing elsewhere. Also tells the work when to give up.
+//! Shows the progress of a job: a bar if stderr is a terminal, nothing elsewhere.
 
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use super::error::UtlError;
+use crate::job::Progress;
+use crate::output::tell;
 
-/// Shows steps, one after the other.
-pub struct Progress(ProgressBar);
+/// A bar that appears with the first step.
+pub struct TerminalProgress(ProgressBar);
 
-impl Progress {
-    /// Draws on stderr, if that is a terminal.
-    pub fn on_terminal() -> Self {
-        let bar = ProgressBar::with_draw_target(Some(0), ProgressDrawTarget::stderr());
+impl TerminalProgress {
+    pub fn new() -> Self {
         let template = "{prefix:<12} {wide_bar} {bytes}/{total_bytes} {eta}";
-        bar.set_style(ProgressStyle::with_template(template).expect("the template is a constant"));
-        if !bar.is_hidden() {
-            bar.enable_steady_tick(Duration::from_millis(250));
-        }
-        Progress(bar)
-    }
-
-    /// Draws nothing.
-    pub fn hidden() -> Self {
-        Progress(ProgressBar::hidden())
-    }
-
-    /// Begins a step over so many bytes.
-    pub fn step(&self, name: &'static str, bytes: u64) {
-        self.0.reset();
-        self.0.set_length(bytes);
-        self.0.set_prefix(name);
-    }
-
-    pub fn add(&self, bytes: u64) {
-        self.0.inc(bytes);
+        let style = ProgressStyle::with_template(template).expect("the template is a constant");
+        TerminalProgress(ProgressBar::hidden().with_style(style))
     }
 
     /// Takes the bar away.
@@ -43,16 +24,28 @@ impl Progress {
     }
 }
 
-/// The progress display of an operation, and the question whether to stop it.
-pub struct Run<'a> {
-    pub progress: &'a Progress,
-    pub interrupted: &'a (dyn Fn() -> bool + Sync),
+impl Drop for TerminalProgress {
+    fn drop(&mut self) {
+        self.finish();
+    }
 }
 
-impl Run<'_> {
-    /// # Errors
-    /// `Interrupted`.
-    pub fn check(&self) -> Result<(), UtlError> {
-        if (self.interrupted)() { Err(UtlError::Interrupted) } else { Ok(()) }
+impl Progress for TerminalProgress {
+    fn step(&self, name: &'static str, bytes: u64) {
+        if self.0.is_hidden() && io::stderr().is_terminal() {
+            self.0.set_draw_target(ProgressDrawTarget::stderr());
+            self.0.enable_steady_tick(Duration::from_millis(250));
+        }
+        self.0.reset();
+        self.0.set_length(bytes);
+        self.0.set_prefix(name);
+    }
+
+    fn add(&self, bytes: u64) {
+        self.0.inc(bytes);
+    }
+
+    fn warn(&self, warning: String) {
+        self.0.suspend(|| tell(format_args!("warning: {warning}")));
     }
 }

@@ -14,8 +14,7 @@ use engine_api::{Durability, Engine, EngineError, Table, View};
 use quorate_proto::raftpb;
 
 use crate::actors::spawn::{hand_over, together};
-use crate::bootstrap::{Birth, BootstrapError};
-use crate::config::flags::DROP_V2;
+use crate::bootstrap::BootstrapError;
 use crate::config::{Config, Url};
 use crate::core::apply::{Machine, Restored, Stored};
 use crate::core::lease::min_ttl;
@@ -29,8 +28,10 @@ use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::{self, ReplayError};
 use crate::storage::disk::SharedDisk;
 use crate::storage::index_file::IndexFile;
+use crate::storage::initial_log::Birth;
 use crate::storage::install::{InstallError, Installer, OpenEngine};
 use crate::storage::snap_dir::{SnapDir, SnapError};
+use crate::storage::snap_fallback::lost_snapshot_remedy;
 use crate::storage::wal_log::{Recovered, WalError, WalLog, WalOptions};
 
 /// Why a data directory does not make a member.
@@ -85,15 +86,6 @@ impl DirectoryError {
             _ => false,
         }
     }
-}
-
-/// The way out if the newest snapshot file is lost, and nothing can take its place.
-pub fn lost_snapshot_remedy() -> String {
-    format!(
-        "It has no sound copy, and the write-ahead log does not reach back to an older one. Keys of the v2 API were only \
-         there. If the cluster has no such keys, start this member once with --v2-deprecation={DROP_V2}. Otherwise copy \
-         the file from a backup, or {REPLACE_MEMBER}"
-    )
 }
 
 /// The parts of a data directory that a member starts from.
@@ -437,6 +429,7 @@ mod tests {
 
     use super::*;
     use crate::actors::rig::{CLUSTER, LEADER, LOCAL, Rig, put, transfer};
+    use crate::config::flags::DROP_V2;
     use crate::core::membership::MemberRecord;
     use crate::core::mvcc::keyspace::revision_key;
     use crate::core::snap::SnapName;

@@ -8,8 +8,6 @@ mod directory;
 mod publish;
 mod start;
 
-pub use directory::{
-    DirectoryError, Found, Ground, installer, lost_snapshot_remedy, read_directory, restore_node,
-};
+pub use directory::{DirectoryError, Found, Ground, installer, read_directory, restore_node};
 pub use publish::publish;
 pub use start::{Parts, PeerLinks, Started, start};

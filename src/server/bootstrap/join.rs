@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use quorate_proto::raftpb;
 use tokio::task::JoinSet;
 
-use super::{Birth, BootstrapError, prior_run};
+use super::{BootstrapError, prior_run};
 use crate::config::duration::GoDuration;
 use crate::config::{Config, Url};
 use crate::core::membership::Version;
 use crate::core::types::MemberId;
+use crate::storage::initial_log::Birth;
 use crate::transport::peer::ask::{self, RemoteCluster, Versions};
 use crate::transport::peer::client::Dialer;
 

@@ -12,22 +12,20 @@ pub mod join;
 pub mod prior_run;
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_discovery::DiscoveryError;
-use quorate_proto::{raftpb, walpb};
 
 use self::join::MatchError;
 use crate::transport::peer::ask::RemoteError;
 
 use crate::config::duration::GoDuration;
-use crate::config::{ClusterState, Config, ConfigError, Url};
+use crate::config::{ClusterState, Config, ConfigError};
 use crate::core::membership::Version;
 use crate::core::raft::confchange::ConfChangeError;
-use crate::core::types::{ClusterId, Index, MemberId};
-use crate::storage::disk::SharedDisk;
-use crate::storage::wal_log::{WalError, WalLog, WalOptions};
+use crate::core::types::{Index, MemberId};
+use crate::storage::initial_log::{Birth, MemberIdError};
+use crate::storage::wal_log::WalError;
 use crate::transport::peer::client::Dialer;
 
 /// How long, and how often, a host name of a first start is looked up.
@@ -39,10 +37,8 @@ pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 pub enum BootstrapError {
     #[error(transparent)]
     Config(#[from] ConfigError),
-    #[error("member exists with identical ID {id} (members {name:?} and {other:?})")]
-    SameId { id: MemberId, name: String, other: String },
-    #[error("cannot use 0 as member id (member {0:?})")]
-    ZeroId(String),
+    #[error(transparent)]
+    MemberId(#[from] MemberIdError),
     #[error(
         "member {0} has already been bootstrapped: the cluster knows it, but its write-ahead log is not here. \
          Correct --data-dir or --wal-dir if the log is elsewhere. If it is lost, remove the member with \
@@ -110,41 +106,6 @@ impl Plan {
             ClusterState::New => Plan::Found,
             ClusterState::Existing => Plan::Join,
         }
-    }
-}
-
-/// The state that a new member begins with.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Birth {
-    pub member_id: MemberId,
-    pub cluster_id: ClusterId,
-    /// The first entries of the log. A member that joins has none, because the leader sends them.
-    pub entries: Vec<raftpb::Entry>,
-    /// All zero if there are no entries.
-    pub hard_state: raftpb::HardState,
-    /// The other members, if the log does not contain them yet. This member may dial them before it has read the log.
-    pub remotes: Vec<(MemberId, Vec<Url>)>,
-}
-
-impl Birth {
-    /// The member and the cluster that the log names.
-    pub fn metadata(&self) -> walpb::Metadata {
-        walpb::Metadata { node_id: Some(self.member_id.0), cluster_id: Some(self.cluster_id.0) }
-    }
-
-    /// Writes the log that the member begins with to the disk. After a crash, the log is there whole or not at all.
-    ///
-    /// # Errors
-    /// The errors of [`WalLog::create_holding`].
-    pub fn write_log(
-        &self,
-        disk: &SharedDisk,
-        wal_dir: &Path,
-        options: WalOptions,
-    ) -> Result<(), WalError> {
-        let metadata = self.metadata();
-        let (entries, state) = (&self.entries, &self.hard_state);
-        WalLog::create_holding(disk.clone(), wal_dir, &metadata, entries, state, options)?.close()
     }
 }
 
@@ -230,6 +191,7 @@ mod tests {
     use std::io;
 
     use super::*;
+    use crate::config::Url;
 
     /// A first start that advertises an address and is entered under a name.
     fn named() -> Config {

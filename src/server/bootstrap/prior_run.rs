@@ -20,13 +20,11 @@ use crate::core::membership::{ChangeContext, MemberRecord};
 use crate::core::raft::confchange;
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::seldom::Seldom;
+use crate::storage::initial_log::FOUNDING_TERM;
 use crate::storage::wal_log::Recovered;
 use crate::transport::peer::ask::{self, RemoteCluster};
 use crate::transport::peer::client::Dialer;
 use crate::transport::peer::net::Net;
-
-/// The term of the entries with which a founded or restored log begins. Any leader has a higher term.
-pub const FOUNDING_TERM: u64 = 1;
 
 /// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
@@ -269,5 +267,12 @@ mod tests {
         assert!(founder().judge([(2, cluster(&[1, 2, 6], &[2, 6]))]).unwrap());
         // A peer that has not applied all founding entries yet.
         assert!(!founder().judge([(2, cluster(&[1, 2], &[]))]).unwrap());
+    }
+
+    #[test]
+    fn only_a_member_with_client_urls_has_run() {
+        assert!(!has_run(&cluster(&[7], &[]), MemberId(7)));
+        assert!(has_run(&cluster(&[7], &[7]), MemberId(7)));
+        assert!(!has_run(&cluster(&[1], &[1]), MemberId(7)));
     }
 }

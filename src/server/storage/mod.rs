@@ -11,6 +11,7 @@ pub mod disk;
 pub mod export;
 pub mod fill;
 pub mod index_file;
+pub mod initial_log;
 pub mod install;
 pub mod lock;
 pub mod page_cache;

@@ -8,6 +8,8 @@ use quorate_proto::{raftpb, walpb};
 use super::disk::Disk;
 use super::snap_dir::{SnapDir, SnapError};
 use super::wal_log;
+use crate::config::flags::DROP_V2;
+use crate::core::membership::REPLACE_MEMBER;
 
 /// A snapshot that leads to the same state as the lost one.
 #[derive(Debug)]
@@ -53,4 +55,13 @@ pub fn find(
     let is_proof = |entry: &raftpb::Entry| (entry.index, entry.term) == (lost.index(), lost.term());
     let leads_there = read_from(&record)?.is_some_and(|log| log.entries.iter().any(is_proof));
     Ok(leads_there.then_some(Fallback::Older(record, snapshot)))
+}
+
+/// The way out if the newest snapshot file is lost, and nothing can take its place.
+pub fn lost_snapshot_remedy() -> String {
+    format!(
+        "It has no sound copy, and the write-ahead log does not reach back to an older one. Keys of the v2 API were only \
+         there. If the cluster has no such keys, start this member once with --v2-deprecation={DROP_V2}. Otherwise copy \
+         the file from a backup, or {REPLACE_MEMBER}"
+    )
 }

@@ -19,7 +19,7 @@ use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use engine_api::{Durability, Options, Table, View};
 use serde::Serialize;
@@ -33,16 +33,14 @@ use quorate_server::storage::disk::{Disk, Open, OsDisk};
 use quorate_server::storage::fill::foreign_buckets;
 use quorate_server::storage::snap_dir::SnapDir;
 
-use super::directory::agreement::{Place, agree};
-use super::directory::files::{give, has_room, remove, sync_below};
+use super::directory::agreement::{DataDir, check_consistency};
+use super::directory::files::{check_free_space, give, remove, sync_below};
 use super::directory::source::Source;
 use super::directory::target::{CONVERSION, Target};
-use super::error::UtlError;
-use super::opened::Opened;
-use super::progress::{Progress, Run};
+use super::opened::NamedEngine;
 use super::verify::{first_difference, hash_kv};
-
-pub use super::directory::target::CONVERTING;
+use crate::job::Job;
+use crate::offline_error::OfflineError;
 
 /// Bytes that are read between two looks at whether to go on.
 const LOOK_BYTES: u64 = 8 << 20;
@@ -56,8 +54,6 @@ pub struct Plan {
     pub from_wal: Option<PathBuf>,
     /// Settings that its engine is opened with, beside the defaults.
     pub from_options: BTreeMap<String, String>,
-    /// How long to wait for a process that uses `from`; zero waits for ever.
-    pub patience: Duration,
     /// The data directory to make.
     pub to: PathBuf,
     pub engine: &'static BuiltIn,
@@ -117,34 +113,24 @@ impl fmt::Display for Converted {
     }
 }
 
-/// Makes the data directory of `plan`. Gives up soon after `interrupted` answers true.
+/// Makes the data directory of `plan`.
 ///
 /// # Errors
-/// [`UtlError`]; the new directory is removed.
-pub fn convert(
-    plan: &Plan,
-    progress: &Progress,
-    interrupted: &(dyn Fn() -> bool + Sync),
-) -> Result<Converted, UtlError> {
-    let run = Run { progress, interrupted };
-    let converted = run_plan(plan, &run);
-    progress.finish();
-    converted
-}
-
-fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Converted, UtlError> {
+/// [`OfflineError`]; the new directory is removed.
+pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
     let began = Instant::now();
     if plan.engine.home_in(Path::new("")).is_none() {
-        return Err(UtlError::Refused(format!(
+        return Err(OfflineError::Refused(format!(
             "engine {0} has no files, so nothing can be converted to it: start a member with --engine \
              {0} in an empty directory, or on a log that is whole",
             plan.engine.name()
         )));
     }
-    let source = Source::take(&plan.from, plan.from_wal.as_deref(), plan.patience)?;
+    let source = Source::take(&plan.from, plan.from_wal.as_deref(), job)?;
     let from_options = Options::new(source.engine.about, &plan.from_options)
-        .map_err(|error| UtlError::Refused(format!("--from-engine-options: {error}")))?;
-    let target = Target::begin(&CONVERSION, &source.dir, &plan.to, None, plan.engine.name())?;
+        .map_err(|error| OfflineError::Refused(format!("--from-engine-options: {error}")))?;
+    let target =
+        Target::begin(&CONVERSION, &source.dir, &plan.to, None, plan.engine.name(), job.progress)?;
     let work = target.work();
     let aside = work.join("source");
 
@@ -155,35 +141,35 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Converted, UtlError> {
         others.add(&fixtures, &target.fixtures(), None)?;
     }
     // The new engine has only the live rows. How much they take is known when the old engine is open.
-    has_room(target.dir(), engine_files.bytes() + others.bytes(), "conversion")?;
-    run.progress.step("copying", engine_files.bytes() + others.bytes());
-    engine_files.copy(false, run)?;
-    others.copy(true, run)?;
+    check_free_space(target.dir(), engine_files.bytes() + others.bytes(), "conversion")?;
+    job.progress.step("copying", engine_files.bytes() + others.bytes());
+    engine_files.copy(false, job)?;
+    others.copy(true, job)?;
 
     let home = source.engine.home_in(&aside).expect("it has files");
-    let old = Opened::open(source.engine, home.dir.clone(), &from_options)?;
+    let old = NamedEngine::open(source.engine, home.dir.clone(), &from_options)?;
     let left_out = left_out(&home)?;
     let (log_entries, mended) = settle(&source, &old, &work.join("snap"))?;
     let old_view = old.view()?;
-    let (rows, bytes) = count(&old, &*old_view, run)?;
+    let (rows, bytes) = count(&old, &*old_view, job)?;
     let expected = hash_kv(&*old_view).map_err(|error| old.unreadable(error))?;
-    run.check()?;
+    job.check()?;
 
-    has_room(target.dir(), bytes, "conversion")?;
+    check_free_space(target.dir(), bytes, "conversion")?;
     let home = plan.engine.home_in(&work).expect("it has files");
-    let new = Opened::open(plan.engine, home.dir.clone(), &plan.options.clone().alone())?;
-    run.progress.step("writing", bytes);
-    copy(&old, &*old_view, &new, run)?;
+    let new = NamedEngine::open(plan.engine, home.dir.clone(), &plan.options.clone().alone())?;
+    job.progress.step("writing", bytes);
+    copy(&old, &*old_view, &new, job)?;
     // Opens the engine again, so that the comparison reads the disk and not the engine's memory.
-    let Opened { engine, .. } = new;
+    let NamedEngine { engine, .. } = new;
     drop(engine);
-    let new = Opened::open(plan.engine, home.dir, &plan.options)?;
+    let new = NamedEngine::open(plan.engine, home.dir, &plan.options)?;
     let new_view = new.view()?;
-    run.progress.step("comparing", bytes);
-    compare(&old, &*old_view, &new, &*new_view, run)?;
+    job.progress.step("comparing", bytes);
+    compare(&old, &*old_view, &new, &*new_view, job)?;
     let hash = hash_kv(&*new_view).map_err(|error| new.unreadable(error))?;
     if hash != expected {
-        return Err(UtlError::Hash { source_hash: expected.hash, copy_hash: hash.hash });
+        return Err(OfflineError::Hash { source_hash: expected.hash, copy_hash: hash.hash });
     }
     let size = new.engine.size().map_err(|error| new.failed(error))?;
     drop(new_view);
@@ -191,7 +177,7 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Converted, UtlError> {
     drop(old_view);
     drop(old);
 
-    run.check()?;
+    job.check()?;
     remove(&aside)?;
     sync_below(&work)?;
     keep_owner(&source, &target)?;
@@ -216,9 +202,9 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Converted, UtlError> {
 }
 
 /// Rows and bytes of all tables.
-fn count(old: &Opened, view: &dyn View, run: &Run<'_>) -> Result<(u64, u64), UtlError> {
+fn count(old: &NamedEngine, view: &dyn View, job: &Job<'_>) -> Result<(u64, u64), OfflineError> {
     let about = old.engine.size_in_use().map_err(|error| old.failed(error))?;
-    run.progress.step("reading", about);
+    job.progress.step("reading", about);
     let (mut rows, mut bytes, mut told) = (0, 0, 0);
     for table in Table::ALL {
         let mut stopped = Ok(());
@@ -226,9 +212,9 @@ fn count(old: &Opened, view: &dyn View, run: &Run<'_>) -> Result<(u64, u64), Utl
             rows += 1;
             bytes += (key.len() + value.len()) as u64;
             if bytes - told >= LOOK_BYTES {
-                run.progress.add(bytes - told);
+                job.progress.add(bytes - told);
                 told = bytes;
-                stopped = run.check();
+                stopped = job.check();
             }
             if stopped.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })
@@ -241,13 +227,22 @@ fn count(old: &Opened, view: &dyn View, run: &Run<'_>) -> Result<(u64, u64), Utl
 /// Refuses a directory on which no member would start. Gives `old`, which is a copy, the members that snapshot and log
 /// make. Answers how many entries of the log it has not applied, and a text about corrected members. `snap` has the
 /// copies of the snapshots.
-fn settle(source: &Source, old: &Opened, snap: &Path) -> Result<(u64, Option<String>), UtlError> {
+fn settle(
+    source: &Source,
+    old: &NamedEngine,
+    snap: &Path,
+) -> Result<(u64, Option<String>), OfflineError> {
     let snapshots = SnapDir::open(Arc::new(OsDisk), snap)?;
-    let place = Place { dir: &source.dir, wal: &source.wal, engine: old.name };
+    let place = DataDir { dir: &source.dir, wal: &source.wal, engine: old.name };
     let (agreed, marks) = {
         let view = old.view()?;
         let marks = view.get(Table::Meta, MARKS).map_err(|error| old.failed(error))?;
-        (agree(&place, &*view, &|record, valid| Ok(snapshots.of_record(record, valid)?))?, marks)
+        (
+            check_consistency(&place, &*view, &|record, valid| {
+                Ok(snapshots.of_record(record, valid)?)
+            })?,
+            marks,
+        )
     };
     let mut changes = agreed.changes;
     if marks.is_some() {
@@ -265,59 +260,64 @@ fn settle(source: &Source, old: &Opened, snap: &Path) -> Result<(u64, Option<Str
 }
 
 /// Copies all rows; they are on disk when this returns.
-fn copy(old: &Opened, view: &dyn View, new: &Opened, run: &Run<'_>) -> Result<(), UtlError> {
+fn copy(
+    old: &NamedEngine,
+    view: &dyn View,
+    new: &NamedEngine,
+    job: &Job<'_>,
+) -> Result<(), OfflineError> {
     new.fill(
         &mut |table, visit| {
             let scanned = view.scan(table, Bound::Unbounded, Bound::Unbounded, visit);
             scanned.map_err(|error| old.failed(error))
         },
-        run,
+        job,
     )
 }
 
 /// The buckets of etcd's database that are left out, if the engine's file at `home` is one.
-fn left_out(home: &Home) -> Result<Vec<String>, UtlError> {
+fn left_out(home: &Home) -> Result<Vec<String>, OfflineError> {
     if home.file.is_none() {
         return Ok(Vec::new());
     }
     let path = home.path();
     let file = OsDisk.open(&path, Open::Read).map_err(FileError::at("open", &path))?;
     let foreign = Reader::open(file).and_then(|reader| foreign_buckets(&reader));
-    foreign.map_err(|source| UtlError::Database { path, source })
+    foreign.map_err(|source| OfflineError::Database { path, source })
 }
 
 /// Compares all rows of all tables.
 fn compare(
-    old: &Opened,
+    old: &NamedEngine,
     old_view: &dyn View,
-    new: &Opened,
+    new: &NamedEngine,
     new_view: &dyn View,
-    run: &Run<'_>,
-) -> Result<(), UtlError> {
+    job: &Job<'_>,
+) -> Result<(), OfflineError> {
     for table in Table::ALL {
         let mut read = |bytes| {
-            run.progress.add(bytes);
-            !(run.interrupted)()
+            job.progress.add(bytes);
+            !(job.interrupted)()
         };
         let difference = first_difference(old_view, new_view, table, &mut read)
             // Which of the two it was, the error itself tells where it can.
             .map_err(|error| {
-                UtlError::Refused(format!(
+                OfflineError::Refused(format!(
                     "comparing engine {} with engine {}: {error}",
                     old.name, new.name
                 ))
             })?;
         if let Some(difference) = difference {
-            return Err(UtlError::Differs(difference));
+            return Err(OfflineError::Differs(difference));
         }
-        run.check()?;
+        job.check()?;
     }
     Ok(())
 }
 
 /// Gives the new files to the owner of the source, if this user may do so. Otherwise a member could not read what root
 /// has converted.
-fn keep_owner(source: &Source, target: &Target) -> Result<(), FileError> {
+fn keep_owner(source: &Source, target: &Target<'_>) -> Result<(), FileError> {
     let owner = |path: &Path| {
         let found = fs::metadata(path).map_err(FileError::at("examine", path))?;
         Ok::<_, FileError>((found.uid(), found.gid()))

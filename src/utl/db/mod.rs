@@ -5,7 +5,6 @@ pub mod row;
 
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use engine_api::Table;
@@ -13,8 +12,9 @@ use engine_api::Table;
 use quorate_core::mvcc::hash::hash_all;
 
 use super::error::UtlError;
-use super::opened::Subject;
+use super::opened::Backend;
 use super::output::print;
+use crate::job::Job;
 
 #[derive(Subcommand, Debug)]
 pub enum DbCommand {
@@ -60,25 +60,25 @@ pub struct ScanArgs {
     revision: i64,
 }
 
-/// Runs a command. Waits so long for a member that uses the files.
+/// Runs a command. Waits for a member that uses the files.
 ///
 /// # Errors
-/// The errors of [`Subject::open`]; `Refused`, `Output`.
-pub fn run(command: &DbCommand, patience: Duration) -> Result<(), UtlError> {
+/// The errors of [`Backend::open`]; `Refused`, `Output`.
+pub fn run(command: &DbCommand, job: &Job<'_>) -> Result<(), UtlError> {
     match command {
-        DbCommand::ListBucket(args) => list(&Subject::open(&args.path, patience)?),
-        DbCommand::IterateBucket(args) => iterate(args, &Subject::open(&args.path, patience)?),
-        DbCommand::ScanKeys(args) => pages::scan(&file_of(&args.path), args.revision, patience),
+        DbCommand::ListBucket(args) => list(&Backend::open(&args.path, job)?),
+        DbCommand::IterateBucket(args) => iterate(args, &Backend::open(&args.path, job)?),
+        DbCommand::ScanKeys(args) => pages::scan(&file_of(&args.path), args.revision, job),
         DbCommand::Hash(args) => {
-            let subject = Subject::open(&args.path, patience)?;
-            let hash = match &subject {
+            let backend = Backend::open(&args.path, job)?;
+            let hash = match &backend {
                 // Buckets that are not etcd's count too.
-                Subject::File(database) => hash_file(database)?,
-                Subject::Directory(_) => {
-                    hash_all(&*subject.view()?).map_err(|error| subject.unreadable(error.into()))?
+                Backend::File(database) => hash_file(database)?,
+                Backend::Directory(_) => {
+                    hash_all(&*backend.view()?).map_err(|error| backend.unreadable(error.into()))?
                 }
             };
-            print(&format!("db path: {}\nHash: {hash}\n", subject.path().display()))
+            print(&format!("db path: {}\nHash: {hash}\n", backend.path().display()))
         }
     }
 }
@@ -91,13 +91,13 @@ fn file_of(path: &Path) -> PathBuf {
     }
 }
 
-fn list(subject: &Subject) -> Result<(), UtlError> {
-    let names: Vec<String> = match subject {
-        Subject::File(database) => {
+fn list(backend: &Backend) -> Result<(), UtlError> {
+    let names: Vec<String> = match backend {
+        Backend::File(database) => {
             let names = database.reader.buckets().map_err(|error| database.damaged(error))?;
             names.iter().map(|name| format!("{}\n", String::from_utf8_lossy(name))).collect()
         }
-        Subject::Directory(_) => Table::ALL.iter().map(|table| format!("{table}\n")).collect(),
+        Backend::Directory(_) => Table::ALL.iter().map(|table| format!("{table}\n")).collect(),
     };
     print(&names.concat())
 }
@@ -127,7 +127,7 @@ fn hash_file(database: &super::opened::Database) -> Result<u32, UtlError> {
 type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 type Scan<'s> = dyn Fn(Bound<&[u8]>, Bound<&[u8]>, &mut Visit<'_>) -> Result<(), UtlError> + 's;
 
-fn iterate(args: &BucketArgs, subject: &Subject) -> Result<(), UtlError> {
+fn iterate(args: &BucketArgs, backend: &Backend) -> Result<(), UtlError> {
     let none = || UtlError::Refused(format!("got nil bucket for {}", args.bucket));
     let mut text = String::new();
     let mut show = |key: &[u8], value: &[u8]| {
@@ -140,22 +140,23 @@ fn iterate(args: &BucketArgs, subject: &Subject) -> Result<(), UtlError> {
             false => Ok(()),
         }
     };
-    match subject {
-        Subject::File(database) => {
+    match backend {
+        Backend::File(database) => {
             let damaged = |error| database.damaged(error);
             let bucket = database.reader.bucket(args.bucket.as_bytes()).map_err(damaged)?;
             let bucket = bucket.ok_or_else(none)?;
             let scan = |from: Bound<&[u8]>, to: Bound<&[u8]>, visit: &mut Visit<'_>| {
-                bucket.scan(from, to, visit).map_err(damaged)
+                Ok(bucket.scan(from, to, visit).map_err(damaged)?)
             };
             backwards(&scan, args.limit, &mut show)?;
         }
-        Subject::Directory(_) => {
+        Backend::Directory(_) => {
             let table = Table::ALL.into_iter().find(|table| table.name() == args.bucket);
             let table = table.ok_or_else(none)?;
-            let view = subject.view()?;
+            let view = backend.view()?;
             let scan = |from: Bound<&[u8]>, to: Bound<&[u8]>, visit: &mut Visit<'_>| {
-                view.scan(table, from, to, visit).map_err(|error| subject.unreadable(error.into()))
+                let scanned = view.scan(table, from, to, visit);
+                Ok(scanned.map_err(|error| backend.unreadable(error.into()))?)
             };
             backwards(&scan, args.limit, &mut show)?;
         }

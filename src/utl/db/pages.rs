@@ -1,14 +1,14 @@
 //! `scan-keys`: goes through a database file page by page, and not from the root, so that a damaged page hides no other.
 
 use std::path::Path;
-use std::time::Duration;
 
 use engine_bbolt::format::{
     HEADER_BYTES, IS_BUCKET, LEAF, META_BYTES, Meta, PAGE_BYTES, Page, u16_at, u32_at, u64_at,
 };
 
 use crate::error::UtlError;
-use crate::opened::{Still, open_still};
+use crate::job::Job;
+use crate::opened::{LockedFile, open_locked};
 use crate::output::{print, tell};
 use quorate_core::bbolt::ReadAt;
 use quorate_core::mvcc::keyspace::parse_revision_key;
@@ -20,7 +20,7 @@ use super::row;
 const PAGE_BYTES_MAX: u64 = 1 << 31;
 
 /// Page size and number of pages. They are guessed if the first page is damaged.
-fn shape(file: &Still, path: &Path) -> Result<(u64, u64), UtlError> {
+fn shape(file: &LockedFile, path: &Path) -> Result<(u64, u64), UtlError> {
     let bytes = file.size().map_err(FileError::at("examine", path))?;
     let mut first = [0; HEADER_BYTES + META_BYTES];
     file.read_at(&mut first, 0).map_err(FileError::at("read", path))?;
@@ -33,8 +33,8 @@ fn shape(file: &Still, path: &Path) -> Result<(u64, u64), UtlError> {
 ///
 /// # Errors
 /// `File`, `Refused`, `Output`. Damaged pages are named on standard error.
-pub fn scan(path: &Path, from: i64, patience: Duration) -> Result<(), UtlError> {
-    let file = open_still(path, patience)?;
+pub fn scan(path: &Path, from: i64, job: &Job<'_>) -> Result<(), UtlError> {
+    let file = open_locked(path, job)?;
     let (page_bytes, pages) = shape(&file, path)?;
     let read = |bytes: &mut [u8], id: u64| {
         let read = file.read_at(bytes, id * page_bytes).map_err(FileError::at("read", path))?;

@@ -5,7 +5,7 @@ use std::path::Path;
 use engine_api::{Batch, Table, View};
 use quorate_proto::{raftpb, walpb};
 
-use crate::error::UtlError;
+use crate::offline_error::OfflineError;
 use quorate_core::apply::Stored;
 use quorate_core::logged_members::{self, Votes};
 use quorate_core::membership::Membership;
@@ -16,14 +16,14 @@ use quorate_server::storage::disk::OsDisk;
 use quorate_server::storage::wal_log;
 
 /// A data directory, and its names in messages.
-pub struct Place<'a> {
+pub struct DataDir<'a> {
     pub dir: &'a Path,
     pub wal: &'a Path,
     pub engine: &'static str,
 }
 
 /// The state that a start on the directory leads to.
-pub struct Agreement {
+pub struct Consistency {
     /// The last entry that the engine has applied.
     pub applied: u64,
     /// Entries of the log that the engine has not applied yet.
@@ -36,26 +36,26 @@ pub struct Agreement {
 
 /// Finds the snapshot for a record of the log; the second argument are all records that may be started from.
 pub type FindSnapshot<'f> =
-    dyn Fn(&walpb::Snapshot, &[walpb::Snapshot]) -> Result<raftpb::Snapshot, UtlError> + 'f;
+    dyn Fn(&walpb::Snapshot, &[walpb::Snapshot]) -> Result<raftpb::Snapshot, OfflineError> + 'f;
 
 /// Compares the tables that `view` shows with the log and the snapshots of `place`.
 ///
 /// # Errors
 /// If no member would start on the directory: `Refused`, `Wal`, `Members`, `Engine`.
-pub fn agree(
-    place: &Place<'_>,
+pub fn check_consistency(
+    place: &DataDir<'_>,
     view: &dyn View,
     snapshot_of: &FindSnapshot<'_>,
-) -> Result<Agreement, UtlError> {
-    let Place { dir, wal, engine } = *place;
-    let failed = |source| UtlError::Engine { engine, dir: dir.to_path_buf(), source };
+) -> Result<Consistency, OfflineError> {
+    let DataDir { dir, wal, engine } = *place;
+    let failed = |source| OfflineError::Engine { engine, dir: dir.to_path_buf(), source };
     let blank = Membership::new(ClusterId(0), MemberId(0), 0);
     let stored = Stored::read(view, blank).map_err(failed)?;
     let version = view.get(Table::Meta, STORAGE_VERSION).map_err(failed)?;
     let applied = stored.applied.0;
     let refused = |what: String| {
         let (dir, wal) = (dir.display(), wal.display());
-        UtlError::Refused(format!(
+        OfflineError::Refused(format!(
             "engine {engine} in {dir} has applied entry {applied}, but the write-ahead log in {wal} {what}: no member \
              starts on this"
         ))
@@ -70,7 +70,7 @@ pub fn agree(
         return Err(refused(format!("ends at entry {}", log.last_index)));
     }
     let snapshot = snapshot_of(&log.start, &log.snapshots)?;
-    let mut agreement = Agreement {
+    let mut agreement = Consistency {
         applied,
         waiting: log.last_index - applied,
         changes: Batch::default(),
@@ -78,7 +78,7 @@ pub fn agree(
     };
     if applied > 0 && begin <= applied {
         let mending = logged_members::mend(&stored, version.is_some(), &snapshot, &log.entries)
-            .map_err(|source| UtlError::Members { dir: dir.to_path_buf(), source })?;
+            .map_err(|source| OfflineError::Members { dir: dir.to_path_buf(), source })?;
         agreement.changes = mending.batch;
         agreement.mended =
             mending.members.map(|members| (Votes::of(&stored.members), Votes::of(&members)));

@@ -17,8 +17,8 @@ use nix::sys::statvfs::statvfs;
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::data_from;
 
-use crate::error::UtlError;
-use crate::progress::Run;
+use crate::job::Job;
+use crate::offline_error::OfflineError;
 
 /// Bytes that are read and written at once; between two of them an interrupt is noticed.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -52,7 +52,7 @@ impl Tree {
         from: &Path,
         to: &Path,
         takes: Option<&dyn Fn(&str) -> bool>,
-    ) -> Result<(), UtlError> {
+    ) -> Result<(), OfflineError> {
         self.add_below(from, to, takes, 0)
     }
 
@@ -62,9 +62,9 @@ impl Tree {
         to: &Path,
         takes: Option<&dyn Fn(&str) -> bool>,
         depth: usize,
-    ) -> Result<(), UtlError> {
+    ) -> Result<(), OfflineError> {
         if depth > DEPTH_MAX {
-            return Err(UtlError::Refused(format!(
+            return Err(OfflineError::Refused(format!(
                 "{} is more than {DEPTH_MAX} directories deep",
                 from.display()
             )));
@@ -83,7 +83,7 @@ impl Tree {
             } else if found.is_dir() && takes.is_none() {
                 self.add_below(&path, &to, None, depth + 1)?;
             } else {
-                return Err(UtlError::Refused(format!("{} is not a file", path.display())));
+                return Err(OfflineError::Refused(format!("{} is not a file", path.display())));
             }
         }
         Ok(())
@@ -99,15 +99,15 @@ impl Tree {
     ///
     /// # Errors
     /// The system's; `Interrupted`.
-    pub fn copy(&self, kept: bool, run: &Run<'_>) -> Result<(), UtlError> {
+    pub fn copy(&self, kept: bool, job: &Job<'_>) -> Result<(), OfflineError> {
         for dir in &self.dirs {
             create_dir(dir)?;
         }
         let mut buffer = vec![0; CHUNK_BYTES];
         for Item { from, to, bytes } in &self.files {
-            run.check()?;
+            job.check()?;
             // The disk writes while the rest is copied.
-            copy_file(from, to, *bytes, kept, &mut buffer, &write_back::begin, run)?;
+            copy_file(from, to, *bytes, kept, &mut buffer, &write_back::begin, job)?;
         }
         if kept {
             for dir in &self.dirs {
@@ -127,9 +127,9 @@ pub fn copy_part<T>(
     from: &Path,
     to: &Path,
     bytes: u64,
-    run: &Run<'_>,
-    next: impl FnOnce() -> Result<T, UtlError>,
-) -> Result<T, UtlError> {
+    job: &Job<'_>,
+    next: impl FnOnce() -> Result<T, OfflineError>,
+) -> Result<T, OfflineError> {
     let over = &AtomicBool::new(false);
     let (sender, written) = mpsc::sync_channel::<(u64, u64)>(AHEAD_MAX);
     thread::scope(|scope| {
@@ -151,7 +151,7 @@ pub fn copy_part<T>(
             // This fails only without the thread.
             let _ = sender.send((at, bytes));
         };
-        let copied = copy_file(from, to, bytes, false, &mut vec![0; CHUNK_BYTES], &wrote, run);
+        let copied = copy_file(from, to, bytes, false, &mut vec![0; CHUNK_BYTES], &wrote, job);
         let done = copied.and_then(|()| {
             let copy = File::options().write(true).open(to).map_err(FileError::at("open", to))?;
             copy.set_len(bytes).map_err(FileError::at("truncate", to))?;
@@ -172,8 +172,8 @@ fn copy_file(
     kept: bool,
     buffer: &mut [u8],
     wrote: &dyn Fn(&File, u64, u64),
-    run: &Run<'_>,
-) -> Result<(), UtlError> {
+    job: &Job<'_>,
+) -> Result<(), OfflineError> {
     let source = File::open(from).map_err(FileError::at("open", from))?;
     let target = File::options()
         .write(true)
@@ -185,7 +185,7 @@ fn copy_file(
     // SAFETY: both descriptors are open; the call changes nothing but the target's content.
     let shared = unsafe { libc::ioctl(target.as_raw_fd(), libc::FICLONE, source.as_raw_fd()) } == 0;
     if shared {
-        run.progress.add(occupied);
+        job.progress.add(occupied);
     } else {
         target.set_len(size).map_err(FileError::at("lengthen", to))?;
         let mut at = 0;
@@ -194,14 +194,14 @@ fn copy_file(
         {
             at = begin;
             while at < end {
-                run.check()?;
+                job.check()?;
                 let wanted = buffer.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
                 let read = match source.read_at(&mut buffer[..wanted], at) {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     read => read.map_err(FileError::at("read", from))?,
                 };
                 if read == 0 {
-                    return Err(UtlError::Refused(format!(
+                    return Err(OfflineError::Refused(format!(
                         "{} became shorter while it was read",
                         from.display()
                     )));
@@ -209,7 +209,7 @@ fn copy_file(
                 target.write_all_at(&buffer[..read], at).map_err(FileError::at("write", to))?;
                 wrote(&target, at, read as u64);
                 at += read as u64;
-                run.progress.add(read as u64);
+                job.progress.add(read as u64);
             }
         }
     }
@@ -254,11 +254,11 @@ pub fn sync_below(dir: &Path) -> Result<(), FileError> {
 ///
 /// # Errors
 /// `Refused`, `File`.
-pub fn has_room(dir: &Path, needed: u64, what: &str) -> Result<(), UtlError> {
+pub fn check_free_space(dir: &Path, needed: u64, what: &str) -> Result<(), OfflineError> {
     let found = statvfs(dir).map_err(|errno| FileError::at("examine", dir)(errno.into()))?;
     let free = found.blocks_available() as u64 * found.fragment_size() as u64;
     if free < needed {
-        return Err(UtlError::Refused(format!(
+        return Err(OfflineError::Refused(format!(
             "the {what} needs about {} MiB in {}, which has {} MiB free",
             needed.div_ceil(1 << 20),
             dir.display(),
@@ -304,7 +304,6 @@ pub fn give(path: &Path, uid: u32, gid: u32) -> Result<(), FileError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::progress::Progress;
 
     #[test]
     fn a_copy_is_equal_and_its_holes_are_holes() {
@@ -318,9 +317,8 @@ mod tests {
         fs::write(from.join("empty"), "").unwrap();
         let mut tree = Tree::default();
         tree.add(&from, &to, None).unwrap();
-        let (progress, never) = (Progress::hidden(), || false);
-        let run = Run { progress: &progress, interrupted: &never };
-        tree.copy(true, &run).unwrap();
+        let job = Job::silent();
+        tree.copy(true, &job).unwrap();
         let copied = to.join("in/it/sparse");
         assert!(fs::read(&copied).unwrap() == fs::read(from.join("in/it/sparse")).unwrap());
         assert!(fs::metadata(&copied).unwrap().blocks() * 512 < 8 << 20);
@@ -328,9 +326,9 @@ mod tests {
         assert!(tree.bytes() >= 3 << 20 && tree.bytes() < 8 << 20, "{}", tree.bytes());
 
         let interrupted = || true;
-        let run = Run { progress: &progress, interrupted: &interrupted };
+        let job = Job { interrupted: &interrupted, ..Job::silent() };
         remove(&to).unwrap();
-        assert!(matches!(tree.copy(true, &run), Err(UtlError::Interrupted)));
+        assert!(matches!(tree.copy(true, &job), Err(OfflineError::Interrupted)));
         assert!(!copied.exists());
     }
 
@@ -340,15 +338,14 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let (from, to) = (temp.path().join("from"), temp.path().join("to"));
         fs::write(&from, vec![7; BYTES + 32]).unwrap();
-        let (progress, never) = (Progress::hidden(), || false);
-        let run = Run { progress: &progress, interrupted: &never };
+        let job = Job::silent();
         let read = || Ok(fs::read(&to).unwrap());
-        let copied = copy_part(&from, &to, BYTES as u64, &run, read).unwrap();
+        let copied = copy_part(&from, &to, BYTES as u64, &job, read).unwrap();
         assert!(copied == vec![7; BYTES]);
         remove(&to).unwrap();
-        let refuse = || Err::<(), _>(UtlError::Refused("damaged".into()));
-        let refused = copy_part(&from, &to, BYTES as u64, &run, refuse);
-        assert!(matches!(refused, Err(UtlError::Refused(_))));
+        let refuse = || Err::<(), _>(OfflineError::Refused("damaged".into()));
+        let refused = copy_part(&from, &to, BYTES as u64, &job, refuse);
+        assert!(matches!(refused, Err(OfflineError::Refused(_))));
     }
 
     #[test]

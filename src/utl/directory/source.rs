@@ -4,7 +4,6 @@
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
@@ -18,8 +17,8 @@ use quorate_server::storage::wal_log;
 
 use super::files::Tree;
 use super::target::CONVERTING;
-use crate::error::UtlError;
-use crate::opened::wait;
+use crate::job::Job;
+use crate::offline_error::OfflineError;
 
 /// A data directory that no member uses as long as this lives.
 pub struct Source {
@@ -32,14 +31,15 @@ pub struct Source {
 }
 
 impl Source {
-    /// Finds the log and the engine in `dir`, and keeps members off. Waits so long for a member that runs.
+    /// Finds the log and the engine in `dir`, and keeps members off. Waits for a member that runs.
     ///
     /// # Errors
     /// `Refused` if `dir` is not a data directory, or its engine is not built in; `Locked`; `File`.
-    pub fn take(dir: &Path, wal: Option<&Path>, patience: Duration) -> Result<Self, UtlError> {
+    pub fn take(dir: &Path, wal: Option<&Path>, job: &Job<'_>) -> Result<Self, OfflineError> {
         let dir = fs::canonicalize(dir).map_err(FileError::at("find", dir))?;
-        let refused =
-            |what: String| UtlError::Refused(format!("source directory {} {what}", dir.display()));
+        let refused = |what: String| {
+            OfflineError::Refused(format!("source directory {} {what}", dir.display()))
+        };
         if dir.join(CONVERTING).exists() {
             return Err(refused(format!(
                 "holds a conversion that has not come to its end ({CONVERTING})"
@@ -58,8 +58,8 @@ impl Source {
             )));
         }
         let mut held = None;
-        let locks = wait(patience, || match lock(&dir, &member, &wal) {
-            Err(UtlError::Lock(error)) => {
+        let locks = job.wait_for_lock(|| match lock(&dir, &member, &wal) {
+            Err(OfflineError::Lock(error)) => {
                 held = Some(error);
                 Ok(None)
             }
@@ -104,7 +104,7 @@ impl Source {
     ///
     /// # Errors
     /// As [`Tree::add`].
-    pub fn engine_files(&self, to: &Path) -> Result<Tree, UtlError> {
+    pub fn engine_files(&self, to: &Path) -> Result<Tree, OfflineError> {
         let mut tree = Tree::default();
         let home = self.engine.home_in(to).expect("it has files");
         match home.file {
@@ -121,7 +121,7 @@ impl Source {
     ///
     /// # Errors
     /// As [`Tree::add`].
-    pub fn other_files(&self, to: &Path) -> Result<Tree, UtlError> {
+    pub fn other_files(&self, to: &Path) -> Result<Tree, OfflineError> {
         let mut tree = Tree::default();
         // A member makes the other files anew: unfinished segments and databases.
         tree.add(&self.wal, &to.join("wal"), Some(&wal_log::is_part))?;
@@ -141,7 +141,7 @@ impl Source {
 
 /// Takes the locks that a member of Quorate or etcd holds while it runs. They are shared locks, which need no write
 /// access to the files.
-fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, UtlError> {
+fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError> {
     let mut locks = Vec::new();
     let own = member.join("lock");
     match File::open(&own) {
@@ -215,10 +215,8 @@ mod tests {
     use super::*;
     use quorate_server::storage::lock::DataDirLock;
 
-    const PATIENCE: Duration = Duration::from_millis(200);
-
     fn refusal(dir: &Path) -> String {
-        match Source::take(dir, None, PATIENCE) {
+        match Source::take(dir, None, &Job::silent()) {
             Ok(_) => panic!("it was taken"),
             Err(error) => error.to_string(),
         }
@@ -243,7 +241,7 @@ mod tests {
     fn the_engine_is_found_by_its_files() {
         for engine in engines::ALL.iter().filter(|engine| engine.home(Path::new("")).is_some()) {
             let temp = directory(engine);
-            let source = Source::take(temp.path(), None, PATIENCE).unwrap();
+            let source = Source::take(temp.path(), None, &Job::silent()).unwrap();
             assert_eq!(source.engine, *engine);
             assert!(!temp.path().join("member/lock").exists(), "the source was written to");
             let home = engine.home(temp.path()).unwrap();
@@ -252,7 +250,7 @@ mod tests {
             }
             // A crash during an installation leaves the engine there.
             fs::rename(&home.dir, home.replaced()).unwrap();
-            assert_eq!(Source::take(temp.path(), None, PATIENCE).unwrap().engine, *engine);
+            assert_eq!(Source::take(temp.path(), None, &Job::silent()).unwrap().engine, *engine);
         }
     }
 
@@ -264,15 +262,15 @@ mod tests {
         let begun = Instant::now();
         let said = refusal(temp.path());
         assert!(said.ends_with(&format!("is in use by process {}", std::process::id())), "{said}");
-        assert!(begun.elapsed() >= PATIENCE, "it did not wait for the member");
+        assert!(begun.elapsed() >= Job::silent().lock_timeout, "it did not wait for the member");
         drop(member);
-        let source = Source::take(temp.path(), None, PATIENCE).unwrap();
+        let source = Source::take(temp.path(), None, &Job::silent()).unwrap();
         DataDirLock::take(&OsDisk, temp.path(), &wal).unwrap_err();
         drop(source);
         DataDirLock::take(&OsDisk, temp.path(), &wal).unwrap();
         // Without Quorate's lock file, etcd's own locks protect the directory.
         fs::remove_file(temp.path().join("member/lock")).unwrap();
-        let source = Source::take(temp.path(), None, PATIENCE).unwrap();
+        let source = Source::take(temp.path(), None, &Job::silent()).unwrap();
         DataDirLock::take(&OsDisk, temp.path(), &wal).unwrap_err();
         drop(source);
     }

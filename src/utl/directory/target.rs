@@ -3,7 +3,7 @@
 //! explains why.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self};
 use std::path::{Component, Path, PathBuf};
 
 use engine_shared::files::LOST_FOUND;
@@ -14,7 +14,8 @@ use quorate_server::storage::FileError;
 use quorate_server::storage::disk::{Disk, DiskFile, LockKind, Open, OsDisk};
 
 use super::files::{create_dir, remove, sync_dir};
-use crate::error::UtlError;
+use crate::job::Progress;
+use crate::offline_error::OfflineError;
 
 /// The name of a member's directory while a conversion fills it.
 pub const CONVERTING: &str = "member.converting";
@@ -22,15 +23,15 @@ pub const CONVERTING: &str = "member.converting";
 pub const RESTORING: &str = "member.restoring";
 
 /// The work that makes a data directory.
-pub struct Making {
+pub struct JobKind {
     /// The name of the member's directory until it is complete.
     work: &'static str,
     /// The work's name in messages.
     noun: &'static str,
 }
 
-pub static CONVERSION: Making = Making { work: CONVERTING, noun: "conversion" };
-pub static RESTORE: Making = Making { work: RESTORING, noun: "restore" };
+pub static CONVERSION: JobKind = JobKind { work: CONVERTING, noun: "conversion" };
+pub static RESTORE: JobKind = JobKind { work: RESTORING, noun: "restore" };
 
 /// The file that names the source, for a process that finds the directory unfinished.
 const NOTE: &str = "from.json";
@@ -40,8 +41,9 @@ const FIXTURES: &str = "fixtures";
 const LOCK: &str = "lock";
 
 /// A target that is being filled. If it is dropped before it is finished, the directory is as it was before.
-pub struct Target {
-    making: &'static Making,
+pub struct Target<'a> {
+    progress: &'a dyn Progress,
+    kind: &'static JobKind,
     dir: PathBuf,
     /// The topmost directory that did not exist before.
     created: Option<PathBuf>,
@@ -49,23 +51,25 @@ pub struct Target {
     lock: Option<Box<dyn DiskFile>>,
 }
 
-impl Target {
+impl<'a> Target<'a> {
     /// Makes `to`, or takes an empty directory. Removes the rest of an interrupted run. `source` may neither be in `to`
     /// nor around it. `wal` is a WAL directory without links, which may be in `to` already.
     ///
     /// # Errors
     /// `Refused`, `File`.
     pub fn begin(
-        making: &'static Making,
+        kind: &'static JobKind,
         source: &Path,
         to: &Path,
         wal: Option<&Path>,
         engine: &str,
-    ) -> Result<Self, UtlError> {
-        let Making { work, noun } = *making;
+        progress: &'a dyn Progress,
+    ) -> Result<Self, OfflineError> {
+        let JobKind { work, noun } = *kind;
         let (dir, created) = place(to)?;
-        let refused =
-            |what: &str| UtlError::Refused(format!("target directory {} {what}", dir.display()));
+        let refused = |what: &str| {
+            OfflineError::Refused(format!("target directory {} {what}", dir.display()))
+        };
         if dir == source {
             return Err(refused("is the source"));
         }
@@ -89,14 +93,14 @@ impl Target {
                 if work == RESTORING {
                     // etcdutl's words: scripts match them.
                     let dir = to.display().to_string();
-                    return Err(UtlError::Refused(format!(
+                    return Err(OfflineError::Refused(format!(
                         "data-dir {dir:?} not empty or could not be read: {why}"
                     )));
                 }
                 return Err(refused(&format!("is not empty: {why}")));
             }
         }
-        let mut target = Target { making, dir, created, finished: false, lock: None };
+        let mut target = Target { progress, kind, dir, created, finished: false, lock: None };
         let work = target.work();
         create_dir(&work)?;
         let path = work.join(LOCK);
@@ -104,7 +108,7 @@ impl Target {
         if !lock.try_lock(LockKind::Range).map_err(FileError::at("lock", &path))? {
             // The directory belongs to the other conversion, so it stays.
             target.finished = true;
-            return Err(UtlError::Refused(format!(
+            return Err(OfflineError::Refused(format!(
                 "target directory {} is in use by another {noun}",
                 target.dir.display()
             )));
@@ -127,7 +131,7 @@ impl Target {
 
     /// The directory that becomes the member's directory.
     pub fn work(&self) -> PathBuf {
-        self.dir.join(self.making.work)
+        self.dir.join(self.kind.work)
     }
 
     /// The directory for generated certificates.
@@ -154,7 +158,7 @@ impl Target {
     ///
     /// # Errors
     /// `File`.
-    pub fn finish(mut self) -> Result<(), UtlError> {
+    pub fn finish(mut self) -> Result<(), OfflineError> {
         let (work, member) = (self.work(), self.dir.join("member"));
         remove(&work.join(NOTE))?;
         sync_dir(&work)?;
@@ -187,24 +191,19 @@ impl Target {
     }
 }
 
-impl Drop for Target {
+impl Drop for Target<'_> {
     fn drop(&mut self) {
         if self.finished {
             return;
         }
         if let Err(error) = self.undo() {
-            // If this text is lost, the next run or the next member reports the directory.
-            let _ = writeln!(
-                io::stderr(),
-                "warning: the beginning of a {} stays: {error}",
-                self.making.noun
-            );
+            self.progress.warn(format!("the beginning of a {} stays: {error}", self.kind.noun));
         }
     }
 }
 
 /// `to` without links, and the topmost directory of it that does not exist yet.
-pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), UtlError> {
+pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), OfflineError> {
     let to = follow_links(to).and_then(std::path::absolute).map_err(FileError::at("find", to))?;
     let above = to.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
     let found = fs::canonicalize(above).map_err(FileError::at("find", above))?;
@@ -214,7 +213,7 @@ pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), UtlError> {
     }
     let rest = to.strip_prefix(above).expect("it is above");
     if rest.components().any(|component| component == Component::ParentDir) {
-        return Err(UtlError::Refused(format!(
+        return Err(OfflineError::Refused(format!(
             "target directory {} goes up from a directory that does not exist",
             to.display()
         )));
@@ -228,9 +227,11 @@ pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), UtlError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::job::Job;
 
-    fn begin(source: &Path, to: &Path) -> Result<Target, String> {
-        Target::begin(&CONVERSION, source, to, None, "x").map_err(|error| error.to_string())
+    fn begin(source: &Path, to: &Path) -> Result<Target<'static>, String> {
+        Target::begin(&CONVERSION, source, to, None, "x", Job::silent().progress)
+            .map_err(|error| error.to_string())
     }
 
     fn names(dir: &Path) -> Vec<String> {

@@ -14,9 +14,10 @@ use quorate_proto::raftpb;
 use serde_json::json;
 
 use quorate_core::meta::conf_state_json;
-use quorate_core::snap::{SnapDamage, SnapName, decode};
+use quorate_core::snap::{SnapDamage, decode};
 use quorate_server::storage::FileError;
 
+use super::check::snapshot_names;
 use super::error::UtlError;
 use super::output::{print, tell};
 use decoder::Decoder;
@@ -82,17 +83,6 @@ fn snapshot(dir: &Path, name: Option<&str>) -> Result<Option<raftpb::Snapshot>, 
         }
     }
     Ok(None)
-}
-
-/// The snapshot files in a directory, in the order of their names.
-pub fn snapshot_names(dir: &Path) -> Result<Vec<SnapName>, UtlError> {
-    let mut names = Vec::new();
-    for entry in fs::read_dir(dir).map_err(FileError::at("list", dir))? {
-        let entry = entry.map_err(FileError::at("list", dir))?;
-        names.extend(entry.file_name().to_str().and_then(SnapName::parse));
-    }
-    names.sort_unstable();
-    Ok(names)
 }
 
 /// Shows the log, as lines for people or as JSON lines.

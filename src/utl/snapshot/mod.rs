@@ -1,5 +1,6 @@
 //! Backups: files of etcdctl's `snapshot save`.
 
 pub mod restore;
-pub mod status;
+pub(crate) mod restore_command;
+pub(crate) mod status;
 mod wal_dir;

@@ -1,4 +1,4 @@
-//! `snapshot restore`: makes the data directory of a new cluster's member from a backup.
+//! Makes the data directory of a new cluster's member from a backup.
 //!
 //! The directory is built beside its place and gets its name when all of it is on disk:
 //!
@@ -21,20 +21,17 @@ use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use engine_api::{Batch, Durability, EngineError, Options, Table, View};
-use quorate_ctl::size;
 use quorate_proto::{raftpb, walpb};
 
 use super::wal_dir::WalDir;
-use crate::directory::files::{copy_part, create_dir, has_room, remove, sync_below};
+use crate::directory::files::{check_free_space, copy_part, create_dir, remove, sync_below};
 use crate::directory::target::{RESTORE, RESTORING, Target, place};
-use crate::error::UtlError;
-use crate::opened::{Opened, Subject};
-use crate::output::tell;
+use crate::job::Job;
+use crate::offline_error::OfflineError;
+use crate::opened::{Backend, NamedEngine};
 use crate::owner::AsOwner;
-use crate::progress::{Progress, Run};
 use engine_built_in::BuiltIn;
 use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
 use quorate_core::membership::MemberRecord;
@@ -44,13 +41,10 @@ use quorate_core::mvcc::keyspace::{parse_revision_key, revision_key};
 use quorate_core::snap::{V2Member, V2Membership};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::SegmentName;
-use quorate_server::bootstrap::found::{birth, founders, own};
-use quorate_server::bootstrap::{Birth, resolve};
-use quorate_server::config::validate::parse_initial;
-use quorate_server::config::{Config, Url};
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::{OsDisk, SharedDisk};
 use quorate_server::storage::fill::foreign_buckets;
+use quorate_server::storage::initial_log::{Birth, birth};
 use quorate_server::storage::sha::FastSha;
 use quorate_server::storage::snap_dir::SnapDir;
 use quorate_server::storage::wal_log::{self, WalLog, WalOptions};
@@ -60,16 +54,12 @@ use quorate_server::storage::wal_log::{self, WalLog, WalOptions};
 pub struct Plan {
     /// A backup, a copy of etcd's `db`, or the data directory of a member that does not run.
     pub from: PathBuf,
-    /// How long to wait for a process that uses `from`; zero waits for ever.
-    pub patience: Duration,
     /// Whether a file without a SHA-256, or with a wrong one, is taken too.
     pub skip_hash_check: bool,
-    pub name: String,
-    /// `name=URL,...`
-    pub initial_cluster: String,
-    pub token: String,
-    /// `URL,...`
-    pub peer_urls: String,
+    /// The founders of the new cluster.
+    pub members: BTreeMap<MemberId, MemberRecord>,
+    /// The one of `members` whose directory this becomes.
+    pub member: MemberId,
     pub data_dir: PathBuf,
     /// The directory of the log, if it is not to be in the data directory.
     pub wal_dir: Option<PathBuf>,
@@ -105,42 +95,17 @@ impl fmt::Display for Restored {
     }
 }
 
-/// Makes the data directory of `plan`. Gives up soon after `interrupted` answers true.
+/// Makes the data directory of `plan`.
 ///
 /// # Errors
-/// [`UtlError`]; the new directory is removed.
-pub fn restore(
-    plan: &Plan,
-    progress: &Progress,
-    interrupted: &(dyn Fn() -> bool + Sync),
-) -> Result<Restored, UtlError> {
-    let run = Run { progress, interrupted };
-    let restored = run_plan(plan, &run);
-    progress.finish();
-    restored
-}
-
-/// The member that the new cluster begins with, and all of its members.
-fn member_of(plan: &Plan) -> Result<(Birth, BTreeMap<MemberId, MemberRecord>), UtlError> {
-    let wrong = |error: &dyn fmt::Display| UtlError::Refused(error.to_string());
-    let mut config = Config::default();
-    config.member.name.clone_from(&plan.name);
-    config.cluster.token.clone_from(&plan.token);
-    config.cluster.advertise_peer_urls =
-        Url::parse_list(&plan.peer_urls).map_err(|error| wrong(&error))?;
-    config.cluster.initial = parse_initial(&plan.initial_cluster).map_err(|error| wrong(&error))?;
-    config.check_bootstrap(&resolve).map_err(|error| wrong(&error))?;
-    let members = founders(&config.cluster.initial, &plan.token).map_err(|error| wrong(&error))?;
-    let mut born = birth(&members, own(&members, &plan.name));
+/// [`OfflineError`]; the new directory is removed.
+pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
+    let members = &plan.members;
+    let mut born = birth(members, plan.member);
     // As etcdutl writes it: the first member's vote.
     born.hard_state.vote = members.keys().next().map_or(0, |id| id.0);
-    Ok((born, members))
-}
-
-fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
-    let (born, members) = member_of(plan)?;
     if plan.engine.home_in(Path::new("")).is_none() {
-        return Err(UtlError::Refused(format!(
+        return Err(OfflineError::Refused(format!(
             "engine {} has no files, so nothing can be restored to it",
             plan.engine.name()
         )));
@@ -148,23 +113,29 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
     let is_resumed = plan.data_dir.join(RESTORING).exists();
     let wal =
         plan.wal_dir.as_deref().map(|wal| check_wal_dir(wal, &born, is_resumed)).transpose()?;
-    let source = Subject::open(&plan.from, plan.patience).map_err(|error| {
+    let source = Backend::open(&plan.from, job).map_err(|error| {
         // Of a damaged backup, the SHA-256 says it best.
-        if matches!(error, UtlError::Database { .. })
+        if matches!(error, OfflineError::Database { .. })
             && !plan.skip_hash_check
-            && let Err(wrong @ UtlError::Refused(_)) = check_digest(&plan.from, run.interrupted)
+            && let Err(wrong @ OfflineError::Refused(_)) = check_digest(&plan.from, job.interrupted)
         {
             return wrong;
         }
         error
     })?;
-    let sealed = is_sealed(plan, &source)?;
+    let verify = must_verify(plan, &source)?;
     let from = std::fs::canonicalize(&plan.from).map_err(FileError::at("find", &plan.from))?;
     // Directories that were prepared for the member say who it runs as.
     let prepared: Vec<&Path> = [&*plan.data_dir].into_iter().chain(wal.as_deref()).collect();
-    let _owner = AsOwner::of(&prepared);
-    let target =
-        Target::begin(&RESTORE, &from, &plan.data_dir, wal.as_deref(), plan.engine.name())?;
+    let _owner = AsOwner::of(&prepared, job);
+    let target = Target::begin(
+        &RESTORE,
+        &from,
+        &plan.data_dir,
+        wal.as_deref(),
+        plan.engine.name(),
+        job.progress,
+    )?;
     if let Some(wal) = wal.as_ref().filter(|_| is_resumed)
         && is_left(wal, &born)
     {
@@ -172,27 +143,27 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
     }
     let work = target.work();
     let mut bytes = match &source {
-        Subject::File(file) => file.reader.pages() * u64::from(file.reader.page_bytes()),
-        Subject::Directory(place) => {
+        Backend::File(file) => file.reader.pages() * u64::from(file.reader.page_bytes()),
+        Backend::Directory(place) => {
             place.opened.engine.size_in_use().map_err(|error| place.opened.failed(error))?
         }
     };
     // Other engines than bbolt get no free pages. The rows are counted only if that matters, because it takes time.
-    if !takes_file(plan.engine) && has_room(target.dir(), bytes, "restore").is_err() {
-        bytes = live_bytes(&source, run)?;
+    if !takes_file(plan.engine) && check_free_space(target.dir(), bytes, "restore").is_err() {
+        bytes = live_bytes(&source, job)?;
     }
-    has_room(target.dir(), bytes, "restore")?;
+    check_free_space(target.dir(), bytes, "restore")?;
 
-    run.progress.step("restoring", bytes);
-    let (revision, reuses_ids) = while_checked(source.path(), sealed, run, |run| {
-        let engine = rows(plan, &source, &work, run)?;
-        run.check()?;
+    job.progress.step("restoring", bytes);
+    let (revision, reuses_ids) = while_checked(source.path(), verify, job, |job| {
+        let engine = rows(plan, &source, &work, job)?;
+        job.check()?;
         let view = engine.view()?;
-        let batch = changes(plan, &born, &members, &*view).map_err(|failed| match failed {
-            Changes::Engine(error) => engine.failed(error),
-            Changes::Refused(what) => UtlError::Refused(what),
+        let batch = changes(plan, &born, members, &*view).map_err(|failed| match failed {
+            RewriteError::Engine(error) => engine.failed(error),
+            RewriteError::Refused(what) => OfflineError::Refused(what),
         })?;
-        let reuses_ids = has_any(&*view, &members).map_err(|error| engine.failed(error))?;
+        let reuses_ids = has_any(&*view, members).map_err(|error| engine.failed(error))?;
         drop(view);
         engine
             .engine
@@ -200,9 +171,9 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
             .map_err(|error| engine.failed(error))?;
         Ok((batch.1, reuses_ids))
     })?;
-    run.check()?;
+    job.check()?;
     // A log elsewhere appears just before the member that needs it.
-    let snapshot = snapshot_of(&born, &members);
+    let snapshot = snapshot_of(&born, members);
     let disk: SharedDisk = Arc::new(OsDisk);
     let snaps = SnapDir::open(disk.clone(), &work.join("snap"))?;
     snaps.save(&snapshot)?;
@@ -215,9 +186,9 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
     let written = wal
         .fill(|dir| write_log(&disk, dir, &born, &snapshot))
         .and_then(|()| Ok(sync_below(&work)?));
-    let undo = |_: &UtlError| {
+    let undo = |_: &OfflineError| {
         if let Err(error) = wal.undo(&member) {
-            tell(format_args!("warning: the log of an unfinished restore stays: {error}"));
+            job.progress.warn(format!("the log of an unfinished restore stays: {error}"));
         }
     };
     written.inspect_err(undo)?;
@@ -226,18 +197,18 @@ fn run_plan(plan: &Plan, run: &Run<'_>) -> Result<Restored, UtlError> {
         data_dir,
         engine: plan.engine.name(),
         member: born.member_id,
-        members: members.into_values().collect(),
+        members: members.values().cloned().collect(),
         revision,
         reuses_ids,
     })
 }
 
 /// Refuses the WAL directory of a member. Answers the path without links.
-fn check_wal_dir(wal: &Path, born: &Birth, is_resumed: bool) -> Result<PathBuf, UtlError> {
+fn check_wal_dir(wal: &Path, born: &Birth, is_resumed: bool) -> Result<PathBuf, OfflineError> {
     let (dir, _) = place(wal)?;
     if wal_log::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
         // Begins with etcdutl's words: scripts match them.
-        return Err(UtlError::Refused(format!(
+        return Err(OfflineError::Refused(format!(
             "wal-dir {:?} exists and holds a WAL: move its files away, or name another directory",
             wal.display().to_string()
         )));
@@ -268,7 +239,7 @@ fn has_any(
 }
 
 /// Whether the backup has a SHA-256 that has to be right.
-fn is_sealed(plan: &Plan, source: &Subject) -> Result<bool, UtlError> {
+fn must_verify(plan: &Plan, source: &Backend) -> Result<bool, OfflineError> {
     if plan.from.is_dir() {
         return Ok(false);
     }
@@ -277,7 +248,7 @@ fn is_sealed(plan: &Plan, source: &Subject) -> Result<bool, UtlError> {
     match (has_digest(bytes), plan.skip_hash_check) {
         (_, true) => Ok(false),
         (true, false) => Ok(true),
-        (false, false) => Err(UtlError::Refused(format!(
+        (false, false) => Err(OfflineError::Refused(format!(
             "snapshot missing hash but --skip-hash-check=false: {} does not end in a SHA-256. A copy of the file db has \
              none; a backup without it was cut short",
             path.display()
@@ -291,15 +262,15 @@ fn takes_file(engine: &BuiltIn) -> bool {
 }
 
 /// Bytes of all rows that can be read. If the source is damaged, the copying of the rows tells where.
-fn live_bytes(source: &Subject, run: &Run<'_>) -> Result<u64, UtlError> {
+fn live_bytes(source: &Backend, job: &Job<'_>) -> Result<u64, OfflineError> {
     let view = source.view()?;
     let mut bytes = 0;
     for table in Table::ALL {
         let scanned = view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
             bytes += (key.len() + value.len()) as u64;
-            if (run.interrupted)() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if (job.interrupted)() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
-        run.check()?;
+        job.check()?;
         if scanned.is_err() {
             break;
         }
@@ -307,21 +278,21 @@ fn live_bytes(source: &Subject, run: &Run<'_>) -> Result<u64, UtlError> {
     Ok(bytes)
 }
 
-/// Makes the new engine by `work`, while a thread checks the SHA-256 of the backup at `path` if it is `sealed`. Both have
+/// Makes the new engine by `work`, while a thread checks the SHA-256 of the backup at `path` if `verify` says so. Both have
 /// ended when this returns.
 fn while_checked<T>(
     path: &Path,
-    sealed: bool,
-    run: &Run<'_>,
-    work: impl FnOnce(&Run<'_>) -> Result<T, UtlError>,
-) -> Result<T, UtlError> {
+    verify: bool,
+    job: &Job<'_>,
+    work: impl FnOnce(&Job<'_>) -> Result<T, OfflineError>,
+) -> Result<T, OfflineError> {
     // Set by the thread that checks, and by the thread that works. Each ends the other's work.
     let (damaged, failed) = (AtomicBool::new(false), AtomicBool::new(false));
-    let work_ends = || damaged.load(Ordering::Relaxed) || (run.interrupted)();
-    let check_ends = || failed.load(Ordering::Relaxed) || (run.interrupted)();
-    let working = Run { progress: run.progress, interrupted: &work_ends };
+    let work_ends = || damaged.load(Ordering::Relaxed) || (job.interrupted)();
+    let check_ends = || failed.load(Ordering::Relaxed) || (job.interrupted)();
+    let working = Job { interrupted: &work_ends, ..*job };
     let (done, checked) = std::thread::scope(|scope| {
-        let checking = sealed.then(|| {
+        let checking = verify.then(|| {
             scope.spawn(|| {
                 let checked = check_digest(path, &check_ends);
                 damaged.store(checked.is_err(), Ordering::Relaxed);
@@ -341,35 +312,43 @@ fn while_checked<T>(
 }
 
 /// Copies all rows into a new engine below `work`.
-fn rows(plan: &Plan, source: &Subject, work: &Path, run: &Run<'_>) -> Result<Opened, UtlError> {
+fn rows(
+    plan: &Plan,
+    source: &Backend,
+    work: &Path,
+    job: &Job<'_>,
+) -> Result<NamedEngine, OfflineError> {
     let home = plan.engine.home_in(work).expect("it has files");
-    let open = || Opened::open(plan.engine, home.dir.clone(), &plan.options);
+    let open = || NamedEngine::open(plan.engine, home.dir.clone(), &plan.options);
     match source {
-        Subject::File(file) if home.file.is_some() => {
+        Backend::File(file) if home.file.is_some() => {
             // Without the SHA-256 behind the pages.
             let bytes = file.reader.pages() * u64::from(file.reader.page_bytes());
             create_dir(&home.dir)?;
-            copy_part(source.path(), &home.path(), bytes, run, open)
+            copy_part(source.path(), &home.path(), bytes, job, open)
         }
         source => {
-            copy_rows(plan, source, home.dir.clone(), run)?;
+            copy_rows(plan, source, home.dir.clone(), job)?;
             open()
         }
     }
 }
 
 /// Whether a copy has failed for a reason that a damaged backup cannot give.
-fn is_of_the_disk(error: &UtlError) -> bool {
-    matches!(error, UtlError::File(_) | UtlError::Engine { source: EngineError::Io { .. }, .. })
+fn is_of_the_disk(error: &OfflineError) -> bool {
+    matches!(
+        error,
+        OfflineError::File(_) | OfflineError::Engine { source: EngineError::Io { .. }, .. }
+    )
 }
 
-fn check_digest(path: &Path, interrupted: &(dyn Fn() -> bool + Sync)) -> Result<(), UtlError> {
+fn check_digest(path: &Path, interrupted: &(dyn Fn() -> bool + Sync)) -> Result<(), OfflineError> {
     /// Reads a file until `interrupted` answers true.
-    struct Watched<'a> {
+    struct InterruptibleFile<'a> {
         file: File,
         interrupted: &'a (dyn Fn() -> bool + Sync),
     }
-    impl ReadAt for Watched<'_> {
+    impl ReadAt for InterruptibleFile<'_> {
         fn size(&self) -> io::Result<u64> {
             Ok(self.file.metadata()?.len())
         }
@@ -383,47 +362,52 @@ fn check_digest(path: &Path, interrupted: &(dyn Fn() -> bool + Sync)) -> Result<
         }
     }
     let file = File::open(path).map_err(FileError::at("open", path))?;
-    match verify_digest_with(&Watched { file, interrupted }, FastSha::default()) {
+    match verify_digest_with(&InterruptibleFile { file, interrupted }, FastSha::default()) {
         Ok(_) => Ok(()),
-        Err(DigestError::Read { .. }) if interrupted() => Err(UtlError::Interrupted),
+        Err(DigestError::Read { .. }) if interrupted() => Err(OfflineError::Interrupted),
         // etcdutl's words: scripts match them.
-        Err(DigestError::Mismatch { computed, stored }) => Err(UtlError::Refused(format!(
+        Err(DigestError::Mismatch { computed, stored }) => Err(OfflineError::Refused(format!(
             "expected sha256 {}, got {}: {} is damaged, or was changed after it was saved",
             hex(&stored),
             hex(&computed),
             path.display()
         ))),
-        Err(source) => Err(UtlError::Digest { path: path.to_path_buf(), source }),
+        Err(source) => Err(OfflineError::Digest { path: path.to_path_buf(), source }),
     }
 }
 
 /// Copies row by row.
-fn copy_rows(plan: &Plan, source: &Subject, dir: PathBuf, run: &Run<'_>) -> Result<(), UtlError> {
-    if let Subject::File(file) = source {
+fn copy_rows(
+    plan: &Plan,
+    source: &Backend,
+    dir: PathBuf,
+    job: &Job<'_>,
+) -> Result<(), OfflineError> {
+    if let Backend::File(file) = source {
         let foreign = foreign_buckets(&file.reader).map_err(|error| file.damaged(error))?;
         for name in foreign {
-            tell(format_args!("warning: left out bucket {name:?}, which is not etcd's"));
+            job.progress.warn(format!("left out bucket {name:?}, which is not etcd's"));
         }
     }
-    let new = Opened::open(plan.engine, dir, &plan.options.clone().alone())?;
+    let new = NamedEngine::open(plan.engine, dir, &plan.options.clone().alone())?;
     let view = source.view()?;
     new.fill(
         &mut |table, visit| {
             let scanned = view.scan(table, Bound::Unbounded, Bound::Unbounded, visit);
             scanned.map_err(|error| source.unreadable(error.into()))
         },
-        run,
+        job,
     )
 }
 
-enum Changes {
+enum RewriteError {
     Engine(EngineError),
     Refused(String),
 }
 
-impl From<EngineError> for Changes {
+impl From<EngineError> for RewriteError {
     fn from(error: EngineError) -> Self {
-        Changes::Engine(error)
+        RewriteError::Engine(error)
     }
 }
 
@@ -433,7 +417,7 @@ fn changes(
     born: &Birth,
     members: &BTreeMap<MemberId, MemberRecord>,
     view: &dyn View,
-) -> Result<(Batch, i64), Changes> {
+) -> Result<(Batch, i64), RewriteError> {
     let mut batch = Batch::default();
     for table in [Table::Members, Table::MembersRemoved] {
         view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, _| {
@@ -456,7 +440,7 @@ fn changes(
             Some((revision, _)) => revision.main,
             None => {
                 let key = key.escape_ascii();
-                return Err(Changes::Refused(format!(
+                return Err(RewriteError::Refused(format!(
                     "the row {key} of table key is no revision of a key"
                 )));
             }
@@ -468,7 +452,7 @@ fn changes(
     let raised = i64::try_from(plan.bump_revision).ok().and_then(|by| newest.checked_add(by));
     let Some(raised) = raised else {
         let by = plan.bump_revision;
-        return Err(Changes::Refused(format!(
+        return Err(RewriteError::Refused(format!(
             "--bump-revision {by}: revision {newest} cannot be raised so far"
         )));
     };
@@ -506,7 +490,7 @@ fn write_log(
     dir: &Path,
     born: &Birth,
     snapshot: &raftpb::Snapshot,
-) -> Result<(), UtlError> {
+) -> Result<(), OfflineError> {
     let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
     let (entries, state) = (&born.entries, &born.hard_state);
     let metadata = born.metadata();
@@ -515,28 +499,4 @@ fn write_log(
         snapshot.metadata.clone().expect("it was just made");
     log.save_snapshot(&walpb::Snapshot { index: Some(index), term: Some(term), conf_state })?;
     Ok(log.close()?)
-}
-
-/// The lines about a restored directory, for people.
-pub fn told(restored: &Restored, seconds: f64, plan: &Plan) -> String {
-    let mut text = match std::fs::metadata(&plan.from) {
-        Ok(found) if found.is_file() => {
-            format!("{restored}; {} in {seconds:.1} s", size(found.len()))
-        }
-        _ => format!("{restored}; {seconds:.1} s"),
-    };
-    if restored.reuses_ids && restored.members.len() > 1 {
-        text.push_str(
-            "\nwarning: the new cluster has member IDs of the cluster in the backup. Stop all members and restore all of \
-             them from this backup, never one alone. To replace a single member, use `etcdctl member remove` and \
-             `etcdctl member add` instead",
-        );
-    }
-    if plan.bump_revision == 0 {
-        text.push_str(
-            "\nnote: clients that have seen later revisions, such as Kubernetes, can miss changes. Restart them, or \
-             restore with --bump-revision 1000000000 --mark-compacted",
-        );
-    }
-    text
 }

@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::path::Path;
-use std::time::Duration;
 
 use engine_api::Table;
 use quorate_ctl::size;
@@ -10,6 +9,7 @@ use rustc_hash::FxBuildHasher;
 use serde::Serialize;
 
 use crate::error::UtlError;
+use crate::job::Job;
 use crate::opened::Database;
 use crate::output::Cell;
 use quorate_core::membership::Version;
@@ -46,12 +46,12 @@ impl Status {
     }
 }
 
-/// Reads the backup or database at `path`. Waits so long for a server that writes to the file.
+/// Reads the backup or database at `path`. Waits for a server that writes to the file.
 ///
 /// # Errors
 /// `File`, `Refused`; `Database`, which names the damaged page.
-pub fn status(path: &Path, patience: Duration) -> Result<Status, UtlError> {
-    let database = Database::open(path, patience)?;
+pub fn status(path: &Path, job: &Job<'_>) -> Result<Status, UtlError> {
+    let database = Database::open(path, job)?;
     let reader = &database.reader;
     let mut status =
         Status { total_size: reader.pages() * u64::from(reader.page_bytes()), ..Status::default() };

@@ -10,7 +10,7 @@ use quorate_server::storage::disk::{Disk, OsDisk};
 use quorate_server::storage::wal_log::{WalError, has_log};
 
 use crate::directory::files::{create_dir, remove, sync_dir};
-use crate::error::UtlError;
+use crate::offline_error::OfflineError;
 
 const UNFINISHED: &str = "wal.restoring";
 
@@ -33,8 +33,8 @@ impl WalDir {
     /// Adds the WAL that `write` creates in the directory that it is given. The WAL is durable when this returns.
     pub fn fill(
         &mut self,
-        write: impl FnOnce(&Path) -> Result<(), UtlError>,
-    ) -> Result<(), UtlError> {
+        write: impl FnOnce(&Path) -> Result<(), OfflineError>,
+    ) -> Result<(), OfflineError> {
         let work = self.dir.join(UNFINISHED);
         create_dir(&self.dir)?;
         remove(&work)?;
@@ -75,7 +75,7 @@ mod tests {
 
     const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
-    fn write(dir: &Path) -> Result<(), UtlError> {
+    fn write(dir: &Path) -> Result<(), OfflineError> {
         fs::create_dir(dir).unwrap();
         Ok(fs::write(dir.join(SEGMENT), "").map_err(FileError::at("write", dir))?)
     }
@@ -86,7 +86,7 @@ mod tests {
         let root = temp.path();
         fs::write(root.join("notes"), "").unwrap();
         for dir in [root.to_path_buf(), root.join("new/wal")] {
-            for end in [Ok(()), Err(UtlError::Interrupted)] {
+            for end in [Ok(()), Err(OfflineError::Interrupted)] {
                 let mut wal = WalDir::new(dir.clone());
                 let filled = wal.fill(|dir| write(dir).and(end));
                 assert_eq!(dir.join(SEGMENT).exists(), filled.is_ok());

@@ -25,8 +25,7 @@ use quorate::actors::raft::Waits;
 use quorate::actors::shared::{Published, Shared};
 use quorate::actors::spawn::{Seat, Thread, Threads};
 use quorate::assembly::{self, Ground, Parts, PeerLinks, Started};
-use quorate::bootstrap::found::{birth, founders, own};
-use quorate::bootstrap::{Birth, join};
+use quorate::bootstrap::join;
 use quorate::config::{AuthToken, ClusterState, Config, Gate, Url};
 use quorate::core::membership::server_version;
 use quorate::core::types::{Index, MemberId, Uptime};
@@ -35,6 +34,7 @@ use quorate::engines::Home;
 use quorate::logging::with_causes;
 use quorate::metrics::Metrics;
 use quorate::storage::disk::MemDisk;
+use quorate::storage::initial_log::{Birth, birth, founders, own};
 use quorate::storage::install::{Installer, OpenEngine};
 use quorate::storage::snap_dir::SnapDir;
 use quorate::storage::wal_log::{self, WalOptions};
@@ -332,7 +332,7 @@ impl Machine {
             return joined.map(Some).map_err(failed);
         }
         let members = founders(&self.config.cluster.initial, &self.config.cluster.token);
-        let members = members.map_err(failed)?;
+        let members = members.map_err(|error| StartError::of(&error))?;
         let own = own(&members, &self.config.member.name);
         Ok(Some(birth(&members, own)))
     }

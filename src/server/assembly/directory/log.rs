@@ -3,10 +3,10 @@
 use quorate_proto::{raftpb, walpb};
 
 use super::{DirectoryError, Ground};
-use crate::bootstrap::Birth;
 use crate::config::Config;
 use crate::core::membership::REPLACE_MEMBER;
 use crate::core::types::Index;
+use crate::storage::initial_log::Birth;
 use crate::storage::snap_dir::SavedData;
 use crate::storage::snap_fallback::{self, Fallback};
 use crate::storage::wal_log::{self, Inspected, Recovered, WalLog, newest};

@@ -1,0 +1,80 @@
+//! `snapshot restore`: turns the flags into a plan, and tells the result.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use quorate_core::membership::MemberRecord;
+use quorate_core::types::MemberId;
+use quorate_ctl::size;
+use quorate_server::bootstrap::resolve;
+use quorate_server::config::validate::parse_initial;
+use quorate_server::config::{Config, Url};
+use quorate_server::storage::initial_log::{founders, own};
+
+use crate::arguments::RestoreArgs;
+use crate::error::UtlError;
+use crate::snapshot::restore::{Plan, Restored};
+
+/// # Errors
+/// `Arguments`, `Refused`.
+pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
+    let [from] = &args.files[..] else {
+        return Err(UtlError::Arguments(
+            "snapshot restore requires exactly one argument".to_owned(),
+        ));
+    };
+    if (args.bump_revision > 0) != args.mark_compacted {
+        return Err(UtlError::Arguments(
+            "--mark-compacted required if --bump-revision > 0, and without effect otherwise: give both flags or none"
+                .to_owned(),
+        ));
+    }
+    let (engine, options) = crate::engine(&args.engine, &args.engine_options)?;
+    let members = members(&args).map_err(|error| UtlError::Refused(error.to_string()))?;
+    Ok(Plan {
+        from: from.clone(),
+        skip_hash_check: args.skip_hash_check,
+        member: own(&members, &args.name),
+        members,
+        data_dir: args.data_dir.unwrap_or_else(|| format!("{}.etcd", args.name).into()),
+        wal_dir: args.wal_dir,
+        bump_revision: args.bump_revision,
+        engine,
+        options,
+    })
+}
+
+/// The founders of the new cluster, checked as at a first start.
+fn members(args: &RestoreArgs) -> Result<BTreeMap<MemberId, MemberRecord>, Box<dyn Error>> {
+    let mut config = Config::default();
+    config.member.name.clone_from(&args.name);
+    config.cluster.token.clone_from(&args.initial_cluster_token);
+    config.cluster.advertise_peer_urls = Url::parse_list(&args.initial_advertise_peer_urls)?;
+    config.cluster.initial = parse_initial(&args.initial_cluster)?;
+    config.check_bootstrap(&resolve)?;
+    Ok(founders(&config.cluster.initial, &config.cluster.token)?)
+}
+
+/// The lines about a restored directory, for people.
+pub fn summary(restored: &Restored, seconds: f64, plan: &Plan) -> String {
+    let mut text = match std::fs::metadata(&plan.from) {
+        Ok(found) if found.is_file() => {
+            format!("{restored}; {} in {seconds:.1} s", size(found.len()))
+        }
+        _ => format!("{restored}; {seconds:.1} s"),
+    };
+    if restored.reuses_ids && restored.members.len() > 1 {
+        text.push_str(
+            "\nwarning: the new cluster has member IDs of the cluster in the backup. Stop all members and restore all of \
+             them from this backup, never one alone. To replace a single member, use `etcdctl member remove` and \
+             `etcdctl member add` instead",
+        );
+    }
+    if plan.bump_revision == 0 {
+        text.push_str(
+            "\nnote: clients that have seen later revisions, such as Kubernetes, can miss changes. Restart them, or \
+             restore with --bump-revision 1000000000 --mark-compacted",
+        );
+    }
+    text
+}
