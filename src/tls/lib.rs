@@ -11,6 +11,7 @@
 //! files. Each change of a file also begins a new store of sessions.
 
 mod admission;
+mod authority;
 mod auto;
 mod certificate;
 mod chain;
@@ -19,6 +20,7 @@ pub mod crl;
 mod der;
 mod files;
 pub mod gather;
+pub mod guard;
 pub mod hosts;
 mod names;
 mod refusal;

@@ -2,11 +2,9 @@
 
 pub mod access;
 mod aside;
-mod authority;
 pub mod budget;
 pub mod gateway;
 pub mod grpc;
-pub mod guard;
 pub mod held;
 pub mod http;
 pub mod identity;
@@ -20,3 +18,5 @@ pub mod socket;
 pub mod status;
 pub mod tls;
 pub mod token;
+
+pub use quorate_tls::guard;

@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 
-use crate::transport::authority;
+use crate::authority;
 
 /// The limits for a client.
 #[derive(Clone, Copy, Debug)]
