@@ -221,6 +221,8 @@ where
         // The windows bound what waits. By its own limit, the library would end the connection of all streams if a few
         // have many short messages that nobody reads.
         .data_frame_budget(usize::MAX)
+        // A response that comes long after its call was cancelled counts as a stream error, and the count never falls.
+        .max_local_error_reset_streams(None)
         .max_frame_size(1 << 20)
         // The server's settings, which are its first message, replace this.
         .initial_max_send_streams(0)

@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 
-use crate::authority;
+use crate::{authority, http2_limits};
 
 /// The limits for a client.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +61,8 @@ const STREAMS_MAX: usize = 1 << 16;
 /// Requests after which the library has to hand requests out before it reads on. Until then no account is charged for
 /// them.
 const REQUESTS_AT_ONCE: u64 = 256;
+/// DATA frames after which the services get to read, long before h2's budget for short frames is spent.
+const DATA_FRAMES_AT_ONCE: u32 = 256;
 
 /// The longest payload that the HTTP library accepts.
 const PAYLOAD_MAX: usize = 1 << 14;
@@ -133,10 +135,11 @@ impl Frames {
         (at, None)
     }
 
-    fn feed(&mut self, mut bytes: &[u8], mut frame: impl FnMut(Frame)) {
+    /// Calls `frame` for each frame header in `bytes`, with as much of the payload as they hold.
+    fn feed(&mut self, mut bytes: &[u8], mut frame: impl FnMut(Frame, &[u8])) {
         while let (taken, Some(found)) = self.next(bytes) {
             bytes = &bytes[taken..];
-            frame(found);
+            frame(found, &bytes[..bytes.len().min(self.payload as usize)]);
         }
     }
 }
@@ -201,6 +204,10 @@ struct Observed {
     ends_block: bool,
     /// Blocks that the client has begun.
     blocks: u64,
+    /// DATA frames without END_STREAM since the last pause.
+    data_frames: u32,
+    /// The limit that h2 has named in its GOAWAY.
+    exceeded: Option<io::Error>,
 }
 
 impl Observed {
@@ -248,6 +255,7 @@ impl Observed {
                 RST_STREAM => {
                     self.open.remove(&frame.stream);
                 }
+                DATA if frame.flags & END_STREAM == 0 => self.data_frames += 1,
                 PING if frame.flags & ACK == 0 => {
                     let interval = if self.open.is_empty() { interval.idle } else { interval.open };
                     broken |= self.pings.ping(Instant::now(), interval);
@@ -285,8 +293,8 @@ impl Observed {
 
     /// Reads bytes on their way to the client.
     fn written(&mut self, bytes: &[u8]) {
-        let Observed { written, in_headers, open, pings, .. } = self;
-        written.feed(bytes, |frame| match frame.kind {
+        let Observed { written, in_headers, open, pings, exceeded, .. } = self;
+        written.feed(bytes, |frame, payload| match frame.kind {
             DATA | HEADERS => {
                 pings.answered = true;
                 if frame.kind == HEADERS {
@@ -296,6 +304,7 @@ impl Observed {
                     open.remove(&frame.stream);
                 }
             }
+            GOAWAY => *exceeded = http2_limits::exceeded_limit(payload),
             CONTINUATION => *in_headers = frame.flags & END_HEADERS == 0,
             RST_STREAM => {
                 open.remove(&frame.stream);
@@ -358,6 +367,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 in_block: false,
                 ends_block: false,
                 blocks: 0,
+                data_frames: 0,
+                exceeded: None,
             },
             headers: rules.headers,
             timed: 0,
@@ -537,7 +548,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<IO> {
         if !matches!(this.observed.protocol, Protocol::Unknown(_)) {
             this.time_headers();
         }
-        if this.observed.blocks - this.handed_out >= REQUESTS_AT_ONCE {
+        if this.observed.blocks - this.handed_out >= REQUESTS_AT_ONCE
+            || this.observed.data_frames >= DATA_FRAMES_AT_ONCE
+        {
+            this.observed.data_frames = 0;
             this.handed_out = this.observed.blocks;
             // A new task runs only after this task has yielded the thread.
             this.pause = Some(tokio::spawn(async {}));
@@ -577,7 +591,10 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.leaving {
             Leaving::Said => Poll::Ready(Ok(())),
-            _ => Pin::new(&mut self.io).poll_shutdown(cx),
+            _ => {
+                let closed = std::task::ready!(Pin::new(&mut self.io).poll_shutdown(cx));
+                Poll::Ready(self.observed.exceeded.take().map_or(closed, Err))
+            }
         }
     }
 }

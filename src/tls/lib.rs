@@ -22,6 +22,7 @@ mod files;
 pub mod gather;
 pub mod guard;
 pub mod hosts;
+pub mod http2_limits;
 mod names;
 mod refusal;
 mod reload;

@@ -38,7 +38,7 @@ fn frames_are_found_however_they_are_cut() {
     for size in 1..bytes.len() {
         let (mut frames, mut found) = (Frames::default(), Vec::new());
         for part in bytes.chunks(size) {
-            frames.feed(part, |frame| found.push(frame));
+            frames.feed(part, |frame, _| found.push(frame));
         }
         assert_eq!(found, expected, "in parts of {size}");
         assert!(frames.at_boundary());

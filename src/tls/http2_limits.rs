@@ -1,0 +1,91 @@
+//! The HTTP/2 limits of members and proxies.
+//!
+//! h2 ends a connection with `ENHANCE_YOUR_CALM` when one of its counters overflows. Its defaults suit browsers, while a
+//! client of etcd may open or cancel thousands of streams at once.
+//!
+//! | GOAWAY says | h2 counts | limit |
+//! |---|---|---|
+//! | `too_many_data_frames` | DATA frames below 256 bytes, without END_STREAM, that no service has read | at least [`STREAMS_MAX`] |
+//! | `too_many_data_frames` | empty DATA frames that follow another on their stream | 100, fixed |
+//! | `too_many_resets` | streams that the client has reset before hyper accepted them | [`STREAMS_MAX`] |
+//! | `too_many_internal_resets` | stream errors and refused streams, over the connection's life | [`STREAMS_MAX`] |
+//! | `too_many_continuations`, `header_list_way_too_large` | the frames and bytes of a header block | follows from [`HEADER_LIST_MAX`] |
+//!
+//! hyper does not expose two settings of h2, so they are set through the values that h2 derives them from:
+//!
+//! - The budget for short DATA frames is half the connection window.
+//! - h2 remembers twice as many reset streams as may be open, for 5 s, and ignores frames that crossed the reset. This
+//!   needs h2 0.4.21. An ignored short frame stays charged to the budget until longer frames make up for it.
+//!
+//! h2 reads all that a socket holds before a service runs. The [`Guard`](crate::guard::Guard) makes it yield, so that a
+//! burst alone reaches no limit.
+
+use std::error::Error;
+use std::io;
+use std::net::SocketAddr;
+
+use hyper_util::server::conn::auto;
+
+/// Open streams of a connection if the configuration has etcd's default, which is no bound: even a silent stream costs
+/// memory.
+pub const STREAMS_MAX: u32 = 1 << 14;
+/// Header list of a request, in bytes. etcd allows 16 MiB for each call, of which clients use a small fraction.
+pub const HEADER_LIST_MAX: u32 = 512 << 10;
+/// Bytes of a stream that the client has sent and no service has read.
+const STREAM_WINDOW: u32 = 1 << 20;
+/// The most that h2 charges for a short DATA frame.
+const SHORT_FRAME_COST: u32 = 256;
+/// Unread bytes of a connection: 8 MiB, so that each stream may have a short message unread.
+const CONNECTION_WINDOW: u32 = 2 * SHORT_FRAME_COST * STREAMS_MAX;
+/// Bytes of a response that h2 buffers for a client that does not read.
+const SEND_BUFFER: usize = 400 << 10;
+
+/// Sets the HTTP/2 limits of a server. Timer and keepalive are left to the caller.
+///
+/// `max_concurrent_streams` is the value of the flag, where `u32::MAX` stands for [`STREAMS_MAX`].
+pub fn configure<E>(builder: &mut auto::Builder<E>, max_concurrent_streams: u32) {
+    let streams = match max_concurrent_streams {
+        u32::MAX => STREAMS_MAX,
+        set => set,
+    };
+    builder
+        .http2()
+        .max_concurrent_streams(streams)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_header_list_size(HEADER_LIST_MAX)
+        // A client that gives up resets all its streams.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        // Without a limit, RST_STREAM frames would pile up for a client that does not read.
+        .max_local_error_reset_streams(STREAMS_MAX as usize)
+        .max_send_buf_size(SEND_BUFFER);
+}
+
+/// Logs the error with which hyper has ended a connection. It is a warning if h2 has closed the connection, for a limit
+/// or a protocol error. Clients that merely vanish are logged at debug level.
+pub fn log_connection_error(remote: Option<SocketAddr>, error: &(dyn Error + 'static)) {
+    let remote = remote.map_or_else(String::new, |remote| remote.to_string());
+    match std::iter::successors(Some(error), |&error| error.source())
+        .find(|&error| is_goaway(error))
+    {
+        Some(reason) => tracing::warn!(
+            "remote-addr" = remote,
+            %reason,
+            "closed an HTTP/2 connection whose client exceeded a limit or broke the protocol"
+        ),
+        None => tracing::debug!("remote-addr" = remote, %error, "connection ended"),
+    }
+}
+
+/// The error for a GOAWAY frame that names a limit in its debug data. h2 leaves the name out of its own error.
+pub(crate) fn exceeded_limit(goaway_payload: &[u8]) -> Option<io::Error> {
+    let name = goaway_payload.get(8..).filter(|name| !name.is_empty())?;
+    Some(io::Error::new(io::ErrorKind::QuotaExceeded, String::from_utf8_lossy(name)))
+}
+
+fn is_goaway(error: &(dyn Error + 'static)) -> bool {
+    error.downcast_ref::<h2::Error>().is_some_and(|error| error.is_go_away() && error.is_library())
+        || error
+            .downcast_ref::<io::Error>()
+            .is_some_and(|error| error.kind() == io::ErrorKind::QuotaExceeded)
+}
