@@ -26,7 +26,7 @@ pub(crate) struct Room {
 }
 
 /// Held as long as the connection.
-pub(crate) type Place = Option<OwnedSemaphorePermit>;
+type Place = Option<OwnedSemaphorePermit>;
 
 /// Files for the links of these threads: two to each member, because streams have their own.
 pub(crate) fn links(threads: usize, members: usize) -> u64 {

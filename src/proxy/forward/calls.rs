@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{HeaderMap, Request, Response};
+use hyper::body::Incoming;
 use quorate_client::{CallError, Client, Endpoint, Route};
 use rustc_hash::FxHashMap;
 
 use super::proxy::{BODY_MAX, Inner};
 use super::reads::{self, Verdict};
 use crate::grpc::{ROUTES, unknown};
-use crate::web::body::{Body, Incoming, Passed};
+use crate::web::body::{Body, Passed};
 use crate::web::server::Origin;
 use crate::web::status::{Status, code};
 use crate::web::upload::Upload;

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
-use hyper::body::Body as _;
+use hyper::body::{Body as _, Incoming};
 use quorate_client::is_unread;
 use serde::Deserialize;
 
 use super::metrics::Dropped;
 use super::proxy::{BODY_MAX, Inner};
 use super::reads::{self, Verdict};
-use crate::web::body::{Body, Incoming};
+use crate::web::body::Body;
 use crate::web::plain::{Plain, PlainError};
 use crate::web::server::Origin;
 use crate::web::upload::Upload;

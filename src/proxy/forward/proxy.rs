@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
+use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_client::Dialer;
 
@@ -14,7 +15,7 @@ use super::calls::Clients;
 use super::endpoints::Endpoints;
 use super::metrics::Metrics;
 use super::reads;
-use crate::web::body::{Body, Incoming};
+use crate::web::body::Body;
 use crate::web::is_grpc;
 use crate::web::plain::Plain;
 use crate::web::server::{Origin, Service};

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
-use hyper::body::{Body as HttpBody, Frame};
+use hyper::body::{Body as HttpBody, Frame, Incoming};
 use prost::Message;
 use quorate_client::frame::{HEADER, encoded};
 use quorate_client::{Client, methods};
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::*;
-use crate::web::body::{Body, Broken, Incoming};
+use crate::web::body::{Body, Broken};
 use crate::web::server::{Origin, Service};
 use crate::web::status::{GRPC, Status, code};
 use crate::web::testing::{PATIENCE, client, start};

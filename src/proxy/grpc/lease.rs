@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, header};
-use hyper::body::{Body as HttpBody, Frame};
+use hyper::body::{Body as HttpBody, Frame, Incoming};
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_client::{CallError, Client, ClientError, frame, methods, spawn};
@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use super::caller::Caller;
 use super::links::Links;
-use crate::web::body::{Body, Broken, Incoming};
+use crate::web::body::{Body, Broken};
 use crate::web::requests::Requests;
 use crate::web::status::{self, GRPC, Status, code};
 

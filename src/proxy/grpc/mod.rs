@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use http::{HeaderMap, Request, Response};
+use hyper::body::Incoming;
 use quorate_client::{Client, Dialer, Endpoint, EndpointError, Route, spawn};
 use quorate_flags::address;
 use quorate_flags::value::or_default;
@@ -45,7 +46,7 @@ use crate::discovery;
 use crate::room::{self, Room};
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
-use crate::web::body::{Body, Incoming, Passed};
+use crate::web::body::{Body, Passed};
 use crate::web::plain::{self, Plain};
 use crate::web::server::{self, Manners, Origin, Service};
 use crate::web::status::{Status, code};

@@ -2,13 +2,12 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
 use http::HeaderMap;
-use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
 use quorate_client::{CallError, Passing};
 
 use super::status::{Status, code};
@@ -16,52 +15,6 @@ use super::upload::Attempt;
 
 /// A failure that ends the connection, or the stream, of the client.
 pub(crate) type Broken = Box<dyn std::error::Error + Send + Sync>;
-
-/// The body of a client's request.
-pub(crate) enum Incoming {
-    /// From the HTTP library.
-    Library(hyper::body::Incoming),
-    /// From a connection that is served without it.
-    Direct {
-        stream: RecvStream,
-        /// Set when something has come.
-        heard: Arc<AtomicBool>,
-    },
-}
-
-impl HttpBody for Incoming {
-    type Data = Bytes;
-    type Error = Broken;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
-        match self.get_mut() {
-            Incoming::Library(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
-            Incoming::Direct { stream, heard } => {
-                let frame = ready!(poll_received(stream, cx));
-                heard.store(true, Ordering::Relaxed);
-                Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
-            }
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match self {
-            Incoming::Library(body) => body.is_end_stream(),
-            Incoming::Direct { stream, .. } => stream.is_end_stream(),
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match self {
-            Incoming::Library(body) => body.size_hint(),
-            Incoming::Direct { stream, .. } if stream.is_end_stream() => SizeHint::with_exact(0),
-            Incoming::Direct { .. } => SizeHint::default(),
-        }
-    }
-}
 
 /// The next part of what comes over HTTP/2.
 fn poll_received(
@@ -87,7 +40,7 @@ pub(crate) enum Body {
     /// From a member, over HTTP/2.
     Passed(Box<Passed>),
     /// From a member, over HTTP/1.1.
-    Plain(hyper::body::Incoming),
+    Plain(Incoming),
     /// From a client that goes on sending.
     Upload(Attempt),
     /// A stream that the proxy itself makes.
@@ -138,6 +91,8 @@ impl HttpBody for Body {
 
     fn size_hint(&self) -> SizeHint {
         match self {
+            // hyper turns an exact size into `content-length`, which a gRPC response does not have.
+            Body::Whole { trailers: Some(_), .. } => SizeHint::default(),
             Body::Whole { data, .. } => {
                 SizeHint::with_exact(data.as_ref().map_or(0, |data| data.len() as u64))
             }
@@ -151,7 +106,7 @@ impl HttpBody for Body {
 pub(crate) struct Passed {
     reply: RecvStream,
     /// The request, until it is sent.
-    sending: Option<Sending<Attempt>>,
+    sending: Option<Sending>,
     is_over: bool,
     _open: Option<Arc<()>>,
 }
@@ -166,7 +121,7 @@ impl Passed {
         request: Attempt,
     ) -> Result<http::Response<Body>, CallError> {
         let Passing { send, mut response, open } = passing;
-        let mut sending = Some(Sending::new(request, send));
+        let mut sending = Some(Sending { body: request, send, chunk: Bytes::new() });
         let response = std::future::poll_fn(|cx| {
             poll_sending(&mut sending, cx);
             Pin::new(&mut response).poll(cx)
@@ -199,31 +154,26 @@ impl Passed {
     }
 }
 
-/// A body on its way over HTTP/2.
-pub(super) struct Sending<B> {
-    body: B,
+/// A request on its way to a member.
+struct Sending {
+    body: Attempt,
     send: SendStream<Bytes>,
     /// What the other side has not taken yet.
     chunk: Bytes,
 }
 
 /// Goes on with a request, which is dropped when it is sent.
-fn poll_sending(sending: &mut Option<Sending<Attempt>>, cx: &mut Context<'_>) {
+fn poll_sending(sending: &mut Option<Sending>, cx: &mut Context<'_>) {
     if let Some(going) = sending
-        && going.poll(cx, Reason::CANCEL).is_ready()
+        && going.poll(cx).is_ready()
     {
         *sending = None;
     }
 }
 
-impl<B: HttpBody<Data = Bytes> + Unpin> Sending<B> {
-    pub(super) fn new(body: B, send: SendStream<Bytes>) -> Self {
-        Sending { body, send, chunk: Bytes::new() }
-    }
-
-    /// Ready when everything is sent, or when nothing more can be sent. If the body breaks off, the other side is told
-    /// `reason`.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, reason: Reason) -> Poll<()> {
+impl Sending {
+    /// Ready when everything is sent, or when nothing more can be sent. If the body breaks off, the call is cancelled.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {
             while !self.chunk.is_empty() {
                 self.send.reserve_capacity(self.chunk.len());
@@ -251,7 +201,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> Sending<B> {
                         let _ = self.send.send_trailers(frame.into_trailers().unwrap_or_default());
                     }
                 },
-                Some(Err(_)) => self.send.send_reset(reason),
+                Some(Err(_)) => self.send.send_reset(Reason::CANCEL),
                 None => {
                     let _ = self.send.send_data(Bytes::new(), true);
                 }

@@ -1,7 +1,6 @@
 //! HTTP, as all proxies speak it to their clients.
 
 pub(crate) mod body;
-mod http2;
 pub(crate) mod plain;
 pub(crate) mod requests;
 pub(crate) mod server;
@@ -9,14 +8,14 @@ pub(crate) mod status;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod timed;
-mod turns;
 pub(crate) mod upload;
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
+use hyper::body::Incoming;
 
-use body::{Body, Incoming};
+use body::Body;
 use status::{Status, code};
 
 /// How the messages of a gRPC call may be compressed.

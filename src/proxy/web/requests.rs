@@ -4,10 +4,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use hyper::body::Body as _;
+use hyper::body::{Body as _, Incoming};
 use quorate_client::frame;
 
-use super::body::Incoming;
 use super::status::{Status, code};
 
 /// Requests in streams are small: a key range, or a number.

@@ -2,35 +2,33 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use http::{Request, Response};
+use http::{HeaderValue, Method, Request, Response, Version, header};
+use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::Handshakes;
+use quorate_tls::gather::gather;
+use quorate_tls::guard::{Guard, PingInterval, Rules};
+use quorate_tls::{Handshakes, http2_limits};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
 
-use super::body::{Body, Incoming};
-use super::http2;
-use crate::room::{Place, Room};
+use super::body::Body;
+use super::is_grpc;
+use crate::room::Room;
 use crate::sockets;
 use crate::threads::Threads;
 
-/// Time that a client has to begin, and to send the head of an HTTP/1.1 request.
-pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
-/// Bytes of a client's requests that no service has read, for a call and for a connection.
-pub(super) const WINDOW: u32 = 1 << 20;
-/// Bytes in the headers of a request.
-pub(super) const HEADERS_MAX: u32 = 512 << 10;
-/// Open calls of a connection, if the flags set no bound: even a silent call costs memory.
-pub(super) const STREAMS_MAX: u32 = 1 << 14;
-/// HTTP/2 in the handshake of TLS.
-const HTTP2: &[u8] = b"h2";
-/// The first bytes of a client that speaks HTTP/2.
-const HTTP2_BEGIN: &[u8; 4] = b"PRI ";
+/// Time that a client has to begin, and to send the head of a request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Clients of a proxy may ping as often as they like.
+const RULES: Rules = Rules {
+    handshake: HEADER_TIMEOUT,
+    headers: HEADER_TIMEOUT,
+    ping_interval: Some(PingInterval { open: Duration::ZERO, idle: Duration::ZERO }),
+};
 
 /// Where a request comes from, and which thread serves it.
 #[derive(Clone, Copy, Debug)]
@@ -53,7 +51,7 @@ pub(crate) trait Service: Clone + Send + Sync + 'static {
 pub(crate) struct Manners {
     pub(crate) tls: Option<quorate_tls::Server>,
     pub(crate) streams_max: u32,
-    /// Time without a message after which a client is pinged, or up to twice as long; zero: never.
+    /// Time without a message after which a client is pinged; zero: never.
     pub(crate) ping_interval: Duration,
     /// Time for the answer; zero: any.
     pub(crate) ping_timeout: Duration,
@@ -72,7 +70,7 @@ impl Default for Manners {
 
 impl Manners {
     /// `None`: clients are not pinged.
-    pub(super) fn pings(&self) -> Option<Duration> {
+    fn pings(&self) -> Option<Duration> {
         let answers = !self.ping_timeout.is_zero();
         Some(self.ping_interval).filter(|interval| answers && !interval.is_zero())
     }
@@ -94,63 +92,52 @@ pub(crate) async fn serve(
         let (number, thread) = threads.next();
         let (manners, service, handshakes) = (manners.clone(), service.clone(), handshakes.clone());
         thread.spawn(async move {
+            let _place = place;
             let Ok(client) = TcpStream::from_std(client) else { return };
             let Ok(address) = client.peer_addr() else { return };
-            let origin = Origin { address, thread: number };
-            let Some(tls) = &manners.tls else {
-                let Some(is_http2) = begins_http2(&client).await else { return };
-                return talk(client, is_http2, &manners, service, origin, place).await;
+            let stream: Option<Box<dyn Io>> = match &manners.tls {
+                None => Some(Box::new(client)),
+                // Boxed, or the task would keep the memory of the handshake as long as the connection.
+                Some(tls) => Box::pin(accept_tls(client, address, tls, &handshakes)).await,
             };
-            match handshakes.begin().run(tls.accept(client)).await {
-                Ok(Ok(accepted)) => {
-                    let is_http2 = accepted.stream.get_ref().1.alpn_protocol() == Some(HTTP2);
-                    talk(accepted.stream, is_http2, &manners, service, origin, place).await;
-                }
-                Ok(Err(refused)) if refused.is_eof() => {}
-                Ok(Err(refused)) => tracing::warn!(
-                    "remote-addr" = %address,
-                    "server-name" = refused.server_name,
-                    error = refused.reason(),
-                    "rejected connection on client endpoint"
-                ),
-                Err(ended) => {
-                    tracing::warn!("remote-addr" = %address, error = %ended, "rejected connection")
-                }
+            if let Some(stream) = stream {
+                serve_connection(stream, &manners, service, Origin { address, thread: number })
+                    .await;
             }
         });
     }
 }
 
-/// Whether a client speaks HTTP/2; `None` if it says nothing. If its first bytes come one by one, the HTTP library finds
-/// out.
-async fn begins_http2(client: &TcpStream) -> Option<bool> {
-    let mut first = [0; HTTP2_BEGIN.len()];
-    let peeked = timeout(HEADER_TIMEOUT, client.peek(&mut first)).await.ok()?;
-    Some(peeked.is_ok() && first == *HTTP2_BEGIN)
-}
-
-/// A connection with or without TLS. The HTTP library is compiled once for both.
+/// A connection with or without TLS. hyper is compiled once for both.
 trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 
-/// Answers the requests of a connection until it ends.
-async fn talk(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    is_http2: bool,
-    manners: &Manners,
-    service: impl Service,
-    origin: Origin,
-    place: Place,
-) {
-    match is_http2 {
-        true => http2::talk(stream, manners, service, origin, place).await,
-        // The client keeps its place until this function ends.
-        false => talk_by_library(Box::new(stream), manners, service, origin).await,
+/// Runs the TLS handshake, and logs a failure.
+async fn accept_tls(
+    client: TcpStream,
+    address: SocketAddr,
+    tls: &quorate_tls::Server,
+    handshakes: &Handshakes,
+) -> Option<Box<dyn Io>> {
+    match handshakes.begin().run(tls.accept(client)).await {
+        Ok(Ok(accepted)) => return Some(Box::new(accepted.stream)),
+        Ok(Err(refused)) if refused.is_eof() => {}
+        Ok(Err(refused)) => tracing::warn!(
+            "remote-addr" = %address,
+            "server-name" = refused.server_name,
+            error = refused.reason(),
+            "rejected connection on client endpoint"
+        ),
+        Err(ended) => {
+            tracing::warn!("remote-addr" = %address, error = %ended, "rejected connection")
+        }
     }
+    None
 }
 
-async fn talk_by_library(
+/// Answers the requests of a connection until it ends.
+async fn serve_connection(
     stream: Box<dyn Io>,
     manners: &Manners,
     service: impl Service,
@@ -160,65 +147,51 @@ async fn talk_by_library(
     // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
     builder.http1().title_case_headers(true);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    http2_limits::configure(&mut builder, manners.streams_max.min(http2_limits::STREAMS_MAX));
     builder
         .http2()
         .timer(TokioTimer::new())
-        .max_concurrent_streams(manners.streams_max.min(STREAMS_MAX))
-        .initial_stream_window_size(WINDOW)
-        .initial_connection_window_size(WINDOW)
-        .max_header_list_size(HEADERS_MAX)
-        .max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
         .keep_alive_interval(manners.pings())
-        .keep_alive_timeout(manners.ping_timeout);
-    let answer = service_fn(move |request: Request<hyper::body::Incoming>| {
-        let (service, request) = (service.clone(), request.map(Incoming::Library));
-        async move { Ok::<_, Infallible>(service.answer(request, origin).await) }
-    });
-    if let Err(error) = builder.serve_connection(TokioIo::new(stream), answer).await {
-        tracing::debug!("remote-addr" = %origin.address, error, "a client's connection has ended");
+        .keep_alive_timeout(manners.ping_timeout)
+        // As in etcd, a gRPC response has no date.
+        .auto_date_header(false);
+    let (stream, outlet) = gather(stream);
+    let stream = TokioIo::new(Guard::new(stream, &RULES));
+    let service = service_fn(move |request| handle(service.clone(), request, origin));
+    if let Err(error) = outlet.sending(builder.serve_connection(stream, service)).await {
+        http2_limits::log_connection_error(Some(origin.address), &*error);
+    }
+}
+
+/// Every request to a proxy passes here.
+async fn handle(
+    service: impl Service,
+    request: Request<Incoming>,
+    origin: Origin,
+) -> Result<Response<Body>, Infallible> {
+    if is_grpc(&request) {
+        return Ok(service.answer(request, origin).await);
+    }
+    let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+    let mut response = service.answer(request, origin).await;
+    if version == Version::HTTP_2 {
+        complete_page(&mut response, is_head);
+    }
+    Ok(response)
+}
+
+/// Adds the date, and drops the body of a response to HEAD. Over HTTP/1.1, hyper does both.
+fn complete_page(response: &mut Response<Body>, is_head: bool) {
+    if let Ok(now) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {
+        response.headers_mut().entry(header::DATE).or_insert(now);
+    }
+    if is_head {
+        let body = std::mem::replace(response.body_mut(), Body::empty());
+        if let Some(length) = body.size_hint().exact().filter(|length| *length > 0) {
+            response.headers_mut().entry(header::CONTENT_LENGTH).or_insert(length.into());
+        }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    use super::*;
-    use crate::web::testing::PATIENCE;
-
-    #[derive(Clone)]
-    struct Page;
-
-    impl Service for Page {
-        async fn answer(&self, _: Request<Incoming>, _: Origin) -> Response<Body> {
-            Response::new(Body::empty())
-        }
-    }
-
-    #[tokio::test]
-    async fn a_client_waits_until_there_is_room() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let threads = Threads::start().unwrap();
-        tokio::spawn(serve(listener, threads, Manners::default(), Room::of(1), Page));
-        let http1 = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-        let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-        for begin in [&http1[..], http2] {
-            let mut first = TcpStream::connect(address).await.unwrap();
-            first.write_all(begin).await.unwrap();
-            timeout(PATIENCE, first.read_u8()).await.unwrap().unwrap();
-            let mut second = TcpStream::connect(address).await.unwrap();
-            second.write_all(http1).await.unwrap();
-            timeout(Duration::from_millis(50), second.read_u8()).await.unwrap_err();
-            drop(first);
-            timeout(PATIENCE, second.read_u8()).await.unwrap().unwrap();
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_client_that_says_nothing_is_given_up() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let silent = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        assert_eq!(begins_http2(&silent).await, None);
-    }
-}
+mod tests;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame};
+use hyper::body::{Body, Frame, Incoming};
 use parking_lot::Mutex;
 
-use super::body::{Broken, Incoming};
+use super::body::Broken;
 
 /// Bytes that are kept. A request that sends more before a member answers cannot begin again.
 const KEPT_MAX: usize = 64 << 10;
@@ -133,7 +133,7 @@ impl Body for Attempt {
             }
             _ => {}
         }
-        Poll::Ready(frame)
+        Poll::Ready(frame).map_err(Into::into)
     }
 
     fn is_end_stream(&self) -> bool {

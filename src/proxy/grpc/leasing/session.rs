@@ -326,13 +326,14 @@ impl Leasing {
 #[cfg(test)]
 mod tests {
     use http::{Request, Response};
+    use hyper::body::Incoming;
     use quorate_client::{Dialer, Options};
 
     use super::*;
     use crate::grpc::leasing::Names;
     use crate::grpc::namespace::Namespace;
     use crate::threads::Threads;
-    use crate::web::body::{Body, Incoming};
+    use crate::web::body::Body;
     use crate::web::request_frame;
     use crate::web::server::{Origin, Service};
     use crate::web::status::Status;

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, header};
-use hyper::body::{Body as HttpBody, Frame};
+use hyper::body::{Body as HttpBody, Frame, Incoming};
 use prost::Message;
 use quorate_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, watch_create_request::FilterType, watch_request::RequestUnion,
@@ -20,7 +20,7 @@ use super::share::{Asked, Scope, StreamId};
 use super::wire::Reply;
 use crate::grpc::caller::Caller;
 use crate::grpc::links::Links;
-use crate::web::body::{Body, Broken, Incoming};
+use crate::web::body::{Body, Broken};
 use crate::web::requests::Requests;
 use crate::web::status::{GRPC, Status, code};
 
