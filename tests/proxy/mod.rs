@@ -4,6 +4,7 @@ mod forward;
 mod gateway;
 mod grpc;
 mod headers;
+mod http2;
 mod leasing;
 mod replacement;
 mod restarts;

@@ -1,6 +1,7 @@
 //! HTTP, as all proxies speak it to their clients.
 
 pub(crate) mod body;
+mod deadline;
 pub(crate) mod plain;
 pub(crate) mod requests;
 pub(crate) mod server;
@@ -11,9 +12,10 @@ pub(crate) mod timed;
 pub(crate) mod upload;
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use quorate_client::frame::HEADER;
 
 use body::Body;
 use status::{Status, code};
@@ -26,6 +28,25 @@ pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     request.version() == http::Version::HTTP_2
         && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+/// etcd's response to a call that only resembles gRPC, such as gRPC-Web. `None` for a proper call.
+fn refuse_malformed<B>(request: &Request<B>) -> Option<Response<Body>> {
+    let (method, content_type) = (request.method(), request.headers().get(header::CONTENT_TYPE)?);
+    let subtype = content_type.as_bytes().strip_prefix(b"application/grpc")?;
+    let (http_status, status) = if !matches!(subtype, [] | [b'+' | b';', ..]) {
+        let text = format!("invalid gRPC request content-type {content_type:?}");
+        (StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::new(code::INVALID_ARGUMENT, text))
+    } else if method != Method::POST {
+        let text =
+            format!("Received a HEADERS frame with :method \"{method}\" which should be POST");
+        (StatusCode::METHOD_NOT_ALLOWED, Status::new(code::INTERNAL, text))
+    } else {
+        return None;
+    };
+    let mut response = status.response();
+    *response.status_mut() = http_status;
+    Some(response)
 }
 
 /// A response with a text.
@@ -54,8 +75,17 @@ pub(crate) fn reply(frame: Bytes) -> Response<Body> {
 
 /// A whole body; `None` if it is longer than `max`, or the other side has given up.
 pub(crate) async fn collect(
+    body: impl hyper::body::Body<Data = Bytes> + Unpin,
+    max: usize,
+) -> Option<Bytes> {
+    collect_until(body, max, |_| false).await
+}
+
+/// The same, but it stops as soon as the bytes so far are enough.
+async fn collect_until(
     mut body: impl hyper::body::Body<Data = Bytes> + Unpin,
     max: usize,
+    is_enough: fn(&[u8]) -> bool,
 ) -> Option<Bytes> {
     let mut whole: Option<BytesMut> = None;
     let mut first = Bytes::new();
@@ -75,30 +105,35 @@ pub(crate) async fn collect(
             }
             Some(whole) => whole.extend_from_slice(&data),
         }
-        if body.is_end_stream() {
+        if body.is_end_stream() || is_enough(whole.as_deref().unwrap_or(&first)) {
             break;
         }
     }
     Some(whole.map_or(first, BytesMut::freeze))
 }
 
-/// The frame with the only message of a gRPC request.
+/// The frame with the only message of a gRPC request. Like etcd, it does not wait for END_STREAM.
 ///
 /// # Errors
 /// If the body is not a single message, in the words of a gRPC server.
 pub(crate) async fn request_frame(body: Incoming, max: usize) -> Result<Bytes, Status> {
-    const HEADER: usize = quorate_client::frame::HEADER;
     let too_long = || {
         Status::new(
             code::RESOURCE_EXHAUSTED,
             format!("trying to send message larger than max ({max} bytes)"),
         )
     };
-    let frame = collect(body, max.saturating_add(HEADER)).await.ok_or_else(too_long)?;
-    match frame.first_chunk::<HEADER>() {
-        Some([_, len @ ..]) if u32::from_be_bytes(*len) as usize == frame.len() - HEADER => {
-            Ok(frame)
-        }
-        _ => Err(Status::new(code::INTERNAL, "the request is not exactly one message")),
+    let frame = collect_until(body, max.saturating_add(HEADER), is_one_message)
+        .await
+        .ok_or_else(too_long)?;
+    match is_one_message(&frame) {
+        true => Ok(frame),
+        false => Err(Status::new(code::INTERNAL, "the request is not exactly one message")),
     }
+}
+
+fn is_one_message(bytes: &[u8]) -> bool {
+    bytes
+        .split_first_chunk::<HEADER>()
+        .is_some_and(|([_, len @ ..], message)| u32::from_be_bytes(*len) as usize == message.len())
 }

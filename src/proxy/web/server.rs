@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::pin::{Pin, pin};
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderValue, Method, Request, Response, Version, header};
@@ -16,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::body::Body;
-use super::is_grpc;
+use super::{deadline, is_grpc, refuse_malformed};
 use crate::room::Room;
 use crate::sockets;
 use crate::threads::Threads;
@@ -158,7 +159,10 @@ async fn serve_connection(
     let (stream, outlet) = gather(stream);
     let stream = TokioIo::new(Guard::new(stream, &RULES));
     let service = service_fn(move |request| handle(service.clone(), request, origin));
-    if let Err(error) = outlet.sending(builder.serve_connection(stream, service)).await {
+    // Without `dyn`, rustc cannot prove that the future of `sending` is `Send`.
+    let connection: Pin<Box<dyn Future<Output = _> + Send>> =
+        Box::pin(builder.serve_connection(stream, service));
+    if let Err(error) = outlet.sending(connection).await {
         http2_limits::log_connection_error(Some(origin.address), &*error);
     }
 }
@@ -170,7 +174,11 @@ async fn handle(
     origin: Origin,
 ) -> Result<Response<Body>, Infallible> {
     if is_grpc(&request) {
-        return Ok(service.answer(request, origin).await);
+        if let Some(refusal) = refuse_malformed(&request) {
+            return Ok(refusal);
+        }
+        let deadline = deadline::of(request.headers());
+        return Ok(deadline::enforce(deadline, pin!(service.answer(request, origin))).await);
     }
     let (version, is_head) = (request.version(), request.method() == Method::HEAD);
     let mut response = service.answer(request, origin).await;
