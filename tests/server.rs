@@ -60,6 +60,7 @@ mod discovery;
 mod engines;
 mod formats;
 mod gateway;
+mod intermediaries;
 mod limits;
 mod linearizability;
 mod members;
