@@ -204,7 +204,7 @@ impl Node {
         let arbiter = arbiter("peers");
         let door = Arc::new(Door { net: net.clone(), network: network.clone() });
         seat.start_in(&arbiter.handle(), move || Network::new(net, Vec::new()));
-        let served = Served { grpc: None, http: Some(server::router(door)), keys: None };
+        let served = Served { grpc: None, http: Some(server::router(door)) };
         let workers = Workers::new(vec![arbiter.handle()], 100);
         let options = listener::Options {
             max_concurrent_streams: 100,

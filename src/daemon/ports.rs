@@ -225,17 +225,16 @@ pub(super) struct Offer<'a> {
 impl Offer<'_> {
     /// The services that belong on `port`.
     pub(super) fn on(&self, port: Port) -> Served {
-        let http = |router: Router| Served { grpc: None, http: Some(router), keys: None };
+        let http = |router: Router| Served { grpc: None, http: Some(router) };
         match port {
             Port::Peer => http(peer::router(self.access.clone(), self.door.clone())),
             Port::Metrics => http(metrics_router(self.subject(), self.access.member.metrics())),
-            Port::ClientHttp => Served { keys: self.keys(), ..http(self.client_http()) },
+            Port::ClientHttp => http(self.client_http()),
             Port::Client => {
                 let shares = self.config.listen.client_http_urls.is_empty();
                 Served {
                     grpc: Some(self.services.clone()),
                     http: shares.then(|| self.client_http()),
-                    keys: self.keys().filter(|_| shares),
                 }
             }
         }
@@ -243,19 +242,6 @@ impl Offer<'_> {
 
     fn subject(&self) -> Arc<HttpMember> {
         Arc::new(HttpMember(self.access.member.clone()))
-    }
-
-    /// The short way for requests for keys of the v2 API, which knows no rules for browsers.
-    fn keys(&self) -> Option<Arc<v2::Direct>> {
-        let listen = &self.config.listen;
-        let hosts = &listen.host_whitelist;
-        let all_hosts = hosts.is_empty() || hosts.iter().any(|host| host == "*");
-        let all_origins = match &listen.cors {
-            Origins::Any => true,
-            Origins::Only(origins) => origins.iter().any(|origin| origin == "*"),
-        };
-        let agreement = self.agreement.clone().filter(|_| all_hosts && all_origins)?;
-        Some(Arc::new(v2::Direct::new(self.access.clone(), agreement)))
     }
 
     /// The pages and the API as JSON, behind the rules for browsers.

@@ -39,7 +39,6 @@ fn each_request_sees_the_writes_before_it_on_its_connection() {
     };
     let before = counts();
     let mut all: Vec<_> = (0..CONNECTIONS).map(|_| connect(&member)).collect();
-    // Short values and long ones take different ways into the log.
     let value = |key: usize, round: usize| format!("{key}.{round}{}", "x".repeat(round % 4 * 600));
     for round in 0..ROUNDS {
         for (key, connection) in all.iter_mut().enumerate() {
@@ -53,7 +52,7 @@ fn each_request_sees_the_writes_before_it_on_its_connection() {
             ];
             connection.get_mut().write_all(requests.concat().as_bytes()).unwrap();
             if (key, round) == (7, ROUNDS / 2) {
-                // The HTTP library serves this connection from here on.
+                // Other pages keep their place in the pipeline.
                 connection
                     .get_mut()
                     .write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -12,45 +12,44 @@ use std::task::{Context, Poll, Wake, Waker};
 /// A future that stands aside. It has to stay in the task that polls it first.
 pub struct Aside<F> {
     future: F,
-    bell: Arc<Bell>,
+    flag: Arc<WakeFlag>,
 }
 
-/// Wakes a task, and notes that it was for a part of it. The part has to stay in the task that polls it first.
-pub struct Bell {
-    has_rung: AtomicBool,
-    /// A ring leaves it here. The task may hear another thread's ring before that ring has woken it. If the ring took the
-    /// waker away then, the next ring would wake nobody.
+/// Wakes a task, and notes that it was for the inner future.
+struct WakeFlag {
+    is_set: AtomicBool,
+    /// Never taken out. The task may see the flag before the thread that set it calls the waker. If that thread took the
+    /// waker then, the next wake-up would be lost.
     task: OnceLock<Waker>,
 }
 
-impl Default for Bell {
-    /// It has rung: the first poll reaches every part.
+impl Default for WakeFlag {
+    /// Set, so that the first poll reaches the future.
     fn default() -> Self {
-        Bell { has_rung: AtomicBool::new(true), task: OnceLock::new() }
+        WakeFlag { is_set: AtomicBool::new(true), task: OnceLock::new() }
     }
 }
 
-impl Bell {
-    /// Whether it has rung since it was last asked. Then this comes before a poll of the part. From the first time on,
-    /// the bell wakes the task of `cx`.
-    pub fn has_rung(&self, cx: &Context<'_>) -> bool {
-        if !self.has_rung.load(Ordering::Relaxed) {
+impl WakeFlag {
+    /// Clears the flag, and answers whether it was set. The first call registers the task of `cx`.
+    fn take(&self, cx: &Context<'_>) -> bool {
+        if !self.is_set.load(Ordering::Relaxed) {
             return false;
         }
         self.task.get_or_init(|| cx.waker().clone());
-        // A ring that comes from here on wakes the task again. The poll finds the causes of all others.
-        self.has_rung.swap(false, Ordering::AcqRel);
+        // A wake-up that comes from here on wakes the task again. The poll finds the causes of all others.
+        self.is_set.swap(false, Ordering::AcqRel);
         true
     }
 }
 
-impl Wake for Bell {
+impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.has_rung.store(true, Ordering::Release);
+        self.is_set.store(true, Ordering::Release);
         if let Some(task) = self.task.get() {
             task.wake_by_ref();
         }
@@ -60,7 +59,7 @@ impl Wake for Bell {
 impl<F: Future + Unpin> Aside<F> {
     /// Puts `future` aside. The first poll reaches it.
     pub fn new(future: F) -> Self {
-        Aside { future, bell: Arc::default() }
+        Aside { future, flag: Arc::default() }
     }
 }
 
@@ -68,11 +67,11 @@ impl<F: Future + Unpin> Future for Aside<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let Aside { future, bell } = &mut *self;
-        if !bell.has_rung(cx) {
+        let Aside { future, flag } = &mut *self;
+        if !flag.take(cx) {
             return Poll::Pending;
         }
-        let waker = Waker::from(bell.clone());
+        let waker = Waker::from(flag.clone());
         Pin::new(future).poll(&mut Context::from_waker(&waker))
     }
 }
@@ -160,7 +159,7 @@ mod tests {
 
     #[test]
     fn another_thread_wakes_a_task_however_busy_it_was() {
-        let (task, bell) = (Arc::new(Task::default()), Arc::new(Bell::default()));
+        let (task, flag) = (Arc::new(Task::default()), Arc::new(WakeFlag::default()));
         let waker = Waker::from(task.clone());
         let cx = Context::from_waker(&waker);
         let (has_ended, started) = (AtomicBool::new(false), Instant::now());
@@ -168,19 +167,19 @@ mod tests {
         thread::scope(|scope| {
             scope.spawn(|| {
                 while !has_ended.load(Ordering::Relaxed) {
-                    bell.wake_by_ref();
+                    flag.wake_by_ref();
                     thread::yield_now();
                 }
             });
             while is_woken && started.elapsed() < Duration::from_millis(200) {
-                // Other things wake the task too, so some rings are heard as they come.
+                // Other things wake the task too, so some wake-ups are seen as they come.
                 for _ in 0..100 {
-                    bell.has_rung(&cx);
+                    flag.take(&cx);
                 }
                 is_woken = task.sleep();
             }
             has_ended.store(true, Ordering::Relaxed);
         });
-        assert!(is_woken, "a ring was lost");
+        assert!(is_woken, "a wake-up was lost");
     }
 }

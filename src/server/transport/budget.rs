@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -126,8 +126,6 @@ pub struct Account {
     /// When the connection's last call began or ended, on the same clock. At first, when the connection was opened.
     used_at: AtomicU64,
     has_called: AtomicBool,
-    /// The second of the last call that was noted by [`Account::note_call`].
-    noted: AtomicI64,
     end: AtomicU8,
     ending: Notify,
 }
@@ -207,16 +205,6 @@ impl Account {
         self.calls.add(1, CALLS_GRAIN, &budget.calls);
         self.has_called.store(true, Ordering::Relaxed);
         Some(Call(self.clone()))
-    }
-
-    /// Notes a call that has ended already. `second` is the time in seconds, from anywhere: calls of the same second are
-    /// noted once.
-    pub fn note_call(&self, second: i64) {
-        if self.noted.load(Ordering::Relaxed) != second {
-            self.noted.store(second, Ordering::Relaxed);
-            self.has_called.store(true, Ordering::Relaxed);
-            self.used_at.store(self.budget.now(), Ordering::Relaxed);
-        }
     }
 
     fn add(&self, bytes: usize) {
@@ -374,7 +362,6 @@ impl Budget {
             moved_at: AtomicU64::new(now),
             used_at: AtomicU64::new(now),
             has_called: AtomicBool::new(false),
-            noted: AtomicI64::new(i64::MIN),
             end: AtomicU8::new(STAYS),
             ending: Notify::new(),
         });
@@ -592,7 +579,7 @@ mod tests {
         later(&mut budget);
         let [busy, idle, silent, new] = [0; 4].map(|_| budget.open(None, 1));
         let call = busy.call().expect("there is room");
-        idle.note_call(7);
+        drop(idle.call());
         for (account, age) in [(&busy, 9000), (&idle, 8000), (&silent, 2000), (&new, 10)] {
             account.used_at.store(budget.now() - age, Ordering::Relaxed);
         }

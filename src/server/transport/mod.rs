@@ -13,7 +13,6 @@ pub mod member;
 pub mod peer;
 mod reverse;
 pub mod san;
-pub mod shortcut;
 pub mod socket;
 pub mod status;
 pub mod tls;

@@ -12,9 +12,9 @@ use crate::core::v2;
 pub struct V2Gets([AtomicU64; 2]);
 
 impl V2Gets {
-    /// Counts gets, done or failed.
-    pub fn count(&self, are_done: bool, gets: u64) {
-        self.0[usize::from(are_done)].fetch_add(gets, Ordering::Relaxed);
+    /// Counts a get, done or failed.
+    pub fn count(&self, is_done: bool) {
+        self.0[usize::from(is_done)].fetch_add(1, Ordering::Relaxed);
     }
 
     /// The numbers of done and of failed gets since the last call.

@@ -27,7 +27,7 @@ impl Access {
     pub async fn permit_v2(&self, request: &Parts, needs: v2::Need<'_>) -> Result<bool, Status> {
         let now = self.member.now();
         let accounts = Accounts(now.v2.tree());
-        self.member.count_v2_gets(accounts.have_directories(), 1);
+        self.member.count_v2_get(accounts.have_directories());
         if !accounts.are_enabled() {
             return Ok(true);
         }

@@ -1,5 +1,7 @@
 //! The steps that all calls share around their service's method: accounting, admission, access, the deadline, and a log
 //! line if the call was slow or denied.
+//!
+//! Every v3 call starts in [`begin`], whether it is unary or a stream, and whether it came as gRPC, JSON or WebSocket.
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -15,7 +17,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 
 use super::deadline::{self, within};
 use super::{slow, traced};
-use crate::metrics::{GrpcCall, Method, Metrics};
+use crate::metrics::{CallType, GrpcCall, Method};
 use crate::spans::{self, Trace};
 use crate::transport::access::{Access, Checked, CheckedAt};
 use crate::transport::budget::Account;
@@ -72,12 +74,25 @@ pub fn response<R>((reply, charge): Replied<R>) -> Response<R> {
 #[derive(Clone, Copy)]
 pub struct Step;
 
-/// The accounting of a call that came with `extensions`.
-fn account(method: Method, extensions: &Extensions, metrics: &'static Metrics) -> GrpcCall {
-    match extensions.get::<Step>() {
-        None => GrpcCall::start(method, metrics),
-        Some(Step) => GrpcCall::step(method, metrics),
-    }
+/// The entry point of every v3 call: starts its metrics and its trace, and decides whether the member takes it.
+///
+/// `origin` has the caller's credentials and connection, and nothing has been read or proposed yet. So a policy for all
+/// calls belongs here. The inner calls of locks and elections pass too, marked as [`Step`].
+fn begin(
+    member: &Member,
+    method: Method,
+    origin: Origin<'_>,
+    on_learner: bool,
+) -> (GrpcCall, Option<Arc<Trace>>, Result<(), Status>) {
+    let Origin { metadata, extensions } = origin;
+    let mut call = match extensions.get::<Step>() {
+        None => GrpcCall::start(method, member.metrics()),
+        Some(Step) => GrpcCall::step(method, member.metrics()),
+    };
+    let trace = traced::begin(member.tracer(), &mut call, metadata);
+    let is_stream = method.parts().2 != CallType::Unary;
+    let admitted = admit(member, metadata, on_learner, is_stream, call.is_counted());
+    (call, trace, admitted)
 }
 
 /// The address that a request came from; `None` for a unix socket.
@@ -85,8 +100,8 @@ pub fn remote(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<Arc<Account>>()?.remote()
 }
 
-/// Refuses a call that this member cannot serve now: the member stops, is a learner, or knows no leader though the
-/// call requires a leader.
+/// Refuses a call that this member cannot serve now: its deadline has expired, or the member stops, is a learner, or
+/// knows no leader though the call requires a leader.
 fn admit(
     member: &Member,
     metadata: &MetadataMap,
@@ -104,6 +119,9 @@ fn admit(
     };
     if counted {
         member.metrics().count_client_request(stream, version);
+    }
+    if deadline::has_expired(metadata) {
+        return Err(status::deadline_exceeded());
     }
     if member.is_stopping() {
         return Err(status::stopped());
@@ -227,13 +245,12 @@ where
 {
     let member = &access.member;
     let Origin { metadata, extensions } = origin;
-    let mut call = account(method, extensions, member.metrics());
     let started = Instant::now();
-    let trace = traced::begin(member.tracer(), &mut call, metadata);
+    let (call, trace, admitted) = begin(member, method, origin, on_learner(&body));
     let (asked, request_bytes) = (slow::Excerpt::of(body.message()), body.length());
     call.received(request_bytes);
     let credentials = origin.credentials();
-    let result = match admit(member, metadata, on_learner(&body), false, call.is_counted()) {
+    let result = match admitted {
         Ok(()) => {
             // Pinned in its place: every function that takes it by value would copy the state of the whole call.
             let running = pin!(async {
@@ -330,10 +347,8 @@ fn open(
     origin: Origin<'_>,
     on_learner: bool,
 ) -> Result<(GrpcCall, Option<Arc<Trace>>), Status> {
-    let Origin { metadata, extensions } = origin;
-    let mut call = account(method, extensions, member.metrics());
-    let trace = traced::begin(member.tracer(), &mut call, metadata);
-    match admit(member, metadata, on_learner, true, call.is_counted()) {
+    let (call, trace, admitted) = begin(member, method, origin, on_learner);
+    match admitted {
         Ok(()) => Ok((call, trace)),
         Err(status) => {
             call.finish(status.code());

@@ -1,11 +1,12 @@
 //! The deadline of a client (`grpc-timeout`), at which the client gives its call up and the server does too.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, StatusCode};
-use tokio::time::Sleep;
+use futures_util::future::poll_immediate;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use tokio::time::{Instant, Sleep};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -14,6 +15,8 @@ use crate::transport::status;
 static HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Eight digits and the unit.
 const LENGTH_MAX: usize = 9;
+/// A shorter timeout has expired by the time its header is decoded.
+const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 
 /// Reads the value of the header.
 ///
@@ -61,6 +64,39 @@ pub fn timeout(metadata: &MetadataMap) -> Option<Duration> {
     parse(metadata.as_ref().get(&HEADER)?.as_bytes()).ok()
 }
 
+/// Whether a call has no time left when it begins.
+pub fn has_expired(metadata: &MetadataMap) -> bool {
+    timeout(metadata).is_some_and(|timeout| timeout < TIMEOUT_MIN)
+}
+
+/// Waits for the request message of a call until its deadline, and leaves the remaining time in `metadata`.
+///
+/// # Errors
+/// `DeadlineExceeded`; the errors of `message`.
+pub async fn await_message<T>(
+    metadata: &mut MetadataMap,
+    message: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let mut message = pin!(message);
+    // Most messages come with their headers, and need neither clock nor timer.
+    if let Some(received) = poll_immediate(message.as_mut()).await {
+        return received;
+    }
+    let Some(timeout) = timeout(metadata) else { return message.await };
+    let started = Instant::now();
+    let message = within(Some(timeout), message).await?;
+    metadata.as_mut().insert(&HEADER, encode(timeout.saturating_sub(started.elapsed())));
+    Ok(message)
+}
+
+/// The header's value for a timeout that [`parse`] has read, or a shorter one. It is rounded up.
+fn encode(timeout: Duration) -> HeaderValue {
+    let units = [('u', 1), ('m', 1_000), ('S', 1_000_000), ('H', 3_600_000_000)];
+    let text = |(unit, micros)| format!("{}{unit}", timeout.as_micros().div_ceil(micros));
+    let text = units.into_iter().map(text).find(|text| text.len() <= LENGTH_MAX);
+    text.and_then(|text| text.parse().ok()).expect("eight digits hold the hours of any timeout")
+}
+
 /// Runs a call until its deadline.
 ///
 /// # Errors
@@ -106,6 +142,25 @@ impl Deadline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_the_message_is_part_of_the_timeout() {
+        for (given, left) in [
+            ("3S", Some(Duration::from_secs(1))),
+            ("1H", Some(Duration::from_secs(3598))),
+            ("99999999H", Some(Duration::from_secs(99_999_999 * 3600))),
+            ("1S", None),
+        ] {
+            let mut metadata = MetadataMap::new();
+            metadata.insert("grpc-timeout", given.parse().unwrap());
+            let message = async {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+                Ok(())
+            };
+            let received = await_message(&mut metadata, message).await;
+            assert_eq!(received.ok().and_then(|()| timeout(&metadata)), left, "{given}");
+        }
+    }
 
     #[test]
     fn timeouts_have_up_to_eight_digits_and_a_unit() {

@@ -16,7 +16,6 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
 use prost::{DecodeError, Message};
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 use super::call::{Origin, Replied};
 use super::kv::Kv;
@@ -42,8 +41,6 @@ pub struct Direct {
     pub kv: Kv,
     pub lease: Lease,
     pub lock: Lock,
-    /// The length of the longest request.
-    pub receive_max: usize,
 }
 
 /// Whether the messages of a call with these headers are not compressed.
@@ -68,48 +65,21 @@ impl Direct {
         is_frequent && is_plain(headers)
     }
 
-    /// The same for a call whose only message has come, and whose client sends no more. That may be a stream.
-    pub fn answers_whole(method: Method, headers: &HeaderMap) -> bool {
-        let is_stream = method == Method::LeaseKeepAlive && is_plain(headers);
-        is_stream || Direct::answers(method, headers)
-    }
-
-    /// Answers a call of the HTTP library.
+    /// Answers a call with this message, which has its prefix.
     ///
     /// # Errors
     /// The status that the client gets.
     ///
     /// # Panics
-    /// As [`Direct::call`].
-    pub async fn call_http(
-        &self,
-        method: Method,
-        request: http::Request<held::Request>,
-    ) -> Result<http::Response<Reply>, Status> {
-        let (head, body) = request.into_parts();
-        let message = receive(body, self.receive_max).await?;
-        let metadata = MetadataMap::from_headers(head.headers);
-        let origin = Origin { metadata: &metadata, extensions: &head.extensions };
-        let (message, charge) = self.call(method, origin, message).await?;
-        Ok(Reply::response(message, charge))
-    }
-
-    /// Answers a call with this message, which has its prefix. Answers the message of the response with its prefix, and
-    /// the charge for it.
-    ///
-    /// # Errors
-    /// The status that the client gets.
-    ///
-    /// # Panics
-    /// If neither [`Direct::answers`] nor [`Direct::answers_whole`] names the method.
+    /// Unless [`Direct::answers`] names the method.
     pub async fn call(
         &self,
         method: Method,
         origin: Origin<'_>,
         message: Bytes,
-    ) -> Result<Replied<Bytes>, Status> {
-        let Direct { kv, lease, lock, .. } = self;
-        match method {
+    ) -> Result<http::Response<Reply>, Status> {
+        let Direct { kv, lease, lock } = self;
+        let answered = match method {
             Method::Range => answer(message, |request| kv.serve_range(origin, request)).await,
             Method::Put => {
                 let memory = if message.len() > LONG { message.clone() } else { Bytes::new() };
@@ -127,16 +97,14 @@ impl Direct {
             Method::LeaseRevoke => {
                 answer(message, |request| lease.serve_revoke(origin, request)).await
             }
-            Method::LeaseKeepAlive => {
-                answer(message, |request| lease.serve_keep_alive(origin, request)).await
-            }
             // Boxed, because all calls have as much room as the largest of them needs.
             Method::Lock => {
                 answer(message, |request| Box::pin(lock.serve_lock(origin, request))).await
             }
             Method::Unlock => answer(message, |request| lock.serve_unlock(origin, request)).await,
             _ => unreachable!("the caller has asked whether this method is answered here"),
-        }
+        };
+        answered.map(|(message, charge)| Reply::response(message, charge))
     }
 }
 
@@ -202,42 +170,42 @@ pub(super) fn put_prefix(length: usize, out: &mut impl BufMut) {
     out.put_u32(length as u32);
 }
 
-/// The message in the body of a request, if the body is whole and nothing is wrong with it.
-pub fn message_of(body: &[u8], length_max: usize) -> Option<&[u8]> {
-    let length = length_of(body, length_max).ok()??;
-    body.get(PREFIX..).filter(|message| message.len() == length)
-}
-
-/// The only message of a request, with its prefix.
+/// The only message of a request, with its prefix. As in etcd, this does not wait for the end of the stream. Unless
+/// `is_plain`, the message may be compressed.
 ///
 /// # Errors
 /// The gRPC library's, in its words.
-async fn receive<B>(mut body: B, length_max: usize) -> Result<Bytes, Status>
+pub async fn receive<B>(mut body: B, is_plain: bool, length_max: usize) -> Result<Bytes, Status>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
 {
-    let Some(mut come) = next(&mut body).await? else {
+    let end_of = |bytes: &[u8]| {
+        let length = match *bytes {
+            [1, a, b, c, d, ..] if !is_plain => length_of(&[0, a, b, c, d], length_max),
+            _ => length_of(bytes, length_max),
+        };
+        length.map(|length| PREFIX + length.unwrap_or(0))
+    };
+    let Some(mut message) = next(&mut body).await? else {
         return Err(Status::internal("Missing request message."));
     };
-    let mut length = length_of(&come, length_max)?;
-    if !body.is_end_stream() {
-        let mut parts = BytesMut::from(come);
-        while let Some(part) = next(&mut body).await? {
-            // Memory for the whole message, once its length is known, and for the log entry that a put becomes there.
-            // Bytes behind the message are dropped.
-            let missing =
-                length.map_or(part.len(), |length| (PREFIX + length).saturating_sub(parts.len()));
-            parts.reserve(missing + ROOM);
-            parts.extend_from_slice(&part[..part.len().min(missing)]);
-            length = length_of(&parts, length_max)?;
+    let mut end = end_of(&message)?;
+    if message.len() < end {
+        let mut parts = BytesMut::from(message);
+        while parts.len() < end {
+            let Some(part) = next(&mut body).await? else {
+                return Err(Status::internal("Unexpected EOF decoding stream."));
+            };
+            // Memory for the whole message, and for the log entry that a put becomes there.
+            parts.reserve(end - parts.len() + ROOM);
+            parts.extend_from_slice(&part);
+            end = end_of(&parts)?;
         }
-        come = parts.freeze();
+        message = parts.freeze();
     }
-    match length {
-        Some(length) if come.len() >= PREFIX + length => Ok(come.slice(..PREFIX + length)),
-        _ => Err(Status::internal("Unexpected EOF decoding stream.")),
-    }
+    message.truncate(end);
+    Ok(message)
 }
 
 /// The next bytes of a body. `None` at its end.
@@ -249,7 +217,9 @@ where
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;
         // The trailers of a request say nothing.
-        if let Ok(data) = frame.into_data() {
+        if let Ok(data) = frame.into_data()
+            && !data.is_empty()
+        {
             return Ok(Some(data));
         }
     }
@@ -257,7 +227,7 @@ where
 }
 
 /// The length of the message that `bytes` begin with. `None` if its prefix is not complete.
-pub fn length_of(bytes: &[u8], length_max: usize) -> Result<Option<usize>, Status> {
+pub(super) fn length_of(bytes: &[u8], length_max: usize) -> Result<Option<usize>, Status> {
     let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX>() else { return Ok(None) };
     match compressed {
         0 => {}
@@ -395,7 +365,7 @@ mod tests {
         };
         let parts = parts.iter().map(|part| Ok(Frame::data(Bytes::copy_from_slice(part))));
         let body = StreamBody::new(stream::iter(parts.collect::<Vec<Result<_, std::io::Error>>>()));
-        let message = receive(body, length_max).await?;
+        let message = receive(body, true, length_max).await?;
         Ok(super::answer(message, echo).await?.0)
     }
 
@@ -407,10 +377,6 @@ mod tests {
             let parts: Vec<&[u8]> = bytes.chunks(size).collect();
             assert_eq!(answer(&parts, 400).await.unwrap(), bytes, "in parts of {size}");
         }
-        assert_eq!(message_of(&bytes, 400), Some(&bytes[PREFIX..]));
-        assert_eq!(message_of(&bytes, 300), None);
-        assert_eq!(message_of(&bytes[..bytes.len() - 1], 400), None);
-        assert_eq!(message_of(&[&bytes[..], &[0]].concat(), 400), None);
     }
 
     #[tokio::test]
@@ -418,7 +384,7 @@ mod tests {
         let (message, behind) = ([&[0, 0, 0, 0, 9][..], &[7; 9]].concat(), [0; 1000]);
         let parts = [&message[..7], &message[7..]].into_iter().chain([&behind[..]; 1000]);
         let parts = parts.map(|part| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part))));
-        let received = receive(StreamBody::new(stream::iter(parts)), 400).await.unwrap();
+        let received = receive(StreamBody::new(stream::iter(parts)), true, 400).await.unwrap();
         assert_eq!(received, message);
         assert!(received.try_into_mut().unwrap().capacity() < 1000);
     }

@@ -6,14 +6,13 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
-use futures_util::stream::{self, FuturesOrdered, Stream, StreamExt, TryStreamExt};
+use futures_util::stream::{FuturesOrdered, Stream, StreamExt};
 use hyper::body::Body;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
-use tonic::metadata::MetadataMap;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{Origin, Replied, Session, answer, open_session, response, unary};
+use super::call::{Origin, Replied, answer, open_session, response, unary};
 use super::deadline::Deadline;
 use super::feed::Feed;
 use super::reply::propose;
@@ -202,18 +201,10 @@ impl Lease {
     fn keep_alives<S>(&self, request: Request<S>) -> Result<Counted<KeepAlives<S>>, Status> {
         let (metadata, extensions, requests) = request.into_parts();
         let origin = Origin { metadata: &metadata, extensions: &extensions };
-        let session = open_session(&self.0, Method::LeaseKeepAlive, origin, false)?;
-        Ok(self.renewals(session, &metadata, requests))
-    }
-
-    fn renewals<S>(
-        &self,
-        (call, credentials, trace): Session,
-        metadata: &MetadataMap,
-        requests: S,
-    ) -> Counted<KeepAlives<S>> {
-        let end = stopped_or_leaderless(&self.0.member, metadata).boxed();
-        let deadline = Deadline::of(metadata);
+        let (call, credentials, trace) =
+            open_session(&self.0, Method::LeaseKeepAlive, origin, false)?;
+        let end = stopped_or_leaderless(&self.0.member, &metadata).boxed();
+        let deadline = Deadline::of(&metadata);
         let replies = KeepAlives {
             lease: self.clone(),
             credentials: Arc::new(credentials),
@@ -226,10 +217,10 @@ impl Lease {
             closed: false,
             ended: false,
         };
-        Counted::new(replies, deadline, call)
+        Ok(Counted::new(replies, deadline, call))
     }
 
-    /// Answers a call of `LeaseKeepAlive` of the HTTP library whose messages are not compressed.
+    /// Answers a call of `LeaseKeepAlive` whose messages are not compressed.
     ///
     /// # Errors
     /// If this member takes no keep-alives now.
@@ -270,34 +261,6 @@ impl Lease {
     ) -> Result<Replied<pb::LeaseRevokeResponse>, Status> {
         let run = |r, who| async move { propose(&self.0, &who, Command::LeaseRevoke(r)).await };
         answer(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
-    }
-
-    /// Answers a call of `LeaseKeepAlive` whose client has sent a single request, and sends no more.
-    ///
-    /// # Errors
-    /// As the client gets them.
-    pub async fn serve_keep_alive(
-        &self,
-        origin: Origin<'_>,
-        request: pb::LeaseKeepAliveRequest,
-    ) -> Result<Replied<pb::LeaseKeepAliveResponse>, Status> {
-        let (call, credentials, trace) =
-            open_session(&self.0, Method::LeaseKeepAlive, origin, false)?;
-        // Only a renewal that has to wait needs a stream, which may end meanwhile.
-        if trace.is_none()
-            && let Some(renewed) = self.keep_alive_now(request.id)
-        {
-            call.received(request.encoded_len());
-            call.sent(renewed.encoded_len());
-            call.finish(Code::Ok);
-            return Ok((renewed, None));
-        }
-        let requests = stream::iter([Ok::<_, Status>(request)]);
-        let mut renewals = self.renewals((call, credentials, trace), origin.metadata, requests);
-        let renewed = renewals.try_next().await?.ok_or_else(status::stopped)?;
-        // The call is counted at the end of its stream.
-        renewals.try_next().await?;
-        Ok((renewed, None))
     }
 }
 

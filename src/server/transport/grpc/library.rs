@@ -30,7 +30,6 @@ use super::stream::Responses;
 use super::{auth, cluster, election, health, kv, lease, lock, maintenance, watch};
 use crate::metrics::Method;
 use crate::transport::access::Access;
-use crate::transport::held;
 
 /// The services of a member. Clones share their limits.
 #[derive(Clone)]
@@ -76,11 +75,7 @@ impl All {
     }
 
     /// Answers a call through the gRPC library.
-    pub async fn call(
-        &self,
-        method: Method,
-        request: http::Request<held::Request>,
-    ) -> http::Response<Body> {
+    pub async fn call(&self, method: Method, request: http::Request<Body>) -> http::Response<Body> {
         match method {
             Method::Watch => self.converse(request, |all, call| all.watch.watch(call)).await,
             Method::LeaseKeepAlive => {
@@ -97,7 +92,7 @@ impl All {
     /// Answers a call whose client sends many requests.
     async fn converse<Q: Message + Default + 'static, R: Message + 'static>(
         &self,
-        request: http::Request<held::Request>,
+        request: http::Request<Body>,
         method: fn(&All, Request<Streaming<Q>>) -> Running<'_, Responses<R>>,
     ) -> http::Response<Body> {
         let mut library = self.library(tonic_prost::ProstCodec::default(), &request);
@@ -105,7 +100,7 @@ impl All {
     }
 
     /// The gRPC library, with the limits and the compression of this call.
-    fn library<C: Codec>(&self, codec: C, request: &http::Request<held::Request>) -> Grpc<C> {
+    fn library<C: Codec>(&self, codec: C, request: &http::Request<Body>) -> Grpc<C> {
         let library = Grpc::new(codec)
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(self.receive_max)

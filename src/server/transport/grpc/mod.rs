@@ -28,6 +28,6 @@ mod stream;
 mod traced;
 pub mod watch;
 
-pub use self::call::{Origin, Replied, Step};
+pub use self::call::{Origin, Step};
 pub use self::library::All;
 pub use self::stream::Responses;

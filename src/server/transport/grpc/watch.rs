@@ -209,7 +209,7 @@ impl Watch {
         Ok(Box::pin(self.deliver(request, 0)?.map_ok(|messages| messages.response.message())))
     }
 
-    /// Answers a call of the HTTP library whose messages are not compressed.
+    /// Answers a call whose messages are not compressed.
     ///
     /// # Errors
     /// If this member takes no watches now.

@@ -1,6 +1,7 @@
 //! The client port: gRPC over HTTP/2 and plain HTTP/1.1, told apart by a connection's first bytes, in clear or over TLS.
 //!
-//! `bind.rs` binds sockets, `connection.rs` serves a connection, `services.rs` finds the service of a gRPC request.
+//! `bind.rs` binds sockets, `connection.rs` runs hyper on a connection, `dispatch.rs` is the entry point of every request,
+//! `services.rs` finds the service of a gRPC request.
 //!
 //! Connections are accepted on a single thread and dealt out to the transport threads in turn. Each transport thread
 //! is a single-threaded runtime that serves its connections to the end, so a request never changes threads before it
@@ -9,6 +10,7 @@
 
 mod bind;
 mod connection;
+mod dispatch;
 mod services;
 
 use std::io;
@@ -27,7 +29,6 @@ pub use self::services::Services;
 use crate::actors::spawn::task;
 use crate::metrics::Metrics;
 use crate::transport::budget::{self, Account, Budget};
-use crate::transport::http::v2::Direct;
 use crate::transport::socket::{Detached, Kept, Security};
 
 /// How a listener treats its connections.
@@ -65,8 +66,6 @@ pub struct Served {
     pub grpc: Option<Arc<Services>>,
     /// `None` on a listener for gRPC alone.
     pub http: Option<Router>,
-    /// The short way for plain requests for keys of the v2 API, which `http` answers as well.
-    pub keys: Option<Arc<Direct>>,
 }
 
 /// The transport threads, and how many connections they may have.

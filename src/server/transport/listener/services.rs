@@ -1,14 +1,17 @@
 //! The gRPC services of the client port, and which of them answers a request.
 
 use axum::Router;
-use bytes::Bytes;
-use http::{Extensions, HeaderMap, Request, Response};
+use http::{Extensions, Request, Response, StatusCode};
+use http_body_util::Full;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 use tower::Service as _;
 
 use crate::metrics::Method;
-use crate::transport::grpc::direct::{Answer, Direct, is_plain};
-use crate::transport::grpc::{Origin, Replied};
-use crate::transport::{grpc, held, shortcut, status};
+use crate::transport::grpc::direct::{Answer, Direct, is_plain, receive};
+use crate::transport::grpc::{Origin, deadline};
+use crate::transport::{grpc, held, status};
 
 /// The gRPC services of the client port.
 #[derive(Clone)]
@@ -21,8 +24,8 @@ pub struct Services {
 impl Services {
     /// The services in `all`, and reflection.
     pub fn new(all: grpc::All) -> Self {
-        let grpc::All { kv, lease, lock, receive_max, .. } = all.clone();
-        Services { direct: Direct { kv, lease, lock, receive_max }, all, reflection: reflection() }
+        let grpc::All { kv, lease, lock, .. } = all.clone();
+        Services { direct: Direct { kv, lease, lock }, all, reflection: reflection() }
     }
 
     /// The same services for calls that come as JSON, so that their limits hold for both ways together.
@@ -30,70 +33,79 @@ impl Services {
         &self.all
     }
 
-    /// Answers a gRPC request.
-    pub async fn call(&self, request: Request<held::Request>) -> Response<Answer> {
-        if let Some(refused) = grpc::deadline::malformed(request.headers()) {
+    /// Answers a gRPC request. `connection` has what the services may know about its connection.
+    pub(super) async fn call(
+        &self,
+        request: Request<held::Request>,
+        connection: &Extensions,
+    ) -> Response<Answer> {
+        if let Some(refused) =
+            deadline::malformed(request.headers()).or_else(|| not_post(request.method()))
+        {
             return refused.map(Answer::Library);
         }
-        let method = Method::from_path(request.uri().path());
-        let answered = match method {
-            Some(method) if Direct::answers(method, request.headers()) => {
-                let answered = self.direct.call_http(method, request).await;
-                answered.map(|response| response.map(Answer::Direct))
+        let path = request.uri().path();
+        let answered = match Method::from_path(path) {
+            Some(method @ (Method::Watch | Method::LeaseKeepAlive)) => {
+                self.call_streaming(method, request, connection).await
             }
-            Some(Method::Watch) if is_plain(request.headers()) => {
-                let answered = self.all.watch.call_http(request, self.receive_max());
-                answered.map(|response| response.map(|feed| Answer::Feed(Box::pin(feed))))
+            Some(method) => self.call_single(method, request, connection).await,
+            None if path.starts_with("/grpc.reflection.") => {
+                Ok(self.reflect(request).await.map(Answer::Library))
             }
-            Some(Method::LeaseKeepAlive) if is_plain(request.headers()) => {
-                let answered = self.direct.lease.keep_alive_http(request, self.receive_max());
-                answered.map(|response| response.map(|feed| Answer::Feed(Box::pin(feed))))
-            }
-            _ => return self.call_library(method, request).await.map(Answer::Library),
+            None => Ok(unknown(path).map(Answer::Library)),
         };
         answered.unwrap_or_else(|status| in_etcds_words(status.into_http()).map(Answer::Library))
     }
 
-    /// Answers a call that the HTTP library does not know of, as [`Direct::call`] does.
-    ///
-    /// # Errors
-    /// The header fields of the response with which the call is refused.
-    pub async fn answer(
+    /// Answers a call with a single request message.
+    async fn call_single(
         &self,
-        request: shortcut::Request,
-        extensions: &Extensions,
-    ) -> Result<Replied<Bytes>, HeaderMap> {
-        let shortcut::Request { head, message } = request;
-        let origin = Origin { metadata: &head.metadata, extensions };
-        self.direct.call(head.method, origin, message).await.map_err(refusal)
-    }
-
-    /// The length of the longest request.
-    pub fn receive_max(&self) -> usize {
-        self.direct.receive_max
-    }
-
-    async fn call_library(
-        &self,
-        method: Option<Method>,
+        method: Method,
         request: Request<held::Request>,
-    ) -> Response<tonic::body::Body> {
-        let path = request.uri().path();
-        let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-        match (method, service) {
-            // Boxed, because all calls have as much room as the largest of them needs.
-            (Some(method), _) => in_etcds_words(Box::pin(self.all.call(method, request)).await),
-            (None, Some((name, _))) if name.starts_with("grpc.reflection.") => {
-                self.reflect(request).await
-            }
-            (None, _) => unknown(path),
+        connection: &Extensions,
+    ) -> Result<Response<Answer>, Status> {
+        let (head, body) = request.into_parts();
+        let message = receive(body, is_plain(&head.headers), self.all.receive_max);
+        let mut metadata = MetadataMap::from_headers(head.headers);
+        let message = deadline::await_message(&mut metadata, message).await?;
+        if Direct::answers(method, metadata.as_ref()) {
+            let origin = Origin { metadata: &metadata, extensions: connection };
+            return Ok(self.direct.call(method, origin, message).await?.map(Answer::Direct));
         }
+        let mut request = Request::new(Body::new(Full::new(message)));
+        *request.headers_mut() = metadata.into_headers();
+        *request.extensions_mut() = connection.clone();
+        Ok(self.call_tonic(method, request).await)
     }
 
-    async fn reflect(&self, request: Request<held::Request>) -> Response<tonic::body::Body> {
+    /// Answers a call with a stream of request messages.
+    async fn call_streaming(
+        &self,
+        method: Method,
+        mut request: Request<held::Request>,
+        connection: &Extensions,
+    ) -> Result<Response<Answer>, Status> {
+        *request.extensions_mut() = connection.clone();
+        let grpc::All { watch, lease, receive_max, .. } = &self.all;
+        Ok(if !is_plain(request.headers()) {
+            self.call_tonic(method, request.map(Body::new)).await
+        } else if method == Method::Watch {
+            watch.call_http(request, *receive_max)?.map(|feed| Answer::Feed(Box::pin(feed)))
+        } else {
+            lease.keep_alive_http(request, *receive_max)?.map(|feed| Answer::Feed(Box::pin(feed)))
+        })
+    }
+
+    async fn call_tonic(&self, method: Method, request: Request<Body>) -> Response<Answer> {
+        // Boxed, because all calls have as much room as the largest of them needs.
+        in_etcds_words(Box::pin(self.all.call(method, request)).await).map(Answer::Library)
+    }
+
+    async fn reflect(&self, request: Request<held::Request>) -> Response<Body> {
         match self.reflection.clone() {
             Some(mut router) => match router.call(request).await {
-                Ok(response) => response.map(tonic::body::Body::new),
+                Ok(response) => response.map(Body::new),
                 Err(never) => match never {},
             },
             None => unknown(request.uri().path()),
@@ -116,7 +128,7 @@ fn reflection() -> Option<Router> {
 }
 
 /// The answer to a call of an unknown service or method.
-fn unknown(path: &str) -> Response<tonic::body::Body> {
+fn unknown(path: &str) -> Response<Body> {
     let text = match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {
         Some((service, method)) => {
             if Method::ALL.iter().any(|known| known.parts().0 == service) {
@@ -127,20 +139,26 @@ fn unknown(path: &str) -> Response<tonic::body::Body> {
         }
         None => format!("malformed method name: {path:?}"),
     };
-    tonic::Status::unimplemented(text).into_http()
+    Status::unimplemented(text).into_http()
 }
 
-/// The header fields of the response with which a call is refused.
-pub fn refusal(status: tonic::Status) -> HeaderMap {
-    in_etcds_words(status.into_http()).into_parts().0.headers
+/// The refusal of a call whose HTTP method is not POST, with etcd's text.
+fn not_post(method: &http::Method) -> Option<Response<Body>> {
+    (method != http::Method::POST).then(|| {
+        let text =
+            format!("Received a HEADERS frame with :method \"{method}\" which should be POST");
+        let mut response = Status::internal(text).into_http();
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+        response
+    })
 }
 
 /// Translates the errors of the gRPC library into errors that etcd's clients know.
-fn in_etcds_words(response: Response<tonic::body::Body>) -> Response<tonic::body::Body> {
+fn in_etcds_words(response: Response<Body>) -> Response<Body> {
     if !response.headers().contains_key("grpc-status") {
         return response;
     }
-    let told = tonic::Status::from_header_map(response.headers());
+    let told = Status::from_header_map(response.headers());
     let said = told.and_then(|told| status::in_etcds_words(&told));
-    said.map_or(response, tonic::Status::into_http)
+    said.map_or(response, Status::into_http)
 }

@@ -29,7 +29,6 @@ use tokio::time::Instant;
 pub use self::leader::{Asking, Leader, NoAnswer, RETRY};
 pub use self::lease::NotPrimary;
 pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
-pub use self::v2::ProposedV2;
 pub use self::watch::WatchStream;
 use crate::actors::applier::{Applier, Checkpoint};
 use crate::actors::compactor::{AwaitCompaction, Compactor};

@@ -139,9 +139,9 @@ impl Member {
 
 /// The v2 API.
 impl Member {
-    /// Counts gets that were answered without the applier, done or failed.
-    pub fn count_v2_gets(&self, are_done: bool, gets: u64) {
-        self.shared.v2_gets.count(are_done, gets);
+    /// Counts a get that was answered without the applier, done or failed.
+    pub fn count_v2_get(&self, is_done: bool) {
+        self.shared.v2_gets.count(is_done);
     }
 
     /// The answers of the other members about requests of the v2 API.

@@ -1,6 +1,6 @@
 //! What a request for keys asks for, as etcd reads its parameters.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::Method;
 
 use super::form::Form;
@@ -33,17 +33,11 @@ pub enum Operation {
 
 impl Call {
     /// Reads the parameters of a request. `key` is its path behind `/v2/keys`, decoded, and `now` the time that a TTL
-    /// begins at. The path and the value of a write are cut from `room`, which is empty and grows if it has to.
+    /// begins at.
     ///
     /// # Errors
     /// What etcd says of the first parameter that is wrong.
-    pub fn parse(
-        method: &Method,
-        key: &[u8],
-        form: &Form<'_>,
-        now: Moment,
-        room: &mut BytesMut,
-    ) -> Result<Self, Error> {
+    pub fn parse(method: &Method, key: &[u8], form: &Form<'_>, now: Moment) -> Result<Self, Error> {
         let path = Path::of_client(key);
         // A POST goes a level further down. What it has made there, or etcd deeper still, can be read and deleted.
         let is_too_deep =
@@ -53,7 +47,7 @@ impl Call {
         if form.has_only("value") && !is_too_deep {
             let operation = match is_read {
                 true => Operation::Get { with_quorum: false },
-                false => Operation::Write(write(method, &path, form, room)),
+                false => Operation::Write(write(method, &path, form)),
             };
             return Ok(Call { operation, path, recursive: false, is_short: false });
         }
@@ -115,18 +109,15 @@ impl Call {
             expiration: deadline.map_or(0, |deadline| deadline.moment().0),
             recursive,
             refresh,
-            ..write(method, &path, form, room)
+            ..write(method, &path, form)
         };
         Ok(Call { operation: Operation::Write(request), path, recursive, is_short })
     }
 }
 
 /// The request for the log that a write without parameters makes.
-fn write(method: &Method, path: &Path, form: &Form<'_>, room: &mut BytesMut) -> V2Request {
-    path.write_bytes(room);
-    let path = room.split().freeze();
-    room.extend_from_slice(form.value("value"));
-    let value = room.split().freeze();
+fn write(method: &Method, path: &Path, form: &Form<'_>) -> V2Request {
+    let (path, value) = (path.to_bytes().into(), Bytes::copy_from_slice(form.value("value")));
     V2Request { method: method.as_str().to_owned(), path, value, ..V2Request::default() }
 }
 
@@ -162,7 +153,7 @@ mod tests {
     fn parse(method: &str, query: &str) -> Result<Call, (u16, String)> {
         let method: Method = method.parse().unwrap();
         let form = Form::parse(b"", query.as_bytes()).unwrap();
-        let call = Call::parse(&method, b"/a//b/", &form, NOW, &mut BytesMut::new());
+        let call = Call::parse(&method, b"/a//b/", &form, NOW);
         call.map_err(|error| (error.code as u16, error.cause))
     }
 
@@ -249,9 +240,8 @@ mod tests {
     #[test]
     fn a_path_that_no_snapshot_could_hold_is_refused() {
         let form = Form::default();
-        let parse = |method: &Method, levels| {
-            Call::parse(method, &b"/a".repeat(levels), &form, NOW, &mut BytesMut::new())
-        };
+        let parse =
+            |method: &Method, levels| Call::parse(method, &b"/a".repeat(levels), &form, NOW);
         for method in [Method::PUT, Method::POST] {
             assert!(parse(&method, Path::DEPTH_MAX - 2).is_ok());
             assert_eq!(parse(&method, Path::DEPTH_MAX - 1).unwrap_err().code, Code::InvalidForm);

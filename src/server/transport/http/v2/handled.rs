@@ -1,10 +1,10 @@
 //! Counts requests for keys as etcd up to 3.5 does: those that are well formed and permitted, without watches.
 
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use http::Method;
 use metrics::{Counter, Histogram};
+use tokio::time::Instant;
 
 use super::call::Operation;
 use crate::core::v2::Error;
@@ -34,37 +34,33 @@ impl Handled {
         }
     }
 
-    /// Counts gets that were answered at once. Each took a microsecond, which no bucket shows.
-    pub fn quick_gets(count: u64) {
-        HANDLED[0].received.increment(count);
-        HANDLED[0].seconds.record_many(Duration::ZERO, count as usize);
-    }
-
     /// The counters for a request with this method.
     pub fn of(method: &Method, operation: &Operation) -> &'static Handled {
-        Handled::named(match operation {
+        let method = match operation {
             Operation::Get { with_quorum: true } => "QGET",
             _ => method.as_str(),
-        })
-    }
-
-    /// The counters with this label.
-    pub fn named(method: &str) -> &'static Handled {
+        };
         let at = METHODS.iter().position(|known| *known == method);
         &HANDLED[at.unwrap_or_default()]
     }
 
-    /// Counts a request that begins.
-    pub fn begin(&self) {
+    /// Runs a request, and counts it with its result.
+    pub async fn count<T>(
+        &self,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         self.received.increment(1);
-    }
-
-    /// Counts its end after this time.
-    pub fn end(&self, refusal: Option<&Error>, took: Duration) {
-        let Some(refusal) = refusal else { return self.seconds.record(took) };
-        let status = refusal.code.status();
-        if let Some(at) = STATUSES.iter().position(|known| *known == status) {
-            self.failed[at].increment(1);
+        let started = Instant::now();
+        let result = request.await;
+        match &result {
+            Ok(_) => self.seconds.record(started.elapsed()),
+            Err(refusal) => {
+                let status = refusal.code.status();
+                if let Some(at) = STATUSES.iter().position(|known| *known == status) {
+                    self.failed[at].increment(1);
+                }
+            }
         }
+        result
     }
 }

@@ -7,24 +7,23 @@ use std::sync::{Arc, LazyLock};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream;
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use metrics::Counter;
-use tokio::time::Instant;
 
 use super::call::{Call, Operation};
 use super::form::Form;
 use super::handled::Handled;
-use super::reply::{Answer, Place, of_keys, of_request, with_cluster};
-use super::write::Write;
+use super::reply::{of_keys, of_request, refused, with_cluster};
 use crate::actors::request::RequestError;
 use crate::actors::spawn::blocking;
 use crate::actors::v2::Events;
-use crate::core::v2::{self, Code, Error, Guard, Listing, Path, Watch};
+use crate::core::command::V2Request;
+use crate::core::v2::{self, Code, Error, Guard, Listing, Path, Reply, Watch};
 use crate::metrics::Metrics;
 use crate::transport::access::Access;
 use crate::transport::budget::Account;
@@ -47,7 +46,7 @@ pub struct Unseen;
 pub async fn serve(access: &Arc<Access>, request: Request, key: &[u8]) -> Response {
     let (head, body) = request.into_parts();
     let response = respond(access, &head, body, key).await;
-    with_cluster(&access.member, response.unwrap_or_else(|error| Answer::from(error).into()))
+    with_cluster(&access.member, response.unwrap_or_else(|error| refused(&error)))
 }
 
 async fn respond(
@@ -57,10 +56,15 @@ async fn respond(
     key: &[u8],
 ) -> Result<Response, Error> {
     let member = &access.member;
-    let posted = posted(head, body).await?;
+    let posted = tokio::select! {
+        biased;
+        posted = posted(head, body) => posted?,
+        // A shutdown does not wait for the rest of a request that would be refused.
+        () = member.stopped() => return Err(of_request(RequestError::Stopped)),
+    };
     let form = Form::parse(&posted, head.uri.query().unwrap_or_default().as_bytes());
     let form = form.map_err(|cause| Error::of_request(Code::InvalidForm, cause))?;
-    let mut call = Call::parse(&head.method, key, &form, member.moment(), &mut BytesMut::new())?;
+    let mut call = Call::parse(&head.method, key, &form, member.moment())?;
     if let Operation::Write(request) = &mut call.operation
         && head.extensions.get::<Unseen>().is_some()
     {
@@ -80,58 +84,45 @@ async fn respond(
         let crowded = |_| Error::of_request(Code::RaftInternal, "etcdserver: too many requests");
         account.room().await.map_err(crowded)?;
     }
-    match call.operation {
+    let Call { operation, path, recursive, is_short } = call;
+    let handled = Handled::of(&head.method, &operation);
+    match operation {
         Operation::Watch { since, is_stream } => {
-            let Call { path, recursive, .. } = call;
             watch(member, Watch { path, recursive, stream: is_stream, since }).await
         }
-        _ => Ok(answer(member, &head.method, call).await.into()),
+        Operation::Get { with_quorum } => {
+            handled.count(get(member, &path, recursive, with_quorum)).await
+        }
+        Operation::Write(request) => handled.count(write(member, request, is_short)).await,
     }
 }
 
-/// Whether a request for keys has to be permitted.
+/// Whether a request for keys has to be permitted. As in etcd, the question counts as a get if it is answered here.
 fn guard(member: &Member) -> Guard {
     let guard = member.published().v2.guard();
-    count_guard(member, guard, 1);
+    if guard != Guard::On {
+        member.count_v2_get(guard == Guard::Off);
+    }
     guard
 }
 
-/// Counts that so many requests have found `guard`. As in etcd, the question is a get if it is answered without the users.
-pub fn count_guard(member: &Member, guard: Guard, requests: u64) {
-    if guard != Guard::On {
-        member.count_v2_gets(guard == Guard::Off, requests);
+/// Proposes a write and waits until this member has applied it. With `is_short`, the reply leaves its nodes out.
+async fn write(
+    member: &Arc<Member>,
+    request: V2Request,
+    is_short: bool,
+) -> Result<Response, Error> {
+    let event = match member.propose_v2(request).await.map_err(of_request)? {
+        Reply::Event(event) => event,
+        other => unreachable!("a write is answered by {other:?}"),
+    };
+    let mut body = Vec::new();
+    match is_short {
+        true => event.write_short_json(&mut body),
+        false => event.write_json(&mut body),
     }
-}
-
-/// Counts gets of files that have found `guard`, and were answered from the published tree at once.
-pub fn count_files(member: &Member, guard: Guard, files: u64) {
-    if files > 0 {
-        count_guard(member, guard, files);
-        member.count_v2_gets(true, files);
-        GETS.increment(files);
-        Handled::quick_gets(files);
-    }
-}
-
-/// Does a call that is permitted, and counts it.
-///
-/// # Panics
-/// For a watch, whose reply has no end yet.
-pub async fn answer(member: &Arc<Member>, method: &Method, call: Call) -> Answer {
-    let (handled, begun) = (Handled::of(method, &call.operation), Instant::now());
-    match call.operation {
-        Operation::Get { with_quorum } => {
-            handled.begin();
-            let answer = get(member, &call.path, call.recursive, with_quorum).await;
-            handled.end(answer.as_ref().err(), begun.elapsed());
-            answer.unwrap_or_else(Answer::from)
-        }
-        Operation::Write(request) => {
-            let written = Write::begin(member, method, request, call.is_short, begun).await;
-            written.answer(Place::now(member), Instant::now(), Vec::new())
-        }
-        Operation::Watch { .. } => unreachable!("the caller begins watches"),
-    }
+    let status = if event.has_created() { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(of_keys(member, status, event.index(), body))
 }
 
 /// The form in the body.
@@ -190,7 +181,7 @@ async fn get(
     path: &Path,
     recursive: bool,
     with_quorum: bool,
-) -> Result<Answer, Error> {
+) -> Result<Response, Error> {
     if with_quorum {
         catch_up(member).await.map_err(of_request)?;
     }
@@ -206,13 +197,13 @@ async fn get(
             None => tree.get(path, recursive, now).map(Found::Directory),
         }
     };
-    member.count_v2_gets(found.is_ok(), 1);
+    member.count_v2_get(found.is_ok());
     GETS.increment(found.is_ok().into());
     let (index, body) = match found? {
         Found::File(index, body) => (index, body),
         Found::Directory(listing) => (listing.index(), list(member, listing).await?),
     };
-    Ok(Answer::done(member, StatusCode::OK, index, body))
+    Ok(of_keys(member, StatusCode::OK, index, body))
 }
 
 /// The text of a directory.
@@ -239,7 +230,7 @@ async fn watch(member: &Arc<Member>, watch: Watch) -> Result<Response, Error> {
         let event = Ok::<_, Infallible>(Bytes::from(event.to_json()));
         Some((event, is_stream.then_some((events, member))))
     });
-    Ok(of_keys(StatusCode::OK, index, Some(Place::now(member)), Body::from_stream(body)))
+    Ok(of_keys(member, StatusCode::OK, index, Body::from_stream(body)))
 }
 
 /// The next event; `None` if the watcher has ended.

@@ -7,14 +7,12 @@
 
 mod accounts;
 mod call;
-mod direct;
 mod form;
 mod handled;
 mod keys;
 mod members;
 mod reply;
 mod stats;
-mod write;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,10 +24,8 @@ use axum::routing::any;
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 
-pub use self::direct::{Direct, Patience, Rest};
 pub use self::keys::Unseen;
 
-use self::reply::Answer;
 use super::response::{method_not_allowed, not_found, text_error};
 use crate::core::v2::{Code, Error};
 use crate::transport::access::Access;
@@ -90,7 +86,7 @@ async fn serve(State(api): State<Api>, request: Request) -> Response {
     {
         let refusal =
             Error::of_request(Code::RaftInternal, format!("the v2 API is not served: {why}"));
-        return reply::with_cluster(&access.member, Answer::from(refusal).into());
+        return reply::with_cluster(&access.member, reply::refused(&refusal));
     }
     let path = form::unescape(request.uri().path().as_bytes(), false);
     let Ok(path) = path.map(Cow::into_owned) else {

@@ -23,65 +23,21 @@ pub fn json(status: StatusCode, body: impl Into<Body>) -> Response {
     page(status, JSON, body)
 }
 
-/// The place of a reply in the log of the cluster.
-#[derive(Clone, Copy, Debug)]
-pub struct Place {
-    pub index: u64,
-    pub term: u64,
-}
-
-impl Place {
-    /// How far the cluster is, as this member knows.
-    pub fn now(member: &Member) -> Self {
-        Place { index: member.committed().0, term: member.published().term.0 }
-    }
-}
-
-/// A reply about keys that is there as a whole.
-#[derive(Debug)]
-pub struct Answer {
-    pub status: StatusCode,
-    /// The tree's index.
-    pub index: u64,
-    /// `None` for a refusal.
-    pub place: Option<Place>,
-    pub body: Vec<u8>,
-}
-
-impl Answer {
-    /// A success.
-    pub fn done(member: &Member, status: StatusCode, index: u64, body: Vec<u8>) -> Self {
-        Answer { status, index, place: Some(Place::now(member)), body }
-    }
-}
-
-impl From<Error> for Answer {
-    fn from(error: Error) -> Self {
-        let status = StatusCode::from_u16(error.code.status()).expect("every code has a status");
-        Answer { status, index: error.index, place: None, body: error.to_json() }
-    }
-}
-
-impl From<Answer> for Response {
-    fn from(Answer { status, index, place, body }: Answer) -> Self {
-        of_keys(status, index, place, body)
-    }
-}
-
-/// A response about keys. `index` is the tree's.
-pub fn of_keys(
-    status: StatusCode,
-    index: u64,
-    place: Option<Place>,
-    body: impl Into<Body>,
-) -> Response {
+/// A successful response about keys. `index` is the tree's.
+pub fn of_keys(member: &Member, status: StatusCode, index: u64, body: impl Into<Body>) -> Response {
     let mut response = json(status, body);
     let headers = response.headers_mut();
     headers.insert(INDEX, index.into());
-    if let Some(Place { index, term }) = place {
-        headers.insert(RAFT_INDEX, index.into());
-        headers.insert(RAFT_TERM, term.into());
-    }
+    headers.insert(RAFT_INDEX, member.committed().0.into());
+    headers.insert(RAFT_TERM, member.published().term.0.into());
+    response
+}
+
+/// A refusal of a request for keys.
+pub fn refused(error: &Error) -> Response {
+    let status = StatusCode::from_u16(error.code.status()).expect("every code has a status");
+    let mut response = json(status, error.to_json());
+    response.headers_mut().insert(INDEX, error.index.into());
     response
 }
 

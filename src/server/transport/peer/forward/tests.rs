@@ -94,7 +94,7 @@ fn lead_with(
     };
     let workers = Workers::new(vec![Arbiter::current()], 16);
     let stop = watch::Sender::new(false);
-    let served = Served { grpc: None, http: Some(change(router(door(member)))), keys: None };
+    let served = Served { grpc: None, http: Some(change(router(door(member)))) };
     let bound = Bound::Tcp(listener);
     let accepting =
         accept(bound, served, Security::Clear, workers.clone(), options, stop.subscribe());
