@@ -227,6 +227,10 @@ async fn streams_that_fail_say_so_by_status_or_in_their_last_line() {
     let waiting = with_deadline("/v3/lock/lock", "100m", r#"{"name":"bQ=="}"#);
     let text = "context deadline exceeded".to_owned();
     assert_eq!(refusal(&send(&member, waiting).await), (504, 4, text));
+    for (timeout, status) in [("0n", 200), ("1n", 504)] {
+        let put = with_deadline("/v3/kv/put", timeout, r#"{"key":"aw=="}"#);
+        assert_eq!(send(&member, put).await.status, status, "{timeout}");
+    }
     let malformed = send(&member, with_deadline("/v3/kv/range", "soon", "{}")).await;
     assert_eq!(refusal(&malformed), (400, 3, "invalid grpc-timeout: soon".to_owned()));
 }

@@ -51,7 +51,12 @@ pub fn of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
         }
         metadata.insert(TIMEOUT, timeout.clone());
     }
-    Ok(MetadataMap::from_headers(metadata))
+    let mut metadata = MetadataMap::from_headers(metadata);
+    // Unlike gRPC, etcd's gateway takes zero for no deadline.
+    if deadline::timeout(&metadata).is_some_and(|timeout| timeout.is_zero()) {
+        metadata.remove(TIMEOUT);
+    }
+    Ok(metadata)
 }
 
 #[cfg(test)]
