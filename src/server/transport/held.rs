@@ -125,15 +125,24 @@ impl Unfinished {
 }
 
 /// The body of a gRPC request.
+///
+/// If the call is refused unread, the body is drained. Otherwise h2 would reset the stream, and count a short DATA frame
+/// that crosses the reset against the connection for good.
 pub struct Request {
-    inner: Incoming,
+    inner: ReadOut<Incoming>,
     messages: Messages,
     unfinished: Unfinished,
 }
 
 impl Request {
     pub fn new(inner: Incoming, account: Arc<Account>) -> Self {
+        let inner = ReadOut::new(inner, false);
         Request { inner, messages: Messages::default(), unfinished: Unfinished::new(account) }
+    }
+
+    /// The account of the connection.
+    pub fn account(&self) -> &Arc<Account> {
+        &self.unfinished.account
     }
 }
 
@@ -147,7 +156,10 @@ impl Body for Request {
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let this = &mut *self;
         std::task::ready!(this.unfinished.poll_room(cx));
-        let frame = std::task::ready!(Pin::new(&mut this.inner).poll_frame(cx));
+        let polled = Pin::new(&mut this.inner).poll_frame(cx);
+        // A call that was served resets its stream when it ends, as in etcd.
+        this.inner.comes = false;
+        let frame = std::task::ready!(polled);
         if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
             this.messages.feed(data);
             this.unfinished.set(this.messages.unfinished());
@@ -164,14 +176,14 @@ impl Body for Request {
     }
 }
 
-/// The body of a plain HTTP request. What its service leaves of it is read and dropped.
+/// The body of a request. What its service leaves of it is read and dropped.
 ///
-/// Otherwise the HTTP library would end the connection, or the stream, right behind the answer. A client that still sends
+/// Otherwise hyper would end the connection, or the stream, right behind the answer. A client that still sends
 /// would report the lost connection, and not the reason for which it was refused.
 pub struct ReadOut<B: Body<Data = Bytes> + Send + Unpin + 'static> {
     /// `None` while this is dropped.
     inner: Option<B>,
-    /// Whether the client sends more without being asked.
+    /// Whether a rest is expected, and is to be drained.
     comes: bool,
 }
 

@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::call::{Origin, Replied, answer, open_session, response, unary};
 use super::deadline::Deadline;
 use super::feed::Feed;
+use super::read_ahead::ReadAhead;
 use super::reply::propose;
 use super::requests::Requests;
 use super::stream::{Counted, Responses, stopped_or_leaderless};
@@ -27,7 +28,7 @@ use crate::spans::otlp::KeyValue;
 use crate::transport::access::{self, Access};
 use crate::transport::aside::Aside;
 use crate::transport::identity::{Credentials, Who};
-use crate::transport::{held, status};
+use crate::transport::status;
 
 /// The service.
 #[derive(Clone)]
@@ -226,7 +227,7 @@ impl Lease {
     /// If this member takes no keep-alives now.
     pub fn keep_alive_http(
         &self,
-        request: http::Request<held::Request>,
+        request: http::Request<ReadAhead>,
         length_max: usize,
     ) -> Result<http::Response<impl Body<Data = Bytes, Error = Status> + use<>>, Status> {
         let requests = |body| Requests::<_, pb::LeaseKeepAliveRequest>::new(body, length_max);

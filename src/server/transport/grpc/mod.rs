@@ -20,6 +20,7 @@ pub mod lease;
 mod library;
 pub mod lock;
 pub mod maintenance;
+mod read_ahead;
 mod reply;
 pub mod requests;
 mod slow;
@@ -30,4 +31,5 @@ pub mod watch;
 
 pub use self::call::{Origin, Step};
 pub use self::library::All;
+pub use self::read_ahead::ReadAhead;
 pub use self::stream::Responses;

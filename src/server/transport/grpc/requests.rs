@@ -18,7 +18,7 @@ use super::direct::length_of;
 use crate::transport::held::PREFIX;
 
 /// The longest part in which a body comes: the payload of an HTTP/2 frame.
-const PART_MAX: usize = 16 << 10;
+pub(super) const PART_MAX: usize = 16 << 10;
 
 /// The requests in a body whose messages are not compressed. Its errors are those of the gRPC library. After an error it
 /// must not be polled again.

@@ -19,6 +19,7 @@ use super::call::{Origin, open_session, remote};
 use super::deadline::Deadline;
 use super::direct;
 use super::feed::Feed;
+use super::read_ahead::ReadAhead;
 use super::requests::Requests;
 use super::stream::{Counted, Outgoing, Responses, stopped_or_unchanging};
 use super::traced;
@@ -26,7 +27,6 @@ use crate::actors::spawn::task;
 use crate::core::watch::{self, CancelReason};
 use crate::metrics::{Method, Metrics};
 use crate::transport::access::Access;
-use crate::transport::held;
 use crate::transport::member::{Member, WatchStream};
 
 /// The service.
@@ -215,7 +215,7 @@ impl Watch {
     /// If this member takes no watches now.
     pub fn call_http(
         &self,
-        request: http::Request<held::Request>,
+        request: http::Request<ReadAhead>,
         length_max: usize,
     ) -> Result<http::Response<Feed<Counted<Deliveries>>>, Status> {
         let request = request.map(|body| Requests::new(body, length_max));

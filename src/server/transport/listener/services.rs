@@ -10,7 +10,7 @@ use tower::Service as _;
 
 use crate::metrics::Method;
 use crate::transport::grpc::direct::{Answer, Direct, is_plain, receive};
-use crate::transport::grpc::{Origin, deadline};
+use crate::transport::grpc::{Origin, ReadAhead, deadline};
 use crate::transport::{grpc, held, status};
 
 /// The gRPC services of the client port.
@@ -47,7 +47,7 @@ impl Services {
         let path = request.uri().path();
         let answered = match Method::from_path(path) {
             Some(method @ (Method::Watch | Method::LeaseKeepAlive)) => {
-                self.call_streaming(method, request, connection).await
+                self.call_streaming(method, request.map(ReadAhead::new), connection).await
             }
             Some(method) => self.call_single(method, request, connection).await,
             None if path.starts_with("/grpc.reflection.") => {
@@ -83,7 +83,7 @@ impl Services {
     async fn call_streaming(
         &self,
         method: Method,
-        mut request: Request<held::Request>,
+        mut request: Request<ReadAhead>,
         connection: &Extensions,
     ) -> Result<Response<Answer>, Status> {
         *request.extensions_mut() = connection.clone();
