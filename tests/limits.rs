@@ -382,7 +382,7 @@ fn a_full_socket_holds_up_no_other_connection_of_its_thread() {
     const VALUES: usize = 20;
     let server = Server::start(QUORATE, &["--transport-threads=1"]);
     put_great_values(&server, VALUES);
-    // Ranges go past the HTTP library, and the snapshot through it. Each kind has more bytes than sockets hold.
+    // The ranges and the snapshot each have more bytes than sockets hold.
     let mut slow = with_wide_windows(&server);
     slow.send(&head(1, "/etcdserverpb.Maintenance/Snapshot"));
     slow.send(&message(1, &pb::SnapshotRequest {}, true));

@@ -61,6 +61,7 @@ mod engines;
 mod formats;
 mod gateway;
 mod intermediaries;
+mod http2;
 mod limits;
 mod linearizability;
 mod members;

@@ -135,3 +135,22 @@ fn a_member_that_stops_does_not_wait_for_the_rest_of_a_request() {
     assert_eq!(reply(&mut slow).status, 200);
     member.stop();
 }
+
+#[test]
+fn a_client_that_does_not_read_delays_nobody_and_loses_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(Program::Quorate, dir.path(), &["--transport-threads=1"]);
+    let long = "z".repeat(200_000);
+    member.set("/long", &long);
+    member.set("/short", "x");
+    // More than the sockets hold.
+    let requests = (request("GET", "long", "") + &request("GET", "short", "")).repeat(60);
+    let mut slow = connect(&member);
+    slow.get_mut().write_all(requests.as_bytes()).unwrap();
+    for _ in 0..60 {
+        assert_eq!(member.value("/short").as_deref(), Some("x"));
+    }
+    for value in [&*long, "x"].repeat(60) {
+        assert!(reply(&mut slow).json()["node"]["value"] == value);
+    }
+}

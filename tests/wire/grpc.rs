@@ -63,6 +63,11 @@ fn decoded(text: &str) -> String {
 
 /// Sends an HTTP/2 request by prior knowledge.
 async fn raw(member: &Member, request: http::request::Builder, body: Bytes) -> Raw {
+    send(member, request, body, true).await
+}
+
+/// The same. Unless `ends`, the client's side of the stream stays open behind the body.
+async fn send(member: &Member, request: http::request::Builder, body: Bytes, ends: bool) -> Raw {
     let exchange = async {
         let stream = tokio::net::TcpStream::connect(member.endpoint()).await.unwrap();
         let (client, connection) = h2::client::handshake(stream).await.unwrap();
@@ -71,7 +76,7 @@ async fn raw(member: &Member, request: http::request::Builder, body: Bytes) -> R
         let (response, mut send) =
             client.send_request(request.body(()).unwrap(), body.is_empty()).unwrap();
         if !body.is_empty() {
-            send.send_data(body, true).unwrap();
+            send.send_data(body, ends).unwrap();
         }
         let response = response.await.unwrap();
         let (parts, mut incoming) = response.into_parts();
@@ -281,6 +286,55 @@ async fn deadlines() {
     assert!(created.created, "{created:?}");
     assert_eq!((answer.status, answer.said()), (StatusCode::OK, exceeded));
     waited(took);
+}
+
+const PUT: &str = "/etcdserverpb.KV/Put";
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+
+#[tokio::test]
+async fn a_put_that_is_expired_or_not_grpc_is_not_executed() {
+    let member = Member::start(Kind::Memory).await;
+    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+    let ask = |request| raw(&member, request, frame(false, &put.encode_to_vec()));
+    let typed = |content_type| {
+        Request::post(format!("http://{}{PUT}", member.endpoint()))
+            .header("content-type", content_type)
+    };
+    for timeout in ["0n", "1n", "0S"] {
+        let answer = ask(call(&member, PUT).header("grpc-timeout", timeout)).await;
+        assert_eq!(answer.said().0, Code::DeadlineExceeded, "{timeout}");
+    }
+    let answer = ask(call(&member, PUT).method("GET")).await;
+    assert_eq!((answer.status, answer.said().0), (StatusCode::METHOD_NOT_ALLOWED, Code::Internal));
+    assert_eq!(ask(typed("application/grpc-web")).await.status, StatusCode::UNSUPPORTED_MEDIA_TYPE);
+    let answer = ask(typed("application/grpc+proto")).await;
+    let header = pb::PutResponse::decode(&answer.body[5..]).unwrap().header.unwrap();
+    assert_eq!(header.revision, 2, "this is the first write");
+}
+
+#[tokio::test]
+async fn the_deadline_covers_the_wait_for_the_message() {
+    let member = Member::start(Kind::Memory).await;
+    for path in
+        [RANGE, MEMBER_LIST, "/etcdserverpb.Maintenance/Snapshot", "/etcdserverpb.Watch/Watch"]
+    {
+        let request = call(&member, path).header("grpc-timeout", "200m");
+        let answer = send(&member, request, frame(false, &[0; 10]).slice(..8), false).await;
+        assert_eq!(answer.said().0, Code::DeadlineExceeded, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_whole_message_is_answered_without_the_end_of_its_stream() {
+    let member = Member::start(Kind::Memory).await;
+    let range = get("a").encode_to_vec();
+    for (request, body) in [
+        (call(&member, RANGE), frame(false, &range)),
+        (call(&member, RANGE).header("grpc-encoding", "gzip"), frame(true, &gzip(&range))),
+        (call(&member, MEMBER_LIST), frame(false, &[])),
+    ] {
+        assert_eq!(send(&member, request, body, false).await.said().0, Code::Ok);
+    }
 }
 
 fn all() -> pb::WatchCreateRequest {
