@@ -45,7 +45,6 @@ use crate::actors::compactor::{Compacted, StoreReplaced};
 use crate::actors::exit::Exit;
 use crate::actors::inbox::{Answers, Waiter};
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
-use crate::actors::moving::MovingContext;
 use crate::actors::peers::Members;
 use crate::actors::raft::{Abandon, Applied, ConfChanged, RaftActor};
 use crate::actors::request::{Answer, Answered, RequestError};
@@ -225,7 +224,7 @@ impl Applier {
     }
 
     /// Applies a message. The module's head names the steps.
-    fn apply(&mut self, apply: Apply, ctx: &mut MovingContext<Self>) {
+    fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
         self.waiters.extend(apply.waiters);
         let mut last = None;
         if let Some(snapshot) = &apply.snapshot {
@@ -361,7 +360,7 @@ impl Applier {
     }
 
     /// Informs raft of an applied conf change.
-    fn conf_changed(&mut self, changed: ConfChanged, ctx: &mut MovingContext<Self>) {
+    fn conf_changed(&mut self, changed: ConfChanged, ctx: &mut Context<Self>) {
         if let Some(change) = &changed.change {
             self.shown.conf_change(change, &self.machine.members);
             let remove = change.r#type == raftpb::ConfChangeType::RemoveNode as i32;
@@ -374,7 +373,7 @@ impl Applier {
 
     /// Stops this member, which was removed. Before it stops, other members learn of the removal, and callers get
     /// answers.
-    fn stop_removed(&self, ctx: &mut MovingContext<Self>) {
+    fn stop_removed(&self, ctx: &mut Context<Self>) {
         ctx.run_later(REMOVED_STOPS_AFTER, |this, _| this.links.exit.removed());
     }
 
@@ -433,7 +432,7 @@ impl Applier {
 }
 
 impl Actor for Applier {
-    type Context = MovingContext<Self>;
+    type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         // The engine may hold alarms from before the start.

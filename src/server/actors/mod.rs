@@ -1,5 +1,4 @@
 //! The threads of a member. Each actor owns a value of the core and a resource, and runs where [`spawn`] puts it.
-//! Raft, the log and the applier may change their threads: see [`moving`].
 //!
 //! The messages between actors:
 //!
@@ -66,7 +65,6 @@ pub mod inbox;
 pub mod integrity;
 pub mod lease;
 pub mod monitor;
-pub mod moving;
 pub mod peers;
 pub mod raft;
 pub mod read_ahead;

@@ -48,7 +48,6 @@ use crate::actors::applier::{Applier, Apply};
 use crate::actors::exit::Exit;
 use crate::actors::inbox::Waiter;
 use crate::actors::lease::LeaderChanged;
-use crate::actors::moving::{MovingContext, Timer};
 use crate::actors::peers::Send;
 use crate::actors::request::{Answer, NoReadIndex, Proposal, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
@@ -151,7 +150,7 @@ pub struct RaftActor {
     forwarded: Vec<raftpb::Message>,
     pace: Pace,
     spacing: Spacing,
-    spacing_timer: Option<Timer>,
+    spacing_timer: Option<SpawnHandle>,
     /// Whether the next drive sends the leader a follower's answer.
     answers: bool,
     /// The callers whose requests were proposed since the last `Apply`. The next `Apply` takes them along, and they
@@ -235,7 +234,7 @@ impl RaftActor {
     }
 
     /// Drives the node when the mailbox is empty, so that all work that has arrived is done together.
-    fn drive_soon(&mut self, ctx: &mut MovingContext<Self>) {
+    fn drive_soon(&mut self, ctx: &mut Context<Self>) {
         self.work += 1;
         if self.work >= DRIVE_AFTER {
             self.drive(ctx);
@@ -246,7 +245,7 @@ impl RaftActor {
     }
 
     /// Does the work that has gathered. The module's head names the steps.
-    fn drive(&mut self, ctx: &mut MovingContext<Self>) {
+    fn drive(&mut self, ctx: &mut Context<Self>) {
         self.work = 0;
         if self.exit.failed() {
             return;
@@ -520,7 +519,7 @@ impl RaftActor {
         }
     }
 
-    fn tick(&mut self, ctx: &mut MovingContext<Self>) {
+    fn tick(&mut self, ctx: &mut Context<Self>) {
         let now = Instant::now();
         let since = now - std::mem::replace(&mut self.ticked, now);
         if since > 2 * self.options.tick && self.node.is_leader() {
@@ -580,7 +579,7 @@ fn take_part(committed: &mut VecDeque<raftpb::Entry>) -> Vec<raftpb::Entry> {
 }
 
 impl Actor for RaftActor {
-    type Context = MovingContext<Self>;
+    type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.run_interval(self.options.tick, Self::tick);

@@ -16,7 +16,6 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::{Exit, Reason};
 use crate::actors::lease::LeaseManager;
-use crate::actors::moving::{Role, Team};
 use crate::actors::peers::{Members, Send};
 use crate::actors::raft::{self, RaftActor, Step};
 use crate::actors::shared::{Published, Shared};
@@ -74,7 +73,7 @@ impl Handler<Hang> for WalWriter {
     type Result = ();
 
     fn handle(&mut self, Hang(until): Hang, ctx: &mut Self::Context) {
-        ctx.hang(async { drop(until.await) });
+        ctx.wait(async { drop(until.await) }.into_actor(self));
     }
 }
 
@@ -87,7 +86,7 @@ impl Handler<Hang> for BatchCommitter {
 }
 
 /// Lets `actor` act on nothing that it is sent from now on, until the answer is dropped.
-pub fn hang<A: Handler<Hang, Context: actix::dev::ToEnvelope<A, Hang>>>(
+pub fn hang<A: Actor<Context = Context<A>> + Handler<Hang>>(
     actor: &Addr<A>,
 ) -> oneshot::Sender<()> {
     let (resume, until) = oneshot::channel();
@@ -158,13 +157,9 @@ impl Rig {
         let (raft, applier) = (raft_seat.addr(), applier_seat.addr());
         let (sender, sent) = mpsc::unbounded_channel();
         let probe = Probe(sender).start();
-        let here = Arbiter::current();
-        let team = Team::of(&here, shared.clone());
-        let writer =
-            WalWriter::new(log, snapshots.clone(), raft.clone().recipient(), exit.clone(), true);
-        let wal_seat = Seat::new(crate::actors::wal::MAILBOX);
-        let wal = wal_seat.addr();
-        team.start(Role::Log, wal_seat, &here, || writer);
+        let wal =
+            WalWriter::new(log, snapshots.clone(), raft.clone().recipient(), exit.clone(), true)
+                .start();
         let revision = machine.store.now().revision();
         let hub = Hub::new(HubOptions::default(), revision, 1);
         let watch = WatchHub::new(hub, shared.clone(), exit.clone()).start();
@@ -221,9 +216,8 @@ impl Rig {
             index_changes,
             saved_index: None,
         };
-        team.start(Role::Applier, applier_seat, &here, move || {
-            Applier::new(machine, links, options)
-        });
+        let here = Arbiter::current();
+        applier_seat.start_in(&here, move || Applier::new(machine, links, options));
         let links = raft::Links {
             shared: shared.clone(),
             wal: wal.clone(),
@@ -235,7 +229,7 @@ impl Rig {
         // No election comes up by itself.
         let options =
             raft::Options { tick: 10 * PATIENCE, catch_up_entries: 5000, count_appends: false };
-        team.start(Role::Raft, raft_seat, &here, move || RaftActor::new(node, links, options));
+        raft_seat.start_in(&here, move || RaftActor::new(node, links, options));
         let next = 1;
         Rig { shared, raft, wal, applier, committer, watch, leases, snapshots, sent, exits, next }
     }

@@ -25,7 +25,7 @@ pub struct Seat<A: Actor> {
     receiver: AddressReceiver<A>,
 }
 
-impl<A: Actor> Seat<A> {
+impl<A: Actor<Context = Context<A>>> Seat<A> {
     /// A seat whose mailbox holds `mailbox` messages for senders that respect the bound.
     pub fn new(mailbox: usize) -> Self {
         let (sender, receiver) = channel(mailbox);
@@ -37,15 +37,8 @@ impl<A: Actor> Seat<A> {
         self.addr.clone()
     }
 
-    pub(super) fn into_mailbox(self) -> AddressReceiver<A> {
-        self.receiver
-    }
-
     /// Starts the actor on `thread`, built there: an actor need not be `Send`, only its parts.
-    pub fn start_in(self, thread: &dyn Thread, build: impl FnOnce() -> A + Send + 'static)
-    where
-        A: Actor<Context = Context<A>>,
-    {
+    pub fn start_in(self, thread: &dyn Thread, build: impl FnOnce() -> A + Send + 'static) {
         let Seat { addr, receiver } = self;
         thread.run(Box::new(move || {
             let actor = build();

@@ -3,15 +3,14 @@
 //! in:  `Append`, `SyncCommit` from actors/raft.rs, `SaveSnapshot` and `Release` from actors/snapshot.rs
 //! out: `Persisted` to actors/raft.rs
 //!
-//! The writer blocks its thread in fdatasync. Other actors leave this thread first (moving.rs). Entries that arrive during a
-//! sync are written and synced together afterwards: group commit without a cap.
+//! The writer is alone on its thread, because it blocks in fdatasync. Entries that arrive during a sync are written
+//! and synced together afterwards: group commit without a cap.
 
 use actix::prelude::*;
 use failpoint::failpoint;
 use quorate_proto::{raftpb, walpb};
 
 use crate::actors::exit::Exit;
-use crate::actors::moving::MovingContext;
 use crate::actors::snapshot;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
@@ -182,7 +181,7 @@ impl WalWriter {
 }
 
 impl Actor for WalWriter {
-    type Context = MovingContext<Self>;
+    type Context = Context<Self>;
 }
 
 impl Handler<Append> for WalWriter {
@@ -287,8 +286,6 @@ mod tests {
 
     use super::*;
     use crate::actors::exit::Reason;
-    use crate::actors::moving::{Role, Team};
-    use crate::actors::spawn::Seat;
     use crate::storage::disk::{Disk, Fault, MemDisk};
     use crate::storage::wal_log::{self, Recovered, WalOptions};
 
@@ -339,12 +336,8 @@ mod tests {
             let raft = Probe(sender).start();
             let (exit, exits) = Exit::new();
             let raft_recipient = raft.clone().recipient();
-            let build = || WalWriter::new(log.unwrap(), snapshots, raft_recipient, exit, true);
-            let seat = Seat::new(MAILBOX);
-            let writer = seat.addr();
-            let here = Arbiter::current();
-            Team::new(&here, || false).start(Role::Log, seat, &here, build);
-            Bench { disk, writer, raft, persisted, exits }
+            let writer = WalWriter::new(log.unwrap(), snapshots, raft_recipient, exit, true);
+            Bench { disk, writer: writer.start(), raft, persisted, exits }
         }
 
         /// The entries up to 200 are committed and on disk, in several segments.
@@ -396,6 +389,17 @@ mod tests {
             // This message comes behind all messages of the writer.
             bench.raft.send(Persisted(99)).await.unwrap();
             assert_eq!(bench.persisted.recv().await, Some(99), "told before it was synced");
+        });
+    }
+
+    #[test]
+    fn all_appends_in_the_mailbox_share_a_group_commit() {
+        actix::System::new().block_on(async {
+            let mut bench = Bench::new();
+            for last in [5, 10] {
+                (last - 4..=last).for_each(|index| bench.append(index, 0, None));
+                assert_eq!(bench.persisted.recv().await, Some(last));
+            }
         });
     }
 

@@ -11,7 +11,6 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::Exit;
 use crate::actors::lease::LeaseManager;
-use crate::actors::moving::{Role, Team};
 use crate::actors::peers;
 use crate::actors::raft::{self, RaftActor, Waits};
 use crate::actors::shared::Shared;
@@ -94,14 +93,13 @@ pub fn start(
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
-    let team = Team::of(&*peers.thread, shared.clone());
     let build = Build { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
-    team.start(Role::Raft, seats.raft, &*peers.thread, build.raft(node, peers.send, waits));
-    team.start(Role::Log, seats.wal, &*threads.thread("wal"), build.wal(log, snapshots.clone()));
+    seats.raft.start_in(&*peers.thread, build.raft(node, peers.send, waits));
+    seats.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
     seats.committer.start_in(&*threads.thread("committer"), build.committer());
     let applier = build.applier(machine, installer, peers.members, tokens);
-    team.start(Role::Applier, seats.applier, &*threads.thread("applier"), applier);
+    seats.applier.start_in(&*threads.thread("applier"), applier);
     seats.watch.start_in(&*threads.thread("watch"), build.watch(revision));
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");

@@ -203,7 +203,6 @@ impl World {
     }
 
     /// A machine's disk is slow for some time: each turn of what writes to it takes up to `delay`.
-    /// Threads stop between turns. So on a member that is its own quorum, this also holds up raft until its next tick.
     pub fn slow_disk(self: &Rc<Self>, at: usize, delay: Duration, time: Duration) {
         let (world, end, mut random) = (self.clone(), Instant::now() + time, self.fork());
         tokio::task::spawn_local(async move {

@@ -4,10 +4,10 @@
 
 use std::collections::VecDeque;
 
+use actix::prelude::*;
 use tokio::time::Instant;
 
 use super::{Applier, Apply};
-use crate::actors::moving::{MovingContext, Timer};
 use crate::core::brake::Brake;
 
 /// So many batches of changes may wait for the engine. With more, the applier waits.
@@ -32,7 +32,7 @@ pub(super) struct Backlog {
     /// The batch that the committer has.
     commit: Option<Moved>,
     /// Ends the pause.
-    timer: Option<Timer>,
+    timer: Option<SpawnHandle>,
 }
 
 impl Backlog {
@@ -56,9 +56,9 @@ impl Applier {
     }
 
     /// Applies the messages that wait, as far as the engine allows.
-    pub(super) fn apply_held(&mut self, ctx: &mut MovingContext<Self>) {
+    pub(super) fn apply_held(&mut self, ctx: &mut Context<Self>) {
         if let Some(timer) = self.backlog.timer.take() {
-            ctx.cancel(timer);
+            ctx.cancel_future(timer);
         }
         while let Some(next) = self.backlog.held.front() {
             if self.links.exit.failed() {

@@ -17,7 +17,6 @@ use super::Applier;
 use super::backlog::OVERLAY_BATCHES;
 use crate::actors::answer;
 use crate::actors::committer::{Commit, Committed};
-use crate::actors::moving::MovingContext;
 use crate::actors::snapshot::TakeSnapshot;
 use crate::core::apply::Effects;
 use crate::core::membership::Membership;
@@ -104,7 +103,7 @@ impl Applier {
     }
 
     /// Cuts a batch if enough changes wait, and otherwise sets a timer for it. To be called after each change.
-    pub(super) fn after_change(&mut self, ctx: &mut MovingContext<Self>) {
+    pub(super) fn after_change(&mut self, ctx: &mut Context<Self>) {
         let since_snapshot = self.machine.applied().0 - self.snapshot_index.0;
         let v2_nodes = self.machine.v2.tree().size() as u64;
         let due = since_snapshot > entries_between(self.options.snapshot_count, v2_nodes)
@@ -135,7 +134,7 @@ impl Applier {
     }
 
     /// Sets a timer for a durable batch, so that buffered batches reach the disk in time even without further changes.
-    fn look_at_durability(&mut self, ctx: &mut MovingContext<Self>) {
+    fn look_at_durability(&mut self, ctx: &mut Context<Self>) {
         let Some(due) = self.batching.due().filter(|_| !self.durable_due) else { return };
         self.durable_due = true;
         let left = Duration::from_millis(due.since_ms(self.links.shared.now()));
@@ -152,7 +151,7 @@ impl Applier {
     }
 
     /// Makes a batch of all waiting changes. The committer gets it when it has committed the batches before.
-    pub(super) fn cut(&mut self, ctx: &mut MovingContext<Self>) {
+    pub(super) fn cut(&mut self, ctx: &mut Context<Self>) {
         if self.links.exit.failed() {
             // There may be a part of an entry among the changes. The next start would apply the entry on top of it.
             return;

@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::actors::answer;
-use crate::actors::moving::MovingContext;
 use crate::actors::spawn::blocking;
 use crate::core::mvcc::saved::{Basis, Encoder};
 use crate::core::mvcc::schedule::Schedule;
@@ -76,7 +75,7 @@ impl Applier {
     pub(super) fn begin_index(
         &mut self,
         batch: &mut Batch,
-        ctx: &mut MovingContext<Self>,
+        ctx: &mut Context<Self>,
     ) -> Option<Encoder> {
         let Saving { file, schedule, under_way, waiting, .. } = &mut self.saving;
         let store = self.machine.store.now();
@@ -99,11 +98,11 @@ impl Applier {
     }
 
     /// Writes the file. The engine has the mark on disk.
-    pub(super) fn write_index(&mut self, encoder: Encoder, ctx: &mut MovingContext<Self>) {
+    pub(super) fn write_index(&mut self, encoder: Encoder, ctx: &mut Context<Self>) {
         let Some(file) = self.saving.file.clone() else { return };
         let basis = encoder.basis;
-        let written = write(file, encoder, self.saving.hurry.clone());
-        ctx.spawn(written, move |written, this, ctx| {
+        let written = write(file, encoder, self.saving.hurry.clone()).into_actor(self);
+        ctx.spawn(written.map(move |written, this, ctx| {
             let now = this.links.shared.now();
             this.saving.under_way = false;
             let is_void = std::mem::take(&mut this.saving.is_void);
@@ -120,11 +119,11 @@ impl Applier {
                 }
             }
             this.tried_to_save(ctx);
-        });
+        }));
     }
 
     /// Sets a timer for the next file, because no other change may follow that leads to a durable batch.
-    fn look_at_index(&mut self, ctx: &mut MovingContext<Self>) {
+    fn look_at_index(&mut self, ctx: &mut Context<Self>) {
         let Saving { file, schedule, under_way, looks, .. } = &mut self.saving;
         if file.is_none() || *under_way || *looks {
             return;
@@ -146,7 +145,7 @@ impl Applier {
     }
 
     /// Answers the callers that wait for the index. If they need a file, cuts a batch that begins the file.
-    pub(super) fn tried_to_save(&mut self, ctx: &mut MovingContext<Self>) {
+    pub(super) fn tried_to_save(&mut self, ctx: &mut Context<Self>) {
         let Saving { file, schedule, under_way, waiting, tried, .. } = &mut self.saving;
         if waiting.is_empty() || *under_way {
             return;

@@ -10,7 +10,6 @@ use actix::prelude::*;
 use super::spacing::SPACE;
 use super::{AsLeader, ChangeConf, RaftActor, Requests};
 use crate::actors::answer;
-use crate::actors::moving::MovingContext;
 use crate::actors::request::{Proposal, RequestError};
 use crate::actors::wal::APPENDS_IN_FLIGHT;
 use crate::core::raft::ProposeError;
@@ -25,7 +24,7 @@ impl RaftActor {
     ///
     /// If requests wait, what ends the wait also brings this actor a message, or is a timer. If the disk does not answer,
     /// that is the second tick. If an answer of the other members is lost, it is the next tick.
-    pub(super) fn gather(&mut self, ctx: &mut MovingContext<Self>) -> bool {
+    pub(super) fn gather(&mut self, ctx: &mut Context<Self>) -> bool {
         let near = || self.appends == 0 && self.node.awaits_others() && self.pace.is_commit_near();
         if !self.node.may_gather() && !self.is_log_full() && !near() && !self.keeps_space(ctx) {
             return false;
@@ -38,7 +37,7 @@ impl RaftActor {
 
     /// Whether processors are busy, and the next requests wait for others. A follower has to wake up and send its leader
     /// a message for each of its answers, so it passes requests on together with them.
-    fn keeps_space(&mut self, ctx: &mut MovingContext<Self>) -> bool {
+    fn keeps_space(&mut self, ctx: &mut Context<Self>) -> bool {
         let answers = std::mem::take(&mut self.answers);
         if answers || self.node.decides_alone() || self.shared.leader().is_none() {
             self.spacing.end();
@@ -52,7 +51,7 @@ impl RaftActor {
             });
             // It would wake this thread for nothing.
             if let Some(earlier) = self.spacing_timer.replace(timer) {
-                ctx.cancel(earlier);
+                ctx.cancel_future(earlier);
             }
         }
         self.spacing.is_on()
