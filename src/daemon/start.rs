@@ -15,7 +15,7 @@ use super::{directory, memory, report};
 use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, Peers};
 use crate::actors::peers;
-use crate::actors::raft::{EndQuarantine, RaftActor, Waits};
+use crate::actors::raft::{EndQuarantine, RaftActor};
 use crate::actors::read_ahead::read_ahead;
 use crate::actors::shared::{self, Published, Shared};
 use crate::actors::spawn::{Arbiters, Seat, task};
@@ -132,7 +132,6 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         },
         dialer: dialer.clone(),
         tokens,
-        waits: Waits::of_this_thread,
         index_changes: CHANGES_MIN,
     };
     let Started { access, actors, wal } =

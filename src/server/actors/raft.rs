@@ -19,8 +19,6 @@
 
 #[cfg(test)]
 mod alone;
-#[cfg(test)]
-mod busy;
 mod disk;
 mod messages;
 mod pace;
@@ -28,10 +26,8 @@ mod proposals;
 mod queue;
 mod reads;
 mod retention;
-mod spacing;
 #[cfg(test)]
 mod tests;
-mod waits;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -58,7 +54,6 @@ use crate::metrics::Metrics;
 
 use pace::Pace;
 use reads::Round;
-use spacing::Spacing;
 
 pub use messages::{
     Abandon, AdvanceTicks, Allowed, Applied, AsLeader, AwaitApplied, ChangeConf, ConfChanged,
@@ -66,7 +61,6 @@ pub use messages::{
     Unreachable,
 };
 pub use queue::ProposalQueue;
-pub use waits::Waits;
 
 /// Comes when the mailbox is empty.
 #[derive(Message)]
@@ -149,10 +143,6 @@ pub struct RaftActor {
     /// The same of other members.
     forwarded: Vec<raftpb::Message>,
     pace: Pace,
-    spacing: Spacing,
-    spacing_timer: Option<SpawnHandle>,
-    /// Whether the next drive sends the leader a follower's answer.
-    answers: bool,
     /// The callers whose requests were proposed since the last `Apply`. The next `Apply` takes them along, and they
     /// wait in `Applier::waiters` from then on. A message only for them would wake the applier's thread once more for
     /// each write.
@@ -212,9 +202,6 @@ impl RaftActor {
             proposals: Vec::new(),
             forwarded: Vec::new(),
             pace: Pace::default(),
-            spacing: Spacing::default(),
-            spacing_timer: None,
-            answers: false,
             waiters: Vec::new(),
             parked: VecDeque::new(),
             parked_changes: VecDeque::new(),
@@ -226,18 +213,11 @@ impl RaftActor {
         }
     }
 
-    /// The actor, which goes by the waits of its thread for a processor. Without them, processors count as idle.
-    #[must_use]
-    pub fn watching(mut self, waits: Waits) -> Self {
-        self.spacing = Spacing::by(waits);
-        self
-    }
-
     /// Drives the node when the mailbox is empty, so that all work that has arrived is done together.
     fn drive_soon(&mut self, ctx: &mut Context<Self>) {
         self.work += 1;
         if self.work >= DRIVE_AFTER {
-            self.drive(ctx);
+            self.drive();
         } else if !self.drive_due {
             self.drive_due = true;
             ctx.notify(Drive);
@@ -245,14 +225,14 @@ impl RaftActor {
     }
 
     /// Does the work that has gathered. The module's head names the steps.
-    fn drive(&mut self, ctx: &mut Context<Self>) {
+    fn drive(&mut self) {
         self.work = 0;
         if self.exit.failed() {
             return;
         }
         self.look_at_applied();
         self.pace.committed(self.node.committed());
-        if !self.gather(ctx) {
+        if !self.gather() {
             self.propose_all();
         }
         self.propose_changes();
@@ -278,7 +258,7 @@ impl RaftActor {
             self.hand_out_committed();
         }
         // If the log writes what was proposed just now, the next requests need not wake this thread.
-        self.gather(ctx);
+        self.gather();
     }
 
     /// Reads the applier's progress. Stops at a batch that the applier confirms, because other news comes before that
@@ -418,7 +398,6 @@ impl RaftActor {
             self.pace.sent(number, Index(last.index), entries.len());
         }
         if !entries.is_empty() {
-            self.spacing.left(entries.len());
             self.entries_flow = true;
         }
         self.wal.do_send(Append { number, snapshot, entries, hard_state });
@@ -532,7 +511,6 @@ impl RaftActor {
         }
         self.node.tick();
         self.pace.tick();
-        self.spacing.tick();
         self.look_at_disk();
         // This tick alone must not make a leader that was paused count as the leader again. If the tick has ended the
         // leadership, other threads see that only after the next drive.
@@ -597,9 +575,9 @@ impl Drop for RaftActor {
 impl Handler<Drive> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, _: Drive, ctx: &mut Self::Context) {
+    fn handle(&mut self, _: Drive, _: &mut Self::Context) {
         self.drive_due = false;
-        self.drive(ctx);
+        self.drive();
     }
 }
 
@@ -662,7 +640,6 @@ impl Handler<Persisted> for RaftActor {
         }
         self.node.persisted(number);
         self.pace.written(number);
-        self.answers = !self.node.is_leader();
         self.appends = self.node.in_flight();
         self.drive_soon(ctx);
     }
@@ -733,8 +710,8 @@ impl Handler<TransferLeader> for RaftActor {
 impl Handler<SaveCommit> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, _: SaveCommit, ctx: &mut Self::Context) {
-        self.drive(ctx);
+    fn handle(&mut self, _: SaveCommit, _: &mut Self::Context) {
+        self.drive();
         if self.commit_state.is_some() {
             self.wal.do_send(SyncCommit(self.commit_state.take()));
         }

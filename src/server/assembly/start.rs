@@ -12,7 +12,7 @@ use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::Exit;
 use crate::actors::lease::LeaseManager;
 use crate::actors::peers;
-use crate::actors::raft::{self, RaftActor, Waits};
+use crate::actors::raft::{self, RaftActor};
 use crate::actors::shared::Shared;
 use crate::actors::snapshot::{self, Snapshotter};
 use crate::actors::spawn::{Seat, Thread, Threads};
@@ -58,8 +58,6 @@ pub struct Parts {
     pub peers: PeerLinks,
     pub dialer: Dialer,
     pub tokens: Arc<Tokens>,
-    /// Tells how long raft's thread waits for a processor. It is called on that thread.
-    pub waits: fn() -> Waits,
     /// The index is saved when a start without it would read so many changes.
     pub index_changes: u64,
 }
@@ -89,13 +87,13 @@ pub fn start(
 
     let Ground { disk, snapshots, installer, .. } = ground;
     let Found { log, recovered, machine, unfinished, saved_index, .. } = found;
-    let Parts { shared, exit, peers, tokens, waits, index_changes, .. } = parts;
+    let Parts { shared, exit, peers, tokens, index_changes, .. } = parts;
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
     let build = Build { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
-    seats.raft.start_in(&*peers.thread, build.raft(node, peers.send, waits));
+    seats.raft.start_in(&*peers.thread, build.raft(node, peers.send));
     seats.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
     seats.committer.start_in(&*threads.thread("committer"), build.committer());
     let applier = build.applier(machine, installer, peers.members, tokens);
@@ -219,7 +217,6 @@ impl Build<'_> {
         &self,
         node: Node,
         peers: Recipient<peers::Send>,
-        waits: fn() -> Waits,
     ) -> impl FnOnce() -> RaftActor + Send + use<> {
         let links = raft::Links {
             shared: self.shared.clone(),
@@ -234,7 +231,7 @@ impl Build<'_> {
             catch_up_entries: self.config.raft.snapshot_catchup_entries,
             count_appends: self.config.listen.v2,
         };
-        move || RaftActor::new(node, links, options).watching(waits())
+        move || RaftActor::new(node, links, options)
     }
 
     fn wal(&self, log: WalLog, received: SnapDir) -> impl FnOnce() -> WalWriter + Send + use<> {

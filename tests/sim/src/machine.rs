@@ -21,7 +21,6 @@ use quorate::actors::exit::{Exit, Reason};
 use quorate::actors::integrity::{self, Integrity, Peers};
 use quorate::actors::monitor::{AlarmOptions, Monitor};
 use quorate::actors::peers::MAILBOX;
-use quorate::actors::raft::Waits;
 use quorate::actors::shared::{Published, Shared};
 use quorate::actors::spawn::{Seat, Thread, Threads};
 use quorate::assembly::{self, Ground, Parts, PeerLinks, Started};
@@ -212,8 +211,6 @@ pub struct Machine {
     calendar: Calendar,
     /// Whether the machine has no battery for its clock, which then shows the same date at each start.
     pub forgets_date: bool,
-    /// Whether its threads wait long for a processor. The leader then leaves time between large groups of requests.
-    pub is_busy: bool,
 }
 
 /// The URL at which other members reach the machine's member.
@@ -251,7 +248,6 @@ impl Machine {
             removed: false,
             calendar: Calendar::today(),
             forgets_date: false,
-            is_busy: false,
         }
     }
 
@@ -259,7 +255,6 @@ impl Machine {
     pub fn heir(&self, name: &str, members: &[String]) -> Machine {
         let mut heir = Machine::new(name, members, true);
         heir.config.gates = self.config.gates;
-        heir.is_busy = self.is_busy;
         heir
     }
 
@@ -384,10 +379,6 @@ impl Machine {
             peers,
             dialer: dialer.clone(),
             tokens,
-            waits: match self.is_busy {
-                true => || Waits::steady(Duration::from_millis(1)),
-                false => Waits::default,
-            },
             index_changes: INDEX_CHANGES,
         };
         let has_resumed = found.saved_index.is_some();

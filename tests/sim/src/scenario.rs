@@ -97,12 +97,7 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         if let Some(on) = gates {
             machines.iter_mut().for_each(|machine| machine.set_gates(on));
         }
-        let busy = random.bool();
-        machines.iter_mut().for_each(|machine| machine.is_busy = busy);
         let world = World::new(machines, seed);
-        if busy {
-            world.count("processors busy");
-        }
         if let Some(on) = gates {
             world.count(if on { "all feature gates on" } else { "all feature gates off" });
         }

@@ -59,7 +59,6 @@ const EXPECTED: &[&str] = &[
     "message lost",
     "message strayed",
     "permission denied",
-    "processors busy",
     "progress told",
     "put",
     "put failed",

@@ -13,7 +13,7 @@ use crate::core::raft::{MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP};
 use crate::core::reconfig::ReconfigError;
 
 /// Runs a test of a member.
-pub(super) fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
+fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
     actix::System::new().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let mut rig = Rig::start(dir.path(), false);
@@ -132,14 +132,14 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
 }
 
 /// Lets this member lead member 3, which never answers.
-pub(super) async fn lead_a_silent_member(rig: &mut Rig) {
+async fn lead_a_silent_member(rig: &mut Rig) {
     rig.found();
     rig.applied().await;
     go_on_alone(rig).await;
     let_join(rig).await;
 }
 
-pub(super) async fn last_index(raft: &Addr<RaftActor>) -> u64 {
+async fn last_index(raft: &Addr<RaftActor>) -> u64 {
     // The first question may find work half done.
     raft.send(GetStatus).await.unwrap();
     raft.send(GetStatus).await.unwrap().last_index.0
@@ -188,13 +188,13 @@ fn command(id: u64) -> (Proposal, oneshot::Receiver<Answer>) {
 }
 
 /// Adds a request as a transport thread does. Answers whether the thread has to wake raft.
-pub(super) fn push(rig: &Rig, id: u64) -> (bool, oneshot::Receiver<Answer>) {
+fn push(rig: &Rig, id: u64) -> (bool, oneshot::Receiver<Answer>) {
     let (put, answer) = command(id);
     (rig.shared.raft.proposals.push(vec![put]), answer)
 }
 
 /// Waits until the log has entry `index`.
-pub(super) async fn proposed(raft: &Addr<RaftActor>, index: u64) {
+async fn proposed(raft: &Addr<RaftActor>, index: u64) {
     let began = Instant::now();
     while last_index(raft).await < index {
         assert!(began.elapsed() < PATIENCE, "never proposed");
@@ -226,7 +226,7 @@ async fn gathers_while_the_log_writes(rig: &Rig) {
 }
 
 /// Waits until the log has written all that raft has sent it. Meanwhile, no time passes by itself.
-pub(super) async fn written(rig: &Rig) {
+async fn written(rig: &Rig) {
     let (view, began) = (&rig.shared.raft, std::time::Instant::now());
     while view.persisted.load(Ordering::Acquire) < view.appended.load(Ordering::Acquire) {
         assert!(began.elapsed() < PATIENCE, "the log does not answer");
@@ -235,7 +235,7 @@ pub(super) async fn written(rig: &Rig) {
 }
 
 /// Both members have all entries. Answers the index of the last.
-pub(super) async fn acknowledge(rig: &Rig) -> u64 {
+async fn acknowledge(rig: &Rig) -> u64 {
     written(rig).await;
     let status = rig.raft.send(GetStatus).await.unwrap();
     rig.raft.do_send(Step(vec![raftpb::Message {
@@ -250,11 +250,7 @@ pub(super) async fn acknowledge(rig: &Rig) -> u64 {
 }
 
 /// Proposes requests together, for which the disk takes 10 ms. Answers the index of the last, and the callers' ends.
-pub(super) async fn write(
-    rig: &Rig,
-    from: u64,
-    count: usize,
-) -> (u64, Vec<oneshot::Receiver<Answer>>) {
+async fn write(rig: &Rig, from: u64, count: usize) -> (u64, Vec<oneshot::Receiver<Answer>>) {
     let resume = hang(&rig.wal);
     let (proposals, answers): (Vec<_>, Vec<_>) = (from..).take(count).map(command).unzip();
     rig.raft.do_send(Requests { proposals, reads: Vec::new() });

@@ -1,9 +1,8 @@
 //! Measures how soon a majority has a leader's entries. If that is soon after the leader's own sync, and there are many
 //! requests, the next requests wait for it.
 //!
-//! Requests that wait leave together with the news of the commit, in a single message to each follower. Only on busy
-//! processors, the news leaves first: see `spacing.rs`. In a slow network, a message takes longer than a sync, and
-//! requests do not wait for it.
+//! Requests that wait leave together with the news of the commit, in a single message to each follower. In a slow
+//! network, a message takes longer than a sync, and requests do not wait for it.
 //!
 //! No timer ends the wait, and new requests of clients do not wake raft meanwhile. If the answers of the others are
 //! late or lost, the wait ends with the next tick at the latest: see [`Pace::tick`].

@@ -2,12 +2,10 @@
 //!
 //! All requests that wait are proposed together, because each proposal takes a message to each follower. While a
 //! leader's log is writing, requests wait for each other: see `Node::may_gather`. Many requests also wait for a commit
-//! that is near: see `pace.rs`. On busy processors, they also wait for more requests: see `spacing.rs`. Meanwhile, those
-//! of clients stay in the queue of `queue.rs`, and do not wake this thread.
+//! that is near: see `pace.rs`. Meanwhile, those of clients stay in the queue of `queue.rs`, and do not wake this thread.
 
 use actix::prelude::*;
 
-use super::spacing::SPACE;
 use super::{AsLeader, ChangeConf, RaftActor, Requests};
 use crate::actors::answer;
 use crate::actors::request::{Proposal, RequestError};
@@ -22,39 +20,17 @@ impl RaftActor {
     /// Lets the requests that wait be proposed later, with those that come until then. There is no use in more than an
     /// append has room for. Answers false if they are due now.
     ///
-    /// If requests wait, what ends the wait also brings this actor a message, or is a timer. If the disk does not answer,
+    /// If requests wait, what ends the wait also brings this actor a message. If the disk does not answer,
     /// that is the second tick. If an answer of the other members is lost, it is the next tick.
-    pub(super) fn gather(&mut self, ctx: &mut Context<Self>) -> bool {
+    pub(super) fn gather(&self) -> bool {
         let near = || self.appends == 0 && self.node.awaits_others() && self.pace.is_commit_near();
-        if !self.node.may_gather() && !self.is_log_full() && !near() && !self.keeps_space(ctx) {
+        if !self.node.may_gather() && !self.is_log_full() && !near() {
             return false;
         }
         let own = self.proposals.iter().map(|proposal| proposal.data.len());
         let forwarded = self.forwarded.iter().flat_map(|message| &message.entries);
         let here = own.chain(forwarded.map(|entry| entry.data.len())).sum::<usize>();
         self.shared.raft.proposals.gather(here)
-    }
-
-    /// Whether processors are busy, and the next requests wait for others. A follower has to wake up and send its leader
-    /// a message for each of its answers, so it passes requests on together with them.
-    fn keeps_space(&mut self, ctx: &mut Context<Self>) -> bool {
-        let answers = std::mem::take(&mut self.answers);
-        if answers || self.node.decides_alone() || self.shared.leader().is_none() {
-            self.spacing.end();
-            return false;
-        }
-        if self.spacing.begins() {
-            let timer = ctx.run_later(SPACE, |this, ctx| {
-                if this.spacing.is_over() {
-                    this.drive(ctx);
-                }
-            });
-            // It would wake this thread for nothing.
-            if let Some(earlier) = self.spacing_timer.replace(timer) {
-                ctx.cancel_future(earlier);
-            }
-        }
-        self.spacing.is_on()
     }
 
     /// Whether a leader's log has as many appends as are of use. Nothing that is proposed can leave until it has written

@@ -1,7 +1,6 @@
 //! Many clients that call at the same moment, and again as soon as they have their answers.
 //!
-//! Their requests form large groups. Only such groups wait for a commit that is near, or for more requests, and only they
-//! are too long for the log of a member without others to pass on.
+//! Their requests form large groups. Only such groups wait for a commit that is near.
 
 use std::ops::Range;
 use std::rc::Rc;
