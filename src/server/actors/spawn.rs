@@ -10,7 +10,6 @@ use std::any::Any;
 use std::cell::Cell;
 use std::pin::Pin;
 use std::sync::mpsc::sync_channel;
-use std::time::Duration;
 
 use actix::dev::channel::{AddressReceiver, channel};
 use actix::prelude::*;
@@ -88,8 +87,6 @@ impl Threads for Arbiters {
 
 thread_local! {
     static BLOCKS_HERE: Cell<bool> = const { Cell::new(false) };
-    /// See [`nap_when_idle`].
-    static NAP: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// Initialised once for each thread that does such work.
     static GIVES_WAY: () = priority::give_way(5);
 }
@@ -175,20 +172,9 @@ pub fn hand_over<T: Send>(
     });
 }
 
-/// Lets this thread sleep for `time` when no task is ready, before it looks at its sockets again. Nothing wakes it
-/// meanwhile. This replaces an earlier call, and does nothing on a thread that is no [`arbiter`].
-pub fn nap_when_idle(time: Duration) {
-    NAP.set(time);
-}
-
 /// A thread of its own with a name that `top -H` shows.
 pub fn arbiter(name: &'static str) -> Arbiter {
-    let arbiter = Arbiter::with_tokio_rt(|| {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        // A sleep of no time makes no system call.
-        runtime.enable_all().on_thread_park(|| std::thread::sleep(NAP.take()));
-        runtime.build().unwrap_or_else(|error| panic!("cannot start a thread's loop: {error}"))
-    });
+    let arbiter = Arbiter::new();
     arbiter.spawn_fn(move || {
         priority::prompt();
         // Only a debugging aid: a kernel that refuses it changes nothing.
@@ -220,34 +206,6 @@ mod tests {
             },
         );
         (taken, made)
-    }
-
-    #[test]
-    fn a_thread_naps_once_and_only_after_all_that_is_ready_has_run() {
-        const TIME: Duration = Duration::from_millis(50);
-        actix::System::new().block_on(async {
-            let (tell, told) = tokio::sync::oneshot::channel();
-            let napping = move || async move {
-                let began = std::time::Instant::now();
-                nap_when_idle(TIME);
-                let before = std::rc::Rc::new(Cell::new(None));
-                let seen = before.clone();
-                task(async move {
-                    tokio::task::yield_now().await;
-                    seen.set(Some(NAP.get()));
-                });
-                while NAP.get() == TIME && began.elapsed() < 1000 * TIME {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-                tell.send((before.get(), began.elapsed(), NAP.get())).unwrap();
-            };
-            let thread = arbiter("napping");
-            thread.spawn_fn(move || drop(task(napping())));
-            let (before, took, after) = told.await.unwrap();
-            assert_eq!((before, after), (Some(TIME), Duration::ZERO));
-            assert!(took >= TIME, "{took:?}");
-            thread.stop();
-        });
     }
 
     #[test]
