@@ -249,11 +249,7 @@ impl Applier {
         let mut changes = Vec::new();
         let mut begun = None;
         self.machine.now = shared.moment();
-        let mut fetched = 0;
-        for (at, entry) in apply.entries.iter().enumerate() {
-            if at == fetched {
-                fetched += self.machine.fetch(&apply.entries[at..]);
-            }
+        for entry in &apply.entries {
             match entry.r#type() {
                 raftpb::EntryType::EntryNormal => failpoint!("beforeApplyOneEntryNormal"),
                 _ => failpoint!("beforeApplyOneConfChange"),
