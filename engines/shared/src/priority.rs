@@ -11,23 +11,25 @@ pub fn prompt() {
     set_turn_ns(100_000);
 }
 
-/// Lets other threads go before the calling one on the processors. Use this for a thread that works for milliseconds at a
-/// time. `nice` is added to its niceness: with 5 it gets a third of what another thread gets of a processor that
-/// both want. Much more would starve it, and some locks are shared with threads that are not to wait.
-pub fn patient(nice: i32) {
-    // With short turns of its own, the thread would be interrupted only by the next tick.
+/// Lets the threads with short turns interrupt the calling one, which keeps its share of the processors. Use this for a
+/// thread that works for milliseconds at a time. With short turns of its own, it would be interrupted only by the next tick.
+pub fn patient() {
     set_turn_ns(0);
-    // SAFETY: the call takes a number alone. If it fails, the thread is less modest.
-    unsafe { libc::nice(nice) };
 }
 
-/// As [`patient`]. Where the system can, other threads also go first on the disk.
+/// Lets other threads go before the calling one, on the processors and, where the system can, on the disk.
+/// `nice` is added to its niceness: with 5 it gets a third of what another thread gets of a processor that
+/// both want. Much more would starve it, and some locks are shared with threads that are not to wait.
 pub fn give_way(nice: i32) {
     const IOPRIO_WHO_PROCESS: i32 = 1;
     const BEST_EFFORT_LOWEST: i32 = (2 << 13) | 7;
-    patient(nice);
-    // SAFETY: as there; 0 stands for the calling thread.
-    unsafe { libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, BEST_EFFORT_LOWEST) };
+    patient();
+    // SAFETY: the calls take numbers alone; 0 stands for the calling thread. If one fails, the thread is
+    // less modest.
+    unsafe {
+        libc::nice(nice);
+        libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, BEST_EFFORT_LOWEST);
+    }
 }
 
 /// Sets the length of the calling thread's turns; 0 is the system's default. Systems without this setting ignore the
@@ -69,10 +71,15 @@ mod tests {
                 (now.sched_policy, now.sched_nice),
                 (before.sched_policy, before.sched_nice)
             );
+            patient();
+            let now = attributes();
+            assert_eq!(
+                (now.sched_runtime, now.sched_nice),
+                (before.sched_runtime, before.sched_nice)
+            );
             give_way(5);
             let now = attributes();
             assert_eq!(now.sched_policy, before.sched_policy);
-            assert_eq!(now.sched_runtime, before.sched_runtime);
             assert_eq!(now.sched_nice, (before.sched_nice + 5).min(19));
         });
         checked.join().unwrap();

@@ -17,10 +17,6 @@ use crate::actors::spawn::blocks_here;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
 
-/// The log's thread interrupts a commit to begin a write. Linux lets it interrupt again only after the committer has had its
-/// share of the processor. At an equal priority, the write ends before that, and its sync waits for the rest of the commit.
-const NICE: i32 = 5;
-
 /// A batch for the engine.
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -59,9 +55,10 @@ impl Actor for BatchCommitter {
     type Context = Context<Self>;
 
     fn started(&mut self, _: &mut Self::Context) {
-        // Writes wait for a batch only if the engine falls behind. The simulator's thread is not the committer's alone.
+        // The niceness stays: under overload, writes are throttled to the speed of this thread. The simulator's thread
+        // is not the committer's alone.
         if !blocks_here() {
-            engine_shared::priority::patient(NICE);
+            engine_shared::priority::patient();
         }
     }
 }
@@ -109,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_committer_has_a_lower_priority_than_it_was_started_with() {
+    fn the_committer_keeps_the_niceness_that_it_was_started_with() {
         // SAFETY: the call takes a number alone.
         let nice = || unsafe { libc::nice(0) };
         let thread = std::thread::spawn(move || {
@@ -118,7 +115,7 @@ mod tests {
                 let probe = Probe(sender).start().recipient();
                 let mut committer = BatchCommitter::new(probe, Bench::new().shared, Exit::new().0);
                 committer.started(&mut Context::new());
-                assert_eq!(nice(), (before + NICE).min(19));
+                assert_eq!(nice(), before);
             });
         });
         thread.join().unwrap();
