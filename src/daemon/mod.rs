@@ -3,6 +3,7 @@
 //! [`run`] starts the member (`start`: the directory, the actors, the ports), lets it serve until a signal or a failure
 //! ends it (`serve`), and returns the exit code.
 
+mod available_memory;
 mod directory;
 mod error;
 mod memory;

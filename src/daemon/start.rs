@@ -11,7 +11,7 @@ use quorate_discovery::DiscoveryError;
 use super::error::StartError;
 use super::ports::{self, Offer};
 use super::serve::{Daemon, Listener};
-use super::{directory, memory, report};
+use super::{available_memory, directory, memory, report};
 use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, Peers};
 use crate::actors::peers;
@@ -105,7 +105,9 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let shared = share(&config, &found, tracer, founding_revision, birth.is_some());
     // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
     if found.saved_index.is_some() {
-        read_ahead(found.engine.row_files(), found.machine.store.now().live_keys()).await;
+        let (files, keys) = (found.engine.row_files(), found.machine.store.now().live_keys());
+        let is_sole_voter = node.conf_state().voters == [shared.member_id.0];
+        read_ahead(files, keys, available_memory::bytes(), is_sole_voter).await;
     }
     let peers: Arc<dyn Peers> =
         Arc::new(Asker { cluster_id: found.cluster_id, dialer: dialer.clone() });

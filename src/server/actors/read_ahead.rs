@@ -1,7 +1,8 @@
 //! Brings the engine's files into the page cache at a start that has not read them.
 //!
 //! A start with a saved index reads few pages of the engine. Each of the first requests would then wait for the disk, and
-//! slow the reading ahead down. So the start waits a while for it, and the rest is read while the member serves.
+//! slow the reading ahead down. So a sole voter waits a while for it, and reads the rest while it serves. Any other member
+//! starts at once: its cluster may need its vote.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,13 +13,15 @@ use crate::storage::page_cache::Unread;
 /// About what a key costs a start without the saved index, on a quick disk. A longer wait would undo the index's gain.
 const WAIT_FOR_A_KEY: Duration = Duration::from_nanos(500);
 
-/// The longest wait. Meanwhile, the cluster lacks this member.
+/// The longest wait. Meanwhile, no client is served.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Begins to read the files of an engine with so many keys. Returns when they are read, or when the start has waited enough.
-pub async fn read_ahead(files: Vec<PathBuf>, keys: usize) {
-    let reading = task(read(files));
-    if tokio::time::timeout(patience(keys), reading).await.is_err() {
+/// Begins to read the files of an engine with so many keys, given so many bytes of available memory. For a sole voter,
+/// it returns when they are read, or when the start has waited enough.
+pub async fn read_ahead(files: Vec<PathBuf>, keys: usize, memory: u64, is_sole_voter: bool) {
+    // The other half is for the heap, which grows once the member serves, and for the cached pages of other processes.
+    let reading = task(read(files, memory / 2));
+    if is_sole_voter && tokio::time::timeout(patience(keys), reading).await.is_err() {
         tracing::info!("still reading the engine ahead; first reads may wait for the disk");
     }
 }
@@ -28,8 +31,8 @@ fn patience(keys: usize) -> Duration {
 }
 
 /// Reads the files once. It goes in steps, so that a member that stops does not wait for the end.
-async fn read(files: Vec<PathBuf>) {
-    let (mut unread, mut bytes) = (Unread::new(files), 0);
+async fn read(files: Vec<PathBuf>, bytes_max: u64) {
+    let (mut unread, mut bytes) = (Unread::new(files, bytes_max), 0);
     while !unread.is_empty() {
         match blocking(move || unread.step().map(|read| (read, unread))).await {
             Ok(Ok((read, rest))) => (bytes, unread) = (bytes + read, rest),
@@ -39,7 +42,7 @@ async fn read(files: Vec<PathBuf>) {
             Err(_) => return,
         }
     }
-    tracing::debug!(bytes, "read the engine ahead");
+    tracing::debug!(bytes, "limit-bytes" = bytes_max, "read the engine ahead");
 }
 
 #[cfg(test)]
@@ -80,11 +83,11 @@ mod tests {
     }
 
     #[test]
-    fn a_start_waits_until_the_last_file_is_read() {
+    fn a_sole_voter_waits_until_the_last_file_is_read() {
         let dir = tempfile::tempdir().unwrap();
         let files = hanging(dir.path());
         actix::System::new().block_on(async {
-            let mut start = Box::pin(read_ahead(files.clone(), usize::MAX));
+            let mut start = Box::pin(read_ahead(files.clone(), usize::MAX, u64::MAX, true));
             let mut has_waited = true;
             for file in &files {
                 has_waited = has_waited && (&mut start).now_or_never().is_none();
@@ -100,11 +103,24 @@ mod tests {
     }
 
     #[test]
+    fn beside_other_voters_all_is_read_in_the_background() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = hanging(dir.path());
+        actix::System::new().block_on(async {
+            let start = read_ahead(files.clone(), usize::MAX, u64::MAX, false).now_or_never();
+            for file in &files {
+                release(file).await;
+            }
+            assert!(start.is_some(), "the cluster waits for this member");
+        });
+    }
+
+    #[test]
     fn after_the_wait_the_rest_is_read_in_the_background() {
         let dir = tempfile::tempdir().unwrap();
         let files = hanging(dir.path());
         actix::System::new().block_on(async {
-            let start = read_ahead(files.clone(), 1000);
+            let start = read_ahead(files.clone(), 1000, u64::MAX, true);
             let has_ended = tokio::time::timeout(Duration::from_secs(30), start).await.is_ok();
             for file in &files {
                 release(file).await;

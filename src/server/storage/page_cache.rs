@@ -38,17 +38,19 @@ pub struct Unread {
     paths: VecDeque<PathBuf>,
     /// The rest of the first file, once it is begun. What the engine appends later is left out.
     begun: Option<Range<u64>>,
+    /// The bytes that may still be read.
+    budget: u64,
 }
 
 impl Unread {
-    /// All of these files, and of the files below these directories.
-    pub fn new(paths: Vec<PathBuf>) -> Self {
-        Unread { paths: paths.into(), begun: None }
+    /// These files and the files below these directories, up to `bytes_max` in all.
+    pub fn new(paths: Vec<PathBuf>, bytes_max: u64) -> Self {
+        Unread { paths: paths.into(), begun: None, budget: bytes_max }
     }
 
-    /// Whether nothing is left.
+    /// Whether all is read, or as much as is allowed.
     pub fn is_empty(&self) -> bool {
-        self.paths.is_empty()
+        self.paths.is_empty() || self.budget == 0
     }
 
     /// Brings some more bytes into the page cache, and answers their number. Holes and missing files are left out.
@@ -75,11 +77,13 @@ impl Unread {
             return Ok(0);
         }
         let (Range { start: mut at, end }, mut bytes) = (begun.unwrap_or(0..metadata.len()), 0);
-        while bytes < STEP_BYTES {
+        let step = STEP_BYTES.min(self.budget);
+        while bytes < step {
             let Some((from, to)) = data_from(&file, at, end)? else { return Ok(bytes) };
-            at = to.min(from + STEP_BYTES - bytes);
+            at = to.min(from + step - bytes);
             fetch_in_turns(&file, from..at, read_by_others, std::thread::sleep)?;
             bytes += at - from;
+            self.budget -= at - from;
         }
         self.paths.push_front(path.to_path_buf());
         self.begun = Some(at..end);
@@ -153,7 +157,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, places) = (dir.path().join("file"), (0..3).chain(40..55));
         let file = write(&path, places.clone());
-        let ahead = counted("read_bytes: ", || assert_eq!(steps(Unread::new(vec![path])), [16, 2]));
+        let ahead = counted("read_bytes: ", || {
+            assert_eq!(steps(Unread::new(vec![path], u64::MAX)), [16, 2])
+        });
         if ahead == 0 {
             return needs::forbidden("this file system counts no reads");
         }
@@ -217,11 +223,24 @@ mod tests {
         let path = dir.path().join("file");
         let file = write(&path, 0..16);
         file.set_len(20 * MIB).unwrap();
-        let mut unread = Unread::new(vec![path]);
+        let mut unread = Unread::new(vec![path], u64::MAX);
         assert_eq!(unread.step().unwrap(), STEP_BYTES);
         file.write_all_at(&[1], 30 * MIB).unwrap();
         assert_eq!(unread.step().unwrap(), 0);
         assert!(unread.is_empty());
+    }
+
+    #[test]
+    fn the_limit_counts_the_data_of_all_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["sparse", "long"].map(|name| dir.path().join(name));
+        write(&paths[0], [0, 40]);
+        write(&paths[1], 0..18);
+        let limits: [(u64, &[u64]); 5] =
+            [(0, &[]), (1, &[1]), (2, &[2]), (19, &[2, 16, 1]), (21, &[2, 16, 2])];
+        for (mib, read) in limits {
+            assert_eq!(steps(Unread::new(paths.to_vec(), mib * MIB)), read, "{mib} MiB");
+        }
     }
 
     #[test]
@@ -234,7 +253,7 @@ mod tests {
         write(&path("last"), 0..1);
         write(&path("other"), 0..3);
         let paths = ["missing", "trees", "empty", "last"].map(path);
-        assert_eq!(steps(Unread::new(paths.into())), [2, 1]);
+        assert_eq!(steps(Unread::new(paths.into(), u64::MAX)), [2, 1]);
     }
 
     #[test]
@@ -243,7 +262,7 @@ mod tests {
         let paths = ["removed", "next"].map(|name| dir.path().join(name));
         write(&paths[0], 0..17);
         write(&paths[1], 0..2);
-        let mut unread = Unread::new(paths.to_vec());
+        let mut unread = Unread::new(paths.to_vec(), u64::MAX);
         assert_eq!(unread.step().unwrap(), STEP_BYTES);
         fs::remove_file(&paths[0]).unwrap();
         assert_eq!(steps(unread), [2]);

@@ -1,0 +1,128 @@
+//! Finds out how much more memory this process can use, by the machine's memory and the limits of its cgroups.
+
+use std::fs;
+use std::path::Path;
+
+/// The memory controller of a version of cgroups.
+struct Controller {
+    /// Its name in `/proc/self/cgroup`.
+    name: &'static str,
+    mount: &'static str,
+    /// The files with a limit above which the kernel reclaims pages.
+    limits: &'static [&'static str],
+    /// The field of `memory.stat` for anonymous memory. A cgroup's total usage would also count its page cache.
+    anonymous: &'static str,
+}
+
+const V1: Controller = Controller {
+    name: "memory",
+    mount: "sys/fs/cgroup/memory",
+    limits: &["memory.limit_in_bytes"],
+    anonymous: "total_rss",
+};
+
+const V2: Controller = Controller {
+    name: "",
+    mount: "sys/fs/cgroup",
+    limits: &["memory.max", "memory.high"],
+    anonymous: "anon",
+};
+
+/// The available bytes. The page cache counts as available.
+pub(super) fn bytes() -> u64 {
+    // systemd's `ProcSubset=pid` hides `/proc/meminfo`.
+    let free = nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |info| info.ram_unused());
+    bytes_below(Path::new("/"), free)
+}
+
+/// The available bytes by the files below `root`. `free` stands in for a missing `/proc/meminfo`.
+fn bytes_below(root: &Path, free: u64) -> u64 {
+    let machine = field(&root.join("proc/meminfo"), "MemAvailable:").map_or(free, |kib| kib << 10);
+    [V1, V2].iter().filter_map(|controller| controller.available(root)).fold(machine, u64::min)
+}
+
+impl Controller {
+    /// The least that the cgroup of this process and its ancestors have left. `None` if none has a limit.
+    fn available(&self, root: &Path) -> Option<u64> {
+        let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
+        let own = cgroups.lines().find_map(|line| {
+            let (names, path) = line.split_once(':')?.1.split_once(":/")?;
+            names.split(',').any(|name| name == self.name).then_some(Path::new(path))
+        })?;
+        // A container may see the host's path while its own cgroup is the mount's root. That is the last ancestor.
+        let mount = root.join(self.mount);
+        own.ancestors().filter_map(|path| self.available_in(&mount.join(path))).min()
+    }
+
+    fn available_in(&self, cgroup: &Path) -> Option<u64> {
+        let number = |file| fs::read_to_string(cgroup.join(file)).ok()?.trim().parse::<u64>().ok();
+        let limit = self.limits.iter().filter_map(number).min()?;
+        Some(limit.saturating_sub(field(&cgroup.join("memory.stat"), self.anonymous).unwrap_or(0)))
+    }
+}
+
+/// The number behind the word `name` in a file.
+fn field(file: &Path, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    text.split_ascii_whitespace().skip_while(|word| *word != name).nth(1)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MEMINFO: (&str, &str) = ("proc/meminfo", "MemFree:   1 kB\nMemAvailable:   8 kB\n");
+    const FREE: u64 = 1024;
+
+    fn available(files: &[(&str, &str)]) -> u64 {
+        let root = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+        bytes_below(root.path(), FREE)
+    }
+
+    #[test]
+    fn without_cgroups_the_machine_decides() {
+        assert_eq!(available(&[MEMINFO]), 8192);
+        assert_eq!(available(&[]), FREE);
+    }
+
+    #[test]
+    fn the_tightest_limit_of_a_cgroup_and_its_ancestors_counts() {
+        for (max, high, parent, left) in [
+            ("max\n", "max\n", "max\n", 8192),
+            ("99999\n", "max\n", "max\n", 8192),
+            ("5000\n", "max\n", "9000\n", 4000),
+            ("5000\n", "4000\n", "max\n", 3000),
+            ("5000\n", "max\n", "5000\n", 2000),
+            ("max\n", "500\n", "max\n", 0),
+        ] {
+            let files = [
+                MEMINFO,
+                ("proc/self/cgroup", "0::/pod/cri:member\n"),
+                ("sys/fs/cgroup/pod/cri:member/memory.max", max),
+                ("sys/fs/cgroup/pod/cri:member/memory.high", high),
+                ("sys/fs/cgroup/pod/cri:member/memory.stat", "anon_thp 7\nanon 1000\nfile 900\n"),
+                ("sys/fs/cgroup/pod/memory.max", parent),
+                ("sys/fs/cgroup/pod/memory.stat", "anon 3000\n"),
+            ];
+            assert_eq!(available(&files), left, "{max:?} {high:?} {parent:?}");
+        }
+    }
+
+    #[test]
+    fn a_container_finds_its_limit_at_the_root_of_the_mount() {
+        let v2 = [MEMINFO, ("proc/self/cgroup", "0::/\n"), ("sys/fs/cgroup/memory.max", "5000\n")];
+        assert_eq!(available(&v2), 5000);
+        let v1 = [
+            MEMINFO,
+            ("proc/self/cgroup", "5:cpu,cpuacct:/\n4:memory:/docker/1f\n0::/\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "5000\n"),
+            ("sys/fs/cgroup/memory/memory.stat", "rss 10\ntotal_rss 1000\n"),
+        ];
+        assert_eq!(available(&v1), 4000);
+    }
+}
