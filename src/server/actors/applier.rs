@@ -311,7 +311,7 @@ impl Applier {
             let Some(waiter) = self.waiters.remove(&id) else { continue };
             leaving.add(waiter, result.map(|reply| Answered { reply, term }));
         }
-        leaving.send(&shared.inboxes);
+        leaving.send();
         // No caller waits while the parts of the index are freed that only the state before had.
         drop(before);
         // After the publication, so that the proposer of a change finds the new members. Before `Applied`, because the

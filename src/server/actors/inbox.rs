@@ -3,7 +3,6 @@
 //! To wake another thread costs more than a put. So an actor that has answers for many callers sends each thread a
 //! single message with all of its answers, and the thread hands them out.
 
-use parking_lot::RwLock;
 use smallvec::SmallVec;
 use tokio::sync::{mpsc, oneshot};
 
@@ -12,17 +11,13 @@ use crate::actors::spawn::task;
 /// Hands answers out on the thread of their callers.
 type Delivery = Box<dyn FnOnce() + Send>;
 
-/// The inbox of a thread, by its place in [`Inboxes`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Inbox(usize);
+/// The address at which a thread takes the answers for its callers. It travels with each request.
+#[derive(Clone)]
+pub struct Inbox(mpsc::UnboundedSender<Delivery>);
 
-/// The inboxes of all threads that send requests to a member.
-#[derive(Default)]
-pub struct Inboxes(RwLock<Vec<mpsc::UnboundedSender<Delivery>>>);
-
-impl Inboxes {
-    /// Opens an inbox for this thread. The thread's loop hands out the answers as long as the member lives.
-    pub fn open(&self) -> Inbox {
+impl Inbox {
+    /// Opens an inbox for this thread. The thread's loop hands out the answers until the last clone is dropped.
+    pub fn open() -> Self {
         // Unbounded as a type: there are never more answers than callers.
         let (sender, mut deliveries) = mpsc::unbounded_channel::<Delivery>();
         task(async move {
@@ -30,9 +25,7 @@ impl Inboxes {
                 deliver();
             }
         });
-        let mut all = self.0.write();
-        all.push(sender);
-        Inbox(all.len() - 1)
+        Inbox(sender)
     }
 }
 
@@ -88,16 +81,15 @@ impl<T: Send + 'static> Answers<T> {
     pub fn add(&mut self, waiter: Waiter<T>, with: T) {
         let Some(inbox) = waiter.inbox else { return waiter.answer(with) };
         let answer = (waiter.reply, with);
-        match self.0.iter_mut().find(|(of, _)| *of == inbox) {
+        match self.0.iter_mut().find(|(of, _)| of.0.same_channel(&inbox.0)) {
             Some((_, answers)) => answers.push(answer),
             None => self.0.push((inbox, vec![answer])),
         }
     }
 
     /// Sends each thread its answers.
-    pub fn send(self, inboxes: &Inboxes) {
-        let inboxes = inboxes.0.read();
-        for (Inbox(at), mut answers) in self.0 {
+    pub fn send(self) {
+        for (Inbox(inbox), mut answers) in self.0 {
             if answers.len() == 1
                 && let Some((caller, with)) = answers.pop()
             {
@@ -111,7 +103,7 @@ impl<T: Send + 'static> Answers<T> {
                 }
             };
             // This fails if the thread has ended, and its callers with it.
-            inboxes[at].send(Box::new(deliver)).ok();
+            inbox.send(Box::new(deliver)).ok();
         }
     }
 }
@@ -121,10 +113,10 @@ mod tests {
     use super::*;
 
     /// Callers with this inbox, each with the end of its channel.
-    fn waiters(inbox: Inbox, count: u32) -> Vec<(Waiter<u32>, oneshot::Receiver<u32>)> {
+    fn waiters(inbox: &Inbox, count: u32) -> Vec<(Waiter<u32>, oneshot::Receiver<u32>)> {
         let waiter = |_| {
             let (reply, answer) = oneshot::channel();
-            (Waiter::at(inbox, reply), answer)
+            (Waiter::at(inbox.clone(), reply), answer)
         };
         (0..count).map(waiter).collect()
     }
@@ -132,10 +124,9 @@ mod tests {
     #[test]
     fn each_thread_hands_out_its_own_answers() {
         actix::System::new().block_on(async {
-            let inboxes = Inboxes::default();
-            let (first, second) = (inboxes.open(), inboxes.open());
+            let (first, second) = (Inbox::open(), Inbox::open());
             let (mut answers, mut waiting) = (Answers::default(), Vec::new());
-            let all = waiters(first, 3).into_iter().chain(waiters(second, 1));
+            let all = waiters(&first, 3).into_iter().chain(waiters(&second, 1));
             for (number, (waiter, answer)) in (0..).zip(all) {
                 answers.add(waiter, number);
                 waiting.push(answer);
@@ -144,7 +135,7 @@ mod tests {
             answers.add(reply.into(), 9);
             assert_eq!(direct.try_recv(), Ok(9), "there is no inbox to wait for");
             assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()));
-            answers.send(&inboxes);
+            answers.send();
             for (number, answer) in (0..).zip(waiting) {
                 assert_eq!(answer.await, Ok(number));
             }
@@ -154,12 +145,12 @@ mod tests {
     #[test]
     fn a_thread_gets_a_single_message_with_all_its_answers() {
         let (sender, mut deliveries) = mpsc::unbounded_channel();
-        let (inboxes, mut answers) = (Inboxes(vec![sender].into()), Answers::default());
-        let (callers, mut waiting): (Vec<_>, Vec<_>) = waiters(Inbox(0), 3).into_iter().unzip();
+        let (inbox, mut answers) = (Inbox(sender), Answers::default());
+        let (callers, mut waiting): (Vec<_>, Vec<_>) = waiters(&inbox, 3).into_iter().unzip();
         for caller in callers {
             answers.add(caller, 1);
         }
-        answers.send(&inboxes);
+        answers.send();
         assert_eq!(deliveries.len(), 1);
         assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()), "woken from here");
         deliveries.try_recv().unwrap()();
@@ -168,14 +159,13 @@ mod tests {
 
     #[test]
     fn callers_of_a_thread_that_has_ended_get_no_answer() {
-        let inboxes = Inboxes::default();
-        let inbox = actix::System::new().block_on(async { inboxes.open() });
+        let inbox = actix::System::new().block_on(async { Inbox::open() });
         let (mut answers, mut waiting) = (Answers::default(), Vec::new());
-        for (waiter, answer) in waiters(inbox, 2) {
+        for (waiter, answer) in waiters(&inbox, 2) {
             answers.add(waiter, 1);
             waiting.push(answer);
         }
-        answers.send(&inboxes);
+        answers.send();
         assert!(waiting.iter_mut().all(|answer| answer.try_recv().is_err()));
     }
 }

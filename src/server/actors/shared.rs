@@ -22,7 +22,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::actors::inbox::Inboxes;
 use crate::actors::lease::Deadlines;
 use crate::actors::peers::Liveness;
 use crate::actors::watch::Backlog;
@@ -57,8 +56,6 @@ pub struct Shared {
     /// The replicated state after the last applied batch of entries.
     pub published: ArcSwap<Published>,
     pub raft: RaftView,
-    /// The threads get the answers for their callers here.
-    pub inboxes: Inboxes,
     /// The deadlines of leases. The lease manager sets them, and every thread may put them off.
     pub deadlines: Deadlines,
     /// The members that the peer network can reach.
@@ -135,7 +132,6 @@ impl Shared {
             member_id,
             published: ArcSwap::from_pointee(published),
             raft: RaftView::default(),
-            inboxes: Inboxes::default(),
             deadlines: Deadlines::default(),
             reachable: Arc::default(),
             compaction_hashes: ArcSwap::default(),

@@ -235,7 +235,7 @@ impl Member {
     fn with_turn<T>(&self, work: impl FnOnce(&mut Turn) -> T) -> T {
         TURNS.with_borrow_mut(|turns| {
             let at = turns.iter().position(|(of, _)| *of == self.number).unwrap_or_else(|| {
-                turns.push((self.number, Turn::new(self.shared.inboxes.open())));
+                turns.push((self.number, Turn::new(Inbox::open())));
                 turns.len() - 1
             });
             work(&mut turns[at].1)
@@ -426,7 +426,7 @@ impl Member {
         let pending = Pending::new(self, data.len()).ok_or(RequestError::TooManyRequests)?;
         let followed = self.shared.tracer.as_ref().and_then(|tracer| tracer.follow(id));
         self.gather(|turn| {
-            let reply = Waiter::at(turn.inbox, reply);
+            let reply = Waiter::at(turn.inbox.clone(), reply);
             turn.proposals.push(Proposal { id, data, reply });
         });
         Ok(Proposed { pending, answer, followed, kind, started, timer: Timer::NotYet })
