@@ -2,7 +2,7 @@
 //!
 //! [`Published`] is the replicated state, which the applier replaces after each batch of entries. `leader.rs` has the
 //! state of the raft node, `space.rs` the sizes of the engine, `clock.rs` the time, and `history.rs` the reads of the
-//! watch hub.
+//! watch hub. "Shared state" in ARCHITECTURE.md says why each part is no message.
 
 mod clock;
 mod history;
@@ -19,7 +19,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::actors::lease::Deadlines;
@@ -39,9 +38,6 @@ pub use history::SharedHistory;
 pub use leader::{ApplyProgress, RaftView, TICKS_MISSED_MAX};
 pub use published::Published;
 pub use v2::V2Gets;
-
-/// The result of a defragmentation, with the error as text. `None` while the defragmentation runs.
-pub type Defragmented = Option<Result<(), String>>;
 
 /// A random number. Another start of a member is unlikely to get the same number.
 pub fn random() -> u64 {
@@ -84,10 +80,6 @@ pub struct Shared {
     pub founding_revision: Option<i64>,
     /// `None` unless calls are traced.
     pub tracer: Option<Tracer>,
-    /// Set while a defragmentation runs.
-    pub defragmenting: AtomicBool,
-    /// The last defragmentation. A call that comes while it runs waits for its result.
-    pub defragmentation: Mutex<Option<watch::Receiver<Defragmented>>>,
     /// Locked while a defragmentation runs, and while a snapshot replaces the engine. Both work on the same files.
     pub reclaiming: Mutex<()>,
     /// The changes on their way from the applier to the watch hub.
@@ -145,8 +137,6 @@ impl Shared {
             committed_at_start: applied,
             founding_revision: None,
             tracer: None,
-            defragmenting: AtomicBool::new(false),
-            defragmentation: Mutex::default(),
             reclaiming: Mutex::new(()),
             hub_backlog: Backlog::default(),
             has_streams: AtomicBool::new(false),

@@ -1,20 +1,31 @@
 //! Defragmentations. The member serves all other requests meanwhile.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use engine_api::Reclaim;
 use engine_shared::priority;
 use failpoint::failpoint;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::Member;
-use crate::actors::shared::Defragmented;
 use crate::actors::spawn::task;
 use crate::config::duration::GoDuration;
 use crate::transport::status;
+
+/// The result of a defragmentation, with the error as text. `None` while the defragmentation runs.
+type Defragmented = Option<Result<(), String>>;
+
+/// The state of a member's last defragmentation.
+#[derive(Default)]
+pub(super) struct Defragmentation {
+    is_running: AtomicBool,
+    /// A call that comes before the end waits for this result.
+    result: Mutex<Option<watch::Receiver<Defragmented>>>,
+}
 
 impl Member {
     /// Gives this member's free space back to its file system, as far as its engine can.
@@ -39,7 +50,7 @@ impl Member {
 
     /// Whether a defragmentation runs.
     pub fn is_defragmenting(&self) -> bool {
-        self.shared.defragmenting.load(Ordering::Acquire)
+        self.defragmentation.is_running.load(Ordering::Acquire)
     }
 
     /// Ends the defragmentation that runs, if one does.
@@ -50,7 +61,7 @@ impl Member {
 
 /// The defragmentation under way, or a new one.
 fn running(member: &Arc<Member>) -> watch::Receiver<Defragmented> {
-    let mut last = member.shared.defragmentation.lock();
+    let mut last = member.defragmentation.result.lock();
     let goes_on = |last: &&watch::Receiver<Defragmented>| {
         last.has_changed().is_ok() && last.borrow().is_none()
     };
@@ -107,7 +118,7 @@ fn run(member: &Member) -> Result<(), String> {
     failpoint!("defragOpenFileError", |text| return Err(text));
     failpoint!("defragdbFail", |text| return Err(text));
     let shared = &member.shared;
-    shared.defragmenting.store(true, Ordering::Release);
+    member.defragmentation.is_running.store(true, Ordering::Release);
     member.metrics.defrag_inflight.set(1.0);
     let started = Instant::now();
     tracing::info!("starting defragment");
@@ -127,7 +138,7 @@ fn run(member: &Member) -> Result<(), String> {
     let took = started.elapsed();
     member.metrics.backend_defrag_seconds.record(took);
     member.metrics.defrag_inflight.set(0.0);
-    shared.defragmenting.store(false, Ordering::Release);
+    member.defragmentation.is_running.store(false, Ordering::Release);
     match result {
         Ok(reclaimed) => {
             tracing::info!(

@@ -117,6 +117,7 @@ pub struct Member {
     next_stream: AtomicU64,
     /// Bytes of proposals that wait for their result.
     proposed_bytes: AtomicUsize,
+    defragmentation: defragment::Defragmentation,
 }
 
 impl Member {
@@ -134,6 +135,7 @@ impl Member {
             number: MEMBERS.fetch_add(1, Ordering::Relaxed),
             next_stream: AtomicU64::new(1),
             proposed_bytes: AtomicUsize::new(0),
+            defragmentation: Default::default(),
         })
     }
 
