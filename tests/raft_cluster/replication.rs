@@ -109,9 +109,7 @@ fn proposals_wait_for_each_other_only_while_all_disks_are_busy() {
     assert!(propose(&mut cluster, leader));
     cluster.persist(leader, 1);
     assert!(!cluster.node(leader).may_gather(), "its own disk takes more");
-    assert!(cluster.node(leader).awaits_others());
     cluster.quiet();
-    assert!(!cluster.node(leader).awaits_others(), "all is committed");
     cluster.member(leader).hangs = true;
     assert!(propose(&mut cluster, leader));
     cluster.quiet();

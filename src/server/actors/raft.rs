@@ -21,7 +21,6 @@
 mod alone;
 mod disk;
 mod messages;
-mod pace;
 mod proposals;
 mod queue;
 mod reads;
@@ -52,7 +51,6 @@ use crate::core::raft::{MSG_PROP, MSG_SNAP, Node, Output, StepError};
 use crate::core::types::{Index, MemberId};
 use crate::metrics::Metrics;
 
-use pace::Pace;
 use reads::Round;
 
 pub use messages::{
@@ -142,7 +140,6 @@ pub struct RaftActor {
     proposals: Vec<Proposal>,
     /// The same of other members.
     forwarded: Vec<raftpb::Message>,
-    pace: Pace,
     /// The callers whose requests were proposed since the last `Apply`. The next `Apply` takes them along, and they
     /// wait in `Applier::waiters` from then on. A message only for them would wake the applier's thread once more for
     /// each write.
@@ -201,7 +198,6 @@ impl RaftActor {
             entries_flow: false,
             proposals: Vec::new(),
             forwarded: Vec::new(),
-            pace: Pace::default(),
             waiters: Vec::new(),
             parked: VecDeque::new(),
             parked_changes: VecDeque::new(),
@@ -231,7 +227,6 @@ impl RaftActor {
             return;
         }
         self.look_at_applied();
-        self.pace.committed(self.node.committed());
         if !self.gather() {
             self.propose_all();
         }
@@ -392,11 +387,6 @@ impl RaftActor {
         if let (Some(tracer), Some(last)) = (&self.shared.tracer, entries.last()) {
             tracer.ways.appended(number.unwrap_or_default(), Index(last.index));
         }
-        if let (Some(number), Some(last)) = (number, entries.last())
-            && self.node.awaits_others()
-        {
-            self.pace.sent(number, Index(last.index), entries.len());
-        }
         if !entries.is_empty() {
             self.entries_flow = true;
         }
@@ -406,7 +396,6 @@ impl RaftActor {
 
     /// The node follows another leader, or none if `leader` is 0.
     fn leader_changed(&mut self, leader: MemberId) {
-        self.pace = Pace::default();
         let leading = leader == self.shared.member_id;
         let (changed, led) = self.shared.set_leader(leader);
         self.metrics.has_leader.set(f64::from(u8::from(leader.0 != 0)));
@@ -510,7 +499,6 @@ impl RaftActor {
             );
         }
         self.node.tick();
-        self.pace.tick();
         self.look_at_disk();
         // This tick alone must not make a leader that was paused count as the leader again. If the tick has ended the
         // leadership, other threads see that only after the next drive.
@@ -639,7 +627,6 @@ impl Handler<Persisted> for RaftActor {
             tracer.ways.persisted(number);
         }
         self.node.persisted(number);
-        self.pace.written(number);
         self.appends = self.node.in_flight();
         self.drive_soon(ctx);
     }

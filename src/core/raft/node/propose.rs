@@ -42,15 +42,12 @@ impl Node {
     /// The wait ends with the write, or with its commit if the other disks are quicker. A disk that lags is not waited
     /// for.
     pub fn may_gather(&self) -> bool {
-        self.awaits_others() && !self.pending.is_empty() && !self.disk.lags()
-    }
-
-    /// Whether this member leads others, and has entries that no majority has yet.
-    pub fn awaits_others(&self) -> bool {
         let raft = &self.raw.raft;
         self.is_leader()
+            && !self.pending.is_empty()
             && raft.raft_log.committed < raft.raft_log.last_index()
             && !raft.prs().is_singleton()
+            && !self.disk.lags()
     }
 
     /// Proposes a conf change, written into the log in etcd's numbering.

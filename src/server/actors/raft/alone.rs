@@ -2,14 +2,13 @@
 
 use tokio::sync::oneshot;
 
-use super::pace::CROWD;
 use super::tests::proposal;
 use super::*;
 use crate::actors::request::RequestError;
 use crate::actors::rig::{self, LOCAL, PATIENCE, Rig, hang};
 use crate::core::command::Logged;
 use crate::core::membership::{ChangeContext, MemberRecord};
-use crate::core::raft::{MSG_APP_RESP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP};
+use crate::core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP};
 use crate::core::reconfig::ReconfigError;
 
 /// Runs a test of a member.
@@ -232,65 +231,6 @@ async fn written(rig: &Rig) {
         assert!(began.elapsed() < PATIENCE, "the log does not answer");
         tokio::task::yield_now().await;
     }
-}
-
-/// Both members have all entries. Answers the index of the last.
-async fn acknowledge(rig: &Rig) -> u64 {
-    written(rig).await;
-    let status = rig.raft.send(GetStatus).await.unwrap();
-    rig.raft.do_send(Step(vec![raftpb::Message {
-        r#type: MSG_APP_RESP,
-        from: 3,
-        to: LOCAL,
-        term: status.term.0,
-        index: status.last_index.0,
-        ..Default::default()
-    }]));
-    last_index(&rig.raft).await
-}
-
-/// Proposes requests together, for which the disk takes 10 ms. Answers the index of the last, and the callers' ends.
-async fn write(rig: &Rig, from: u64, count: usize) -> (u64, Vec<oneshot::Receiver<Answer>>) {
-    let resume = hang(&rig.wal);
-    let (proposals, answers): (Vec<_>, Vec<_>) = (from..).take(count).map(command).unzip();
-    rig.raft.do_send(Requests { proposals, reads: Vec::new() });
-    last_index(&rig.raft).await;
-    tokio::time::advance(Duration::from_millis(10)).await;
-    drop(resume);
-    written(rig).await;
-    (last_index(&rig.raft).await, answers)
-}
-
-/// The news of a commit would cost each follower a message of its own. Few clients would only wait longer.
-#[test]
-fn a_leader_proposes_with_a_commit_that_is_near_if_there_are_many_requests() {
-    with_member(async |rig| {
-        lead_a_silent_member(rig).await;
-        let raft = rig.raft.clone();
-        acknowledge(rig).await;
-        // Now time passes only while nothing else can happen.
-        tokio::time::pause();
-        let _measured = write(rig, 100, CROWD).await;
-        acknowledge(rig).await;
-
-        let (before, _answers) = write(rig, 200, CROWD).await;
-        let (wakes, _next) = push(rig, 300);
-        assert!(!wakes, "proposed before the commit");
-        assert_eq!(acknowledge(rig).await, before + 1);
-        acknowledge(rig).await;
-
-        let (before, _answers) = write(rig, 400, CROWD).await;
-        let (wakes, _next) = push(rig, 500);
-        assert!(!wakes, "proposed before the commit");
-        raft.send(Tick { is_late: false }).await.unwrap();
-        assert_eq!(last_index(&raft).await, before + 1, "the answer may be lost");
-        acknowledge(rig).await;
-
-        let (_, _answers) = write(rig, 600, CROWD - 1).await;
-        let (wakes, _next) = push(rig, 700);
-        assert!(wakes, "few requests wait");
-        tokio::time::resume();
-    });
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Proposes requests and conf changes to the raft node. Without a leader, they are parked.
 //!
 //! All requests that wait are proposed together, because each proposal takes a message to each follower. While a
-//! leader's log is writing, requests wait for each other: see `Node::may_gather`. Many requests also wait for a commit
-//! that is near: see `pace.rs`. Meanwhile, those of clients stay in the queue of `queue.rs`, and do not wake this thread.
+//! leader's log is writing, requests wait for each other: see `Node::may_gather`. Meanwhile, those of clients stay in the
+//! queue of `queue.rs`, and do not wake this thread.
 
 use actix::prelude::*;
 
@@ -21,10 +21,9 @@ impl RaftActor {
     /// append has room for. Answers false if they are due now.
     ///
     /// If requests wait, what ends the wait also brings this actor a message. If the disk does not answer,
-    /// that is the second tick. If an answer of the other members is lost, it is the next tick.
+    /// that is the second tick.
     pub(super) fn gather(&self) -> bool {
-        let near = || self.appends == 0 && self.node.awaits_others() && self.pace.is_commit_near();
-        if !self.node.may_gather() && !self.is_log_full() && !near() {
+        if !self.node.may_gather() && !self.is_log_full() {
             return false;
         }
         let own = self.proposals.iter().map(|proposal| proposal.data.len());

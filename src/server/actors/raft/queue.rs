@@ -8,7 +8,7 @@
 //!
 //! - `Idle`: it is the first push since the actor emptied the queue, and sends a message.
 //! - `Woken`: another push since the last look sends a message. The look after that message sees both.
-//! - `Gathering`: the actor waits for the WAL or for other members. It looks again when they answer, or with a tick.
+//! - `Gathering`: the actor waits for the WAL. It looks again when the WAL writer answers, or with a tick.
 
 use parking_lot::Mutex;
 

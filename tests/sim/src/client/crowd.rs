@@ -1,6 +1,6 @@
 //! Many clients that call at the same moment, and again as soon as they have their answers.
 //!
-//! Their requests form large groups. Only such groups wait for a commit that is near.
+//! Their requests form large groups.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -26,7 +26,7 @@ pub async fn rush(world: Rc<World>, end: Instant) {
         if Instant::now() >= end {
             return;
         }
-        // A leader waits for the others only as long as for its own disk, so syncs have to take time.
+        // Requests are batched while the leader's WAL syncs, so syncs have to take time.
         let sync = Duration::from_millis(random.u64(2..20));
         for at in world.running() {
             world.slow_disk(at, sync, Duration::from_millis(200));
