@@ -22,12 +22,10 @@ use quorate_proto::raftpb;
 
 use super::alarm::Alarms;
 use super::auth::AuthStore;
-use super::command::{CommandError, Logged, keys_in};
-use super::fetch;
+use super::command::{CommandError, Logged};
 use super::lease::LeaseTable;
 use super::membership::{Membership, MembershipChange, MembershipError, Version};
 use super::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
-use super::mvcc::index::ahead::TOGETHER;
 use super::mvcc::saved::{Encoder, Mark};
 use super::mvcc::{Store, Values};
 use super::quota::{self, Quota, Sizes};
@@ -36,9 +34,6 @@ use super::v2;
 
 pub use outcome::{ApplyError, Effects, Fatal, Kind, LeaseChange, Outcome, Reply, TokenChange};
 pub use stored::{Restored, Stored};
-
-/// The leaves of more keys of a transaction would push each other out of the processor's cache.
-const KEYS_FETCHED_MAX: usize = 128;
 
 /// All replicated state of a member.
 pub struct Machine {
@@ -136,22 +131,6 @@ impl Machine {
     pub fn maintenance(&mut self) -> (&mut Store, &mut Batch) {
         self.dirty = true;
         (&mut self.store, &mut self.ops)
-    }
-
-    /// Brings into the processor's cache what the first of these entries will read. Answers for how many it has done so:
-    /// at least one, if there is any.
-    pub fn fetch(&mut self, entries: &[raftpb::Entry]) -> usize {
-        let entries = &entries[..entries.len().min(v2::FETCHED)];
-        fetch::each(entries, |entry| entry.data.first().copied());
-        let (mut keys, mut count) = (smallvec::SmallVec::<[_; 2 * TOGETHER]>::new(), 0);
-        while count < entries.len() && keys.len() < TOGETHER {
-            fetch::bytes(&entries[count].data);
-            keys.extend(keys_in(&entries[count].data).take(KEYS_FETCHED_MAX));
-            count += 1;
-        }
-        self.store.search_ahead(&keys);
-        self.v2.fetch(entries[..count].iter().map(|entry| &entry.data[..]));
-        count
     }
 
     /// Applies the next entry. `None` if the engine already holds the entry.

@@ -4,7 +4,6 @@
 //! members' attributes and the cluster's version. They are read as the requests that replaced them, and written as v2
 //! requests only if a caller asks for this form.
 
-mod keys;
 mod txn;
 
 use std::ops::Range;
@@ -19,7 +18,6 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::keys::keys_in;
 pub use self::txn::decode_txn;
 use super::membership::null_is_empty;
 

@@ -14,7 +14,6 @@ pub mod command;
 pub mod describe;
 pub mod downgrade;
 pub mod event;
-mod fetch;
 pub mod header;
 pub mod integrity;
 pub mod lease;

@@ -9,8 +9,8 @@ use prost::{DecodeError, Message};
 use quorate_proto::etcdserverpb as pb;
 
 /// The keys of fields: the number of the field, then three bits for the form of its value.
-pub(super) const FIRST_BYTES: u8 = 1 << 3 | 2;
-pub(super) const SECOND_BYTES: u8 = 2 << 3 | 2;
+const FIRST_BYTES: u8 = 1 << 3 | 2;
+const SECOND_BYTES: u8 = 2 << 3 | 2;
 const THIRD_BYTES: u8 = 3 << 3 | 2;
 const THIRD_NUMBER: u8 = 3 << 3;
 
@@ -72,11 +72,6 @@ fn put(data: &Bytes, mut op: &[u8]) -> Option<pb::PutRequest> {
 
 /// Takes the first field off `bytes`, if it is one of the first three and has bytes. Answers its key and its value.
 fn field<'b>(bytes: &mut &'b [u8]) -> Option<(u8, &'b [u8])> {
-    as_bytes(bytes).filter(|(key, _)| matches!(*key, FIRST_BYTES | SECOND_BYTES | THIRD_BYTES))
-}
-
-/// As [`field`], for any field. Its key tells the caller whether it really has bytes.
-pub(super) fn as_bytes<'b>(bytes: &mut &'b [u8]) -> Option<(u8, &'b [u8])> {
     let (key, length, rest) = match **bytes {
         [key, length @ 0..0x80, ref rest @ ..] => (key, usize::from(length), rest),
         [key, ref rest @ ..] => {
@@ -88,7 +83,7 @@ pub(super) fn as_bytes<'b>(bytes: &mut &'b [u8]) -> Option<(u8, &'b [u8])> {
     };
     let value;
     (value, *bytes) = rest.split_at_checked(length)?;
-    Some((key, value))
+    matches!(key, FIRST_BYTES | SECOND_BYTES | THIRD_BYTES).then_some((key, value))
 }
 
 #[cfg(test)]

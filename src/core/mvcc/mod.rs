@@ -32,7 +32,6 @@ use engine_api::{Batch, Engine, EngineError, Table, View};
 use quorate_proto::KeyValueBytes;
 
 use self::index::Index;
-use self::index::ahead::Ways;
 use self::key_index::Found;
 use self::keyspace::{revision_key, revision_key_in};
 use self::overlay::{Change, Overlay};
@@ -204,7 +203,6 @@ impl Snapshot {
 pub struct Store {
     now: Snapshot,
     room: Room,
-    ways: Ways,
     /// The bytes of all keys and values that were put since [`Store::take_put_bytes`].
     put_bytes: usize,
 }
@@ -221,7 +219,6 @@ impl Default for Store {
                 compact_revision: -1,
             },
             room: Room::default(),
-            ways: Ways::default(),
             put_bytes: 0,
         }
     }
@@ -231,11 +228,6 @@ impl Store {
     /// The state with everything applied so far; clone it to publish it.
     pub fn now(&self) -> &Snapshot {
         &self.now
-    }
-
-    /// Searches the keys of the next changes together, which makes these changes quicker.
-    pub(crate) fn search_ahead(&mut self, keys: &[&[u8]]) {
-        self.ways.search(&self.now.index, keys);
     }
 
     /// The bytes of all keys and values that were put since the last call.

@@ -107,8 +107,7 @@ impl<'a, 'e> Txn<'a, 'e> {
             }
         }
         let revision = self.next_revision();
-        let way = self.store.ways.take(&request.key);
-        let before = self.store.now.index.put_by(way, &request.key, revision);
+        let before = self.store.now.index.put(&request.key, revision);
         let stored = Stored {
             key: &request.key,
             create_revision: before.map_or(revision.main, |before| before.created),

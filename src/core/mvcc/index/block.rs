@@ -203,7 +203,9 @@ impl Block {
     /// Brings the block into the processor's cache. The processor waits here for all its lines together, and a search would
     /// wait for one after the other.
     pub(super) fn fetch(&self) {
-        crate::fetch::bytes(&self.0);
+        // Only long keys make a longer block, and a search reads little of them.
+        let lines = self.0[..self.0.len().min(4096)].iter().step_by(64);
+        std::hint::black_box(lines.fold(0, |sum, byte| sum ^ byte));
     }
 
     pub(super) fn parts(&self) -> Parts<'_> {

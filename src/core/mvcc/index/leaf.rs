@@ -177,22 +177,22 @@ impl Leaf {
         self.block.fetch();
     }
 
-    pub(super) fn place_of(&self, key: &[u8]) -> Option<usize> {
-        self.block.parts().search(key).ok()
+    pub(super) fn get(&self, key: &[u8]) -> Option<History<'_>> {
+        let parts = self.block.parts();
+        let at = parts.search(key).ok()?;
+        Some(self.history(at, parts.entry(at).1))
     }
 
-    pub(super) fn history_at(&self, at: usize) -> History<'_> {
-        self.history(at, self.block.parts().entry(at).1)
-    }
-
-    /// Adds a put, or a tombstone, to entry `at`, and copies nothing that readers share. Answers where the
+    /// Adds a put, or a tombstone, to a key that has an entry, and copies nothing that readers share. Answers where the
     /// change before it stands in the key's life, if this was a put. `None` if it takes an edit; nothing has changed then.
     pub(super) fn append(
         &self,
-        at: usize,
+        key: &[u8],
         revision: Revision,
         tombstone: bool,
     ) -> Option<Option<Born>> {
+        let parts = self.block.parts();
+        let at = parts.search(key).ok()?;
         let amend = |history: &dyn Fn() -> KeyIndex| {
             self.amendments.add(at, || {
                 let mut longer = history();
@@ -200,7 +200,7 @@ impl Leaf {
                 longer
             })
         };
-        match self.history_at(at) {
+        match self.history(at, parts.entry(at).1) {
             History::Long(history) => {
                 let before = history.newest_put();
                 let is_added = history.append(revision, tombstone)

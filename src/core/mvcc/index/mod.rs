@@ -10,7 +10,6 @@
 //!
 //! **Invariant**: of all clones, only the newest is written.
 
-pub(crate) mod ahead;
 mod amendments;
 mod block;
 mod leaf;
@@ -22,8 +21,6 @@ mod tests;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use self::ahead::Way;
-use self::leaf::Leaf;
 use self::node::{Bounds, Node};
 use super::key_index::{Born, Found, KeyIndex, Only};
 use crate::types::Revision;
@@ -154,13 +151,7 @@ impl Index {
 
     /// The history of `key`.
     pub fn get(&self, key: &[u8]) -> Option<History<'_>> {
-        self.find(key).map(|(leaf, at)| leaf.history_at(at))
-    }
-
-    /// The leaf of `key`, and the key's place in it.
-    fn find(&self, key: &[u8]) -> Option<(&Leaf, usize)> {
-        let leaf = self.root.leaf_of(key);
-        Some((leaf, leaf.place_of(key)?))
+        self.root.leaf_of(key).get(key)
     }
 
     /// Calls `visit` with the keys from `from` on and below `to` (`None` for "to the end"), in order, until it answers
@@ -194,15 +185,8 @@ impl Index {
 
     /// Adds a put without a copy of its leaf, and wraps the answer of [`Index::put`]. `None`: it takes a copy, and nothing has
     /// changed.
-    fn append_put(
-        &mut self,
-        way: Option<Way>,
-        key: &[u8],
-        revision: Revision,
-    ) -> Option<Option<Born>> {
-        let followed = way.and_then(|way| way.follow(&self.root, key));
-        let (leaf, at) = followed.or_else(|| self.find(key))?;
-        let before = leaf.append(at, revision, false)?;
+    fn append_put(&mut self, key: &[u8], revision: Revision) -> Option<Option<Born>> {
+        let before = self.root.leaf_of(key).append(key, revision, false)?;
         self.live += usize::from(before.is_none());
         self.count_change();
         Some(before)
@@ -210,19 +194,7 @@ impl Index {
 
     /// Adds a put. Answers where the change of the key before it stands in the key's life, if the key existed.
     pub fn put(&mut self, key: &[u8], revision: Revision) -> Option<Born> {
-        self.put_by(None, key, revision)
-    }
-
-    /// As [`Index::put`], and quicker if `way` is right.
-    pub(super) fn put_by(
-        &mut self,
-        way: Option<Way>,
-        key: &[u8],
-        revision: Revision,
-    ) -> Option<Born> {
-        if !way.is_some_and(|way| way.is_new())
-            && let Some(before) = self.append_put(way, key, revision)
-        {
+        if let Some(before) = self.append_put(key, revision) {
             return before;
         }
         let (mut is_new, mut before) = (false, None);
@@ -258,7 +230,7 @@ impl Index {
 
     /// Adds a tombstone to a key that is alive.
     pub fn tombstone(&mut self, key: &[u8], revision: Revision) {
-        if self.find(key).and_then(|(leaf, at)| leaf.append(at, revision, true)).is_none() {
+        if self.root.leaf_of(key).append(key, revision, true).is_none() {
             self.edit(key, |was| match was {
                 Was::Nothing => unreachable!("only a live key is deleted"),
                 Was::Only(only) => {
@@ -293,7 +265,7 @@ impl Index {
         };
         // Version 1 creates its key, which is mostly not in the index. The attempt would be a wasted search.
         if born.is_some_and(|born| born.version > 1)
-            && let Some(before) = self.append_put(None, key, revision)
+            && let Some(before) = self.append_put(key, revision)
         {
             return Ok(born == Some(next(before)));
         }

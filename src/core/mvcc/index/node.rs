@@ -227,14 +227,14 @@ fn place_of_cut(entries: usize, at_end: bool) -> usize {
 
 impl Branch {
     /// As [`Block::fetch`], with the list of the children.
-    pub(super) fn fetch(&self) {
+    fn fetch(&self) {
         let ends = [self.children.first(), self.children.last()];
         std::hint::black_box(ends.map(|child| child.map(Arc::as_ptr)));
         self.firsts.fetch();
     }
 
     /// The place of the child that has `key`, if any has it.
-    pub(super) fn child_of(&self, key: &[u8]) -> usize {
+    fn child_of(&self, key: &[u8]) -> usize {
         self.firsts.parts().search(key).map_or_else(|at| at, |at| at + 1)
     }
 

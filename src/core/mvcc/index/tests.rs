@@ -116,21 +116,14 @@ fn an_index_answers_as_a_map_of_histories_does() {
         let (mut index, mut model) = (Index::default(), Model::default());
         let mut readers = Vec::new();
         let mut now = 1;
-        let (mut ways, mut next) = (ahead::Ways::default(), Vec::new());
         for step in 0..12_000 {
-            if next.is_empty() {
-                next.resize_with(rng.usize(1..200), || key(&mut rng, keys));
-                ways.search(&index, &next.iter().map(Vec::as_slice).collect::<Vec<_>>());
-            }
-            let key = next.pop().unwrap();
+            let key = key(&mut rng, keys);
             // Times of growth and of decline.
             let puts = if step / 3000 % 2 == 0 { 70 } else { 20 };
             if rng.u32(..100) < puts {
                 now += 1;
                 let before = model.0.get(&key).and_then(|history| history.get(i64::MAX));
-                // A way may be outdated, or of another key.
-                let way = ways.take(next.last().filter(|_| step % 4 == 0).unwrap_or(&key));
-                assert_eq!(index.put_by(way, &key, Revision::main(now)), before.map(born));
+                assert_eq!(index.put(&key, Revision::main(now)), before.map(born));
                 model.put(&key, Revision::main(now));
             } else if rng.bool() && model.0.get(&key).is_some_and(KeyIndex::is_alive) {
                 now += 1;
@@ -163,19 +156,6 @@ fn an_index_answers_as_a_map_of_histories_does() {
         assert!(index.is_empty());
         compare(&index, &model, &mut rng, keys, now);
     }
-}
-
-#[test]
-fn most_keys_that_were_searched_ahead_need_no_second_search() {
-    let (mut index, mut ways) = (Index::default(), ahead::Ways::default());
-    let all: Vec<_> = (1..=20_000).map(|n| format!("/registry/{n:06}").into_bytes()).collect();
-    for (key, main) in all.iter().zip(1..) {
-        index.put(key, Revision::main(main));
-    }
-    let keys: Vec<&[u8]> = all.iter().step_by(500).map(Vec::as_slice).collect();
-    ways.search(&index, &keys);
-    let led = keys.iter().filter_map(|key| ways.take(key)?.follow(&index.root, key));
-    assert!(led.count() >= keys.len() * 3 / 4);
 }
 
 /// Keys that come in order leave their branches full. So when the lowest keys go, the first branch is not joined to the
