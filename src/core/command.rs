@@ -4,8 +4,6 @@
 //! members' attributes and the cluster's version. They are read as the requests that replaced them, and written as v2
 //! requests only if a caller asks for this form.
 
-mod txn;
-
 use std::ops::Range;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -18,7 +16,6 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::membershippb;
 use serde::{Deserialize, Serialize};
 
-pub use self::txn::decode_txn;
 use super::membership::null_is_empty;
 
 /// A request with the header that every entry carries.
@@ -51,18 +48,8 @@ pub const ROOM: usize = 64;
 const HEADER_TAG: u32 = 100;
 const OLD_ID_TAG: u32 = 1;
 
-/// The function that decodes a message: the generated one, unless another is named.
-macro_rules! decoder {
-    ($message:ty) => {
-        <$message>::decode
-    };
-    ($message:ty, $decoder:path) => {
-        $decoder
-    };
-}
-
 macro_rules! requests {
-    ($($tag:literal $variant:ident($message:ty $(, $decoder:path)?)),* $(,)?) => {
+    ($($tag:literal $variant:ident($message:ty)),* $(,)?) => {
         /// The requests that travel through the log.
         #[derive(Clone, PartialEq, Debug)]
         pub enum Command {
@@ -97,7 +84,7 @@ macro_rules! requests {
 
             fn decode_body(tag: u32, body: Bytes) -> Result<Option<Command>, DecodeError> {
                 Ok(Some(match tag {
-                    $($tag => Command::$variant(decoder!($message $(, $decoder)?)(body)?),)*
+                    $($tag => Command::$variant(<$message>::decode(body)?),)*
                     _ => return Ok(None),
                 }))
             }
@@ -110,7 +97,7 @@ requests! {
     3 Range(pb::RangeRequest),
     4 Put(pb::PutRequest),
     5 DeleteRange(pb::DeleteRangeRequest),
-    6 Txn(pb::TxnRequest, decode_txn),
+    6 Txn(pb::TxnRequest),
     7 Compaction(pb::CompactionRequest),
     8 LeaseGrant(pb::LeaseGrantRequest),
     9 LeaseRevoke(pb::LeaseRevokeRequest),

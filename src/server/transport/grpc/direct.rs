@@ -14,14 +14,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
-use prost::{DecodeError, Message};
+use prost::Message;
 use tonic::Status;
 
 use super::call::{Origin, Replied};
 use super::kv::Kv;
 use super::lease::Lease;
 use super::lock::Lock;
-use crate::core::command::{ROOM, decode_txn};
+use crate::core::command::ROOM;
 use crate::metrics::Method;
 use crate::transport::held::{self, PREFIX};
 
@@ -88,9 +88,7 @@ impl Direct {
             Method::DeleteRange => {
                 answer(message, |request| kv.serve_delete(origin, request)).await
             }
-            Method::Txn => {
-                answer_as(decode_txn, message, |request| kv.serve_txn(origin, request)).await
-            }
+            Method::Txn => answer(message, |request| kv.serve_txn(origin, request)).await,
             Method::LeaseGrant => {
                 answer(message, |request| lease.serve_grant(origin, request)).await
             }
@@ -109,40 +107,23 @@ impl Direct {
 }
 
 /// Answers a call whose message has come, with its prefix.
-fn answer<Q, R, F>(
-    message: Bytes,
+async fn answer<Q, R, F>(
+    mut message: Bytes,
     serve: impl FnOnce(Q) -> F,
-) -> impl Future<Output = Result<Replied<Bytes>, Status>>
+) -> Result<Replied<Bytes>, Status>
 where
     Q: Message + Default,
     R: Message,
     F: Future<Output = Result<Replied<R>, Status>>,
 {
-    answer_as(Q::decode, message, serve)
-}
-
-/// The same for a request that `decode` reads.
-async fn answer_as<Q, R, F>(
-    decode: impl FnOnce(Bytes) -> Result<Q, DecodeError>,
-    mut message: Bytes,
-    serve: impl FnOnce(Q) -> F,
-) -> Result<Replied<Bytes>, Status>
-where
-    R: Message,
-    F: Future<Output = Result<Replied<R>, Status>>,
-{
     message.advance(PREFIX);
-    let (response, charge) = serve(decode(message).map_err(malformed)?).await?;
+    let (response, charge) = serve(decoded(message)?).await?;
     Ok((framed(&response)?, charge))
 }
 
 /// The request in a message without its prefix.
 pub(super) fn decoded<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
-    Q::decode(message).map_err(malformed)
-}
-
-fn malformed(error: DecodeError) -> Status {
-    Status::internal(error.to_string())
+    Q::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// A response's message with its prefix.
