@@ -21,7 +21,6 @@
 //! The checksum does not cover the length word. A wrong length word could make everything behind it look like a torn
 //! tail, or like the end. So the length has to fit the fields beside it.
 
-mod checksum;
 mod replay;
 mod sync_mark;
 
@@ -248,7 +247,7 @@ impl Encoder {
     /// Writes a frame whose data comes in two pieces.
     fn frame(&mut self, kind: RecordKind, data: Option<(&[u8], &[u8])>, out: &mut Vec<u8>) {
         if let Some((head, tail)) = data {
-            self.crc = checksum::append(checksum::append(self.crc, head), tail);
+            self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, head), tail);
         }
         let mut fields = Small::default();
         fields.varint_field(1, kind as u64);
@@ -405,7 +404,7 @@ impl Decoder {
             self.crc = record.crc;
             return Ok(Step::Record { kind: RecordKind::Crc, data: &[], frame_bytes });
         }
-        let computed = checksum::append(self.crc, record.data);
+        let computed = crc32c::crc32c_append(self.crc, record.data);
         if computed != record.crc {
             return torn_or(Damage::Crc { computed, stored: record.crc });
         }
