@@ -158,7 +158,6 @@ impl Redb {
         }
         let snapshot = Arc::new(shared.store.snapshot()?);
         shared.snapshot = Some(Arc::clone(&snapshot));
-        shared.store.values().file.flood.expect_reads();
         Ok(snapshot)
     }
 }

@@ -91,7 +91,6 @@ impl Redb {
         // the old name may come back in a crash until this is done: no commit may succeed before
         sync_dir(&self.dir).map_err(|error| self.poison.stop(error))?;
         target.disk().put_in_use();
-        target.values().file.flood.expect_reads();
         let mut shared = self.shared.write();
         shared.store.disk().retire();
         let replaced =

@@ -14,7 +14,6 @@ use engine_shared::write_back::WriteBack;
 use parking_lot::Mutex;
 
 use super::Pointer;
-use super::flood::Flood;
 use crate::DATA;
 
 const PREFIX: &str = "values-";
@@ -59,8 +58,7 @@ pub(crate) struct ValueFile {
     state: Mutex<State>,
     /// The first damage that a read has found.
     damage: OnceLock<String>,
-    pub(crate) flood: Flood,
-    /// Behind `file` and `flood`, because its handle has to be the last.
+    /// Behind `file`, because its handle has to be the last.
     pub(crate) write_back: WriteBack,
     #[cfg(test)]
     pub(crate) faults: crate::disk::faults::Faults,
@@ -100,7 +98,6 @@ impl ValueFile {
         }
         sync_dir(dir)?;
         Ok(ValueFile {
-            flood: Flood::open(&path),
             path,
             file,
             length: AtomicU64::new(length),
@@ -130,11 +127,8 @@ impl ValueFile {
         #[cfg(test)]
         self.faults.check_write().map_err(failed)?;
         let bytes = parts.iter().map(|part| part.len()).sum();
-        // Within the file, the cache may have the pages already, or be reading them ahead.
-        if offset < self.length() || !self.flood.write(offset, parts, bytes).map_err(failed)? {
-            write_parts(&self.file, parts, offset).map_err(failed)?;
-            self.write_back.wrote(offset, bytes);
-        }
+        write_parts(&self.file, parts, offset).map_err(failed)?;
+        self.write_back.wrote(offset, bytes);
         self.length.fetch_max(offset + bytes as u64, Ordering::Release);
         Ok(())
     }
@@ -174,7 +168,6 @@ impl ValueFile {
         if offset.saturating_add(length) > self.length() {
             return Err(damaged("ends behind the file"));
         }
-        self.flood.end();
         let mut value = vec![0; length as usize];
         self.file
             .read_exact_at(&mut value, offset)

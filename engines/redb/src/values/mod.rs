@@ -9,7 +9,6 @@
 //! - The space of a removed value is reused only when the removal is durable, and no view from before it is open.
 
 mod file;
-pub(crate) mod flood;
 mod pointer;
 mod space;
 
@@ -20,7 +19,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use engine_api::{Durability, EngineError};
-use engine_shared::blocks::WRITE_MAX;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
 
@@ -144,13 +142,7 @@ impl<'e> Edit<'e> {
         }
         let padded = (value.len() as u64).next_multiple_of(SECTOR);
         let offset = self.room.space.take(padded);
-        let waiting = self.at.end - self.at.start;
-        let is_full = match self.values.file.flood.is_on() {
-            // Each write waits for the disk, so there are as few as possible.
-            true => waiting + padded > WRITE_MAX as u64,
-            false => waiting >= RUN,
-        };
-        if offset != self.at.end || is_full {
+        if offset != self.at.end || self.at.end - self.at.start >= RUN {
             self.write_run()?;
             self.at.start = offset;
         }
@@ -205,7 +197,6 @@ impl<'e> Edit<'e> {
 
     /// To be called once the transaction is committed.
     pub(crate) fn committed(mut self, durability: Durability) {
-        self.values.file.flood.added(self.added.iter().map(|pointer| pointer.length).sum());
         if !self.removed.is_empty() {
             let bytes = self.removed.iter().filter_map(|gone| sectors(gone.offset, gone.length));
             let hold = std::mem::take(&mut *self.values.hold.lock());
