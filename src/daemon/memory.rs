@@ -6,7 +6,7 @@ use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 use super::error::StartError;
 
 /// Turns huge pages off. Each thread's allocator would begin with huge pages of which it uses little: resident
-/// memory is a quarter less without them after 100,000 puts, at the same CPU time. `engine_shared::blocks` gets a few all the same.
+/// memory is a quarter less without them after 100,000 puts, at the same CPU time.
 pub(super) fn use_small_pages() {
     // A kernel that refuses only costs memory.
     nix::sys::prctl::set_thp_disable(true).ok();

@@ -1,6 +1,5 @@
 //! The code that storage engines with files share.
 //!
-//! - [`blocks`] has the memory for writes past the system's cache.
 //! - [`files`] keeps other processes and other users out of a directory, and makes names durable.
 //! - [`reclaim`] gives space back by copying, while commits go on.
 //! - [`replace`] keeps the owner, the mode and the symlinks of a file that is replaced.
@@ -16,9 +15,7 @@ compile_error!(
      On other systems it runs in a container or a virtual machine."
 );
 
-pub mod blocks;
 pub mod files;
-mod huge_pages;
 pub mod last;
 pub mod long_keys;
 pub mod mapped;

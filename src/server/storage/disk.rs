@@ -13,9 +13,9 @@ mod mem;
 mod os;
 mod uncached;
 
-pub use engine_shared::blocks::BLOCK;
 pub use mem::{Fault, MemDisk};
 pub use os::{OsDisk, data_from};
+pub use uncached::BLOCK;
 
 /// How [`Disk::open`] treats an existing file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

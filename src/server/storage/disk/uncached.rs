@@ -6,15 +6,22 @@
 //! Such a write covers whole blocks. So it repeats the bytes that its first block already has, and fills its last block with
 //! zeros. The cache writes the same bytes to the disk.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use engine_shared::blocks::{BLOCK, with_blocks};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 
+/// Offset, length and buffer address of a write are multiples of this. A disk with larger blocks refuses the write.
+pub const BLOCK: usize = 4096;
 /// The longest write.
 const PIECE_MAX: usize = 2 << 20;
+
+thread_local! {
+    /// Not a field of each file, because full WAL segments stay open and would keep their buffers.
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+}
 
 /// What appends know about a file.
 #[derive(Default, Debug)]
@@ -95,10 +102,26 @@ fn write_blocks(
     while from < to {
         let length = (to - from).min(PIECE_MAX as u64) as usize;
         let (part, later) = bytes.split_at(bytes.len().min(length - begun.len()));
-        with_blocks(&[begun, part], length, |blocks| file.write_all_at(blocks, from))?;
+        BUFFER.with_borrow_mut(|buffer| {
+            let blocks = aligned(buffer, length);
+            let (data, padding) = blocks.split_at_mut(begun.len() + part.len());
+            data[..begun.len()].copy_from_slice(begun);
+            data[begun.len()..].copy_from_slice(part);
+            padding.fill(0);
+            file.write_all_at(blocks, from)
+        })?;
         (begun, bytes, from) = (&[], later, from + length as u64);
     }
     Ok(())
+}
+
+/// `length` bytes of `buffer` that are aligned to [`BLOCK`]. The buffer grows as needed.
+fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
+    if buffer.len() < length + BLOCK {
+        *buffer = vec![0; length.next_power_of_two() + BLOCK];
+    }
+    let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK;
+    &mut buffer[start..][..length]
 }
 
 #[cfg(test)]
@@ -153,6 +176,16 @@ mod tests {
                 whole.resize(found.len(), 0);
                 assert!(found == whole, "seed {seed}, step {step}");
             }
+        }
+    }
+
+    /// An unaligned write would fail no other test: it falls back to the page cache.
+    #[test]
+    fn the_buffer_stays_aligned_as_it_grows() {
+        let mut buffer = Vec::new();
+        for length in [BLOCK, 3 * BLOCK, 4 * BLOCK, PIECE_MAX, BLOCK] {
+            let blocks = aligned(&mut buffer, length);
+            assert_eq!((blocks.as_ptr().addr() % BLOCK, blocks.len()), (0, length));
         }
     }
 
