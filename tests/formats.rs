@@ -21,7 +21,7 @@ use quorate::core::wal::RecordKind;
 use quorate::storage::disk::{Disk, DiskFile, Open, OsDisk, SharedDisk};
 use quorate::storage::lock::{DataDirLock, LockError};
 use quorate::storage::snap_dir::SnapDir;
-use quorate::storage::wal_log::{self, WalError, WalLog};
+use quorate::storage::wal_log::{self, Inspected, Recovered, WalError, WalLog, WalOptions};
 use quorate_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::{leasepb, raftpb, walpb};
@@ -99,6 +99,10 @@ fn json(text: &str) -> serde_json::Value {
 
 fn disk() -> SharedDisk {
     Arc::new(OsDisk)
+}
+
+fn open_wal(dir: &Path) -> Result<(WalLog, Recovered), WalError> {
+    Inspected::read(disk(), dir, 0, newest)?.open(WalOptions::default())
 }
 
 fn wal_dir(data_dir: &Path) -> PathBuf {
@@ -229,7 +233,7 @@ fn a_log_of_etcd_is_continued_and_etcd_takes_it_back() {
     needs::require!(Etcd34);
     let (_temp, data_dir, _) = etcd_directory();
     let wal = wal_dir(&data_dir);
-    let (mut log, recovered) = WalLog::open(disk(), &wal, newest).unwrap();
+    let (mut log, recovered) = open_wal(&wal).unwrap();
     let index = recovered.last_index + 1;
     let request = InternalRaftRequest {
         id: 0x77,
@@ -246,14 +250,14 @@ fn a_log_of_etcd_is_continued_and_etcd_takes_it_back() {
     let etcd = Etcd::start(&data_dir, &[]);
     assert_eq!(etcd.ctl(&["get", "ours", "--print-value-only"]), "yes\n");
     // While it runs, its locks keep us out, and reading is possible.
-    assert!(matches!(WalLog::open(disk(), &wal, newest).unwrap_err(), WalError::Locked { .. }));
+    assert!(matches!(open_wal(&wal).unwrap_err(), WalError::Locked { .. }));
     let error = DataDirLock::take(&OsDisk, &data_dir, &wal).unwrap_err();
     assert!(matches!(error, LockError::Held { file, .. } if file.starts_with(&wal)));
     let read = wal_log::read(&OsDisk, &wal, newest).unwrap();
     assert!(read.entries.contains(&entry));
     etcd.stop();
     DataDirLock::take(&OsDisk, &data_dir, &wal).unwrap();
-    WalLog::open(disk(), &wal, newest).unwrap();
+    open_wal(&wal).unwrap();
 }
 
 #[test]
@@ -479,7 +483,7 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
     File::options().write(true).open(&cut_segment).unwrap().set_len(last_entry + 13).unwrap();
     // The backend has applied that entry already; etcd would refuse it as ahead of the log.
     fs::remove_file(db_file(&cut)).unwrap();
-    let (log, recovered) = WalLog::open(disk(), &wal_dir(&cut), newest).unwrap();
+    let (log, recovered) = open_wal(&wal_dir(&cut)).unwrap();
     let torn = recovered.torn.unwrap();
     assert_eq!(torn.at, last_entry);
     assert_eq!(fs::metadata(torn.copy.unwrap()).unwrap().len(), last_entry + 13);
@@ -498,7 +502,7 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
     let (middle, _) = records[records.len() / 2];
     bytes[middle as usize + 20] ^= 1;
     fs::write(&flipped_segment, bytes).unwrap();
-    let error = WalLog::open(disk(), &wal_dir(&flipped), newest).unwrap_err();
+    let error = open_wal(&wal_dir(&flipped)).unwrap_err();
     assert_eq!(
         error.to_string().split(" is corrupt at byte ").next(),
         Some(flipped_segment.to_str().unwrap())

@@ -9,7 +9,7 @@ use quorate::core::raft::{Config, Node, Restored};
 use quorate::core::types::{Index, MemberId, Term};
 use quorate::core::wal::SegmentName;
 use quorate::storage::disk::{Disk, MemDisk, Open, SharedDisk};
-use quorate::storage::wal_log::{self, Recovered, WalLog, WalOptions};
+use quorate::storage::wal_log::{self, Inspected, Recovered, WalLog, WalOptions};
 use quorate_proto::{raftpb, walpb};
 
 use super::heap::bounded;
@@ -83,8 +83,9 @@ pub fn wal_crash(data: &[u8]) {
     }
     let crashed = disk.crash(crash);
     drop(log);
-    let (log, found) =
-        WalLog::open_with(Arc::new(crashed), dir, OPTIONS, newest).expect("a crash is no damage");
+    let (log, found) = Inspected::read(Arc::new(crashed), dir, 0, newest)
+        .and_then(|log| log.open(OPTIONS))
+        .expect("a crash is no damage");
     assert!(found.entries.len() >= synced, "{} of {synced} synced entries", found.entries.len());
     assert_eq!(found.entries, written[..found.entries.len()]);
     assert_eq!(log.last_index(), found.last_index);
@@ -105,7 +106,7 @@ fn open(segments: &[(SegmentName, Vec<u8>)]) {
     }
     let read = wal_log::read(&disk, dir, newest);
     let shared: SharedDisk = Arc::new(disk.clone());
-    let opened = WalLog::open_with(shared.clone(), dir, OPTIONS, newest);
+    let opened = Inspected::read(shared.clone(), dir, 0, newest).and_then(|log| log.open(OPTIONS));
     let (mut log, found) = match (opened, read) {
         (Ok(opened), Ok(read)) => {
             assert_eq!(sum(&opened.1), sum(&read), "who only reads sees the same");

@@ -110,52 +110,6 @@ impl WalLog {
             failed: None,
         })
     }
-
-    /// Opens the log in `dir`, reads it and makes it ready for more. `choose` gets the snapshot records that the
-    /// member may start from, in the order of the log. It answers the record to start from (docs/etcd/formats.md,
-    /// "Starting point"), or the default value for the beginning.
-    ///
-    /// If a crash has cut short the last record, this record is removed. Before that, it is copied to `<name>.broken`.
-    ///
-    /// # Errors
-    /// `Corrupt` and `Truncated` for damage that no crash explains. Then the log is unchanged.
-    /// `Missing`, `Segments`, `Locked`, `Io`.
-    pub fn open(
-        disk: SharedDisk,
-        dir: &Path,
-        choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-    ) -> Result<(Self, Recovered), WalError> {
-        Self::open_with(disk, dir, WalOptions::default(), choose)
-    }
-
-    /// [`WalLog::open`] with other than the usual options.
-    ///
-    /// # Errors
-    /// As there.
-    pub fn open_with(
-        disk: SharedDisk,
-        dir: &Path,
-        options: WalOptions,
-        choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-    ) -> Result<(Self, Recovered), WalError> {
-        Self::open_near(disk, dir, options, 0, choose)
-    }
-
-    /// As [`WalLog::open_with`], for a log whose newest snapshot record is expected at the index `near`. Then the older
-    /// segments are not read: `choose` does not get their records, and their damage is not found. All segments are read
-    /// if `near` is 0, or if the newest record needs an older segment after all.
-    ///
-    /// # Errors
-    /// As there.
-    pub fn open_near(
-        disk: SharedDisk,
-        dir: &Path,
-        options: WalOptions,
-        near: u64,
-        choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-    ) -> Result<(Self, Recovered), WalError> {
-        Inspected::read(disk, dir, near, choose)?.open(options)
-    }
 }
 
 /// A log that is locked and read, but not changed yet. So its reader can still refuse it.
@@ -168,10 +122,16 @@ pub struct Inspected {
 }
 
 impl Inspected {
-    /// The first half of [`WalLog::open_near`].
+    /// Locks and reads the log in `dir`. `choose` gets the snapshot records that the member may start from, in the order
+    /// of the log. It answers the record to start from (docs/etcd/formats.md, "Starting point"), or the default value
+    /// for the beginning.
+    ///
+    /// The newest snapshot record is expected at the index `near`. Older segments are not read: `choose` does not get
+    /// their records, and their damage is not found. All segments are read if `near` is 0, or if the newest record needs
+    /// an older segment after all.
     ///
     /// # Errors
-    /// As there.
+    /// `Corrupt` and `Truncated` for damage that no crash explains. `Missing`, `Segments`, `Locked`, `Io`.
     pub fn read(
         disk: SharedDisk,
         dir: &Path,
@@ -193,7 +153,7 @@ impl Inspected {
         &self.reading.recovered
     }
 
-    /// Cuts a torn tail off, and makes the log ready for more.
+    /// Cuts a torn tail off, and makes the log ready for more. The torn record is copied to `<name>.broken` first.
     ///
     /// # Errors
     /// `Io`.

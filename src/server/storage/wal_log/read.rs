@@ -28,7 +28,7 @@ pub struct Recovered {
     /// The entries after `start`, without holes, committed or not.
     pub entries: Vec<raftpb::Entry>,
     /// Snapshot records that may be started from, in the order of the log. Older ones may be missing after
-    /// [`WalLog::open_near`](super::WalLog::open_near).
+    /// [`Inspected::read`](super::Inspected::read).
     pub snapshots: Vec<walpb::Snapshot>,
     /// The chosen snapshot record.
     pub start: walpb::Snapshot,
@@ -62,10 +62,10 @@ pub fn has_log(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
 }
 
 /// Reads a log without changing anything or taking locks, also while a server writes it; a record
-/// cut short at the end is left out. `choose` as for [`WalLog::open`](super::WalLog::open).
+/// cut short at the end is left out. `choose` as for [`Inspected::read`](super::Inspected::read).
 ///
 /// # Errors
-/// As [`WalLog::open`](super::WalLog::open), but never `Locked`.
+/// As [`Inspected::read`](super::Inspected::read), but never `Locked`.
 pub fn read(
     disk: &dyn Disk,
     dir: &Path,
@@ -74,7 +74,7 @@ pub fn read(
     read_near(disk, dir, 0, choose)
 }
 
-/// As [`read`], with `near` as for [`WalLog::open_near`](super::WalLog::open_near).
+/// As [`read`], with `near` as for [`Inspected::read`](super::Inspected::read).
 ///
 /// # Errors
 /// As [`read`].
@@ -318,7 +318,7 @@ fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>,
 }
 
 /// Reads twice: first for the snapshot records, then for the entries. `near` as for
-/// [`WalLog::open_near`](super::WalLog::open_near).
+/// [`Inspected::read`](super::Inspected::read).
 pub(super) fn read_segments(
     dir: &Path,
     segments: &[Segment],

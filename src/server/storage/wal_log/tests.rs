@@ -55,8 +55,17 @@ fn segments(disk: &dyn Disk) -> Vec<String> {
     names
 }
 
+fn open_log(
+    disk: SharedDisk,
+    dir: &Path,
+    options: WalOptions,
+    choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
+) -> Result<(WalLog, Recovered), WalError> {
+    Inspected::read(disk, dir, 0, choose)?.open(options)
+}
+
 fn reopen(disk: &MemDisk) -> Result<(WalLog, Recovered), WalError> {
-    WalLog::open_with(Arc::new(disk.clone()), dir(), SMALL, beginning)
+    open_log(Arc::new(disk.clone()), dir(), SMALL, beginning)
 }
 
 #[test]
@@ -150,7 +159,7 @@ fn a_received_snapshot_replaces_the_log_wherever_it_is_cut_short() {
     let mut crash = |mem: &MemDisk| {
         for seed in 0..100 {
             let crashed: SharedDisk = Arc::new(mem.crash(seed));
-            let (_, found) = WalLog::open_with(crashed, dir(), SMALL, newest).unwrap();
+            let (_, found) = open_log(crashed, dir(), SMALL, newest).unwrap();
             let count = found.entries.len();
             match found.start.index() {
                 0 => assert_eq!((&found.entries[..], found.hard_state.commit), (&old[..], 5)),
@@ -173,7 +182,7 @@ fn a_received_snapshot_replaces_the_log_wherever_it_is_cut_short() {
     assert!(outcomes[0] > 0 && outcomes[1] > 100, "{outcomes:?}");
     log.sync().unwrap();
     // The log goes on, is compacted and cut, and still begins with the snapshot.
-    let (mut log, found) = WalLog::open_with(Arc::new(mem.crash(0)), dir(), SMALL, newest).unwrap();
+    let (mut log, found) = open_log(Arc::new(mem.crash(0)), dir(), SMALL, newest).unwrap();
     assert_eq!((found.start.index(), found.last_index), (20, 80));
     assert_eq!(found.entries, new);
     log.append(&[entry(2, 81, 10)], Some(&state(2, 81))).unwrap();
@@ -191,7 +200,7 @@ fn a_log_that_went_on_without_a_received_snapshot_opens() {
     // A crash comes before the commit index of the snapshot.
     log.save_snapshot(&snapshot(20, 1)).unwrap();
     drop(log);
-    let open = || WalLog::open_with(Arc::new(mem.clone()), dir(), SMALL, newest).unwrap();
+    let open = || open_log(Arc::new(mem.clone()), dir(), SMALL, newest).unwrap();
     let (mut log, found) = open();
     assert_eq!((found.start.index(), found.last_index), (0, 1));
     for index in 2..=30 {
@@ -229,7 +238,7 @@ fn a_log_opens_alike_near_any_index() {
                 3 => {
                     log.save_snapshot(&snapshot(last + random.u64(1..9), 1)).unwrap();
                     log.close().unwrap();
-                    log = WalLog::open_with(disk.clone(), dir(), SMALL, super::newest).unwrap().0;
+                    log = open_log(disk.clone(), dir(), SMALL, super::newest).unwrap().0;
                     let next = entry(1, log.last_index() + 1, 100);
                     log.append(&[next], None).unwrap();
                 }
@@ -245,8 +254,12 @@ fn a_log_opens_alike_near_any_index() {
             }
         }
         log.close().unwrap();
-        let open =
-            |near| WalLog::open_near(disk.clone(), dir(), SMALL, near, super::newest).unwrap().1;
+        let open = |near| {
+            Inspected::read(disk.clone(), dir(), near, super::newest)
+                .and_then(|log| log.open(SMALL))
+                .unwrap()
+                .1
+        };
         let whole = open(0);
         for near in 1..whole.last_index + 10 {
             let found = open(near);
@@ -275,7 +288,9 @@ fn damage_counts_only_in_segments_that_are_read() {
     oldest.write_at(b"damage", 300).unwrap();
 
     let open = |near, choose: fn(&[walpb::Snapshot]) -> walpb::Snapshot| {
-        WalLog::open_near(disk.clone(), dir(), SMALL, near, choose).map(|(_, found)| found)
+        Inspected::read(disk.clone(), dir(), near, choose)
+            .and_then(|log| log.open(SMALL))
+            .map(|(_, found)| found)
     };
     assert_eq!(open(30, newest).unwrap().entries.len(), 10);
     for refused in [open(30, beginning), open(0, newest), open(99, newest)] {
@@ -307,7 +322,7 @@ fn a_second_opener_is_told_that_the_log_is_locked() {
     drop(log);
     reopen(&mem).unwrap();
     assert!(matches!(
-        WalLog::open(Arc::new(mem.clone()), Path::new("/m/other"), beginning),
+        Inspected::read(Arc::new(mem.clone()), Path::new("/m/other"), 0, beginning),
         Err(WalError::Missing { .. })
     ));
 }
@@ -362,8 +377,7 @@ fn released_segments_are_purged_and_the_rest_still_opens() {
     assert!(left.len() < before.len() && left[0].index <= 50 && left[1].index > 46);
     drop(log);
 
-    let (mut log, recovered) =
-        WalLog::open_with(Arc::new(mem.clone()), dir(), SMALL, newest).unwrap();
+    let (mut log, recovered) = open_log(Arc::new(mem.clone()), dir(), SMALL, newest).unwrap();
     assert_eq!(recovered.start, snapshot(50, 1));
     assert_eq!(recovered.entries.first().unwrap().index, 51);
     assert_eq!(recovered.last_index, 60);
@@ -746,7 +760,7 @@ fn long_syncs_get_no_zeros() {
     let (at, zeroed) = append(1000, true);
     assert!(zeroed >= at + AHEAD);
     log.close().unwrap();
-    let (_, recovered) = WalLog::open_with(Arc::new(mem), dir(), options, beginning).unwrap();
+    let (_, recovered) = open_log(Arc::new(mem), dir(), options, beginning).unwrap();
     assert_eq!(recovered.last_index, 5);
 }
 
@@ -776,7 +790,7 @@ fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
     let mut log = WalLog::create_with(disk, dir(), &metadata(), options).unwrap();
     log.append(&[entry(1, 1, 2000)], None).unwrap();
     log.close().unwrap();
-    let (mut log, _) = WalLog::open_with(Arc::new(mem), dir(), options, beginning).unwrap();
+    let (mut log, _) = open_log(Arc::new(mem), dir(), options, beginning).unwrap();
     let used = |log: &WalLog| log.preparer.as_ref().unwrap().used();
     let opened_at = log.tail_at;
     log.append(&[entry(1, 2, 100)], None).unwrap();
@@ -823,14 +837,14 @@ fn the_real_disk_with_segments_prepared_ahead() {
         log.sync().unwrap();
     }
     assert!(matches!(
-        WalLog::open(Arc::clone(&disk), &dir, beginning),
+        Inspected::read(Arc::clone(&disk), &dir, 0, beginning),
         Err(WalError::Locked { .. })
     ));
     log.close().unwrap();
     assert!(
         disk.list(&dir).unwrap().iter().all(|name| name.ends_with(".wal") || name == SYNC_MARK)
     );
-    let (log, recovered) = WalLog::open_with(disk, &dir, options, beginning).unwrap();
+    let (log, recovered) = open_log(disk, &dir, options, beginning).unwrap();
     assert_eq!(recovered.last_index, 200);
     assert!(recovered.entries.iter().all(|e| *e == entry(1, e.index, 100_000)));
     assert_eq!(log.tail().file.size().unwrap(), 3 << 20);
