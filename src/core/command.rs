@@ -341,17 +341,6 @@ impl V2Request {
         data.strip_prefix(&[METHOD])
     }
 
-    /// The path in an entry's data, if it is a request of the v2 API in the usual form. Nothing else is checked.
-    pub(crate) fn path_in(data: &[u8]) -> Option<&[u8]> {
-        const PATH: u8 = (3 << 3) | 2;
-        let field = |mut data| {
-            let length = decode_varint(&mut data).ok()?;
-            <[u8]>::split_at_checked(data, usize::try_from(length).ok()?)
-        };
-        let (_, rest) = field(V2Request::from_method(data)?)?;
-        field(rest.strip_prefix(&[PATH])?).map(|(path, _)| path)
-    }
-
     /// Whether the data of an entry is a request that only members with the v2 API apply. All members apply the names
     /// and URLs that members publish in this form.
     pub fn is_in(data: &Bytes) -> bool {
@@ -560,19 +549,12 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_the_v2_api_lie_together_and_show_their_paths() {
+    fn entries_of_the_v2_api_lie_together() {
         let mut room = BytesMut::with_capacity(1000);
         let request = V2Request::of(&v2("PUT", "/1/a", "x")).unwrap();
         let [first, second] = [7, 8].map(|id| request.encode_as(id, &mut room));
         assert_eq!(first, V2Request { id: 7, ..request }.encode_to_vec());
         assert_eq!(first.as_ptr_range().end, second.as_ptr());
-        for data in [second, v2("DELETE", "/1/a", "")] {
-            assert_eq!(V2Request::path_in(&data), Some(&b"/1/a"[..]));
-            for end in 0..data.len() {
-                assert!(matches!(V2Request::path_in(&data[..end]), None | Some(b"/1/a")));
-            }
-        }
-        assert_eq!(V2Request::path_in(&Logged::new(1, put("k")).encode()), None);
     }
 
     #[test]

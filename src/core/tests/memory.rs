@@ -16,6 +16,7 @@ const BESIDE_AFTER_START_MAX: usize = 150;
 
 fn check(what: &str, before: usize, payload: usize, max: usize) {
     let beside = (held() - before - payload) / KEYS;
+    println!("{what}: {beside} bytes");
     assert!(beside <= max, "{what}: {beside} bytes beside key and value");
 }
 

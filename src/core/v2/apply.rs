@@ -11,9 +11,6 @@ use super::tree::Listing;
 use super::value::Value;
 use crate::command::V2Request;
 
-/// The number of entries to give to [`Store::fetch`] at a time.
-pub const FETCHED: usize = 32;
-
 /// The answer of the member that proposed a request to its caller.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Reply {
@@ -26,16 +23,6 @@ pub enum Reply {
 }
 
 impl Store {
-    /// Brings into the processor's cache what the requests in these entries of the log will read. The processor waits here
-    /// for all of it together.
-    pub fn fetch<'e>(&self, entries: impl Iterator<Item = &'e [u8]>) {
-        let paths: Vec<Path> = entries.map_while(V2Request::path_in).map(Path::new).collect();
-        if paths.len() > 1 {
-            self.tree.fetch(&paths);
-            self.history.fetch(paths.len());
-        }
-    }
-
     /// Applies a request of the log. All members must apply the same requests in the same order; `now` is this member's
     /// own time.
     ///

@@ -223,16 +223,7 @@ impl Event {
         }
     }
 
-    /// Brings events that another thread has made into the processor's cache, all together.
-    pub fn fetch<'e>(events: impl Iterator<Item = &'e Event> + Clone) {
-        Value::fetch(events.flat_map(Event::values));
-    }
-
-    pub(super) fn values(&self) -> impl Iterator<Item = &Value> + Clone {
-        self.nodes().filter_map(|node| node.value.as_ref())
-    }
-
-    fn nodes(&self) -> impl Iterator<Item = &View> + Clone {
+    fn nodes(&self) -> impl Iterator<Item = &View> {
         std::iter::once(&self.node).chain(&self.prev_node)
     }
 

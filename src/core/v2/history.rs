@@ -6,7 +6,6 @@ use imbl::Vector;
 
 use super::event::{Action, Event};
 use super::path::{Path, text};
-use super::value::Value;
 
 /// How many events the history holds at most.
 pub const CAPACITY: usize = 1000;
@@ -60,16 +59,6 @@ impl History {
         self.events.iter().any(|(event, _)| !event.node.path.is_of_members())
     }
 
-    /// Brings into the processor's cache what the next `count` events will push out.
-    pub fn fetch(&self, count: usize) {
-        let mut owners = 0_usize;
-        for (event, _) in self.events.iter().take(count) {
-            let values = event.values().map(Value::owners);
-            owners = values.fold(owners ^ Arc::strong_count(event), usize::wrapping_add);
-        }
-        std::hint::black_box(owners);
-    }
-
     pub fn push(&mut self, event: Arc<Event>) {
         let text_bytes = event.text_bytes();
         self.text_bytes += text_bytes;
@@ -121,7 +110,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::v2::{Expiry, Moment, Store, Watch, Watching};
+    use crate::v2::{Expiry, Moment, Store, Value, Watch, Watching};
 
     /// The index of the event that a watch finds in the history, 0 if it waits, or the cause of its refusal.
     fn find(store: &mut Store, path: &str, recursive: bool, since: u64) -> Result<u64, String> {

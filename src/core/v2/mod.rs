@@ -42,7 +42,7 @@ mod error;
 mod event;
 mod history;
 mod json;
-mod map;
+mod loader;
 mod members;
 mod path;
 mod replay;
@@ -59,7 +59,7 @@ pub use accounts::{
     Accounts, GUEST, Need, Patterns, Permissions, ROOT, Refusal, Role, User, delete_role,
     delete_user, directories, put_enabled, put_role, put_user,
 };
-pub use apply::{FETCHED, Reply, expire, renumber};
+pub use apply::{Reply, expire, renumber};
 pub use error::{Code, Error};
 pub use event::{Action, Event, View};
 pub use history::CAPACITY as HISTORY_EVENTS;

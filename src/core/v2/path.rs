@@ -87,31 +87,6 @@ impl Path {
         Some((u128::from_be_bytes(*first), u128::from_be_bytes(*last), *length))
     }
 
-    /// Whether the path has the first `count` bytes of `other`, which has so many.
-    pub(super) fn begins_like(&self, other: &Path, count: usize) -> bool {
-        let (Some((first, last, length)), Some(others)) = (self.numbers(), other.numbers()) else {
-            return self.parts().starts_with(&other.parts()[..count]);
-        };
-        let alike = |a: u128, b: u128| (a ^ b).leading_zeros() as usize / 8;
-        let alike = match first == others.0 {
-            true => HERE_MAX - size_of::<u128>() + alike(last, others.1),
-            false => alike(first, others.0),
-        };
-        count <= alike.min(length.into())
-    }
-
-    /// Four bytes from the byte `at` on as a number, with zeros behind the path's end.
-    pub(super) fn four_at(&self, at: usize) -> u32 {
-        let bytes = match &self.0 {
-            Held::Here { bytes, .. } => &bytes[at..],
-            Held::Apart(bytes) => &bytes[at..],
-        };
-        match bytes.first_chunk() {
-            Some(four) => u32::from_be_bytes(*four),
-            None => bytes.iter().zip([24, 16, 8]).map(|(byte, by)| u32::from(*byte) << by).sum(),
-        }
-    }
-
     /// The root, and every further directory down to the node itself.
     pub(super) fn levels(&self) -> impl Iterator<Item = &[u8]> {
         let parts = self.parts();

@@ -2,7 +2,6 @@
 
 use quorate_proto::raftpb;
 
-use super::apply::FETCHED;
 use super::save::RecoverError;
 use super::store::Store;
 use super::time::Moment;
@@ -80,11 +79,7 @@ impl Store {
         members: &Membership,
         now: Moment,
     ) -> Result<(), ReplayError> {
-        self.tree.is_alone = true;
-        for (at, entry) in done.iter().enumerate() {
-            if at % FETCHED == 0 {
-                self.fetch(done[at..].iter().take(FETCHED).map(|entry| &entry.data[..]));
-            }
+        for entry in done {
             let index = Index(entry.index);
             if entry.r#type == raftpb::EntryType::EntryConfChange as i32 {
                 let change = confchange::decode(&entry.data)
@@ -102,7 +97,6 @@ impl Store {
                 self.follow(&logged.command, now);
             }
         }
-        self.tree.is_alone = false;
         Ok(())
     }
 

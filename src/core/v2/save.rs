@@ -13,6 +13,7 @@ use serde::Deserialize;
 use super::event::{Action, Event, Names, View};
 use super::history::{CAPACITY, History};
 use super::json::{self, Malformed, Reader};
+use super::loader::Loader;
 use super::path::{self, Parts, Path, push};
 use super::stats::Stats;
 use super::store::{Numbering, Store};
@@ -24,8 +25,6 @@ use crate::membership::Version;
 
 /// The text is handed on in pieces of this length, or a little more. It is short enough for a processor's cache.
 const PIECE_BYTES: usize = 256 << 10;
-/// The values of so many nodes are brought into the processor's cache together.
-const GROUP: usize = 32;
 /// The end of each file in the form in which servers write it. No value has it, because quotes are escaped in values.
 const FILE_END: &[u8] = br#""Children":null}"#;
 
@@ -129,20 +128,13 @@ impl Frozen {
     }
 
     fn write_tree(&self, out: &mut Vec<u8>, hand_on: &mut HandOn<'_>) -> io::Result<()> {
-        let (mut nodes, mut writer) = (self.tree.nodes(), NodeWriter::default());
-        let mut group = Vec::with_capacity(GROUP);
-        loop {
-            group.extend(nodes.by_ref().take(GROUP));
-            if group.is_empty() {
-                writer.end_directories(out, None);
-                return Ok(());
-            }
-            Value::fetch(group.iter().filter_map(|(_, node)| node.value.as_ref()));
-            for (path, node) in group.drain(..) {
-                writer.write(out, path, node);
-                hand_on(out)?;
-            }
+        let mut writer = NodeWriter::default();
+        for (path, node) in self.tree.nodes() {
+            writer.write(out, path, node);
+            hand_on(out)?;
         }
+        writer.end_directories(out, None);
+        Ok(())
     }
 
     fn write_history(&self, out: &mut Vec<u8>, hand_on: &mut HandOn<'_>) -> io::Result<()> {
@@ -403,7 +395,7 @@ fn read_file(reader: &mut Reader<'_>) -> Option<Node> {
 
 /// Reads the nodes without recursion: clients decide how deep they nest.
 fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverError> {
-    let mut tree = Tree::default();
+    let mut loader = Loader::default();
     let mut path = Parts::new();
     let mut open = vec![Open::new(0)];
     let mut reader = text.reader();
@@ -425,7 +417,7 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 let above = path.len();
                 push(&mut path, name.as_bytes());
                 if let Some(file) = read_file(&mut reader) {
-                    tree.put_saved_file(Path::from_parts(&path), file);
+                    loader.put(Path::from_parts(&path), file);
                     path.truncate(above);
                     continue;
                 }
@@ -447,8 +439,8 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 // Only this tells a directory from a file.
                 "Children" if reader.eat(b'{') => {
                     (top.is_dir, top.in_node, top.first) = (true, false, true);
-                    // This keeps its place until its end: paths that ascend fill the pages of the map.
-                    tree.put(Path::from_parts(&path), Node::directory(0));
+                    // This keeps its place until its end: paths that ascend fill the leaves of the map.
+                    loader.put(Path::from_parts(&path), Node::directory(0));
                 }
                 _ => {
                     reader.value()?;
@@ -457,18 +449,17 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
             (None, true) => {
                 let Open { mut node, is_dir, value, above, .. } =
                     open.pop().expect("it is the top");
-                if is_dir {
-                    tree.put(Path::from_parts(&path), node);
-                } else {
+                if !is_dir {
                     node.value = Some(value.unwrap_or_default());
-                    tree.put_saved_file(Path::from_parts(&path), node);
                 }
+                loader.put(Path::from_parts(&path), node);
                 path.truncate(above);
             }
         }
     }
     let done = reader.done();
     text.pass(done);
+    let tree = loader.finish();
     let has_root = tree.node(&Path::from_parts(&[])).is_some_and(Node::is_dir);
     if has_root { Ok(tree) } else { Err(RecoverError::Node { path: "/".to_owned() }) }
 }
@@ -594,7 +585,7 @@ mod tests {
             store.create(&path, value, None, Moment(0)).ok();
         }
         let text: serde_json::Value = serde_json::from_slice(&store.freeze().to_json()).unwrap();
-        assert!(store.tree.size() > 3 * GROUP);
+        assert!(store.tree.size() > 96);
         assert_eq!(check(&text["Root"], ""), store.tree.size());
     }
 

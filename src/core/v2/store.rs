@@ -8,7 +8,6 @@ use super::error::{Code, Error};
 use super::event::{Action, Event, View};
 use super::history::History;
 use super::json;
-use super::map::Way;
 use super::path::Path;
 use super::shown::{Guard, Shown};
 use super::stats::{Stats, count};
@@ -248,12 +247,12 @@ impl Store {
             let old = self.tree.find(path)?;
             value = value.map(|value| old.value.clone().unwrap_or(value));
         }
-        let old = match self.tree.locate(path) {
+        let old = match self.tree.node(path) {
             _ if path.is_read_only() => None,
-            Some((node, _)) if node.is_dir() => {
+            Some(node) if node.is_dir() => {
                 return Err(self.tree.refuse(Code::NotAFile, path.text()));
             }
-            old => old.map(|(node, way)| (View::new(path, node, now), way)),
+            old => old.map(|node| View::new(path, node, now)),
         };
         let event = self.place(Action::Set, path, value, expiry.deadline, old, now)?;
         Ok(self.publish(event, expiry.refresh))
@@ -433,7 +432,7 @@ impl Store {
         path: &Path,
         value: Option<Value>,
         deadline: Option<Deadline>,
-        old: Option<(View, Way)>,
+        old: Option<View>,
         now: Moment,
     ) -> Result<Event, Error> {
         self.check_writable(path)?;
@@ -447,11 +446,7 @@ impl Store {
         }
         let node = Node { value, created: index, modified: index, deadline };
         let view = View::new(path, &node, now);
-        let (old, way) = old.unzip();
-        match way {
-            Some(way) => self.tree.replace(&way, node),
-            None => self.tree.put(path.clone(), node),
-        }
+        self.tree.put(path.clone(), node);
         self.move_deadline(path, old.as_ref().and_then(|old| old.deadline), deadline);
         Ok(Event { action, node: view, prev_node: old, is_refresh: false })
     }
@@ -467,7 +462,7 @@ impl Store {
     ) -> Arc<Event> {
         self.tree.index += 1;
         let index = self.tree.index;
-        let (node, way) = self.tree.locate(path).expect("the node was found before");
+        let node = self.tree.node(path).expect("the node was found before");
         let (old, mut node) = (View::new(path, node, now), node.clone());
         if let Some(current) = &mut node.value {
             if !expiry.refresh {
@@ -478,7 +473,7 @@ impl Store {
         }
         node.deadline = expiry.deadline;
         let view = View { modified: index, ..View::new(path, &node, now) };
-        self.tree.replace(&way, node);
+        self.tree.put(path.clone(), node);
         self.move_deadline(path, old.deadline, expiry.deadline);
         let event = Event { action, node: view, prev_node: Some(old), is_refresh: false };
         self.publish(event, expiry.refresh)

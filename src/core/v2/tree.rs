@@ -1,13 +1,10 @@
 //! The nodes, in one persistent map: a clone shares them, costs the same whatever the size, and never changes.
 
-use std::fmt;
-
-use once_cell::race::OnceBox;
+use imbl::OrdMap;
 
 use super::error::{Code, Error};
 use super::event::{self, Fields, Names, View};
 use super::json;
-use super::map::{Counted, Map, Way};
 use super::path::{self, Path, end_of, parent};
 use super::time::{Deadline, Moment};
 use super::value::Value;
@@ -40,95 +37,16 @@ impl Node {
     }
 }
 
-/// Where a node lies in the map.
-///
-/// Readers share the map. So a change of the map copies a leaf with up to 16 places, and counts another owner for each
-/// value in it. To spare this, the next node of a file mostly goes beside the old one. An earlier tree does not see it,
-/// because its modified index is above the index of that tree.
-///
-/// **Invariant**: only the writer changes a map, and so copies places.
-#[derive(Debug)]
-struct Place {
-    node: Node,
-    /// What came after `node`.
-    next: OnceBox<Place>,
-}
-
-impl Place {
-    /// An old node stays in memory beside the next one if its value has at most so many bytes.
-    const OLD_BYTES_MAX: usize = 256;
-    /// In a tree with up to so many nodes, a file may have two old nodes. All of them together take 25 MB at most.
-    const SMALL_TREE: usize = 1 << 15;
-    /// In a larger tree it may have one, and only one of so many files in a leaf. The next write copies the leaf without its
-    /// old nodes. They take up to some 70 bytes for each file of the tree.
-    const FILES_PER_OLD: usize = 5;
-
-    fn new(node: Node) -> Self {
-        Place { node, next: OnceBox::new() }
-    }
-
-    /// This place and those that came after it.
-    fn all(&self) -> impl Iterator<Item = &Place> {
-        std::iter::successors(Some(self), |place| place.next.get())
-    }
-
-    /// The node in the tree at this index.
-    fn at(&self, index: u64) -> &Node {
-        let later = self.all().skip(1).map(|place| &place.node);
-        later.take_while(|node| node.modified <= index).last().unwrap_or(&self.node)
-    }
-
-    fn newest(&self) -> &Node {
-        self.at(u64::MAX)
-    }
-
-    /// The newest place, if another node may go beside it. Then there are at most `olds` old nodes.
-    fn with_room(&self, olds: usize) -> Option<&Place> {
-        let newest = self.all().take(olds).find(|place| place.next.get().is_none())?;
-        let bytes = newest.node.value.as_ref().map_or(0, |value| value.len());
-        (bytes <= Self::OLD_BYTES_MAX).then_some(newest)
-    }
-}
-
-impl Clone for Place {
-    fn clone(&self) -> Self {
-        Place::new(self.newest().clone())
-    }
-}
-
-impl Counted for Place {
-    fn owners(&self) -> usize {
-        self.newest().value.as_ref().map_or(0, Value::owners)
-    }
-}
-
 /// The tree at one index.
 ///
 /// Invariant: the directory of every node is there, and is a directory.
-#[derive(Clone, Default)]
+#[derive(Clone, PartialEq, Default, Debug)]
 pub struct Tree {
     /// A directory stands before everything in it.
-    nodes: Map<Place>,
+    nodes: OrdMap<Path, Node>,
     pub(super) index: u64,
     /// The sum of [`Node::text_bytes`].
     text_bytes: u64,
-    /// Whether no reader has a clone yet. Then a change of the map copies nothing, and no old node stays in memory.
-    pub(super) is_alone: bool,
-}
-
-/// Equal trees have equal texts, wherever their nodes lie.
-impl fmt::Debug for Tree {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at {} ", self.index)?;
-        f.debug_map().entries(self.nodes()).finish()
-    }
-}
-
-impl PartialEq for Tree {
-    fn eq(&self, other: &Self) -> bool {
-        (self.index, self.text_bytes) == (other.index, other.text_bytes)
-            && self.nodes().eq(other.nodes())
-    }
 }
 
 impl Tree {
@@ -149,7 +67,7 @@ impl Tree {
 
     /// Every node, a directory before what is in it.
     pub(super) fn nodes(&self) -> impl Iterator<Item = (&Path, &Node)> {
-        self.nodes_from(&Path::from_parts(&[]))
+        self.nodes.iter()
     }
 
     /// The same from a path on, which need not have a node.
@@ -157,71 +75,32 @@ impl Tree {
         &'t self,
         first: &Path,
     ) -> impl Iterator<Item = (&'t Path, &'t Node)> + use<'t> {
-        self.nodes.from(first).map(move |(path, place)| (path, place.at(self.index)))
+        self.nodes.range(first.clone()..)
     }
 
     /// The node at a path.
     pub(super) fn node(&self, path: &Path) -> Option<&Node> {
-        self.nodes.get(path).map(|place| place.at(self.index))
-    }
-
-    /// The node at a path, and the way to it for [`Tree::replace`].
-    pub(super) fn locate(&self, path: &Path) -> Option<(&Node, Way)> {
-        self.nodes.find(path).map(|(place, way)| (place.at(self.index), way))
+        self.nodes.get(path)
     }
 
     /// The node at the path with these parts.
     fn node_of(&self, parts: &[u8]) -> Option<&Node> {
-        self.node(&Path::from_parts(parts))
+        self.nodes.get(parts)
     }
 
     /// Puts a node at a path. It replaces the node that is there.
     pub(super) fn put(&mut self, path: Path, node: Node) {
         let of_path = path::length(path.parts());
         self.text_bytes += node.text_bytes(of_path);
-        if let Some(old) = self.nodes.insert(path, Place::new(node)) {
-            self.text_bytes -= old.newest().text_bytes(of_path);
-        }
-    }
-
-    /// Puts a file of a snapshot at a path, unless a directory is there. Its nodes would be left without a directory.
-    ///
-    /// A snapshot can have a name twice, because it has the same character for each byte that is not UTF-8.
-    pub(super) fn put_saved_file(&mut self, path: Path, file: Node) {
-        // Most names ascend, and need no search.
-        let may_be_taken = self.nodes.last().is_some_and(|last| *last >= path);
-        if !(may_be_taken && self.node(&path).is_some_and(Node::is_dir)) {
-            self.put(path, file);
-        }
-    }
-
-    /// Puts a node in the place of another, as a part of the change that the tree's index counts. No clone has this
-    /// index yet, and no node has come or gone since the way was found.
-    pub(super) fn replace(&mut self, way: &Way, node: Node) {
-        let (place, leaf) = self.nodes.among(way);
-        // The path takes the same in both.
-        self.text_bytes += node.text_bytes(0);
-        self.text_bytes -= place.newest().text_bytes(0);
-        // A directory may keep its modified index. Earlier trees would then see the new node.
-        let room = if self.is_alone || node.modified != self.index {
-            None
-        } else if self.nodes.len() <= Place::SMALL_TREE {
-            place.with_room(2)
-        } else {
-            let olds = leaf.iter().filter(|place| place.next.get().is_some()).count();
-            place.with_room(1).filter(|_| olds < leaf.len() / Place::FILES_PER_OLD)
-        };
-        let new = Place::new(node);
-        match room {
-            Some(old) => old.next.set(Box::new(new)).expect("the place has taken no other node"),
-            None => *self.nodes.own(way) = new,
+        if let Some(old) = self.nodes.insert(path, node) {
+            self.text_bytes -= old.text_bytes(of_path);
         }
     }
 
     /// Removes the node at a path, if there is one.
     pub(super) fn take(&mut self, path: &Path) {
         if let Some(old) = self.nodes.remove(path) {
-            self.text_bytes -= old.newest().text_bytes(path::length(path.parts()));
+            self.text_bytes -= old.text_bytes(path::length(path.parts()));
         }
     }
 
@@ -252,7 +131,7 @@ impl Tree {
     }
 
     fn goes_beyond(&self, parts: &[u8]) -> bool {
-        self.nodes.last().is_some_and(|path| path.parts() > parts)
+        self.nodes.get_max().is_some_and(|(path, _)| path.parts() > parts)
     }
 
     /// How many nodes clients have in the tree.
@@ -273,22 +152,7 @@ impl Tree {
 
     /// The file at a path, if that is one.
     pub fn file<'t>(&'t self, path: &'t Path) -> Option<File<'t>> {
-        File::new(path, self.node(path)?)
-    }
-
-    /// As [`Tree::file`] for each path. It takes less time, because the processor waits for the memory of all together.
-    pub fn files<'t>(&'t self, paths: &'t [Path]) -> Vec<Option<File<'t>>> {
-        let places = paths.iter().zip(self.nodes.get_all(paths));
-        let files: Vec<_> =
-            places.map(|(path, place)| File::new(path, place?.at(self.index))).collect();
-        Value::fetch(files.iter().flatten().filter_map(|file| file.node.value.as_ref()));
-        files
-    }
-
-    /// Brings into the processor's cache what writes to these paths will read.
-    pub(super) fn fetch(&self, paths: &[Path]) {
-        let places = self.nodes.get_all(paths).into_iter().flatten();
-        std::hint::black_box(places.map(Place::owners).fold(0, usize::wrapping_add));
+        self.node(path).filter(|node| !node.is_dir()).map(|node| File { path, node })
     }
 
     /// A refusal at the tree's index.
@@ -351,11 +215,7 @@ pub struct File<'t> {
     node: &'t Node,
 }
 
-impl<'t> File<'t> {
-    fn new(path: &'t Path, node: &'t Node) -> Option<Self> {
-        (!node.is_dir()).then_some(File { path, node })
-    }
-
+impl File<'_> {
     /// Writes the body of the HTTP response. `now` is the time that the remaining TTL is counted from.
     pub fn write_json(self, now: Moment, out: &mut Vec<u8>) {
         // The names of the fields, the indexes and a time.
@@ -477,7 +337,6 @@ mod tests {
         let mut earlier = Vec::new();
         for n in 0..1000 {
             let name = n * 7 % 50;
-            // Some values are too long to stay beside the next.
             set(&mut store, name, &format!("{n}{}", "x".repeat(n % 9 * 40)));
             if n % 11 == 0 {
                 let path = Path::new(format!("/1/{name}"));
@@ -492,44 +351,5 @@ mod tests {
         assert_eq!(recovered.tree(), store.tree());
         // The simulator compares members by their texts.
         assert_eq!(format!("{:?}", recovered.tree()), format!("{:?}", store.tree()));
-    }
-
-    #[test]
-    fn a_leaf_fits_a_size_of_the_allocator() {
-        // The next size is 1536 bytes, which costs each key some 20 bytes more.
-        const { assert!(Map::<Place>::LEAF_BYTES <= 1280) };
-    }
-
-    #[test]
-    fn few_files_of_a_large_tree_have_an_old_node() {
-        let (mut store, files) = (Store::new(), Place::SMALL_TREE);
-        (0..files).for_each(|name| set(&mut store, name, "old"));
-        for write in 0..files {
-            set(&mut store, write * 7919 % files, "new");
-            if write % 2000 == 0 {
-                let places = store.tree.nodes.from(&Path::new("/"));
-                let olds: usize = places.map(|(_, place)| place.all().count() - 1).sum();
-                assert!(olds <= files / 5, "{olds} old nodes after {write} writes");
-            }
-        }
-    }
-
-    #[test]
-    fn a_file_that_is_written_again_seldom_costs_a_copy() {
-        // In a large tree some have to: they free the old nodes. That is each third or fourth write to a leaf.
-        let large = Place::SMALL_TREE;
-        for (files, writes, expected) in
-            [(1000, 3000, 50..150), (large, large, large / 4..large / 3)]
-        {
-            let mut store = Store::new();
-            (0..files).for_each(|name| set(&mut store, name, "old"));
-            let mut copies = 0;
-            for name in 0..writes {
-                let reader = store.tree().clone();
-                set(&mut store, name % files, "new");
-                copies += usize::from(!store.tree().nodes.is_same(&reader.nodes));
-            }
-            assert!(expected.contains(&copies), "{copies} copies with {files} files");
-        }
     }
 }

@@ -32,28 +32,6 @@ impl Value {
         self.0.header.header
     }
 
-    /// How many clones share the bytes.
-    pub(super) fn owners(&self) -> usize {
-        ThinArc::strong_count(&self.0)
-    }
-
-    /// Brings the begins of values into the processor's cache. They lie scattered in memory. The processor waits here for
-    /// all of them together, and their copies would wait for one after the other.
-    pub(super) fn fetch<'v>(values: impl Iterator<Item = &'v Value> + Clone) {
-        const LINE: usize = 64;
-        // The lengths first, because they decide what is read next.
-        std::hint::black_box(values.clone().map(|value| value.len()).sum::<usize>());
-        let mut sum = 0;
-        for value in values {
-            let begin = &value[..value.len().min(8 * LINE)];
-            // A value begins within a line, so its last byte may lie in a further one.
-            for byte in begin.iter().step_by(LINE).chain(begin.last()) {
-                sum ^= byte;
-            }
-        }
-        std::hint::black_box(sum);
-    }
-
     /// Writes a field of JSON with this value.
     pub(super) fn write(&self, out: &mut Vec<u8>, field: &str) {
         if !self.is_plain() {
