@@ -390,6 +390,11 @@ quorate:
   # false: an operator has to lift it, as with etcd.
   auto-disarm-nospace: true
 
+  # Write the WAL with direct I/O (O_DIRECT) where the file system supports it, which saves CPU and page cache.
+  # false: through the page cache, as etcd does. Both are equally durable, and any restart may change it.
+  # Risk: direct I/O may be slower on network disks. Compare etcd_disk_wal_fsync_duration_seconds with both.
+  wal-direct-io: true
+
   # Serve the API of etcd 3.5 and older below /v2/. The same for all members. Its keys are kept either way.
   # Risk: it has users and roles of its own. Until these are set up, any client can read and write its keys.
   enable-v2: false

@@ -276,6 +276,15 @@ fn the_variable_of_older_releases_switches_the_v2_api_on() {
 }
 
 #[test]
+fn direct_io_is_switched_off_by_flag_variable_or_key() {
+    assert!(flags(&[]).wal_direct_io());
+    assert!(!flags(&["--wal-direct-io=false"]).wal_direct_io());
+    assert!(!served(load(&[], &[("QUORATE_WAL_DIRECT_IO", "false")])).0.wal_direct_io());
+    assert!(!served(file("quorate: {wal-direct-io: false}")).0.wal_direct_io());
+    assert!(!flags(&["--wal-direct-io", "--unsafe-no-fsync"]).wal_direct_io());
+}
+
+#[test]
 fn secrets_are_not_told() {
     let (_, notices) = load(&[], &[("ETCD_DISCOVERY_PASSWORD", "hunter2")]);
     assert!(!notices.is_empty());
@@ -486,7 +495,8 @@ fn a_file_with_wrong_values_is_refused_by_key() {
         (
             "quorate: {engin: redb}",
             "unknown key engin (known are enable-v2, engine, engine-options, quota-physical-bytes, \
-             auto-disarm-nospace, max-connection-age, max-connection-age-grace, transport-threads, discovery-service)",
+             auto-disarm-nospace, max-connection-age, max-connection-age-grace, transport-threads, discovery-service, \
+             wal-direct-io)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

@@ -327,6 +327,7 @@ pub const FLAGS: &[Flag] = &[
     flag("max-connection-age-grace", Group::Own, Key::Same, |c| Slot::Duration(&mut c.listen.connection_age_grace), "Time that the calls of such a connection have left; 0 sets no limit."),
     flag("transport-threads", Group::Own, Key::Same, |c| Slot::Uint(&mut c.listen.transport_threads), "Threads that serve the connections of clients; 0 stands for one less than there are processors, from 1 to 8."),
     flag("discovery-service", Group::Own, Key::Same, |c| Slot::Text(&mut c.listen.discovery_service), "URL of a discovery service that this member offers to other clusters, as http://host:port: GET /new?size=3 answers a URL for their --discovery. Empty: no service."),
+    flag("wal-direct-io", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.wal_direct_io), "Write the WAL with direct I/O (O_DIRECT) where the file system supports it; false writes through the page cache. Both are equally durable."),
 ];
 
 #[cfg(test)]

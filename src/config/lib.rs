@@ -81,6 +81,14 @@ pub struct Config {
     pub given: Given,
 }
 
+impl Config {
+    /// Whether the WAL is written with `O_DIRECT`, where the file system supports it. Never with `--unsafe-no-fsync`,
+    /// because a direct write waits for the disk.
+    pub fn wal_direct_io(&self) -> bool {
+        self.given.wal_direct_io && !self.storage.unsafe_no_fsync
+    }
+}
+
 /// The name of this member, and the place of its state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberSettings {
@@ -431,6 +439,9 @@ pub struct Tracing {
 
 /// Texts and numbers as they were given, where their meaning depends on other settings or where
 /// etcd judges them later than it reads them.
+///
+/// New settings also go here, with a method on [`Config`]: a new field in another struct would break programs that
+/// construct it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(hidden)]
 pub struct Given {
@@ -462,6 +473,7 @@ pub struct Given {
     pub v2_deprecation: String,
     /// Empty: the engine whose data lies in the data directory, or the default.
     pub engine: String,
+    pub wal_direct_io: bool,
 }
 
 /// Host and port that peers are served on unless set.
@@ -637,6 +649,7 @@ impl Default for Config {
                 proxy: "off".to_owned(),
                 v2_deprecation: "write-only".to_owned(),
                 engine: String::new(),
+                wal_direct_io: true,
             },
         }
     }

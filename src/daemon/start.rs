@@ -306,7 +306,7 @@ fn ground(config: &Config, disk: SharedDisk, lock: &mut DataDirLock) -> Result<G
         snapshots,
         installer,
         // Without syncs, nothing is to wait for the disk.
-        wal: WalOptions { cached: config.storage.unsafe_no_fsync, ..WalOptions::default() },
+        wal: WalOptions { cached: !config.wal_direct_io(), ..WalOptions::default() },
         now: shared::system_time(),
     })
 }

@@ -4,6 +4,7 @@ mod conflict;
 mod crash;
 mod damage;
 mod defragment;
+mod direct_io;
 mod full;
 mod index;
 mod limits;
