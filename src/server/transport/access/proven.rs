@@ -4,7 +4,6 @@
 //! process. When the user gets another password, the stored hash changes, so the old keyed hash fits nothing any more.
 
 use aws_lc_rs::hmac;
-use aws_lc_rs::rand::SystemRandom;
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 
@@ -23,8 +22,9 @@ pub struct Proven {
 
 impl Default for Proven {
     fn default() -> Self {
-        let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
-        Proven { key: key.expect("the system has random numbers"), seals: Mutex::default() }
+        let mut key = [0; 32];
+        getrandom::fill(&mut key).expect("the system has random numbers");
+        Proven { key: hmac::Key::new(hmac::HMAC_SHA256, &key), seals: Mutex::default() }
     }
 }
 

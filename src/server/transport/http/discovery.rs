@@ -72,7 +72,7 @@ async fn create(State(service): State<Service>, request: Request) -> Response {
         Err(why) => return text_error(StatusCode::BAD_REQUEST, &why),
     };
     let mut random = [0; 16];
-    if aws_lc_rs::rand::fill(&mut random).is_err() {
+    if getrandom::fill(&mut random).is_err() {
         return text_error(StatusCode::INTERNAL_SERVER_ERROR, "no random numbers");
     }
     let token = format!("{:032x}", u128::from_be_bytes(random));

@@ -41,7 +41,7 @@ pub(super) fn prefix() -> Result<String, IssueError> {
     let mut prefix = String::with_capacity(PREFIX_LETTERS);
     let mut random = [0; 2 * PREFIX_LETTERS];
     while prefix.len() < PREFIX_LETTERS {
-        aws_lc_rs::rand::fill(&mut random).map_err(|_| IssueError::Failed)?;
+        getrandom::fill(&mut random).map_err(|_| IssueError::Failed)?;
         // 208 is four times 52, so all letters are equally likely.
         let letters = random.iter().filter(|byte| **byte < 208);
         let letters = letters.map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()]));
