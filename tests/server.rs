@@ -57,6 +57,7 @@ mod ctl_tests;
 mod daemon;
 mod differential;
 mod discovery;
+mod dns;
 mod engines;
 mod formats;
 mod gateway;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use http::{HeaderMap, HeaderValue};
 use quorate_client::{Credentials, Endpoint, KeepAlive, Options, Security};
-use quorate_discovery::dns::Resolver;
 use quorate_discovery::srv::{self, Domain};
 use quorate_flags::address;
 use quorate_flags::value::size_limit;
@@ -161,9 +160,8 @@ impl Globals {
             return Ok(self);
         }
         let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Error, error.to_string());
-        let resolver = Resolver::system().map_err(|error| failed(&error))?;
         let domain = Domain { name: &self.discovery_srv, suffix: &self.discovery_srv_name };
-        let found = srv::clients(&resolver, domain).await.map_err(|error| failed(&error))?;
+        let found = srv::clients(domain).await.map_err(|error| failed(&error))?;
         let (plain, secure): (Vec<String>, Vec<String>) =
             found.into_iter().map(|server| server.url).partition(|url| url.starts_with("http://"));
         let mut urls = secure;

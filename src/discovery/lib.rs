@@ -9,7 +9,6 @@
 //! With the first two, the members of a new cluster write their names and URLs into a registry and wait until there are
 //! enough. [`roll`] decides what the content of a registry means. docs/etcd/discovery.md describes the protocols.
 
-pub mod dns;
 mod error;
 mod retry;
 pub mod roll;

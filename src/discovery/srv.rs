@@ -5,9 +5,10 @@
 //! | members | `_etcd-server-ssl._tcp.DOMAIN`, `_etcd-server._tcp.DOMAIN` | https, http |
 //! | clients | `_etcd-client-ssl._tcp.DOMAIN`, `_etcd-client._tcp.DOMAIN` | https, http |
 
+use std::io;
 use std::net::SocketAddr;
 
-use super::dns::{LookupError, Record, Resolver};
+use quorate_tls::dns::{self, Srv};
 
 /// A domain, and the suffix to the names of its services (`--discovery-srv`, `--discovery-srv-name`).
 #[derive(Clone, Copy, Debug)]
@@ -39,12 +40,8 @@ impl Domain<'_> {
         format!("{name}{ssl}{dash}{}", self.suffix)
     }
 
-    async fn records(
-        &self,
-        resolver: &Resolver,
-        service: &str,
-    ) -> Result<Vec<Record>, LookupError> {
-        resolver.records(&format!("_{service}._tcp.{}", self.name)).await
+    async fn records(&self, service: &str) -> io::Result<Vec<Srv>> {
+        dns::srv(&format!("_{service}._tcp.{}", self.name)).await
     }
 }
 
@@ -57,16 +54,16 @@ pub struct Own {
 }
 
 /// Why a domain has no members.
-#[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
+#[derive(thiserror::Error, Debug)]
 pub enum SrvError {
     #[error("error querying DNS SRV records for _{service} {source}")]
-    Lookup { service: String, source: LookupError },
+    Lookup { service: String, source: io::Error },
     #[error("error querying DNS SRV records for _{service} {why}")]
     Records { service: String, why: String },
     #[error("{0}: {1}")]
     Own(String, String),
     #[error("dns lookup errors: {} and {}", .0[0], .0[1])]
-    Clients(Box<[LookupError; 2]>),
+    Clients([io::Error; 2]),
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Both(Vec<SrvError>),
 }
@@ -76,12 +73,7 @@ pub enum SrvError {
 ///
 /// # Errors
 /// If neither scheme has a record that leads to an address.
-pub async fn members(
-    resolver: &Resolver,
-    domain: Domain<'_>,
-    name: &str,
-    own: &[Own],
-) -> Result<Vec<String>, SrvError> {
+pub async fn members(domain: Domain<'_>, name: &str, own: &[Own]) -> Result<Vec<String>, SrvError> {
     let mut addresses = Vec::new();
     for own in own {
         let address = address(&own.host, own.port).await;
@@ -92,7 +84,7 @@ pub async fn members(
     let mut failures = Vec::new();
     for scheme in SCHEMES {
         let service = domain.service(Service::Server, scheme);
-        let found = match domain.records(resolver, &service).await {
+        let found = match domain.records(&service).await {
             Ok(records) => {
                 let mut resolved = Vec::new();
                 for record in records {
@@ -128,13 +120,14 @@ fn entries(
     service: &str,
     name: &str,
     own: &[(SocketAddr, Own)],
-    records: &[(Record, Result<SocketAddr, String>)],
+    records: &[(Srv, Result<SocketAddr, String>)],
 ) -> Result<Vec<String>, SrvError> {
     let mut entries = Vec::new();
     let mut why = String::new();
     let mut number = 0;
     for (record, address) in records {
-        let url = format!("{scheme}://{}:{}", record.target, record.port);
+        // A member's ID is made from its URLs, which it advertises without the final dot.
+        let url = format!("{scheme}://{}:{}", record.target.trim_end_matches('.'), record.port);
         let address = match address {
             Ok(address) => address,
             Err(error) => {
@@ -165,8 +158,7 @@ fn entries(
 
 async fn address(host: &str, port: u16) -> Result<SocketAddr, String> {
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let found = quorate_tls::hosts::lookup(host, port).await;
-    let found = found.map_err(|error| format!("lookup {host}: {error}"))?;
+    let found = dns::lookup(host, port).await.map_err(|error| error.to_string())?;
     // IPv4 first, as Go's programs have it.
     let first = found.iter().find(|address| address.is_ipv4()).or(found.first());
     first.copied().ok_or_else(|| format!("lookup {host}: no such host"))
@@ -177,22 +169,19 @@ async fn address(host: &str, port: u16) -> Result<SocketAddr, String> {
 pub struct ClientServer {
     /// `https://host:port` or `http://host:port`.
     pub url: String,
-    pub record: Record,
+    pub record: Srv,
 }
 
 /// The servers of a domain for clients, those with https first.
 ///
 /// # Errors
 /// If neither scheme has a record.
-pub async fn clients(
-    resolver: &Resolver,
-    domain: Domain<'_>,
-) -> Result<Vec<ClientServer>, SrvError> {
+pub async fn clients(domain: Domain<'_>) -> Result<Vec<ClientServer>, SrvError> {
     let mut servers = Vec::new();
     let mut failures = Vec::new();
     for scheme in SCHEMES {
         let service = domain.service(Service::Client, scheme);
-        match domain.records(resolver, &service).await {
+        match domain.records(&service).await {
             Ok(records) => servers.extend(records.into_iter().map(|record| ClientServer {
                 url: format!("{scheme}://{}:{}", record.target, record.port),
                 record,
@@ -200,8 +189,8 @@ pub async fn clients(
             Err(error) => failures.push(error),
         }
     }
-    match <[LookupError; 2]>::try_from(failures) {
-        Ok(both) => Err(SrvError::Clients(Box::new(both))),
+    match <[io::Error; 2]>::try_from(failures) {
+        Ok(both) => Err(SrvError::Clients(both)),
         Err(_) => Ok(servers),
     }
 }
@@ -210,8 +199,8 @@ pub async fn clients(
 mod tests {
     use super::*;
 
-    fn record(target: &str, port: u16) -> Record {
-        Record { priority: 0, weight: 0, target: target.into(), port }
+    fn record(target: &str, port: u16) -> Srv {
+        Srv { priority: 0, weight: 0, target: target.into(), port }
     }
 
     fn own(scheme: &str, address: &str) -> (SocketAddr, Own) {
@@ -231,10 +220,10 @@ mod tests {
     fn the_own_record_has_the_own_name_and_the_others_are_numbered() {
         let at = |last: u8| Ok(SocketAddr::from(([10, 0, 0, last], 2380)));
         let records = [
-            (record("a.test", 2380), at(1)),
-            (record("gone.test", 2380), Err("lookup gone.test: no such host".to_owned())),
-            (record("b.test", 2380), at(2)),
-            (record("c.test", 2380), at(3)),
+            (record("a.test.", 2380), at(1)),
+            (record("gone.test.", 2380), Err("lookup gone.test: no such host".to_owned())),
+            (record("b.test.", 2380), at(2)),
+            (record("c.test.", 2380), at(3)),
         ];
         let mine = [own("http", "10.0.0.2:2380")];
         assert_eq!(

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use quorate_discovery::dns::{self, Resolver};
 use quorate_discovery::srv::{self, ClientServer, Domain};
+use quorate_tls::dns;
 
 /// The flags about DNS.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -54,8 +54,6 @@ impl fmt::Display for Record {
 /// Why there are no records.
 #[derive(thiserror::Error, Debug)]
 pub enum SrvError {
-    #[error("cannot find the DNS servers of this machine: {0}")]
-    System(#[from] std::io::Error),
     #[error(transparent)]
     Lookup(#[from] srv::SrvError),
     #[error("all servers of {0} are without TLS: add --insecure-discovery to accept them")]
@@ -71,7 +69,7 @@ pub async fn find(flags: &Srv) -> Result<Vec<Record>, SrvError> {
         return Ok(Vec::new());
     }
     let domain = Domain { name: &flags.domain, suffix: &flags.service };
-    let found = srv::clients(&Resolver::system()?, domain).await?;
+    let found = srv::clients(domain).await?;
     let accepted: Vec<_> = found.into_iter().filter_map(|server| flags.accept(server)).collect();
     match accepted.is_empty() {
         true => Err(SrvError::Insecure(flags.domain.clone())),
@@ -82,7 +80,7 @@ pub async fn find(flags: &Srv) -> Result<Vec<Record>, SrvError> {
 impl Srv {
     fn accept(&self, server: ClientServer) -> Option<Record> {
         let scheme = if server.url.starts_with("https://") { "https" } else { "http" };
-        let dns::Record { priority, weight, target, port } = server.record;
+        let dns::Srv { priority, weight, target, port } = server.record;
         let is_accepted = scheme == "https" || self.insecure_discovery;
         is_accepted.then_some(Record { scheme, host: target, port, priority, weight })
     }
@@ -94,7 +92,7 @@ mod tests {
 
     #[test]
     fn servers_without_tls_have_to_be_allowed() {
-        let record = dns::Record { priority: 1, weight: 2, target: "a.test".into(), port: 3 };
+        let record = dns::Srv { priority: 1, weight: 2, target: "a.test".into(), port: 3 };
         let server =
             |scheme| ClientServer { url: format!("{scheme}://a.test:3"), record: record.clone() };
         let accepted = |scheme| {

@@ -18,6 +18,7 @@ mod chain;
 mod client;
 pub mod crl;
 mod der;
+pub mod dns;
 mod files;
 pub mod gather;
 pub mod guard;

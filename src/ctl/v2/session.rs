@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use quorate_client::v2::{Client, Error, Keys, Options, Request, Sent};
 use quorate_client::{Credentials, Endpoint, Security};
-use quorate_discovery::dns::Resolver;
 use quorate_discovery::srv::{self, Domain};
 use quorate_flags::address;
 use serde::Deserialize;
@@ -71,8 +70,7 @@ async fn endpoints(globals: &Parsed, domain: &str, insecure: bool) -> Result<Vec
     if !domain.is_empty() {
         let suffix = std::env::var("ETCDCTL_DISCOVERY_SRV_NAME").unwrap_or_default();
         let wrong = |error: &dyn std::fmt::Display| Ended::with(BAD_ARGS, error);
-        let resolver = Resolver::system().map_err(|error| wrong(&error))?;
-        let found = srv::clients(&resolver, Domain { name: domain, suffix: &suffix }).await;
+        let found = srv::clients(Domain { name: domain, suffix: &suffix }).await;
         for server in found.map_err(|error| wrong(&error))? {
             if insecure || server.url.starts_with("https://") {
                 texts.push(server.url);

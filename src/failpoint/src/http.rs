@@ -26,6 +26,7 @@ const BYTES_MAX: u64 = 64 * 1024;
 ///
 /// # Errors
 /// If the address cannot be listened on.
+#[allow(clippy::disallowed_methods, reason = "a test hook, below the crate of the resolver")]
 pub fn serve(address: &str) -> io::Result<()> {
     let listener = bind(address.to_socket_addrs()?.collect())?;
     let serving = move || {

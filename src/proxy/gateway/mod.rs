@@ -97,7 +97,7 @@ impl Options {
             .await
             .map_err(|_| GatewayError::ListenHost(host.clone()))?;
         for record in &records {
-            let found = quorate_tls::hosts::lookup(&record.host, record.port).await;
+            let found = quorate_tls::dns::lookup(&record.host, record.port).await;
             let found = found.map_err(|_| GatewayError::EndpointHost(record.host.clone()))?;
             let same = |found: &SocketAddr| own.iter().any(|own| is_reached_by(own, found));
             if let Some(found) = found.into_iter().find(same) {

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use quorate_client::{KeepAlive, Options, Security};
-use quorate_discovery::dns::Resolver;
 use quorate_discovery::srv::{self, Domain, Own};
 use quorate_discovery::{DiscoveryError, v2, v3};
 
@@ -55,8 +54,7 @@ async fn in_dns(config: &Config) -> Result<BTreeMap<String, Vec<Url>>, Bootstrap
             port: url.port(),
         })
         .collect();
-    let resolver = Resolver::system().map_err(|error| failed(&error))?;
-    let found = srv::members(&resolver, domain, &config.member.name, &own).await;
+    let found = srv::members(domain, &config.member.name, &own).await;
     let found = found.map_err(|error| failed(&error))?;
     for node in &found {
         tracing::info!(node, "got bootstrap from DNS for etcd-server");

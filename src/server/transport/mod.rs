@@ -11,7 +11,6 @@ pub mod identity;
 pub mod listener;
 pub mod member;
 pub mod peer;
-mod reverse;
 pub mod san;
 pub mod socket;
 pub mod status;

@@ -2,27 +2,19 @@
 //! other side.
 //!
 //! Most certificates are decided at once. A certificate that names hosts, and not the address itself, needs the
-//! resolver, which blocks. So the resolver is asked on threads of its own, few at a time, and not for longer than
-//! [`LOOKUP_TIMEOUT`].
+//! resolver, for at most [`LOOKUP_TIMEOUT`].
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use quorate_tls::dns;
+use tokio::time::timeout;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::reverse;
-
 /// A certificate counts as not matching after this time, which is half the time of a handshake.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The largest number of threads that wait for the resolver. A look-up cannot be interrupted, so its thread counts
-/// until the resolver answers, even if the handshake no longer waits.
-const LOOKUPS_MAX: usize = 8;
-
-static LOOKUPS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(LOOKUPS_MAX)));
 
 /// The alternative names of a certificate that can stand for a host.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -93,36 +85,31 @@ impl Sans {
     }
 
     /// Whether one of the names belongs to `remote`. First the names of `remote` are looked up, then the addresses of
-    /// the names. Each way has half of the time until `until`.
-    fn by_names(
+    /// the names. The first step may take `reverse_timeout`.
+    async fn by_names(
         &self,
         remote: IpAddr,
-        resolver: &dyn Resolver,
-        until: Instant,
+        resolver: &impl Resolver,
+        reverse_timeout: Duration,
     ) -> Result<(), SanError> {
-        let now = Instant::now();
-        let half = until.saturating_duration_since(now) / 2;
         let mut failure = None;
         let mut found = Vec::new();
-        match resolver.names(remote, now + half) {
-            Ok(names) => {
+        match timeout(reverse_timeout, resolver.names(remote)).await {
+            Ok(Ok(names)) => {
                 let plain = |name: &String| name.strip_suffix('.').unwrap_or(name).to_owned();
                 found.extend(names.iter().map(plain));
                 if found.iter().any(|name| self.dns.iter().any(|own| covers(own, name))) {
                     return Ok(());
                 }
             }
-            Err(error) => failure = Some(format!("lookup {remote}: {error}")),
+            Ok(Err(error)) => failure = Some(error.to_string()),
+            Err(_) => failure = Some(format!("lookup {remote}: i/o timeout")),
         }
         for name in self.dns.iter().filter(|name| !name.starts_with("*.")) {
-            // The handshake no longer waits.
-            if Instant::now() >= until {
-                break;
-            }
-            match resolver.addresses(name) {
+            match resolver.addresses(name).await {
                 Ok(found) if found.iter().any(|ip| ip.to_canonical() == remote) => return Ok(()),
                 Ok(_) => {}
-                Err(error) => failure = Some(format!("lookup {name}: {error}")),
+                Err(error) => failure = Some(error.to_string()),
             }
         }
         let known = Some(found).filter(|found| !found.is_empty());
@@ -145,25 +132,25 @@ fn covers(pattern: &str, host: &str) -> bool {
     }
 }
 
-/// Looks names and addresses up; may block.
-trait Resolver: Send {
-    /// All names of an address, looked for until about `until`.
-    fn names(&self, ip: IpAddr, until: Instant) -> io::Result<Vec<String>>;
+/// Looks names and addresses up.
+trait Resolver {
+    /// All names of an address.
+    async fn names(&self, ip: IpAddr) -> io::Result<Vec<String>>;
 
     /// The addresses of a name.
-    fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>>;
+    async fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>>;
 }
 
 /// The resolver of the system: files, DNS and its other sources.
 struct System;
 
 impl Resolver for System {
-    fn names(&self, ip: IpAddr, until: Instant) -> io::Result<Vec<String>> {
-        reverse::names(ip, until)
+    async fn names(&self, ip: IpAddr) -> io::Result<Vec<String>> {
+        dns::reverse(ip).await
     }
 
-    fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>> {
-        Ok(quorate_tls::hosts::addresses(name, 0)?.iter().map(SocketAddr::ip).collect())
+    async fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>> {
+        Ok(dns::lookup(name, 0).await?.iter().map(SocketAddr::ip).collect())
     }
 }
 
@@ -179,36 +166,22 @@ pub async fn check(certificate: &[u8], remote: IpAddr) -> Result<(), SanError> {
 async fn check_with(
     sans: Sans,
     remote: IpAddr,
-    resolver: impl Resolver + 'static,
+    resolver: impl Resolver,
     patience: Duration,
 ) -> Result<(), SanError> {
     let remote = remote.to_canonical();
     if let Some(decided) = sans.at_once(remote) {
         return decided;
     }
-    let dns = sans.dns.clone();
-    let until = Instant::now() + patience;
-    let looking = async {
-        let permit = LOOKUPS.clone().acquire_owned().await;
-        let permit = permit.map_err(|error| error.to_string())?;
-        let lookup = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            sans.by_names(remote, &resolver, until)
-        });
-        lookup.await.map_err(|error| error.to_string())
-    };
-    let why = match tokio::time::timeout(patience, looking).await {
-        Ok(Ok(decided)) => return decided,
-        Ok(Err(error)) => format!(" ({error})"),
-        Err(_) => format!(" (no answer from the resolver within {patience:?})"),
-    };
-    Err(SanError::Names { remote, dns, why })
+    let checked = timeout(patience, sans.by_names(remote, &resolver, patience / 2)).await;
+    checked.unwrap_or_else(|_| {
+        let why = format!(" (no answer from the resolver within {patience:?})");
+        Err(SanError::Names { remote, dns: sans.dns, why })
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
-
     use super::*;
 
     /// A resolver that knows only the names of the test.
@@ -216,16 +189,24 @@ mod tests {
     struct Known(Vec<(&'static str, &'static str)>);
 
     impl Resolver for Known {
-        fn names(&self, ip: IpAddr, _: Instant) -> io::Result<Vec<String>> {
+        async fn names(&self, ip: IpAddr) -> io::Result<Vec<String>> {
             let known = self.0.iter().filter(|(from, _)| *from == ip.to_string());
             let names: Vec<String> = known.map(|(_, name)| (*name).to_string()).collect();
-            if names.is_empty() { Err(io::Error::other("unknown address")) } else { Ok(names) }
+            if names.is_empty() {
+                Err(io::Error::other(format!("lookup {ip}: unknown address")))
+            } else {
+                Ok(names)
+            }
         }
 
-        fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>> {
+        async fn addresses(&self, name: &str) -> io::Result<Vec<IpAddr>> {
             let known = self.0.iter().filter(|(from, _)| *from == name);
             let found: Vec<IpAddr> = known.map(|(_, ip)| ip.parse().unwrap()).collect();
-            if found.is_empty() { Err(io::Error::other("no such host")) } else { Ok(found) }
+            if found.is_empty() {
+                Err(io::Error::other(format!("lookup {name}: no such host")))
+            } else {
+                Ok(found)
+            }
         }
     }
 
@@ -308,32 +289,29 @@ mod tests {
         );
     }
 
-    /// A resolver that answers when the test lets it.
-    struct Stuck(mpsc::Receiver<()>);
+    /// A resolver that never answers.
+    struct Stuck;
 
     impl Resolver for Stuck {
-        fn names(&self, _: IpAddr, _: Instant) -> io::Result<Vec<String>> {
-            self.0.recv().ok();
-            Ok(vec!["m.example".to_string()])
+        async fn names(&self, _: IpAddr) -> io::Result<Vec<String>> {
+            std::future::pending().await
         }
 
-        fn addresses(&self, _: &str) -> io::Result<Vec<IpAddr>> {
-            Ok(Vec::new())
+        async fn addresses(&self, _: &str) -> io::Result<Vec<IpAddr>> {
+            std::future::pending().await
         }
     }
 
     #[tokio::test]
     async fn a_resolver_that_hangs_is_not_waited_for() {
-        let (release, stuck) = mpsc::channel();
         let within = Duration::from_millis(20);
         let remote = IpAddr::from([10, 0, 0, 9]);
-        let checked = check_with(sans(&[], &["m.example"]), remote, Stuck(stuck), within).await;
+        let checked = check_with(sans(&[], &["m.example"]), remote, Stuck, within).await;
         assert_eq!(
             checked.unwrap_err().to_string(),
             "tls: \"10.0.0.9\" does not match any of DNSNames [\"m.example\"] (no answer from the \
              resolver within 20ms)"
         );
-        drop(release);
     }
 
     #[tokio::test]

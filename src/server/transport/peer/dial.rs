@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use quorate_tls::dns;
 use quorate_tls::hosts::{self, HEAD_START};
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -15,7 +16,7 @@ pub async fn connect(
     own: Option<IpAddr>,
     within: Duration,
 ) -> io::Result<TcpStream> {
-    let mut found = hosts::lookup(host, port).await?;
+    let mut found = dns::lookup(host, port).await?;
     found.retain(|to| own.is_none_or(|own| own.is_ipv4() == to.is_ipv4()));
     if let (Some(own), true) = (own, found.is_empty()) {
         let why = format!("{host} has no address that can be reached from {own}");
