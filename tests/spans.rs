@@ -1,15 +1,18 @@
 //! Distributed tracing, with a collector that the tests play.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Response};
 use nix::sys::signal::Signal;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest as ExportRequest;
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use opentelemetry_proto::tonic::common::v1::{AnyValue, KeyValue};
+use opentelemetry_proto::tonic::trace::v1::Span;
 use prost::Message;
-use quorate::spans::otlp::{
-    AnyValue, EXPORT, ExportRequest, ExportResponse, KeyValue, Span, Value,
-};
 use quorate_proto::etcdserverpb as pb;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -19,6 +22,8 @@ use crate::peers;
 use crate::ports::{free_listener, free_port};
 use crate::process::{self, Setup};
 use crate::server::{Kind, Member, PATIENCE, get, put_of};
+
+const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
 /// A caller's trace, sampled and not.
 const SAMPLED: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -46,10 +51,10 @@ impl Taken {
 
 fn named(attributes: &[KeyValue]) -> BTreeMap<String, String> {
     let text = |value: &Option<AnyValue>| match value.as_ref().and_then(|any| any.value.clone()) {
-        Some(Value::Text(text)) => text,
-        Some(Value::Flag(flag)) => flag.to_string(),
-        Some(Value::Int(int)) => int.to_string(),
-        None => "?".into(),
+        Some(Value::StringValue(text)) => text,
+        Some(Value::BoolValue(flag)) => flag.to_string(),
+        Some(Value::IntValue(int)) => int.to_string(),
+        _ => "?".into(),
     };
     attributes.iter().map(|pair| (pair.key.clone(), text(&pair.value))).collect()
 }
@@ -58,6 +63,12 @@ impl Collector {
     /// A collector on a thread of its own, because a test waits on its thread for the end of a process. It ends with the
     /// test.
     fn start() -> Collector {
+        Collector::refusing(0)
+    }
+
+    /// The same, but it answers the first `count` exports with UNAVAILABLE.
+    fn refusing(count: isize) -> Collector {
+        let refusals = Arc::new(AtomicIsize::new(count));
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket can wait");
         let port = listener.local_addr().expect("it is bound").port();
@@ -67,7 +78,7 @@ impl Collector {
                 let listener = TcpListener::from_std(listener).expect("a socket");
                 let accept = async {
                     while let Ok((stream, _)) = listener.accept().await {
-                        tokio::spawn(serve(stream, sender.clone()));
+                        tokio::spawn(serve(stream, sender.clone(), refusals.clone()));
                     }
                 };
                 tokio::select! {
@@ -107,10 +118,15 @@ fn spans(request: ExportRequest) -> Vec<Taken> {
 }
 
 /// Answers the calls of a connection as gRPC wants it.
-async fn serve(stream: TcpStream, requests: mpsc::UnboundedSender<ExportRequest>) {
+async fn serve(
+    stream: TcpStream,
+    requests: mpsc::UnboundedSender<ExportRequest>,
+    refusals: Arc<AtomicIsize>,
+) {
     let Ok(mut connection) = h2::server::handshake(stream).await else { return };
     while let Some(Ok((request, mut respond))) = connection.accept().await {
         let requests = requests.clone();
+        let is_refused = refusals.fetch_sub(1, Ordering::Relaxed) > 0;
         tokio::spawn(async move {
             assert_eq!(request.uri().path(), EXPORT);
             let mut body = request.into_body();
@@ -122,11 +138,14 @@ async fn serve(stream: TcpStream, requests: mpsc::UnboundedSender<ExportRequest>
             }
             assert_eq!(frame[0], 0, "packed, though nobody asked for it");
             let request = ExportRequest::decode(&frame[5..]).expect("a request for spans");
-            requests.send(request).ok();
             let response = Response::builder().header("content-type", "application/grpc");
+            if is_refused {
+                let unavailable = response.header("grpc-status", "14").body(()).unwrap();
+                respond.send_response(unavailable, true).unwrap();
+                return;
+            }
+            requests.send(request).ok();
             let mut sending = respond.send_response(response.body(()).unwrap(), false).unwrap();
-            let empty = ExportResponse::default();
-            assert_eq!(empty.encoded_len(), 0);
             sending.send_data(Bytes::from_static(&[0; 5]), false).unwrap();
             let mut trailers = HeaderMap::new();
             trailers.insert("grpc-status", HeaderValue::from_static("0"));
@@ -183,7 +202,10 @@ async fn a_put_is_followed_through_the_member() {
     assert_eq!(call.span.parent_span_id, [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31]);
     assert_eq!((call.span.kind, &*call.scope), (2, "quorate"));
     assert_eq!(call.attributes()["rpc.response.status_code"], "OK");
+    assert_eq!(call.attributes()["server.address"], "127.0.0.1");
     let put = find("put");
+    // Both are sampled and know whether their parent is remote, which only the call's is.
+    assert_eq!((call.span.flags, put.span.flags), (0x301, 0x101));
     assert_eq!(put.span.parent_span_id, call.span.span_id);
     assert_eq!((&*put.scope, &*put.attributes()["key"]), ("go.etcd.io/etcd", "k"));
     // The steps follow one another, and belong to one entry.
@@ -253,6 +275,39 @@ async fn calls_begin_traces_of_their_own_and_the_last_are_sent_at_the_end() {
         .iter()
         .find(|taken| taken.span.trace_id == *trace && taken.span.name == "etcdserverpb.KV/Put");
     assert!(call.expect("the call").span.parent_span_id.is_empty());
+}
+
+#[tokio::test]
+async fn spans_are_sent_again_to_a_collector_that_was_unavailable() {
+    let mut collector = Collector::refusing(2);
+    let member = traced(Kind::Memory, collector.port, "0").await;
+    let mut put = within(SAMPLED, put_of("k"));
+    put.metadata_mut().insert("tracestate", "a=1,b=2".parse().unwrap());
+    member.api().kv.put(put).await.unwrap();
+    assert_eq!(collector.until("put").await[0].span.trace_state, "a=1,b=2");
+}
+
+#[tokio::test]
+async fn a_share_of_the_calls_without_a_valid_parent_is_sampled() {
+    let mut collector = Collector::start();
+    let member = traced(Kind::Memory, collector.port, "250000").await;
+    let mut api = member.api();
+    let invalid = [
+        "00",
+        "ff-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
+        "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01-more",
+        "00-0AF7651916CD43DD8448EB211C80319C-B7AD6B7169203331-01",
+        "00-00000000000000000000000000000000-b7ad6b7169203331-01",
+    ];
+    for header in invalid.repeat(80) {
+        api.kv.range(within(header, get("k"))).await.unwrap();
+    }
+    api.kv.put(within(SAMPLED, put_of("last"))).await.unwrap();
+    let mut calls = collector.until("put").await;
+    calls.retain(|taken| taken.span.name == "etcdserverpb.KV/Range");
+    assert!(calls.iter().all(|call| call.span.parent_span_id.is_empty()));
+    // Six standard deviations around 100.
+    assert!((48..=152).contains(&calls.len()), "{}", calls.len());
 }
 
 #[tokio::test]
@@ -336,9 +391,10 @@ async fn requests_are_described_as_by_etcd() {
             .filter(|taken| taken.span.kind == 2)
             .map(|taken| {
                 let mut attributes = taken.attributes();
-                // Where the member listens, which its instance ID says already.
-                attributes.retain(|key, _| !key.starts_with("server."));
-                (taken.span.name.clone(), attributes, taken.span.parent_span_id.clone())
+                let port = attributes.remove("server.port").expect("a port");
+                assert!(member.url().ends_with(&format!(":{port}")), "{port}");
+                let Span { name, parent_span_id, flags, .. } = taken.span.clone();
+                (name, attributes, parent_span_id, flags)
             })
             .collect();
         calls.sort();

@@ -148,6 +148,19 @@ impl Dialer {
         self.0.tls.is_for(endpoint)
     }
 
+    /// Connects for another HTTP/2 client, with TLS if the endpoint asks for it. The caller sets the time limit.
+    ///
+    /// # Errors
+    /// Those of the resolver, the socket and the handshake.
+    pub async fn stream(self, endpoint: Endpoint) -> io::Result<impl AsyncRead + AsyncWrite> {
+        let stream = reach(&endpoint).await?;
+        if !self.speaks_tls(&endpoint) {
+            return Ok(Either::Left(stream));
+        }
+        let name = self.0.tls.name_of(&endpoint).map_err(io::Error::other)?;
+        self.0.tls.client.connect(name, stream).await.map(Either::Right)
+    }
+
     /// Connects and completes the HTTP/2 preface.
     fn dial<'a>(&'a self, endpoint: &'a Endpoint) -> Boxed<'a, Result<Open, ConnectError>> {
         Box::pin(self.connect(endpoint))

@@ -67,6 +67,13 @@ impl Endpoint {
         file.and_then(|name| name.parse().ok()).unwrap_or_else(|| self.authority.clone())
     }
 
+    /// The scheme and the authority of gRPC calls.
+    pub fn origin(&self) -> Uri {
+        let scheme = if self.is_https() { "https" } else { "http" };
+        let origin = Uri::builder().scheme(scheme).authority(self.called()).path_and_query("/");
+        origin.build().expect("all parts are valid")
+    }
+
     /// The name that the server's certificate has to have.
     pub(super) fn certified_name(&self) -> &str {
         let Some(path) = &self.socket else { return self.host() };

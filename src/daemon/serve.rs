@@ -250,7 +250,7 @@ impl Daemon {
         self.member.hand_over().await;
         if let Some(tracer) = self.member.tracer() {
             // While the log is open: raft would take a closed log for a disk that does not answer.
-            tracer.flush(request_timeout.min(LAST_SPANS)).await;
+            tracer.shutdown(request_timeout.min(LAST_SPANS)).await;
         }
         match tokio::time::timeout(request_timeout, self.member.checkpoint()).await {
             Ok(Ok(index)) => tracing::info!("applied-index" = index.0, "engine is on disk"),

@@ -14,13 +14,12 @@
 //!    └─ reply                    until the call's thread has the answer
 //! ```
 //!
-//! `ways` knows when an entry passed the actors. `export` sends the spans to a collector.
+//! `ways` knows when an entry passed the actors. The OpenTelemetry SDK, which `provider` sets up, samples the calls and
+//! sends their spans to a collector.
 //!
 //! **Invariant**: with tracing off there is no [`Tracer`], and each of these places costs a branch.
 
-mod context;
-mod export;
-pub mod otlp;
+mod provider;
 mod trace;
 mod ways;
 
@@ -30,19 +29,26 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use http::HeaderMap;
+pub use opentelemetry::KeyValue;
+use opentelemetry::propagation::{Extractor, TextMapPropagator};
+use opentelemetry::trace::{Span as _, SpanBuilder, SpanKind, Tracer as _, TracerProvider};
+use opentelemetry::{Context, InstrumentationScope};
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::trace::SdkTracerProvider;
 use tokio::time::Instant;
 
-use self::context::{Parent, Sampler};
-pub use self::export::{ExportError, Options};
-use self::export::{Exporter, Queue};
-use self::otlp::KeyValue;
+pub use self::provider::{ExportError, Options};
+use self::trace::Scopes;
 pub use self::trace::{Request, Step, Trace};
 use self::ways::Ways;
 
 /// Decides which calls are traced, and gathers their spans.
 pub struct Tracer {
-    sampler: Sampler,
-    queue: Queue,
+    provider: SdkTracerProvider,
+    scopes: Scopes,
+    /// Whether any call without a caller's trace is sampled.
+    samples_roots: bool,
     /// When the entries of traced calls passed the actors.
     pub ways: Ways,
 }
@@ -76,31 +82,36 @@ pub fn step(tracer: Option<&Tracer>, name: &'static str) -> Option<Step> {
 }
 
 impl Tracer {
-    /// Starts the task that sends spans to the collector, on the runtime of this thread.
+    /// Starts to send spans to the collector, on the runtime of this thread.
     ///
     /// # Errors
     /// The address is not one.
     pub fn start(options: &Options) -> Result<Self, ExportError> {
-        let queue = Exporter::start(options)?;
-        Ok(Tracer { sampler: Sampler::new(options.per_million), queue, ways: Ways::default() })
+        let provider = provider::start(options)?;
+        let own = InstrumentationScope::builder("quorate").with_version(env!("CARGO_PKG_VERSION"));
+        let scopes = Scopes {
+            etcd: provider.tracer("go.etcd.io/etcd"),
+            quorate: provider.tracer_with_scope(own.build()),
+        };
+        Ok(Tracer {
+            provider,
+            scopes,
+            samples_roots: options.per_million > 0,
+            ways: Ways::default(),
+        })
     }
 
-    /// Begins the trace of a call to `method`, `package.Service/Method`, unless it is not to be traced. `traceparent` and
-    /// `tracestate` are the caller's headers.
-    pub fn begin(
-        &self,
-        method: String,
-        traceparent: Option<&str>,
-        tracestate: Option<&str>,
-    ) -> Option<Arc<Trace>> {
-        let parent = traceparent.and_then(Parent::parse);
-        let (id, parent) = match parent {
-            Some(parent) => (parent.sampled.then_some(parent.trace_id)?, Some(parent.span_id)),
-            None => (self.sampler.root()?, None),
-        };
-        // The state belongs to its parent.
-        let state = tracestate.filter(|_| parent.is_some()).unwrap_or_default().to_owned();
-        Some(Arc::new(Trace::new(self.queue.clone(), id, parent, state, method)))
+    /// Begins the trace of a call with these headers, if it is sampled. [`Trace::describe`] names it afterwards, so that
+    /// other calls do not pay for a name.
+    pub fn begin(&self, headers: &HeaderMap) -> Option<Arc<Trace>> {
+        if !self.samples_roots && !headers.contains_key("traceparent") {
+            return None;
+        }
+        let parent =
+            TraceContextPropagator::new().extract_with_context(&Context::new(), &Headers(headers));
+        let call = SpanBuilder::from_name("").with_kind(SpanKind::Server);
+        let call = self.scopes.quorate.build_with_context(call, &parent);
+        call.is_recording().then(|| Arc::new(Trace::new(self.scopes.clone(), call)))
     }
 
     /// Follows the proposal `id` on its way through the log, if the current call is traced.
@@ -110,9 +121,25 @@ impl Tracer {
         Some(Followed { tracer: self, id, trace, began: Instant::now() })
     }
 
-    /// Waits until all spans so far are sent, but no longer than `limit`.
-    pub async fn flush(&self, limit: Duration) {
-        self.queue.flush(limit).await;
+    /// Ends tracing, and waits until all spans so far are sent, but no longer than `limit`.
+    pub async fn shutdown(&self, limit: Duration) {
+        let provider = self.provider.clone();
+        let sent = tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(limit)).await;
+        if !matches!(sent, Ok(Ok(()))) {
+            tracing::warn!("stopped without sending the last spans");
+        }
+    }
+}
+
+struct Headers<'h>(&'h HeaderMap);
+
+impl Extractor for Headers<'_> {
+    fn get(&self, key: &str) -> Option<&str> {
+        self.0.get(key)?.to_str().ok()
+    }
+
+    fn keys(&self) -> Vec<&str> {
+        self.0.keys().map(http::HeaderName::as_str).collect()
     }
 }
 
@@ -128,7 +155,7 @@ impl Followed<'_> {
     /// The answer is here: adds the spans of its way.
     pub fn arrived(self) {
         let Some(way) = self.tracer.ways.of(self.id) else { return };
-        let index = || vec![KeyValue::int("raft.index", way.index.0 as i64)];
+        let index = || vec![KeyValue::new("raft.index", way.index.0 as i64)];
         let mut from = self.began;
         let steps = [
             ("raft", way.appended),

@@ -1,14 +1,22 @@
 //! The trace of a call: makes its spans.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
+use opentelemetry::trace::{Span as _, SpanBuilder, Status, TraceContextExt, Tracer as _};
+use opentelemetry::{Context, KeyValue};
+use opentelemetry_sdk::trace::{SdkTracer, Span};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::context::span_id;
-use super::export::Queue;
-use super::otlp::{KeyValue, Kind, Scope, Span, SpanId, Status, TraceId};
+/// The instrumentation scopes of spans.
+#[derive(Clone)]
+pub(super) struct Scopes {
+    /// For the spans that etcd has too, under the same names.
+    pub etcd: SdkTracer,
+    pub quorate: SdkTracer,
+}
 
 /// A client's request, under the name and with the attributes that etcd gives it.
 #[derive(Clone, Debug)]
@@ -19,47 +27,47 @@ pub struct Request {
 
 /// The trace of a call.
 pub struct Trace {
-    queue: Queue,
-    id: TraceId,
-    /// The caller's span.
-    parent: Option<SpanId>,
-    state: String,
-    /// `package.Service/Method`.
-    method: String,
-    call: SpanId,
-    began: Instant,
-    began_unix: Duration,
-    /// Beside its span's ID and begin. The spans of all steps are below it.
-    request: Mutex<Option<(SpanId, Instant, Request)>>,
+    scopes: Scopes,
+    /// Holds the span of the whole call.
+    call: Context,
+    /// The same moment on both clocks. All times derive from it, so a step of the wall clock distorts no span.
+    began: (Instant, SystemTime),
+    /// Holds the span of the request. The spans of all steps are below it.
+    request: Mutex<Option<Context>>,
     /// The text of the error that the client gets.
     message: Mutex<String>,
 }
 
 impl Trace {
-    pub(super) fn new(
-        queue: Queue,
-        id: TraceId,
-        parent: Option<SpanId>,
-        state: String,
-        method: String,
-    ) -> Self {
+    pub(super) fn new(scopes: Scopes, call: Span) -> Self {
         Trace {
-            queue,
-            id,
-            parent,
-            state,
-            method,
-            call: span_id(),
-            began: Instant::now(),
-            began_unix: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+            scopes,
+            call: Context::new().with_span(call),
+            began: (Instant::now(), SystemTime::now()),
             request: Mutex::default(),
             message: Mutex::default(),
         }
     }
 
+    /// Names the call: `package.Service/Method`, and the address at which it arrived.
+    pub fn describe(&self, method: String, server: Option<SocketAddr>) {
+        let call = self.call.span();
+        call.update_name(method.clone());
+        call.set_attribute(KeyValue::new("rpc.method", method));
+        call.set_attribute(KeyValue::new("rpc.system.name", "grpc"));
+        if let Some(server) = server {
+            let address = server.ip().to_canonical().to_string();
+            call.set_attribute(KeyValue::new("server.address", address));
+            call.set_attribute(KeyValue::new("server.port", i64::from(server.port())));
+        }
+    }
+
     /// Notes that the request is admitted and its work begins. Without `request`, all steps belong to the call.
     pub fn ask(&self, request: Option<Request>) {
-        *self.request.lock() = request.map(|request| (span_id(), Instant::now(), request));
+        *self.request.lock() = request.map(|Request { name, attributes }| {
+            let span = self.span(name, attributes, Instant::now());
+            self.call.with_span(self.scopes.etcd.build_with_context(span, &self.call))
+        });
     }
 
     /// Begins a step of the call.
@@ -69,9 +77,10 @@ impl Trace {
 
     /// Adds a step that is over.
     pub fn add(&self, name: &'static str, attributes: Vec<KeyValue>, from: Instant, to: Instant) {
-        let parent = self.request.lock().as_ref().map_or(self.call, |(id, _, _)| *id);
-        let span = self.span(span_id(), Some(parent), Kind::Internal, name, from, to);
-        self.queue.push(Scope::Quorate, Span { attributes, ..span });
+        let request = self.request.lock();
+        let parent = request.as_ref().unwrap_or(&self.call);
+        let span = self.span(name, attributes, from);
+        self.scopes.quorate.build_with_context(span, parent).end_with_timestamp(self.wall_time(to));
     }
 
     /// Notes the text of the error that the client gets.
@@ -81,50 +90,27 @@ impl Trace {
 
     /// Ends the call with the name of its gRPC status. `is_fault`: the server is to blame.
     pub fn end(&self, code: &'static str, is_fault: bool) {
-        let now = Instant::now();
-        if let Some((id, began, request)) = self.request.lock().take() {
-            let Request { name, attributes } = request;
-            let span = self.span(id, Some(self.call), Kind::Internal, name, began, now);
-            self.queue.push(Scope::Etcd, Span { attributes, ..span });
+        let now = self.wall_time(Instant::now());
+        if let Some(request) = self.request.lock().take() {
+            request.span().end_with_timestamp(now);
         }
-        let span = self.span(self.call, self.parent, Kind::Server, &self.method, self.began, now);
-        let attributes = vec![
-            KeyValue::text("rpc.method", self.method.clone()),
-            KeyValue::text("rpc.system.name", "grpc"),
-            KeyValue::text("rpc.response.status_code", code),
-        ];
-        let message = std::mem::take(&mut *self.message.lock());
-        let status = is_fault.then(|| Status::error(message));
-        self.queue.push(Scope::Quorate, Span { attributes, status, ..span });
+        let call = self.call.span();
+        call.set_attribute(KeyValue::new("rpc.response.status_code", code));
+        if is_fault {
+            call.set_status(Status::error(std::mem::take(&mut *self.message.lock())));
+        }
+        call.end_with_timestamp(now);
     }
 
-    fn span(
-        &self,
-        id: SpanId,
-        parent: Option<SpanId>,
-        kind: Kind,
-        name: &str,
-        from: Instant,
-        to: Instant,
-    ) -> Span {
-        let unix_ns = |at: Instant| {
-            let since = self.began_unix + at.saturating_duration_since(self.began);
-            since.as_nanos() as u64
-        };
-        Span {
-            trace_id: self.id.to_vec(),
-            span_id: id.to_vec(),
-            trace_state: self.state.clone(),
-            parent_span_id: parent.map_or_else(Vec::new, |id| id.to_vec()),
-            name: name.to_owned(),
-            kind: kind as i32,
-            start_time_unix_nano: unix_ns(from),
-            end_time_unix_nano: unix_ns(to),
-            attributes: Vec::new(),
-            status: None,
-            // Sampled.
-            flags: 1,
-        }
+    fn span(&self, name: &'static str, attributes: Vec<KeyValue>, from: Instant) -> SpanBuilder {
+        SpanBuilder::from_name(name)
+            .with_attributes(attributes)
+            .with_start_time(self.wall_time(from))
+    }
+
+    fn wall_time(&self, at: Instant) -> SystemTime {
+        let (instant, wall) = self.began;
+        wall + at.saturating_duration_since(instant)
     }
 }
 

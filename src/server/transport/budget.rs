@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::metrics::Metrics;
+use crate::transport::socket::Addresses;
 
 /// Bytes that all clients together may tie up before the member closes connections.
 pub const HELD_MAX: usize = 256 << 20;
@@ -115,6 +116,7 @@ pub struct Account {
     id: u64,
     /// The address of the other end, if it has any.
     remote: Option<SocketAddr>,
+    local: Option<SocketAddr>,
     /// Bytes that the connection may hold without being restricted, even above the limit.
     share: usize,
     bytes: Share,
@@ -144,6 +146,11 @@ impl Account {
     /// The address of the other end, if it has any.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.remote
+    }
+
+    /// The address of this end, if it has any.
+    pub fn local(&self) -> Option<SocketAddr> {
+        self.local
     }
 
     /// Bytes that the connection holds.
@@ -348,13 +355,14 @@ impl Budget {
 
     /// The account of a new connection, which may hold `share` bytes and go on when all together hold
     /// too much: more than a single request has.
-    pub fn open(self: &Arc<Self>, remote: Option<SocketAddr>, share: usize) -> Arc<Account> {
+    pub fn open(self: &Arc<Self>, addresses: Option<Addresses>, share: usize) -> Arc<Account> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let now = self.now();
         let account = Arc::new(Account {
             budget: self.clone(),
             id,
-            remote,
+            remote: addresses.map(|it| it.remote),
+            local: addresses.map(|it| it.local),
             share,
             bytes: Share::default(),
             calls: Share::default(),

@@ -30,7 +30,20 @@ pub enum Detached {
     Unix(std::os::unix::net::UnixStream),
 }
 
+/// Both ends of a TCP connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Addresses {
+    pub local: SocketAddr,
+    pub remote: SocketAddr,
+}
+
 impl Detached {
+    /// `None` for a unix socket.
+    pub fn addresses(&self) -> Option<Addresses> {
+        let Detached::Tcp(stream, remote) = self else { return None };
+        Some(Addresses { local: stream.local_addr().ok()?, remote: *remote })
+    }
+
     /// The address that the connection comes from.
     pub fn remote(&self) -> Remote {
         match self {

@@ -89,7 +89,7 @@ fn begin(
         None => GrpcCall::start(method, member.metrics()),
         Some(Step) => GrpcCall::step(method, member.metrics()),
     };
-    let trace = traced::begin(member.tracer(), &mut call, metadata);
+    let trace = traced::begin(member.tracer(), &mut call, origin);
     let is_stream = method.parts().2 != CallType::Unary;
     let admitted = admit(member, metadata, on_learner, is_stream, call.is_counted());
     (call, trace, admitted)

@@ -23,8 +23,7 @@ use crate::core::auth::AuthError;
 use crate::core::command::Command;
 use crate::core::types::LeaseId;
 use crate::metrics::{Method, Received};
-use crate::spans::Trace;
-use crate::spans::otlp::KeyValue;
+use crate::spans::{KeyValue, Trace};
 use crate::transport::access::{self, Access};
 use crate::transport::aside::Aside;
 use crate::transport::identity::{Credentials, Who};
@@ -168,7 +167,7 @@ where
                 continue;
             };
             self.received.count(request.encoded_len());
-            let id = || vec![KeyValue::int("id", request.id)];
+            let id = || vec![KeyValue::new("id", request.id)];
             let step = self.trace.as_ref().map(|trace| trace.step("lease_renew", id()));
             // The leader answers most renewals at once.
             if self.renewals.is_empty()

@@ -6,25 +6,24 @@ use std::sync::Arc;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
-use tonic::metadata::MetadataMap;
 
+use super::call::Origin;
 use crate::core::check::is_read_only;
 use crate::metrics::{GrpcCall, Method};
-use crate::spans::otlp::KeyValue;
-use crate::spans::{Request, Trace, Tracer};
+use crate::spans::{KeyValue, Request, Trace, Tracer};
 
 /// Begins the trace of `call`, unless it is not to be traced. It ends with the call.
 pub fn begin(
     tracer: Option<&Tracer>,
     call: &mut GrpcCall,
-    metadata: &MetadataMap,
+    origin: Origin<'_>,
 ) -> Option<Arc<Trace>> {
     // The steps of another call belong to that one's trace.
     let tracer = tracer.filter(|_| call.is_counted())?;
-    let header = |name| metadata.get(name).and_then(|value| value.to_str().ok());
+    let trace = tracer.begin(origin.metadata.as_ref())?;
     let (service, name, _) = call.method().parts();
-    let method = format!("{service}/{name}");
-    let trace = tracer.begin(method, header("traceparent"), header("tracestate"))?;
+    let server = origin.account().and_then(|account| account.local());
+    trace.describe(format!("{service}/{name}"), server);
     let ended = trace.clone();
     call.when_done(Box::new(move |code| ended.end(status_name(code), is_fault(code))));
     Some(trace)
@@ -33,37 +32,42 @@ pub fn begin(
 /// The request of a call to `method`; `None` where etcd has no span for it.
 pub fn request(method: Method, request: &dyn Any) -> Option<Request> {
     let (name, attributes) = if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
-        ("put", vec![KeyValue::bytes("key", &put.key)])
+        ("put", vec![lossy("key", &put.key)])
     } else if let Some(range) = request.downcast_ref::<pb::RangeRequest>() {
         let mut attributes = vec![
-            KeyValue::bytes("range_begin", &range.key),
-            KeyValue::bytes("range_end", &range.range_end),
-            KeyValue::int("rev", range.revision),
-            KeyValue::int("limit", range.limit),
-            KeyValue::flag("count_only", range.count_only),
+            lossy("range_begin", &range.key),
+            lossy("range_end", &range.range_end),
+            KeyValue::new("rev", range.revision),
+            KeyValue::new("limit", range.limit),
+            KeyValue::new("count_only", range.count_only),
         ];
         if method == Method::RangeStream {
             ("range_streaming", attributes)
         } else {
-            attributes.push(KeyValue::flag("keys_only", range.keys_only));
+            attributes.push(KeyValue::new("keys_only", range.keys_only));
             ("range", attributes)
         }
     } else if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
         ("txn", of_txn(txn))
     } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
-        let begin = KeyValue::bytes("range_begin", &delete.key);
-        ("delete_range", vec![begin, KeyValue::bytes("range_end", &delete.range_end)])
+        let begin = lossy("range_begin", &delete.key);
+        ("delete_range", vec![begin, lossy("range_end", &delete.range_end)])
     } else if let Some(compaction) = request.downcast_ref::<pb::CompactionRequest>() {
-        let physical = KeyValue::flag("is_physical", compaction.physical);
-        ("compact", vec![physical, KeyValue::int("rev", compaction.revision)])
+        let physical = KeyValue::new("is_physical", compaction.physical);
+        ("compact", vec![physical, KeyValue::new("rev", compaction.revision)])
     } else if let Some(grant) = request.downcast_ref::<pb::LeaseGrantRequest>() {
-        ("lease_grant", vec![KeyValue::int("id", grant.id), KeyValue::int("ttl", grant.ttl)])
+        ("lease_grant", vec![KeyValue::new("id", grant.id), KeyValue::new("ttl", grant.ttl)])
     } else if let Some(revoke) = request.downcast_ref::<pb::LeaseRevokeRequest>() {
-        ("lease_revoke", vec![KeyValue::int("id", revoke.id)])
+        ("lease_revoke", vec![KeyValue::new("id", revoke.id)])
     } else {
         return None;
     };
     Some(Request { name, attributes })
+}
+
+/// An attribute with a key of the store. Bytes that are not UTF-8 are replaced.
+fn lossy(name: &'static str, key: &[u8]) -> KeyValue {
+    KeyValue::new(name, String::from_utf8_lossy(key).into_owned())
 }
 
 fn of_txn(txn: &pb::TxnRequest) -> Vec<KeyValue> {
@@ -89,26 +93,26 @@ fn of_txn(txn: &pb::TxnRequest) -> Vec<KeyValue> {
         _ => None,
     });
     vec![
-        KeyValue::bytes("compare_first_key", compared.map_or(&[][..], |key| &key[..])),
-        KeyValue::bytes("success_first_key", key.map_or(&[][..], |key| &key[..])),
-        KeyValue::text("success_first_type", kind),
-        KeyValue::int("success_first_lease", lease.unwrap_or(-1)),
-        KeyValue::int("compare_len", txn.compare.len() as i64),
-        KeyValue::int("success_len", txn.success.len() as i64),
-        KeyValue::int("failure_len", txn.failure.len() as i64),
-        KeyValue::flag("read_only", is_read_only(txn)),
+        lossy("compare_first_key", compared.map_or(&[][..], |key| &key[..])),
+        lossy("success_first_key", key.map_or(&[][..], |key| &key[..])),
+        KeyValue::new("success_first_type", kind),
+        KeyValue::new("success_first_lease", lease.unwrap_or(-1)),
+        KeyValue::new("compare_len", txn.compare.len() as i64),
+        KeyValue::new("success_len", txn.success.len() as i64),
+        KeyValue::new("failure_len", txn.failure.len() as i64),
+        KeyValue::new("read_only", is_read_only(txn)),
     ]
 }
 
 /// What a new watcher asks for.
 pub fn of_watch(create: &pb::WatchCreateRequest) -> Vec<KeyValue> {
     vec![
-        KeyValue::bytes("key", &create.key),
-        KeyValue::bytes("range_end", &create.range_end),
-        KeyValue::int("start_rev", create.start_revision),
-        KeyValue::flag("progress_notify", create.progress_notify),
-        KeyValue::flag("prev_kv", create.prev_kv),
-        KeyValue::flag("fragment", create.fragment),
+        lossy("key", &create.key),
+        lossy("range_end", &create.range_end),
+        KeyValue::new("start_rev", create.start_revision),
+        KeyValue::new("progress_notify", create.progress_notify),
+        KeyValue::new("prev_kv", create.prev_kv),
+        KeyValue::new("fragment", create.fragment),
     ]
 }
 
@@ -170,14 +174,14 @@ mod tests {
         assert_eq!(
             told.attributes,
             [
-                KeyValue::text("compare_first_key", "c"),
-                KeyValue::text("success_first_key", "k"),
-                KeyValue::text("success_first_type", "range"),
-                KeyValue::int("success_first_lease", 7),
-                KeyValue::int("compare_len", 1),
-                KeyValue::int("success_len", 2),
-                KeyValue::int("failure_len", 0),
-                KeyValue::flag("read_only", false),
+                KeyValue::new("compare_first_key", "c"),
+                KeyValue::new("success_first_key", "k"),
+                KeyValue::new("success_first_type", "range"),
+                KeyValue::new("success_first_lease", 7),
+                KeyValue::new("compare_len", 1),
+                KeyValue::new("success_len", 2),
+                KeyValue::new("failure_len", 0),
+                KeyValue::new("read_only", false),
             ]
         );
         assert!(request(Method::Status, &pb::StatusRequest {}).is_none());

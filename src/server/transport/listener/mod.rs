@@ -110,7 +110,7 @@ impl Workers {
     ) {
         let held = Arc::new(Held::new(&self.connections));
         // The share exceeds the largest request, so that no client is stopped in the middle of a request.
-        let account = self.budget.open(socket.remote().0, options.receive_max.saturating_mul(2));
+        let account = self.budget.open(socket.addresses(), options.receive_max.saturating_mul(2));
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
         self.threads[thread].spawn(async move {
             // A local task may hold values that cannot change threads.
