@@ -12,7 +12,7 @@ use crate::transport::gateway::Gateway;
 use crate::transport::http::member::HttpMember;
 use crate::transport::http::pages::{client_router, metrics_router};
 use crate::transport::http::rules::ClientRules;
-use crate::transport::http::{discovery, profile, v2};
+use crate::transport::http::{discovery, pprof, v2};
 use crate::transport::listener::{self, Bound, Served, Services};
 use crate::transport::peer;
 use crate::transport::peer::server::Door;
@@ -249,7 +249,7 @@ impl Offer<'_> {
         let listen = &self.config.listen;
         let mut router = client_router(self.subject(), self.access.member.metrics());
         if self.config.observe.pprof {
-            router = router.merge(profile::router());
+            router = router.merge(pprof::router());
         }
         let v2 = match &self.agreement {
             Some(agreement) => v2::router(self.access.clone(), agreement.clone()),

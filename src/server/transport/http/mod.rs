@@ -6,6 +6,7 @@ mod fake;
 mod health;
 pub mod member;
 pub mod pages;
+pub mod pprof;
 pub mod profile;
 pub mod response;
 pub mod rules;

@@ -116,7 +116,7 @@ pub struct Function {
 }
 
 /// Puts a profile together.
-pub struct Builder {
+pub(super) struct Builder {
     profile: Profile,
     texts: FxHashMap<String, i64>,
     functions: FxHashMap<(i64, i64), u64>,

@@ -1,218 +1,66 @@
-//! `/debug/pprof/`: profiles of this process, for `go tool pprof` and every other tool that reads its format.
+//! Profiles of this process, in pprof's format or as text.
 //!
-//! The pages are a Go program's, as far as they have a meaning here. Other pages answer 404 with the reason. They are
-//! served only with `--enable-pprof`, and then to every client that can reach the port.
+//! Only one profile can sample threads at a time. The functions that sample or name addresses block.
 
-mod elf;
-mod format;
+pub mod format;
 mod sampler;
 mod stacks;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use axum::Router;
-use axum::body::Body;
-use axum::extract::{Path, Request};
-use axum::response::Response;
-use axum::routing::any;
-use http::header::{CONTENT_DISPOSITION, LOCATION};
-use http::{HeaderValue, StatusCode};
-use http_body_util::{BodyExt, Limited};
 use rustc_hash::FxHashMap;
 
 use self::format::Builder;
 use self::sampler::{PERIOD, Sampler, other_threads};
 use self::stacks::Stacks;
-use super::pages::query_values;
-use super::response::{PLAIN_TEXT, page, plain, text_error};
-use crate::actors::spawn::blocking;
-use crate::metrics::anonymous_bytes;
 
-/// The length of a processor profile, unless the request names a length.
-const SECONDS: u64 = 30;
-/// The greatest length of a profile.
-const SECONDS_MAX: u64 = 3600;
-/// The longest question for names.
-const QUESTION_MAX: usize = 1 << 20;
-
-/// The pages, with their descriptions in the index.
-const PAGES: [(&str, &str); 6] = [
-    ("profile", "Processor time by function, for ?seconds=30. Read it with: go tool pprof URL"),
-    ("goroutine", "Where each thread is now. Add ?debug=2 for text."),
-    ("threadcreate", "How many threads there are, by name."),
-    ("heap", "How much memory the process holds. Nothing notes which function asked for it."),
-    ("cmdline", "The command line, its parts separated by zero bytes."),
-    ("symbol", "The functions at addresses: ?0x1234+0x5678, or the same in a POST."),
-];
-
-/// The other profiles of a Go program, with the reason why each is missing.
-const MISSING: [(&str, &str); 4] = [
-    ("allocs", "nothing notes which function asks for memory; heap tells the total"),
-    (
-        "block",
-        "nothing notes how long threads wait for one another; goroutine shows who waits where",
-    ),
-    ("mutex", "nothing notes how long threads wait for locks; goroutine shows who waits where"),
-    ("trace", "it is a record of Go's scheduler; profile shows what runs"),
-];
-
-/// The routes, to be merged into those of a client port.
-pub fn router() -> Router {
-    let to_index = || async {
-        let mut response = plain(StatusCode::TEMPORARY_REDIRECT, String::new());
-        response.headers_mut().insert(LOCATION, HeaderValue::from_static("/debug/pprof/"));
-        response
-    };
-    Router::new()
-        .route("/debug/pprof", any(to_index))
-        .route("/debug/pprof/", any(index))
-        .route("/debug/pprof/cmdline", any(cmdline))
-        .route("/debug/pprof/symbol", any(symbol))
-        .route("/debug/pprof/profile", any(processor))
-        .route("/debug/pprof/goroutine", any(threads))
-        .route("/debug/pprof/threadcreate", any(thread_names))
-        .route("/debug/pprof/heap", any(heap))
-        .route("/debug/pprof/{name}", any(missing))
+/// The encoding of a profile.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Encoding {
+    /// profile.proto, compressed with gzip.
+    Pprof,
+    Text,
 }
 
-async fn index() -> Response {
-    let mut text = String::from(
-        "<html><head><title>/debug/pprof/</title></head><body><h1>/debug/pprof/</h1><table>\n",
-    );
-    for (name, what) in PAGES {
-        let _ = writeln!(text, "<tr><td><a href=\"{name}\">{name}</a></td><td>{what}</td></tr>");
+/// Samples running threads for `duration`, or until `is_cancelled`. `None` while another profile is being taken.
+pub fn cpu(duration: Duration, is_cancelled: impl Fn() -> bool) -> Option<Vec<u8>> {
+    let sampler = Sampler::start()?;
+    let (started, time) = (Instant::now(), unix_nanos());
+    let mut stacks = Stacks::new();
+    let mut names = other_threads();
+    let mut found = FxHashMap::<(Vec<u64>, i32), i64>::default();
+    sampler.running(duration, is_cancelled, |copied| {
+        *found.entry((stacks.unwind(copied), copied.thread)).or_default() += 1;
+    });
+    drop(sampler);
+    names.extend(other_threads());
+    let mut builder = Builder::new(&[("samples", "count"), ("cpu", "nanoseconds")]);
+    let period = PERIOD.as_nanos() as i64;
+    builder.taken(time, started.elapsed().as_nanos() as i64, period);
+    for ((addresses, thread), count) in found {
+        let locations = addresses.iter().map(|it| builder.address(&stacks, *it)).collect();
+        let thread = names.get(&thread).map(String::as_str);
+        builder.sample(locations, vec![count, count * period], thread);
     }
-    for (name, why) in MISSING {
-        let _ = writeln!(text, "<tr><td>{name}</td><td>Not here: {why}.</td></tr>");
-    }
-    text.push_str("</table></body></html>\n");
-    page(StatusCode::OK, HeaderValue::from_static("text/html; charset=utf-8"), text)
+    Some(builder.pack())
 }
 
-async fn missing(Path(name): Path<String>) -> Response {
-    let why = MISSING.iter().find(|(missing, _)| *missing == name).map(|(_, why)| why);
-    let text = why.map_or("Unknown profile".to_string(), |why| format!("No such profile: {why}"));
-    text_error(StatusCode::NOT_FOUND, &text)
-}
-
-async fn cmdline() -> Response {
-    let args: Vec<_> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
-    plain(StatusCode::OK, args.join("\0"))
-}
-
-/// Answers the functions at the addresses asked for, which stand between plus signs.
-async fn symbol(request: Request) -> Response {
-    let query = request.uri().query().unwrap_or_default().to_string();
-    let Ok(body) = Limited::new(request.into_body(), QUESTION_MAX).collect().await else {
-        return text_error(StatusCode::BAD_REQUEST, "cannot read the addresses");
-    };
-    let asked = format!("{query}+{}", String::from_utf8_lossy(&body.to_bytes()));
-    work(move |_| {
-        let stacks = Stacks::new();
-        let mut text = String::from("num_symbols: 1\n");
-        for part in asked.split('+') {
-            let digits = part.trim().trim_start_matches("0x");
-            let Ok(address) = u64::from_str_radix(digits, 16) else { continue };
-            if stacks.module_of(address).is_some()
-                && let Some(frame) = stacks.frames(address).last()
-            {
-                let _ = writeln!(text, "{address:#x} {}", frame.function);
-            }
-        }
-        plain(StatusCode::OK, text)
+/// The stack of each thread. `None` while another profile is being taken.
+pub fn threads(encoding: Encoding) -> Option<Vec<u8>> {
+    let sampler = Sampler::start()?;
+    let mut stacks = Stacks::new();
+    let names = other_threads();
+    let mut found = Vec::new();
+    sampler.everywhere(|thread, copied| {
+        found.push((thread, copied.map(|copied| stacks.unwind(copied))));
+    });
+    drop(sampler);
+    Some(match encoding {
+        Encoding::Text => listed(&stacks, &names, &found),
+        Encoding::Pprof => counted(&stacks, &names, &found),
     })
-    .await
-}
-
-/// Ends a profile whose asker has gone.
-struct Asker(Arc<AtomicBool>);
-
-impl Drop for Asker {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
-/// Makes an answer on a thread that may take its time. `make` gets a flag that turns true when the client has gone.
-async fn work(make: impl FnOnce(&AtomicBool) -> Response + Send + 'static) -> Response {
-    let gone = Arc::<AtomicBool>::default();
-    let asker = Asker(gone.clone());
-    let made = blocking(move || make(&gone)).await;
-    drop(asker);
-    made.unwrap_or_else(|_| text_error(StatusCode::SERVICE_UNAVAILABLE, "member is stopping"))
-}
-
-fn packed(name: &'static str, builder: Builder) -> Response {
-    let kind = HeaderValue::from_static("application/octet-stream");
-    let mut response = page(StatusCode::OK, kind, Body::from(builder.pack()));
-    let file = format!("attachment; filename=\"{name}\"");
-    let file = HeaderValue::try_from(file).expect("the names here are plain");
-    response.headers_mut().insert(CONTENT_DISPOSITION, file);
-    response
-}
-
-fn busy() -> Response {
-    text_error(
-        StatusCode::INTERNAL_SERVER_ERROR,
-        "Could not take a profile: another one is being taken",
-    )
-}
-
-fn unix_nanos() -> i64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
-}
-
-fn wants_text(request: &Request) -> bool {
-    query_values(request.uri(), "debug").first().is_some_and(|debug| debug != "0")
-}
-
-async fn processor(request: Request) -> Response {
-    let seconds = query_values(request.uri(), "seconds");
-    let seconds = seconds.first().and_then(|it| it.parse().ok()).filter(|seconds| *seconds > 0);
-    let duration = Duration::from_secs(seconds.unwrap_or(SECONDS).min(SECONDS_MAX));
-    work(move |gone| {
-        let Some(sampler) = Sampler::start() else { return busy() };
-        let (started, time) = (Instant::now(), unix_nanos());
-        let mut stacks = Stacks::new();
-        let mut names = other_threads();
-        let mut found = FxHashMap::<(Vec<u64>, i32), i64>::default();
-        let enough = || gone.load(Ordering::Acquire);
-        sampler.running(duration, enough, |copied| {
-            *found.entry((stacks.unwind(copied), copied.thread)).or_default() += 1;
-        });
-        drop(sampler);
-        names.extend(other_threads());
-        let mut builder = Builder::new(&[("samples", "count"), ("cpu", "nanoseconds")]);
-        let period = PERIOD.as_nanos() as i64;
-        builder.taken(time, started.elapsed().as_nanos() as i64, period);
-        for ((addresses, thread), count) in found {
-            let locations = addresses.iter().map(|it| builder.address(&stacks, *it)).collect();
-            let thread = names.get(&thread).map(String::as_str);
-            builder.sample(locations, vec![count, count * period], thread);
-        }
-        packed("profile", builder)
-    })
-    .await
-}
-
-async fn threads(request: Request) -> Response {
-    let text = wants_text(&request);
-    work(move |_| {
-        let Some(sampler) = Sampler::start() else { return busy() };
-        let mut stacks = Stacks::new();
-        let names = other_threads();
-        let mut found = Vec::new();
-        sampler.everywhere(|thread, copied| {
-            found.push((thread, copied.map(|copied| stacks.unwind(copied))));
-        });
-        drop(sampler);
-        if text { listed(&stacks, &names, &found) } else { counted(&stacks, &names, &found) }
-    })
-    .await
 }
 
 /// The text for a thread that did not answer a signal.
@@ -220,7 +68,7 @@ const HELD: &str = "[in the kernel, and not to be interrupted]";
 
 type Found = (i32, Option<Vec<u64>>);
 
-fn listed(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Response {
+fn listed(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Vec<u8> {
     let mut text = String::new();
     for (thread, addresses) in found {
         let name = names.get(thread).map_or("", String::as_str);
@@ -235,10 +83,10 @@ fn listed(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Re
         }
         text.push('\n');
     }
-    plain(StatusCode::OK, text)
+    text.into_bytes()
 }
 
-fn counted(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Response {
+fn counted(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Vec<u8> {
     let mut builder = Builder::new(&[("goroutine", "count")]);
     builder.comment("Threads: a Rust process has no goroutines.");
     builder.taken(unix_nanos(), 0, 1);
@@ -249,17 +97,18 @@ fn counted(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> R
         };
         builder.sample(locations, vec![1], names.get(thread).map(String::as_str));
     }
-    packed("goroutine", builder)
+    builder.pack()
 }
 
-async fn thread_names(request: Request) -> Response {
+/// The number of threads by name.
+pub fn thread_counts(encoding: Encoding) -> Vec<u8> {
     let mut names = BTreeMap::<String, i64>::new();
     for name in other_threads().into_values() {
         *names.entry(name).or_default() += 1;
     }
-    if wants_text(&request) {
+    if encoding == Encoding::Text {
         let lines = names.iter().map(|(name, count)| format!("{count} {name}\n"));
-        return plain(StatusCode::OK, lines.collect());
+        return lines.collect::<String>().into_bytes();
     }
     let mut builder = Builder::new(&[("threadcreate", "count")]);
     builder.comment("Threads by name: nothing notes who started them.");
@@ -268,185 +117,31 @@ async fn thread_names(request: Request) -> Response {
         let location = builder.named(&name);
         builder.sample(vec![location], vec![count], None);
     }
-    packed("threadcreate", builder)
+    builder.pack()
 }
 
-async fn heap(request: Request) -> Response {
+/// A heap profile with a single sample of `bytes`.
+pub fn heap(bytes: u64, encoding: Encoding) -> Vec<u8> {
     const WHOLE: &str = "[all memory of the process: nothing notes which function asked for it]";
-    let bytes = anonymous_bytes();
-    if wants_text(&request) {
-        return page(StatusCode::OK, PLAIN_TEXT, format!("{bytes} bytes\n{WHOLE}\n"));
+    if encoding == Encoding::Text {
+        return format!("{bytes} bytes\n{WHOLE}\n").into_bytes();
     }
     let mut builder = Builder::new(&[("inuse_space", "bytes")]);
     builder.taken(unix_nanos(), 0, 1);
     let location = builder.named(WHOLE);
     builder.sample(vec![location], vec![i64::try_from(bytes).unwrap_or(i64::MAX)], None);
-    packed("heap", builder)
+    builder.pack()
 }
 
-#[cfg(test)]
-mod tests {
-    use std::io::Read;
-    use std::sync::mpsc;
+/// The function at each of the addresses that lie in loaded code.
+pub fn symbols(addresses: impl Iterator<Item = u64>) -> Vec<(u64, String)> {
+    let stacks = Stacks::new();
+    addresses
+        .filter(|address| stacks.module_of(*address).is_some())
+        .filter_map(|address| Some((address, stacks.frames(address).pop()?.function)))
+        .collect()
+}
 
-    use flate2::read::GzDecoder;
-    use prost::Message as _;
-
-    use super::super::fake::{Answer, send};
-    use super::format::Profile;
-    use super::*;
-
-    async fn get(path: &str) -> Answer {
-        loop {
-            let answer = send(router(), Request::get(path)).await;
-            // Tests run side by side, and only a single profile can be taken at a time.
-            if answer.status != 500 {
-                return answer;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-
-    fn unpacked(answer: &Answer) -> Profile {
-        let mut bytes = Vec::new();
-        GzDecoder::new(answer.body.as_slice()).read_to_end(&mut bytes).expect("it is gzip");
-        Profile::decode(bytes.as_slice()).expect("it is a profile")
-    }
-
-    /// For each sample, its functions from the innermost on, its last value, and its thread.
-    fn samples(profile: &Profile) -> Vec<(Vec<&str>, i64, &str)> {
-        let text = |at: i64| profile.string_table[at as usize].as_str();
-        let by_id = |id: u64| &profile.location[id as usize - 1];
-        let name = |line: &format::Line| text(profile.function[line.function_id as usize - 1].name);
-        let told = profile.sample.iter().map(|sample| {
-            let lines = sample.location_id.iter().flat_map(|id| &by_id(*id).line);
-            let thread = sample.label.first().map_or("", |label| text(label.str));
-            (lines.map(name).collect(), *sample.value.last().expect("a value"), thread)
-        });
-        told.collect()
-    }
-
-    fn is_in(functions: &[&str], name: &str) -> bool {
-        functions.iter().any(|function| function.ends_with(name))
-    }
-
-    /// Ends its thread when it is dropped.
-    struct Thread(Arc<AtomicBool>, Option<std::thread::JoinHandle<()>>);
-
-    impl Thread {
-        fn start(name: &str, run: fn(&AtomicBool)) -> Thread {
-            let end = Arc::<AtomicBool>::default();
-            let seen = end.clone();
-            let builder = std::thread::Builder::new().name(name.to_string());
-            Thread(end, Some(builder.spawn(move || run(&seen)).expect("a thread")))
-        }
-    }
-
-    impl Drop for Thread {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::Release);
-            let thread = self.1.take().expect("it ends once");
-            thread.thread().unpark();
-            thread.join().expect("it ends well");
-        }
-    }
-
-    #[inline(never)]
-    fn spins(end: &AtomicBool) {
-        while !end.load(Ordering::Acquire) {
-            std::hint::spin_loop();
-        }
-    }
-
-    #[inline(never)]
-    fn waits(end: &AtomicBool) {
-        while !end.load(Ordering::Acquire) {
-            std::thread::park();
-        }
-    }
-
-    #[tokio::test]
-    async fn who_runs_is_seen_with_its_callers_and_who_waits_is_not() {
-        let _threads = (Thread::start("busy", spins), Thread::start("lazy", waits));
-        loop {
-            let answer = get("/debug/pprof/profile?seconds=1").await;
-            assert_eq!(answer.status, 200, "{}", answer.text());
-            let profile = unpacked(&answer);
-            let samples = samples(&profile);
-            assert!(samples.iter().all(|(_, _, thread)| *thread != "lazy"), "{samples:?}");
-            let busy = samples.iter().filter(|(_, _, thread)| *thread == "busy");
-            let nanos: i64 = busy.clone().map(|(_, nanos, _)| nanos).sum();
-            assert!(nanos <= 2 * profile.duration_nanos, "{nanos} in {}", profile.duration_nanos);
-            // On a busy machine it may hardly run.
-            if busy
-                .clone()
-                .any(|(functions, _, _)| is_in(functions, "tests::spins") && functions.len() > 5)
-            {
-                return;
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn all_threads_are_told_with_where_they_are() {
-        let _thread = Thread::start("lazy", waits);
-        loop {
-            let answer = get("/debug/pprof/goroutine").await;
-            let profile = unpacked(&answer);
-            let found = samples(&profile).iter().any(|(functions, _, thread)| {
-                *thread == "lazy" && is_in(functions, "tests::waits")
-            });
-            let text = get("/debug/pprof/goroutine?debug=2").await;
-            // The thread may just have begun.
-            if found && text.text().contains("(lazy):\n") && text.text().contains("tests::waits\n")
-            {
-                return;
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn a_profile_ends_when_its_asker_has_gone() {
-        let (sender, ended) = mpsc::channel();
-        let asked = work(move |gone| {
-            while !gone.load(Ordering::Acquire) {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-            sender.send(()).expect("the test waits");
-            busy()
-        });
-        let asked = tokio::spawn(asked);
-        tokio::task::yield_now().await;
-        asked.abort();
-        asked.await.expect_err("it was dropped");
-        ended.recv_timeout(Duration::from_secs(60)).expect("the work ends");
-    }
-
-    #[tokio::test]
-    async fn functions_are_named_by_address() {
-        let address = spins as fn(&AtomicBool) as usize;
-        let answer = get(&format!("/debug/pprof/symbol?{address:#x}+0x1")).await;
-        let lines: Vec<_> = answer.text().lines().collect();
-        assert_eq!(lines[0], "num_symbols: 1");
-        assert!(lines[1].starts_with(&format!("{address:#x} ")), "{lines:?}");
-        assert!(lines[1].ends_with("tests::spins") && lines.len() == 2, "{lines:?}");
-    }
-
-    #[tokio::test]
-    async fn what_is_not_there_says_why() {
-        let index = get("/debug/pprof/").await;
-        for (name, _) in PAGES {
-            assert!(index.text().contains(&format!("href=\"{name}\"")), "{name}");
-        }
-        assert_eq!(get("/debug/pprof").await.header("location"), Some("/debug/pprof/"));
-        let trace = get("/debug/pprof/trace").await;
-        assert_eq!(trace.status, 404);
-        assert!(trace.text().starts_with("No such profile: "), "{}", trace.text());
-        assert_eq!(get("/debug/pprof/nonsense").await.text(), "Unknown profile\n");
-        let heap = get("/debug/pprof/heap").await;
-        let profile = unpacked(&heap);
-        assert!(samples(&profile)[0].1 > 1 << 20);
-        assert!(get("/debug/pprof/threadcreate?debug=1").await.text().lines().count() > 0);
-        assert!(get("/debug/pprof/cmdline").await.text().contains("quorate"));
-    }
+fn unix_nanos() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as i64)
 }

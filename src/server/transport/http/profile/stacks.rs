@@ -8,12 +8,12 @@ use std::ffi::{CStr, c_int, c_void};
 use std::ops::Range;
 use std::path::PathBuf;
 
+use addr2line::Loader;
 use framehop::{
     CacheNative, ExplicitModuleSectionInfo, MayAllocateDuringUnwind, UnwindRegsNative, Unwinder,
     UnwinderNative,
 };
 
-use super::elf::Names;
 use super::sampler::Copied;
 
 /// The largest number of calls that are shown of a stack: a recursion may be deeper.
@@ -31,7 +31,7 @@ pub struct Module {
     /// The offset between the file's addresses and the addresses in memory.
     base: u64,
     /// `None` if the file cannot be read, or there is no file, as for the code that the kernel lends.
-    names: OnceCell<Option<Names>>,
+    names: OnceCell<Option<Loader>>,
 }
 
 /// A function, and where in it.
@@ -101,8 +101,8 @@ impl Stacks {
             return vec![Frame { function: format!("{address:#x}"), ..Frame::default() }];
         };
         let at = address - module.base;
-        let names = module.names.get_or_init(|| Names::of(&module.file));
-        let mut frames = names.as_ref().map(|names| names.at(at)).unwrap_or_default();
+        let names = module.names.get_or_init(|| Loader::new(&module.file).ok());
+        let mut frames = names.as_ref().map(|names| symbolize(names, at)).unwrap_or_default();
         if frames.is_empty() {
             let file = module.path.file_name().unwrap_or_default();
             let function = format!("{}+{at:#x}", file.to_string_lossy());
@@ -110,6 +110,29 @@ impl Stacks {
         }
         frames
     }
+}
+
+/// The functions at an address in a file. Lines and inlined functions need debug information.
+fn symbolize(file: &Loader, address: u64) -> Vec<Frame> {
+    let mut frames = Vec::new();
+    if let Ok(mut found) = file.find_frames(address) {
+        while let Ok(Some(frame)) = found.next() {
+            let Some(Ok(name)) = frame.function.as_ref().map(|it| it.demangle()) else { continue };
+            let location = frame.location.as_ref();
+            frames.push(Frame {
+                function: name.into_owned(),
+                file: location.and_then(|it| it.file).unwrap_or_default().to_string(),
+                line: location.and_then(|it| it.line).unwrap_or_default(),
+            });
+        }
+    }
+    // Without full debug information, only the symbol has the path of the last function.
+    if let Some(symbol) = file.find_symbol(address) {
+        let function = addr2line::demangle_auto(symbol.into(), None).into_owned();
+        let last = frames.pop().unwrap_or_default();
+        frames.push(Frame { function, ..last });
+    }
+    frames
 }
 
 /// Adds a module to the [`Stacks`] behind `data`.
