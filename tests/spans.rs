@@ -203,6 +203,7 @@ async fn a_put_is_followed_through_the_member() {
     assert_eq!((call.span.kind, &*call.scope), (2, "quorate"));
     assert_eq!(call.attributes()["rpc.response.status_code"], "OK");
     assert_eq!(call.attributes()["server.address"], "127.0.0.1");
+    assert_eq!(call.attributes()["server.port"], member.client_port.to_string());
     let put = find("put");
     // Both are sampled and know whether their parent is remote, which only the call's is.
     assert_eq!((call.span.flags, put.span.flags), (0x301, 0x101));
@@ -391,8 +392,7 @@ async fn requests_are_described_as_by_etcd() {
             .filter(|taken| taken.span.kind == 2)
             .map(|taken| {
                 let mut attributes = taken.attributes();
-                let port = attributes.remove("server.port").expect("a port");
-                assert!(member.url().ends_with(&format!(":{port}")), "{port}");
+                assert_eq!(attributes.remove("server.port"), Some(member.client_port.to_string()));
                 let Span { name, parent_span_id, flags, .. } = taken.span.clone();
                 (name, attributes, parent_span_id, flags)
             })
