@@ -7,7 +7,7 @@
 //! hickory speaks to the servers. Its own search is not used, because it applies the search list before the hosts file,
 //! stops at a server that answers REFUSED, and names all of 127.0.0.0/8 `localhost`.
 
-mod config;
+pub mod config;
 mod name_server;
 mod nss;
 #[cfg(test)]

@@ -44,6 +44,7 @@ targets! {
     config_file 1000,
     config_words 1000,
     ctl_line 1000,
+    dns_config 1000,
     dump 1000,
     failpoint_request 1000,
     fjall_journal 200,

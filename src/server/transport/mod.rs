@@ -16,5 +16,3 @@ pub mod socket;
 pub mod status;
 pub mod tls;
 pub mod token;
-
-pub use quorate_tls::guard;

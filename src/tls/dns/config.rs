@@ -11,7 +11,7 @@ const DNS_PORT: u16 = 53;
 /// As in Go and the C libraries.
 const SERVERS_MAX: usize = 3;
 
-pub(super) struct Config {
+pub struct Config {
     hosts: String,
     /// At least one.
     pub servers: Vec<SocketAddr>,

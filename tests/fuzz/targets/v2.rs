@@ -21,7 +21,7 @@ pub fn v2_request(data: &[u8]) {
     }
     let now = Moment(1 << 60);
     for method in [Method::GET, Method::PUT, Method::POST, Method::DELETE] {
-        let parse = || Call::parse(&method, key, &form, now, &mut bytes::BytesMut::new());
+        let parse = || Call::parse(&method, key, &form, now);
         if let Ok(call) = bounded(data, 128, parse) {
             assert_eq!(Path::new(call.path.to_bytes()), call.path);
         }

@@ -19,10 +19,8 @@ use super::dispatch::Dispatcher;
 use super::{HANDSHAKE_TIMEOUT, Options, Served};
 use crate::transport::aside::Aside;
 use crate::transport::budget::{Account, Charge, End};
-use crate::transport::guard::{
-    Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
-};
 use crate::transport::socket::{Kept, Opened, Stream};
+use quorate_tls::guard::{Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules};
 
 /// Time that a client has to send the head of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
