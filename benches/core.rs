@@ -5,11 +5,11 @@ use bytes::Bytes;
 use divan::{Bencher, black_box, counter::ItemsCount};
 use engine_memory::Memory;
 use prost::Message as _;
-use quorate_core::apply::{Effects, Machine};
-use quorate_core::command::{Command, Logged};
+use quorate_core::apply::{Effects, StateMachine};
+use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::event::{Event, EventKind, History, HistoryError};
 use quorate_core::membership::{Membership, Version};
-use quorate_core::mvcc::Values;
+use quorate_core::mvcc::ValueReader;
 use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Revision, Uptime};
 use quorate_core::watch::{Hub, HubOptions, StreamId};
@@ -34,18 +34,18 @@ fn entry(index: u64, key: u64) -> raftpb::Entry {
         r#type: raftpb::EntryType::EntryNormal as i32,
         term: 1,
         index,
-        data: Logged::new(index, put(key)).encode(),
+        data: LoggedCommand::new(index, put(key)).encode(),
     }
 }
 
-fn machine() -> Machine {
+fn machine() -> StateMachine {
     let members = Membership::new(ClusterId(1), MemberId(1), 1);
-    Machine::new(members, 2, Version { major: 3, minor: 7, patch: 1 })
+    StateMachine::new(members, 2, Version { major: 3, minor: 7, patch: 1 })
 }
 
 /// Applies puts of `keys` different keys, `batch` a publication.
-fn apply(machine: &mut Machine, engine: &Memory, from: u64, batch: u64, keys: u64) {
-    let values = Values::new(engine);
+fn apply(machine: &mut StateMachine, engine: &Memory, from: u64, batch: u64, keys: u64) {
+    let values = ValueReader::new(engine);
     let mut effects = Effects::default();
     for index in from..from + batch {
         let entry = entry(index, index % keys);
@@ -58,13 +58,13 @@ fn apply(machine: &mut Machine, engine: &Memory, from: u64, batch: u64, keys: u6
 
 #[divan::bench]
 fn encode_put() -> bytes::Bytes {
-    Logged::new(black_box(1 << 60), put(1)).encode()
+    LoggedCommand::new(black_box(1 << 60), put(1)).encode()
 }
 
 #[divan::bench]
 fn decode_put(bencher: Bencher<'_, '_>) {
-    let data = Logged::new(1 << 60, put(1)).encode();
-    bencher.bench(|| Logged::decode(black_box(data.clone())));
+    let data = LoggedCommand::new(1 << 60, put(1)).encode();
+    bencher.bench(|| LoggedCommand::decode(black_box(data.clone())));
 }
 
 /// Publishes a batch of 100 puts into a store with `keys` keys.
@@ -99,7 +99,7 @@ fn read_one_of_10_000_keys(bencher: Bencher<'_, '_>, committed: bool) {
     let request =
         pb::RangeRequest { key: 5000u64.to_be_bytes().to_vec().into(), ..Default::default() };
     bencher.bench_local(|| {
-        let ranged = now.range(&Values::new(&engine), &request).expect("the key is there");
+        let ranged = now.range(&ValueReader::new(&engine), &request).expect("the key is there");
         assert_eq!(ranged.count, 1);
         ranged.kvs[0].encoded_len()
     });
@@ -119,7 +119,7 @@ fn encode_a_range(bencher: Bencher<'_, '_>, keys: u64) {
     };
     let mut reply = Vec::with_capacity(1 << 20);
     bencher.counter(ItemsCount::new(keys)).bench_local(|| {
-        let ranged = now.range(&Values::new(&engine), &request).expect("the keys are there");
+        let ranged = now.range(&ValueReader::new(&engine), &request).expect("the keys are there");
         let message =
             pb::RangeResponse { kvs: ranged.kvs, count: ranged.count, ..Default::default() };
         assert_eq!(message.count as u64, keys);

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-pub use self::layout::{Invocation, Layout, Planned};
+pub use self::layout::{Invocation, Layout, MemberSpec};
 use self::layout::{MEMBERS_MAX, Table};
 use crate::logging::terminal::{rewrite, wants_colour};
 

@@ -18,7 +18,7 @@ use prost::Message as _;
 use quorate::core::membership::{cluster_id, member_id};
 use quorate::daemon::NOT_STARTED;
 use quorate::storage::disk::OsDisk;
-use quorate::storage::wal_log::{self, Recovered};
+use quorate::storage::wal_log::{self, RecoveredWal};
 use quorate_proto::{raftpb, walpb};
 
 /// How long anything may take before a test gives up: far more than it takes on a busy machine.
@@ -174,13 +174,13 @@ impl Setup {
         Process::start(&mut self.command(env!("CARGO_BIN_EXE_quorate"), args))
     }
 
-    fn wal(&self) -> Option<Recovered> {
+    fn wal(&self) -> Option<RecoveredWal> {
         read_wal(&self.data())
     }
 }
 
 /// What the log in a data directory holds; `None` before there is a sound one.
-fn read_wal(data: &Path) -> Option<Recovered> {
+fn read_wal(data: &Path) -> Option<RecoveredWal> {
     let beginning = |_: &[walpb::Snapshot]| walpb::Snapshot::default();
     wal_log::read(&OsDisk, &data.join("member").join("wal"), beginning).ok()
 }
@@ -297,7 +297,7 @@ fn a_founders_log_begins_as_that_of_etcd() {
     quorate.terminate();
 
     assert_eq!(written.metadata, expected.metadata);
-    let first = |wal: &Recovered| wal.entries[..3].iter().map(change).collect::<Vec<_>>();
+    let first = |wal: &RecoveredWal| wal.entries[..3].iter().map(change).collect::<Vec<_>>();
     assert_eq!(first(&written), first(&expected));
     assert_eq!(written.entries.len(), 3);
     assert_eq!((written.hard_state.term, written.hard_state.commit), (1, 3));

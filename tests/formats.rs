@@ -18,10 +18,10 @@ use quorate::core::bbolt::{
 };
 use quorate::core::snap::{V2Member, V2Membership, decode};
 use quorate::core::wal::RecordKind;
-use quorate::storage::disk::{Disk, DiskFile, Open, OsDisk, SharedDisk};
+use quorate::storage::disk::{Disk, DiskFile, OpenMode, OsDisk, SharedDisk};
 use quorate::storage::lock::{DataDirLock, LockError};
 use quorate::storage::snap_dir::SnapDir;
-use quorate::storage::wal_log::{self, Inspected, Recovered, WalError, WalLog, WalOptions};
+use quorate::storage::wal_log::{self, InspectedWal, RecoveredWal, WalError, WalLog, WalOptions};
 use quorate_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::{leasepb, raftpb, walpb};
@@ -101,8 +101,8 @@ fn disk() -> SharedDisk {
     Arc::new(OsDisk)
 }
 
-fn open_wal(dir: &Path) -> Result<(WalLog, Recovered), WalError> {
-    Inspected::read(disk(), dir, 0, newest)?.open(WalOptions::default())
+fn open_wal(dir: &Path) -> Result<(WalLog, RecoveredWal), WalError> {
+    InspectedWal::read(disk(), dir, 0, newest)?.open(WalOptions::default())
 }
 
 fn wal_dir(data_dir: &Path) -> PathBuf {
@@ -118,7 +118,7 @@ fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
 }
 
 fn read_db(path: &Path) -> Content {
-    let file: Box<dyn DiskFile> = OsDisk.open(path, Open::Read).unwrap();
+    let file: Box<dyn DiskFile> = OsDisk.open(path, OpenMode::Read).unwrap();
     let reader = Reader::open(file).unwrap();
     let mut content = Content::new();
     for name in reader.buckets().unwrap() {

@@ -14,22 +14,22 @@ use futures_util::StreamExt;
 use quorate::actors::exit::{Exit, Reason};
 use quorate::actors::peers::{Liveness, Members, Send};
 use quorate::actors::raft::{SnapshotDone, Step, Unreachable};
-use quorate::actors::spawn::{Seat, arbiter};
+use quorate::actors::spawn::{Mailbox, arbiter};
 use quorate::config::Url;
 use quorate::core::bbolt::Reader;
-use quorate::core::command::{Command, Logged};
+use quorate::core::command::{Command, LoggedCommand};
 use quorate::core::membership::{MemberRecord, Membership};
 use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP};
 use quorate::core::types::{ClusterId, MemberId};
 use quorate::metrics::Metrics;
 use quorate::storage::disk::OsDisk;
-use quorate::storage::export::{ExportError, Exported};
+use quorate::storage::export::{ExportError, ExportedSnapshot};
 use quorate::storage::snap_dir::SnapDir;
-use quorate::transport::listener::{self, Bound, Served, Workers};
+use quorate::transport::listener::{self, BoundSocket, ListenerServices, Workers};
 use quorate::transport::peer::client::Dialer;
-use quorate::transport::peer::net::{Links, Net, Options, RaftLink};
+use quorate::transport::peer::net::{Dependencies, Options, PeerContext, RaftHandle};
 use quorate::transport::peer::network::{GetPeer, Network};
-use quorate::transport::peer::server::{self, Door};
+use quorate::transport::peer::server::{self, PeerHandler};
 use quorate::transport::peer::snapshot::{Export, Snapshots};
 use quorate::transport::socket::Security;
 use quorate_proto::etcdserverpb as pb;
@@ -97,7 +97,8 @@ fn canned() -> Snapshot {
 impl Export for Canned {
     fn export(
         &self,
-    ) -> Pin<Box<dyn Future<Output = Result<Exported, ExportError>> + std::marker::Send>> {
+    ) -> Pin<Box<dyn Future<Output = Result<ExportedSnapshot, ExportError>> + std::marker::Send>>
+    {
         let mut db = tempfile::tempfile().unwrap();
         db.write_all(&self.0).unwrap();
         db.rewind().unwrap();
@@ -105,7 +106,7 @@ impl Export for Canned {
         Box::pin(async move {
             match size {
                 0 => Err(ExportError::Empty),
-                _ => Ok(Exported { snapshot: canned(), db, size, has_v2_keys: false }),
+                _ => Ok(ExportedSnapshot { snapshot: canned(), db, size, has_v2_keys: false }),
             }
         })
     }
@@ -179,12 +180,12 @@ impl Node {
         let liveness = Arc::<Liveness>::default();
         let dir = TempDir::new().unwrap();
         let metrics: &'static Metrics = Box::leak(Box::new(Metrics::new()));
-        let links = Links {
+        let links = Dependencies {
             cluster_id: members.cluster_id,
             local: id,
             own_urls: vec![Url::parse(&url).unwrap()],
             dialer: Dialer::clear(Duration::from_secs(2)),
-            raft: RaftLink {
+            raft: RaftHandle {
                 step: raft.clone().recipient(),
                 unreachable: raft.clone().recipient(),
                 snapshot_done: raft.recipient(),
@@ -198,13 +199,13 @@ impl Node {
             ),
             members: Arc::new(members),
         };
-        let net = Net::new(links, options);
-        let seat = Seat::<Network>::new(64);
-        let network = seat.addr();
+        let net = PeerContext::new(links, options);
+        let mailbox = Mailbox::<Network>::new(64);
+        let network = mailbox.addr();
         let arbiter = arbiter("peers");
-        let door = Arc::new(Door { net: net.clone(), network: network.clone() });
-        seat.start_in(&arbiter.handle(), move || Network::new(net, Vec::new()));
-        let served = Served { grpc: None, http: Some(server::router(door)) };
+        let peer_handler = Arc::new(PeerHandler { net: net.clone(), network: network.clone() });
+        mailbox.start_in(&arbiter.handle(), move || Network::new(net, Vec::new()));
+        let served = ListenerServices { grpc: None, http: Some(server::router(peer_handler)) };
         let workers = Workers::new(vec![arbiter.handle()], 100);
         let options = listener::Options {
             max_concurrent_streams: 100,
@@ -220,7 +221,7 @@ impl Node {
         };
         let stop = watch::Sender::new(false);
         let accepting = listener::accept(
-            Bound::Tcp(listener),
+            BoundSocket::Tcp(listener),
             served,
             Security::Clear,
             workers,
@@ -683,7 +684,7 @@ fn only_the_first_sender_of_a_message_is_told_of_its_removal() {
         let members = membership(CLUSTER, 1, &[(1, &url), (2, &leader)], &[]);
         let mut node = Node::start(listener, members);
         let proposal = |from| {
-            let data = Logged::new(1, Command::Put(put(1))).encode();
+            let data = LoggedCommand::new(1, Command::Put(put(1))).encode();
             let entries = vec![Entry { data, ..Entry::default() }];
             RaftMessage { r#type: PROP, from, to: 2, entries, ..RaftMessage::default() }
         };
@@ -1010,7 +1011,7 @@ impl Follower {
             self.entries.iter().filter(|entry| entry.r#type == 0 && !entry.data.is_empty());
         requests
             // This release of etcd still publishes its name as a request of the v2 API.
-            .filter_map(|entry| match Logged::decode(entry.data.clone()).ok()?.command {
+            .filter_map(|entry| match LoggedCommand::decode(entry.data.clone()).ok()?.command {
                 Command::Put(put) => Some(put),
                 _ => None,
             })
@@ -1041,7 +1042,7 @@ fn a_real_etcd_sends_its_log_and_takes_proposals() {
         })
         .await;
         // The proposals of a follower's clients go to the leader.
-        let data = Logged::new(0x1234_5678, Command::Put(put(77))).encode();
+        let data = LoggedCommand::new(0x1234_5678, Command::Put(put(77))).encode();
         let entries = vec![Entry { data: data.clone(), ..Entry::default() }];
         let to = leader.0;
         let from = node.id.0;

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use fastrand::Rng;
 use prost::Message as _;
 use quorate::core::raft::{
-    Config, LeaderChange, Node, Output, ProgressState, ProposeError, ReadState, Restored, Role,
-    StepError, confchange,
+    Config, LeaderChange, Node, Output, ProgressState, ProposeError, ReadState, RestoredState,
+    Role, StepError, confchange,
 };
 use quorate::core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb::{
@@ -220,7 +220,7 @@ impl Cluster {
         let member = self.member(id);
         let disk = &member.disk;
         let conf_state = member.confs.range(..=disk.applied).next_back();
-        let restored = Restored {
+        let restored = RestoredState {
             hard_state: disk.hard_state,
             conf_state: conf_state.map(|(_, state)| state.clone()).unwrap_or_default(),
             snapshot: (Index(disk.front.0), Term(disk.front.1)),

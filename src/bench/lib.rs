@@ -46,8 +46,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use cli::{Cli, Program, ReportArgs};
 use engines::EnginesError;
-use options::{Command, Common, OptionsError, Plan};
-use outcome::{Column, Outcome, Ratio, Report, table};
+use options::{Command, CommonOptions, OptionsError, Plan};
+use outcome::{Outcome, Ratio, Report, ServerTotals, table};
 use process::ProcessError;
 use quorate_client::{CallError, ConnectError, Endpoint, TlsError};
 use report::json::{self, ReadError};
@@ -157,7 +157,7 @@ pub fn run_to(
     }
 }
 
-type Measuring<'a> = &'a mut dyn FnMut(&str);
+type OnMeasure<'a> = &'a mut dyn FnMut(&str);
 
 /// Measures with children that run this program, and writes the report everywhere it is wanted. Runs that failed
 /// are in it.
@@ -165,7 +165,7 @@ fn compare(
     output: &engines::Output,
     out: &mut dyn Write,
     err: &mut dyn Write,
-    measure: impl FnOnce(&Path, Measuring<'_>) -> Result<model::Report, BenchError>,
+    measure: impl FnOnce(&Path, OnMeasure<'_>) -> Result<model::Report, BenchError>,
 ) -> Result<(), BenchError> {
     let program = std::env::current_exe()
         .map_err(|source| EnginesError::System { what: "find the program itself", source })?;
@@ -241,13 +241,13 @@ fn load(plan: &Plan, seed: u64) -> Arc<Load> {
 }
 
 /// A server, its session and its figures.
-struct Side<'a> {
+struct Contender<'a> {
     session: Session,
-    column: Column,
+    column: ServerTotals,
     pids: &'a [u32],
 }
 
-impl Side<'_> {
+impl Contender<'_> {
     /// Notes what the server's processes have used so far, if they are known.
     fn look(&mut self) -> Result<(), ProcessError> {
         if !self.pids.is_empty() {
@@ -262,7 +262,7 @@ impl Side<'_> {
 const REST: Duration = Duration::from_secs(10);
 
 /// Runs the plan; answers each server's outcome.
-fn measure(plan: &Plan, common: &Common) -> Result<Vec<Outcome>, BenchError> {
+fn measure(plan: &Plan, common: &CommonOptions) -> Result<Vec<Outcome>, BenchError> {
     let load = load(plan, common.seed);
     let mut sides = Vec::new();
     for (endpoints, pids) in
@@ -276,8 +276,8 @@ fn measure(plan: &Plan, common: &Common) -> Result<Vec<Outcome>, BenchError> {
         let name = endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",");
         let kinds = plan.work.kinds().len();
         let created = session.created.clone();
-        let column = Column::new(name, session.version.clone(), created, kinds);
-        sides.push(Side { session, column, pids });
+        let column = ServerTotals::new(name, session.version.clone(), created, kinds);
+        sides.push(Contender { session, column, pids });
     }
 
     for side in &mut sides {
@@ -290,14 +290,14 @@ fn measure(plan: &Plan, common: &Common) -> Result<Vec<Outcome>, BenchError> {
             side.session.slice(Budget::Time(warmup), &mut |done| bar.at(done))?;
         }
     }
-    sides.iter_mut().try_for_each(Side::look)?;
+    sides.iter_mut().try_for_each(Contender::look)?;
 
     let rounds = if sides.len() == 2 { common.rounds } else { 1 };
     let rests = sides.len() == 2 && plan.work == Work::PutDuring;
     for round in 0..rounds {
         let budget = share(plan.budget, round, rounds);
         // A B, B A, A B...: neither always goes first.
-        let mut turn: Vec<&mut Side<'_>> = sides.iter_mut().collect();
+        let mut turn: Vec<&mut Contender<'_>> = sides.iter_mut().collect();
         if round % 2 == 1 {
             turn.reverse();
         }
@@ -309,7 +309,7 @@ fn measure(plan: &Plan, common: &Common) -> Result<Vec<Outcome>, BenchError> {
             let slice = side.session.slice(budget, &mut |done| bar.at(done))?;
             side.column.add(&slice, &plan.work);
         }
-        sides.iter_mut().try_for_each(Side::look)?;
+        sides.iter_mut().try_for_each(Contender::look)?;
     }
 
     let mut outcomes = Vec::new();

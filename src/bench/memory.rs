@@ -22,11 +22,11 @@ pub struct Sampler {
     phase: String,
     samples: Vec<Sample>,
     /// The greatest values of all samples, kept or not.
-    most: Most,
+    most: PeakUsage,
 }
 
 #[derive(Clone, Copy, Default, Debug)]
-struct Most {
+struct PeakUsage {
     rss: u64,
     anonymous: u64,
     cached: u64,
@@ -42,7 +42,7 @@ impl Sampler {
             interval: INTERVAL,
             phase: String::new(),
             samples: Vec::new(),
-            most: Most::default(),
+            most: PeakUsage::default(),
         }
     }
 
@@ -75,7 +75,7 @@ impl Sampler {
             cached_bytes: files::cached(dir)?.cached,
             disk_bytes: files::survey(dir)?.occupied,
         };
-        self.most = Most {
+        self.most = PeakUsage {
             rss: self.most.rss.max(sample.rss_bytes),
             anonymous: self.most.anonymous.max(sample.anonymous_bytes),
             cached: self.most.cached.max(sample.cached_bytes),

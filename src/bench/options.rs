@@ -8,9 +8,9 @@ use quorate_flags::value::or_default;
 use serde::{Serialize, Serializer};
 
 use super::access::Access;
-use super::session::{Budget, Compact, During, Shape};
+use super::session::{Budget, Compact, LoadProfile, MaintenancePlan};
 use super::wire::RangeShape;
-use super::work::{Keys, Reads, STAMP, Watching, Work};
+use super::work::{Keys, Reads, STAMP, WatchLayout, Work};
 
 /// The workloads of one server, or of two side by side.
 #[derive(Subcommand, Serialize, Debug, Clone)]
@@ -29,16 +29,16 @@ pub enum Command {
     /// Renew leases; each client has a lease of its own
     LeaseKeepalive(LeaseKeepalive),
     /// Grant leases; they are revoked after the measurement
-    LeaseGrant(Plain),
+    LeaseGrant(BasicOptions),
     /// Lock and unlock in turn; each client has a lock of its own
-    Lock(Plain),
+    Lock(BasicOptions),
     /// Read and put keys of one key space
     Mixed(Mixed),
 }
 
 /// The options of all subcommands.
 #[derive(Args, Serialize, Debug, Clone)]
-pub struct Common {
+pub struct CommonOptions {
     /// Members of one cluster; connections are spread over them
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<Endpoint>,
@@ -138,7 +138,7 @@ pub struct CompactOptions {
 /// The work of an operator on a server under load.
 #[derive(ValueEnum, Serialize, Debug, Clone, Copy, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
-pub enum Disturbance {
+pub enum MaintenanceOp {
     /// Compact each second, all but the revisions that --compact-index-delta keeps
     Compaction,
     /// Defragment each endpoint, again a second later
@@ -158,7 +158,7 @@ pub enum Consistency {
 pub struct Put {
     #[command(flatten)]
     #[serde(flatten)]
-    pub common: Common,
+    pub common: CommonOptions,
     #[command(flatten)]
     #[serde(flatten)]
     pub keys: KeyOptions,
@@ -171,7 +171,7 @@ pub struct Put {
     /// Do this over and over in the second half of each turn. The result shows the puts of both halves apart. A turn
     /// ends when its last defragmentation has ended
     #[arg(long, value_enum, value_delimiter = ',', conflicts_with_all = ["compact_interval", "logins"])]
-    pub during: Vec<Disturbance>,
+    pub during: Vec<MaintenanceOp>,
     /// Logins per second beside the puts, on connections of their own
     #[arg(long, requires = "user", value_parser = rate)]
     pub logins: Option<f64>,
@@ -186,7 +186,7 @@ pub struct Range {
     pub end: Option<String>,
     #[command(flatten)]
     #[serde(flatten)]
-    pub common: Common,
+    pub common: CommonOptions,
     #[command(flatten)]
     #[serde(flatten)]
     pub keys: KeyOptions,
@@ -216,7 +216,7 @@ pub struct Range {
 pub struct TxnPut {
     #[command(flatten)]
     #[serde(flatten)]
-    pub common: Common,
+    pub common: CommonOptions,
     #[command(flatten)]
     #[serde(flatten)]
     pub keys: KeyOptions,
@@ -235,7 +235,7 @@ pub struct TxnPut {
 pub struct Watch {
     #[command(flatten)]
     #[serde(flatten)]
-    pub common: Common,
+    pub common: CommonOptions,
     /// Watchers in all, spread evenly over the watched keys [default: 1000; 100 for watch-latency]
     #[arg(long, value_parser = value_parser!(u64).range(1..))]
     pub watchers: Option<u64>,
@@ -263,24 +263,24 @@ pub struct Watch {
 pub struct LeaseKeepalive {
     #[command(flatten)]
     #[serde(flatten)]
-    pub common: Common,
+    pub common: CommonOptions,
     /// Open a stream for each renewal, instead of a stream for each client
     #[arg(long)]
     pub stream_each: bool,
 }
 
 #[derive(Args, Serialize, Debug, Clone)]
-pub struct Plain {
+pub struct BasicOptions {
     #[command(flatten)]
     #[serde(flatten)]
-    pub common: Common,
+    pub common: CommonOptions,
 }
 
 #[derive(Args, Serialize, Debug, Clone)]
 pub struct Mixed {
     #[command(flatten)]
     #[serde(flatten)]
-    pub common: Common,
+    pub common: CommonOptions,
     #[command(flatten)]
     #[serde(flatten)]
     pub keys: KeyOptions,
@@ -329,13 +329,13 @@ pub struct Plan {
     pub keys: Keys,
     pub value_size: usize,
     pub populate: bool,
-    pub shape: Shape,
+    pub shape: LoadProfile,
     /// The budget of a server for all rounds.
     pub budget: Budget,
 }
 
 impl Command {
-    pub fn common(&self) -> &Common {
+    pub fn common(&self) -> &CommonOptions {
         match self {
             Command::Put(put) => &put.common,
             Command::Range(range) => &range.common,
@@ -361,10 +361,10 @@ impl Command {
                 let mut plan = plan("put", &put.common, work, keys, put.values.val_size)?;
                 plan.shape.logins = logins;
                 let has = |what| put.during.contains(&what);
-                plan.shape.during = During {
-                    compaction: has(Disturbance::Compaction)
+                plan.shape.during = MaintenancePlan {
+                    compaction: has(MaintenanceOp::Compaction)
                         .then_some(put.compact.compact_index_delta),
-                    defragment: has(Disturbance::Defragment),
+                    defragment: has(MaintenanceOp::Defragment),
                 };
                 Ok(plan.compact(&put.compact))
             }
@@ -431,7 +431,7 @@ impl Watch {
             return Err(OptionsError::WatchedKeys { keys: total, size, max });
         }
         let keys = Keys { size: size as usize, space: total, sequential: self.sequential_keys };
-        let watching = Watching {
+        let watching = WatchLayout {
             watchers: self.watchers.unwrap_or(watchers),
             streams: self.streams,
             keys: total,
@@ -482,7 +482,7 @@ fn keys(options: &KeyOptions, space: Option<u64>) -> Result<Keys, OptionsError> 
 
 fn plan(
     name: &'static str,
-    common: &Common,
+    common: &CommonOptions,
     work: Work,
     keys: Keys,
     value_size: u32,
@@ -497,7 +497,7 @@ fn plan(
     {
         return Err(OptionsError::Rounds { rounds: common.rounds, total });
     }
-    let shape = Shape {
+    let shape = LoadProfile {
         threads: common.threads as usize,
         conns: common.conns as usize,
         clients: common.clients as usize,
@@ -505,7 +505,7 @@ fn plan(
         compact: None,
         client: common.access.options(or_default(common.dial_timeout, DURATION_MAX)),
         logins: None,
-        during: During::default(),
+        during: MaintenancePlan::default(),
         stall_timeout: nonzero(common.stall_timeout, "--stall-timeout")?,
     };
     Ok(Plan { name, work, keys, value_size: value_size as usize, populate: false, shape, budget })
@@ -598,7 +598,7 @@ mod tests {
         );
         let during = planned("put --during defragment,compaction --compact-index-delta 5").unwrap();
         assert_eq!(during.work, Work::PutDuring);
-        assert_eq!(during.shape.during, During { compaction: Some(5), defragment: true });
+        assert_eq!(during.shape.during, MaintenancePlan { compaction: Some(5), defragment: true });
     }
 
     #[test]

@@ -16,7 +16,7 @@ use super::work::Work;
 
 /// All slices of a server.
 #[derive(Debug)]
-pub struct Column {
+pub struct ServerTotals {
     /// The endpoints as given on the command line.
     pub server: String,
     pub version: String,
@@ -36,9 +36,9 @@ struct Slice {
     per_second: f64,
 }
 
-impl Column {
+impl ServerTotals {
     pub fn new(server: String, version: String, created: Histogram<u64>, kinds: usize) -> Self {
-        Column {
+        ServerTotals {
             server,
             version,
             tally: Tally::new(kinds),
@@ -133,7 +133,7 @@ pub struct Kind {
 
 /// The creation of the watchers, before the measurement.
 #[derive(Serialize, Debug)]
-pub struct Created {
+pub struct WatchCreation {
     pub count: u64,
     pub latency_us: Latency,
 }
@@ -141,7 +141,7 @@ pub struct Created {
 /// The use of the server's processes.
 #[derive(Serialize, Debug)]
 pub struct Server {
-    /// The processor time from the first measured slice to the last, the other server's turns included, so that
+    /// The CPU time from the first measured slice to the last, the other server's turns included, so that
     /// postponed work counts too. `null` if no request succeeded. So are the next three.
     pub cpu_us_per_request: Option<f64>,
     /// Context switches of all threads.
@@ -195,17 +195,17 @@ pub struct Outcome {
     #[serde(skip)]
     rounds: Vec<Round>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub watchers_created: Option<Created>,
+    pub watchers_created: Option<WatchCreation>,
     /// CPU time of this program, all threads. `null` if no request succeeded.
     pub client_cpu_us_per_request: Option<f64>,
-    /// The share of this machine's processor time that its host took in the server's turns. `null` if it is not known.
+    /// The share of this machine's CPU time that its host took in the server's turns. `null` if it is not known.
     pub steal_percent: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_usage: Option<Server>,
 }
 
 impl Outcome {
-    pub fn new(column: &Column, work: &Work) -> Self {
+    pub fn new(column: &ServerTotals, work: &Work) -> Self {
         let kinds: Vec<Kind> = work
             .kinds()
             .iter()
@@ -230,7 +230,7 @@ impl Outcome {
             kinds,
             main_kind: work.main_kind(),
             rounds: column.rounds(),
-            watchers_created: (!column.created.is_empty()).then(|| Created {
+            watchers_created: (!column.created.is_empty()).then(|| WatchCreation {
                 count: column.created.len(),
                 latency_us: Latency::of(&column.created),
             }),
@@ -478,7 +478,7 @@ mod tests {
             ticks: Ticks { stolen: 10, all: 400 },
         };
         let empty = super::super::tally::latencies();
-        let mut column = Column::new("a:1".into(), "3.7.1".into(), empty, 1);
+        let mut column = ServerTotals::new("a:1".into(), "3.7.1".into(), empty, 1);
         column.add(&slice, &Work::Put { logins: false });
         let writes = |bytes| Some(Writes { bytes, cancelled_bytes: 0 });
         let after = Usage {

@@ -53,13 +53,13 @@ impl Slice {
 }
 
 /// The tickets of a thread in a slice.
-pub struct Supply {
+pub struct TicketSource {
     slice: Slice,
-    paced: Option<Paced>,
+    paced: Option<RateSchedule>,
     given: Cell<u64>,
 }
 
-struct Paced {
+struct RateSchedule {
     rate: f64,
     /// This thread has every `threads`-th request, from `thread` on.
     thread: u64,
@@ -69,23 +69,23 @@ struct Paced {
     permits: Semaphore,
 }
 
-impl Paced {
+impl RateSchedule {
     fn number(&self, turn: u64) -> u64 {
         turn.saturating_mul(self.threads).saturating_add(self.thread)
     }
 }
 
-impl Supply {
+impl TicketSource {
     /// The supply of thread `thread` of `threads`.
     pub fn new(slice: Slice, thread: usize, threads: usize) -> Self {
-        let paced = slice.rate.map(|rate| Paced {
+        let paced = slice.rate.map(|rate| RateSchedule {
             rate,
             thread: thread as u64,
             threads: threads as u64,
             next: Cell::new(0),
             permits: Semaphore::new(0),
         });
-        Supply { slice, paced, given: Cell::new(0) }
+        TicketSource { slice, paced, given: Cell::new(0) }
     }
 
     /// The next ticket. `None` when the slice is over.
@@ -126,8 +126,8 @@ impl Supply {
         result
     }
 
-    async fn feed_due(&self, paced: &Paced) -> std::io::Result<()> {
-        let alarm = Alarm::new()?;
+    async fn feed_due(&self, paced: &RateSchedule) -> std::io::Result<()> {
+        let alarm = PreciseTimer::new()?;
         let mut turn = 0;
         while paced.number(turn) < self.slice.count {
             alarm.wait_until(self.slice.due(paced.number(turn), paced.rate)).await?;
@@ -155,7 +155,7 @@ impl Supply {
 }
 
 /// Wakes a task at a point in time, to some 50 us where the runtime's own timer has steps of 1 ms.
-struct Alarm {
+struct PreciseTimer {
     timer: tokio::io::unix::AsyncFd<timer::Timer>,
 }
 
@@ -174,14 +174,14 @@ mod timer {
     }
 }
 
-impl Alarm {
+impl PreciseTimer {
     fn new() -> std::io::Result<Self> {
         use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
         let flags = TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC;
         let timer = timer::Timer(TimerFd::new(ClockId::CLOCK_MONOTONIC, flags)?);
         // SAFETY: the timer owns its descriptor, which is neither replaced nor closed while it is registered.
         let timer = unsafe { tokio::io::unix::AsyncFd::register(timer) }?;
-        Ok(Alarm { timer })
+        Ok(PreciseTimer { timer })
     }
 
     async fn wait_until(&self, due: Instant) -> std::io::Result<()> {
@@ -227,7 +227,7 @@ mod tests {
     #[test]
     fn a_closed_loop_gives_out_each_number_once_over_all_threads() {
         let slice = slice(3, None, None);
-        let (a, b) = (Supply::new(slice.clone(), 0, 2), Supply::new(slice, 1, 2));
+        let (a, b) = (TicketSource::new(slice.clone(), 0, 2), TicketSource::new(slice, 1, 2));
         on_runtime(async {
             let numbers =
                 [a.take().await, b.take().await, a.take().await].map(|t| t.unwrap().number);
@@ -241,7 +241,7 @@ mod tests {
     fn an_open_loop_dates_requests_by_their_rate_however_late_they_are_taken() {
         let slice = slice(5, Some(1000.0), None);
         let start = slice.start;
-        let supply = Supply::new(slice, 1, 2);
+        let supply = TicketSource::new(slice, 1, 2);
         on_runtime(async {
             supply.feed(1).await.unwrap();
             for number in [1, 3] {
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn no_ticket_comes_before_it_is_due() {
         let slice = slice(20, Some(2000.0), None);
-        let supply = Supply::new(slice, 0, 1);
+        let supply = TicketSource::new(slice, 0, 1);
         on_runtime(async {
             let client = async {
                 while let Some(ticket) = supply.take().await {
@@ -272,11 +272,12 @@ mod tests {
 
     #[test]
     fn what_is_due_at_the_deadline_and_not_sent_is_counted() {
-        let supply = Supply::new(slice(10, Some(10_000.0), Some(Duration::from_millis(1))), 0, 1);
+        let supply =
+            TicketSource::new(slice(10, Some(10_000.0), Some(Duration::from_millis(1))), 0, 1);
         on_runtime(async {
             // No client takes a ticket while requests fall due. After the deadline, no ticket is given out.
             supply.feed(1).await.unwrap();
-            Alarm::new().unwrap().wait_until(supply.slice.deadline.unwrap()).await.unwrap();
+            PreciseTimer::new().unwrap().wait_until(supply.slice.deadline.unwrap()).await.unwrap();
             assert!(supply.take().await.is_none());
         });
         assert_eq!(supply.unsent(), 10);

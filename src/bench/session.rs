@@ -31,7 +31,7 @@ const LOOK: Duration = Duration::from_millis(100);
 
 /// The connections to a server, and the pressure on it. Two servers that are compared get the same shape.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct LoadProfile {
     pub threads: usize,
     pub conns: usize,
     pub clients: usize,
@@ -43,15 +43,15 @@ pub struct Shape {
     /// Logins per second of their user beside the load.
     pub logins: Option<f64>,
     /// The disturbance in the second half of each slice of [`Work::PutDuring`].
-    pub during: During,
+    pub during: MaintenancePlan,
     /// A slice in which nothing completes for so long has failed.
     pub stall_timeout: Duration,
 }
 
-impl Default for Shape {
+impl Default for LoadProfile {
     /// A single client that sends as fast as it can.
     fn default() -> Self {
-        Shape {
+        LoadProfile {
             threads: 1,
             conns: 1,
             clients: 1,
@@ -59,7 +59,7 @@ impl Default for Shape {
             compact: None,
             client: Options::default(),
             logins: None,
-            during: During::default(),
+            during: MaintenancePlan::default(),
             stall_timeout: Duration::from_secs(30),
         }
     }
@@ -75,7 +75,7 @@ pub struct Compact {
 
 /// The work of an operator while the load runs.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
-pub struct During {
+pub struct MaintenancePlan {
     /// Compact over and over, and keep this many revisions.
     pub compaction: Option<i64>,
     /// Defragment each endpoint over and over.
@@ -95,7 +95,7 @@ enum Phase {
     /// Write each key of the key space once.
     Populate,
     Measure,
-    /// As `Measure`, with the disturbance of [`Shape::during`].
+    /// As `Measure`, with the disturbance of [`LoadProfile::during`].
     Disturbed,
 }
 
@@ -117,9 +117,9 @@ enum Command {
 
 enum Report {
     /// The thread is connected. Its clients and watchers are ready.
-    Ready(Result<Ready, BenchError>),
+    Ready(Result<ReadyReport, BenchError>),
     /// This thread's clients have left the slice.
-    Ran(Ran),
+    Ran(RunReport),
     /// The awaited number of events is there.
     Delivered,
     /// A watch stream broke.
@@ -128,14 +128,14 @@ enum Report {
     Closed(Result<(), BenchError>),
 }
 
-struct Ready {
+struct ReadyReport {
     /// The first thread asks for it.
     version: Option<String>,
     created: Histogram<u64>,
 }
 
 #[derive(Default)]
-struct Ran {
+struct RunReport {
     failure: Option<BenchError>,
     /// Events that the watchers must get.
     events: u64,
@@ -146,7 +146,7 @@ struct Ran {
 /// The connections to a server, and the threads behind them.
 pub struct Session {
     load: Arc<Load>,
-    shape: Shape,
+    shape: LoadProfile,
     workers: Vec<Worker>,
     reports: mpsc::Receiver<Report>,
     delivery: Arc<Delivery>,
@@ -176,7 +176,7 @@ impl Session {
     pub fn open(
         endpoints: &[Endpoint],
         load: Arc<Load>,
-        shape: Shape,
+        shape: LoadProfile,
     ) -> Result<Session, BenchError> {
         let dialer = Dialer::new(shape.client.clone())?;
         let (sender, reports) = mpsc::channel();
@@ -201,7 +201,7 @@ impl Session {
             let thread = std::thread::Builder::new()
                 .name(format!("bench-{thread}"))
                 .spawn(move || {
-                    // Otherwise the thread would measure its own wait for a processor.
+                    // Otherwise the thread would measure its own wait for a CPU.
                     priority::prompt();
                     context.main(receiver)
                 })
@@ -311,7 +311,7 @@ impl Session {
                 .expect("a thread lives until it is told to close");
         }
         let mut told = |now: u64| progress(now - completed);
-        let mut ran = Ran::default();
+        let mut ran = RunReport::default();
         let mut remaining = self.workers.len();
         while remaining > 0 {
             match self.report(&mut told)? {
@@ -366,7 +366,11 @@ impl Session {
     }
 
     /// Waits until the watchers have got all events of the slice.
-    fn await_events(&mut self, ran: &Ran, told: &mut dyn FnMut(u64)) -> Result<(), BenchError> {
+    fn await_events(
+        &mut self,
+        ran: &RunReport,
+        told: &mut dyn FnMut(u64),
+    ) -> Result<(), BenchError> {
         let Work::Watched(_) = self.load.work else { return Ok(()) };
         self.events += ran.events;
         self.possible_events += ran.possible_events;

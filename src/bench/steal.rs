@@ -1,11 +1,11 @@
-//! Steal time: a processor of a virtual machine has work, but its host runs something else.
+//! Steal time: a CPU of a virtual machine has work, but its host runs something else.
 //!
 //! Each wake-up of a thread may then wait for milliseconds, in any server. So a report shows it beside the latencies.
 
 use std::fs;
 use std::ops::AddAssign;
 
-/// The time of all processors, in ticks of the kernel.
+/// The time of all CPUs, in ticks of the kernel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ticks {
     pub stolen: u64,
@@ -60,7 +60,7 @@ mod tests {
     const AFTER: &str = "cpu  150 1 130 200 4 2 3 60 99 1\ncpu0 2 2 2 2 2 2 2 2 2 2\n";
 
     #[test]
-    fn steal_time_is_a_share_of_the_time_of_all_processors() {
+    fn steal_time_is_a_share_of_the_time_of_all_cpus() {
         assert_eq!(percent(BEFORE, AFTER), Some(5.0));
         assert!(Ticks::now().is_some());
     }

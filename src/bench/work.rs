@@ -80,11 +80,11 @@ impl Keys {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Work {
     Put {
-        /// Whether users log in meanwhile: see [`Shape::logins`](super::session::Shape::logins).
+        /// Whether users log in meanwhile: see [`LoadProfile::logins`](super::session::LoadProfile::logins).
         logins: bool,
     },
     /// Puts. In the first half of each slice they run alone, in the second half beside a disturbance: see
-    /// [`Shape::during`](super::session::Shape::during).
+    /// [`LoadProfile::during`](super::session::LoadProfile::during).
     PutDuring,
     Range {
         reads: Reads,
@@ -108,7 +108,7 @@ pub enum Work {
     /// Each client has a lock, which it takes and gives back in turn.
     Lock,
     /// Puts to watched keys.
-    Watched(Watching),
+    Watched(WatchLayout),
 }
 
 /// The keys of a range.
@@ -122,7 +122,7 @@ pub enum Reads {
 
 /// The assignment of watchers: watcher w watches key `w % keys` on stream `w % streams`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Watching {
+pub struct WatchLayout {
     pub watchers: u64,
     pub streams: u64,
     pub keys: u64,
@@ -130,7 +130,7 @@ pub struct Watching {
     pub prev_kv: bool,
 }
 
-impl Watching {
+impl WatchLayout {
     /// The number of watchers of key `index`.
     pub fn watchers_of(&self, index: u64) -> u64 {
         self.watchers / self.keys + u64::from(index < self.watchers % self.keys)
@@ -231,7 +231,7 @@ pub enum WorkError {
 
 /// The counts for the tally after a completed ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Done {
+pub struct OpResult {
     pub kind: usize,
     /// The number of watchers that will get an event.
     pub events: u64,
@@ -343,7 +343,7 @@ impl Client {
     ///
     /// # Errors
     /// If the server refuses, the connection breaks, or the reply is wrong.
-    pub async fn step(&mut self, ticket: &Ticket) -> Result<Done, WorkError> {
+    pub async fn step(&mut self, ticket: &Ticket) -> Result<OpResult, WorkError> {
         self.events = 0;
         let load = self.load.clone();
         let kind = match &load.work {
@@ -392,7 +392,7 @@ impl Client {
                 0
             }
         };
-        Ok(Done { kind, events: self.events })
+        Ok(OpResult { kind, events: self.events })
     }
 
     async fn put(&mut self, number: u64) -> Result<(), WorkError> {
@@ -400,7 +400,11 @@ impl Client {
         self.populate(index).await
     }
 
-    async fn watched_put(&mut self, ticket: &Ticket, watching: &Watching) -> Result<(), WorkError> {
+    async fn watched_put(
+        &mut self,
+        ticket: &Ticket,
+        watching: &WatchLayout,
+    ) -> Result<(), WorkError> {
         let index = self.load.keys.pick(ticket.number, &mut self.random);
         self.events = watching.watchers_of(index);
         self.load.keys.write(index, &mut self.key);
@@ -557,7 +561,7 @@ mod tests {
 
     #[test]
     fn watchers_are_spread_over_all_keys() {
-        let watching = Watching { watchers: 10, streams: 3, keys: 4, prev_kv: false };
+        let watching = WatchLayout { watchers: 10, streams: 3, keys: 4, prev_kv: false };
         let spread: Vec<u64> = (0..4).map(|key| watching.watchers_of(key)).collect();
         assert_eq!(spread, [3, 3, 2, 2]);
     }

@@ -13,14 +13,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header}
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use super::connection::{Connection, Live, Options};
+use super::connection::{ActiveConnection, Connection, Options};
 use super::endpoint::Endpoint;
 use super::error::{CallError, ConnectError, check_status};
 use super::frame::{HEADER, Malformed, REPLY_BYTES_MAX, decoded, encoded, split};
 use super::methods::Method;
 use super::stream::Stream;
 
-pub use pass::Passing;
+pub use pass::RawCall;
 
 /// Headers that belong to a connection, or that a channel sets itself.
 const OWN: [HeaderName; 5] = [
@@ -41,14 +41,14 @@ const REFUSED_PAUSE: Duration = Duration::from_millis(25);
 /// While calls succeed, tasks share nothing but the HTTP/2 connection.
 pub struct Channel {
     connection: Arc<Connection>,
-    live: Live,
+    live: ActiveConnection,
     /// Requests without their bodies, by path and time limit, with the token of the last login. A caller has only a few
     /// different requests.
     requests: Vec<(&'static str, Option<Duration>, Request<()>)>,
 }
 
 impl Channel {
-    pub(super) fn new(connection: Arc<Connection>, live: Live) -> Self {
+    pub(super) fn new(connection: Arc<Connection>, live: ActiveConnection) -> Self {
         Channel { connection, live, requests: Vec::new() }
     }
 
@@ -81,7 +81,7 @@ impl Channel {
         Ok(())
     }
 
-    fn adopt(&mut self, live: Live) {
+    fn adopt(&mut self, live: ActiveConnection) {
         self.live = live;
         self.requests.clear();
     }

@@ -21,7 +21,7 @@ use super::methods::Method;
 use super::stream::Stream;
 
 pub use pass::Route;
-pub(crate) use probe::Suspects;
+pub(crate) use probe::EndpointHealth;
 
 /// How long an endpoint is left out after its first failure. The time doubles with each further failure in a row.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ struct Inner {
 
 struct Server {
     endpoint: Endpoint,
-    link: Mutex<Link>,
+    link: Mutex<Subchannel>,
     /// The last failure to connect, and its time. Locked while a connection is made, so that concurrent calls share it, or
     /// its failure.
     connecting: tokio::sync::Mutex<Option<(Instant, ConnectError)>>,
@@ -60,13 +60,13 @@ struct Server {
 
 /// The way to a server.
 #[derive(Default)]
-struct Link {
+struct Subchannel {
     connection: Option<Arc<Connection>>,
     /// Channels of this connection that no call uses. They have their requests ready.
     idle: Vec<Channel>,
 }
 
-impl Link {
+impl Subchannel {
     /// `None` if there is no connection, or if it has ended.
     fn channel(&mut self) -> Option<Channel> {
         // While a channel was idle, another may have logged in. The older token may be refused, and so may the next.
@@ -119,7 +119,7 @@ impl Server {
         self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn link(&self) -> MutexGuard<'_, Link> {
+    fn link(&self) -> MutexGuard<'_, Subchannel> {
         self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -148,7 +148,7 @@ impl Server {
         match Connection::open(dialer, self.endpoint.clone()).await {
             Ok(opened) => {
                 let channel = opened.channel();
-                *self.link() = Link { connection: Some(opened), idle: Vec::new() };
+                *self.link() = Subchannel { connection: Some(opened), idle: Vec::new() };
                 Ok(channel)
             }
             Err(error) => {
@@ -170,7 +170,7 @@ impl Server {
     fn leave(&self, used: &Channel) {
         let mut link = self.link();
         if link.has_made(used) {
-            *link = Link::default();
+            *link = Subchannel::default();
         }
     }
 
@@ -193,7 +193,7 @@ impl Server {
 }
 
 /// The attempts at a call.
-struct Tries<'a> {
+struct RetryState<'a> {
     client: &'a Arc<Inner>,
     /// The number of the server whose turn it was.
     turn: usize,
@@ -211,7 +211,7 @@ struct Tries<'a> {
     is_done: bool,
 }
 
-impl Drop for Tries<'_> {
+impl Drop for RetryState<'_> {
     fn drop(&mut self) {
         // The caller has given up. That is the only sign of a server that hangs.
         if !self.is_done {
@@ -220,7 +220,7 @@ impl Drop for Tries<'_> {
     }
 }
 
-impl Tries<'_> {
+impl RetryState<'_> {
     /// The channel for the next attempt.
     async fn channel(&mut self) -> Result<Channel, ClientError> {
         loop {
@@ -261,7 +261,7 @@ impl Tries<'_> {
 
     /// Turns to the next server. Answers the call's failure if there is none, or the call could be executed twice.
     fn go_on(&mut self, error: CallError) -> Option<ClientError> {
-        let Tries { client, turn, server, .. } = *self;
+        let RetryState { client, turn, server, .. } = *self;
         server.note(Some(&error));
         if error.is_of_endpoint() || error.code() == DEADLINE_EXCEEDED {
             probe::suspect(client, server);
@@ -329,7 +329,7 @@ impl Client {
     }
 
     /// Begins with the server whose turn it is, unless it is left out.
-    fn tries(&self, repeatable: bool) -> Tries<'_> {
+    fn tries(&self, repeatable: bool) -> RetryState<'_> {
         let client = &self.0;
         let turn = client.next.fetch_add(1, Ordering::Relaxed) % client.servers.len();
         let (mut server, mut rest) = (&client.servers[turn], None);
@@ -339,7 +339,7 @@ impl Client {
             server = order.pop_front().expect("a client has a server");
             rest = Some(order);
         }
-        Tries {
+        RetryState {
             client,
             turn,
             server,
@@ -417,7 +417,7 @@ mod tests {
         let dialer = Dialer::new(crate::Options::default()).unwrap();
         let connection = Connection::open(&dialer, endpoint).await.unwrap();
         let idle = vec![connection.channel()];
-        let mut link = Link { connection: Some(connection.clone()), idle };
+        let mut link = Subchannel { connection: Some(connection.clone()), idle };
         connection.renew_token(0).await.unwrap();
         assert!(link.channel().unwrap().is_current());
     }

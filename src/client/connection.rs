@@ -15,7 +15,7 @@ use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use http::{HeaderMap, HeaderValue};
 use quorate_proto::etcdserverpb::AuthenticateResponse;
-use quorate_tls::gather::gather;
+use quorate_tls::gather::coalesce_writes;
 use quorate_tls::{TlsError, hosts, reason};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -23,9 +23,9 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::either::Either;
 
-use super::Boxed;
+use super::BoxFuture;
 use super::channel::Channel;
-use super::client::Suspects;
+use super::client::EndpointHealth;
 use super::endpoint::Endpoint;
 use super::error::{CallError, ConnectError};
 use super::frame::decoded;
@@ -105,7 +105,7 @@ struct Inner {
     options: Options,
     tls: Tls,
     windows: Windows,
-    suspects: Option<Arc<Suspects>>,
+    suspects: Option<Arc<EndpointHealth>>,
 }
 
 impl Dialer {
@@ -136,7 +136,7 @@ impl Dialer {
         Dialer(Arc::new(Inner { suspects: Some(Arc::default()), ..Inner::clone(&self.0) }))
     }
 
-    pub(super) fn suspects(&self) -> Option<&Suspects> {
+    pub(super) fn suspects(&self) -> Option<&EndpointHealth> {
         self.0.suspects.as_deref()
     }
 
@@ -162,11 +162,14 @@ impl Dialer {
     }
 
     /// Connects and completes the HTTP/2 preface.
-    fn dial<'a>(&'a self, endpoint: &'a Endpoint) -> Boxed<'a, Result<Open, ConnectError>> {
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+    ) -> BoxFuture<'a, Result<Http2Connection, ConnectError>> {
         Box::pin(self.connect(endpoint))
     }
 
-    async fn connect(&self, endpoint: &Endpoint) -> Result<Open, ConnectError> {
+    async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, ConnectError> {
         let Options { dial_timeout: limit, keep_alive, .. } = *self.options();
         let windows = self.0.windows;
         let failed =
@@ -206,7 +209,7 @@ pub(super) async fn reach(endpoint: &Endpoint) -> io::Result<Socket> {
 
 /// An established HTTP/2 connection.
 #[derive(Clone)]
-pub(super) struct Open {
+pub(super) struct Http2Connection {
     pub(super) sender: SendRequest<Bytes>,
     /// The driver holds a reference, and each stream another. So it can be seen whether there are streams.
     pub(super) streams: Weak<()>,
@@ -221,17 +224,17 @@ async fn begin<IO>(
     windows: Windows,
     keep_alive: Option<KeepAlive>,
     is_tls: bool,
-) -> Result<Open, h2::Error>
+) -> Result<Http2Connection, h2::Error>
 where
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    // The library alone makes a system call for each request of 256 B or more.
-    let (stream, outlet) = gather(stream);
+    // h2 alone makes a system call for each request of 256 B or more.
+    let (stream, flush_handle) = coalesce_writes(stream);
     let (sender, mut connection) = h2::client::Builder::new()
         .enable_push(false)
         .initial_window_size(windows.stream)
         .initial_connection_window_size(windows.connection)
-        // The windows bound what waits. By its own limit, the library would end the connection of all streams if a few
+        // The windows bound what waits. By its own limit, h2 would end the connection of all streams if a few
         // have many short messages that nobody reads.
         .data_frame_budget(usize::MAX)
         // A response that comes long after its call was cancelled counts as a stream error, and the count never falls.
@@ -251,7 +254,7 @@ where
             false => Poll::Pending,
         }
     });
-    outlet.sending(settled).await;
+    flush_handle.sending(settled).await;
     let has_ended = end.is_some();
     if is_tls && let Some(Err(refused)) = end {
         return Err(refused);
@@ -263,10 +266,10 @@ where
         let _own = own;
         // The end of the connection, and the reason, reach all its streams.
         if !has_ended {
-            drop(outlet.sending(connection).await);
+            drop(flush_handle.sending(connection).await);
         }
     });
-    let open = Open { sender, streams, driver: driver.abort_handle() };
+    let open = Http2Connection { sender, streams, driver: driver.abort_handle() };
     if let Some((keep_alive, pings)) = pings {
         // Not in the driver's task, which each call wakes.
         spawn(ping(keep_alive, pings, open.streams.clone(), driver));
@@ -294,8 +297,8 @@ async fn ping(
 
 /// The connection and token of the moment.
 #[derive(Clone)]
-pub(super) struct Live {
-    pub(super) open: Open,
+pub(super) struct ActiveConnection {
+    pub(super) open: Http2Connection,
     pub(super) token: Option<Token>,
     /// Counts connections and logins, so that a failure with an older generation causes no further login.
     pub(super) generation: u64,
@@ -318,7 +321,7 @@ impl Token {
 pub struct Connection {
     endpoint: Endpoint,
     dialer: Dialer,
-    live: Mutex<Live>,
+    live: Mutex<ActiveConnection>,
     renewing: tokio::sync::Mutex<()>,
 }
 
@@ -329,7 +332,7 @@ impl Connection {
     /// If no address of the endpoint answers within the time for dialling, or the login is refused.
     pub async fn open(dialer: &Dialer, endpoint: Endpoint) -> Result<Arc<Self>, ConnectError> {
         let open = dialer.dial(&endpoint).await?;
-        let live = Live { open, token: None, generation: 0 };
+        let live = ActiveConnection { open, token: None, generation: 0 };
         let connection = Arc::new(Connection {
             endpoint,
             dialer: dialer.clone(),
@@ -364,14 +367,17 @@ impl Connection {
         Channel::new(self.clone(), self.live().clone())
     }
 
-    fn live(&self) -> MutexGuard<'_, Live> {
+    fn live(&self) -> MutexGuard<'_, ActiveConnection> {
         // No code panics while it holds the lock.
         self.live.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Logs in over `live`, and has later calls use it with the new token. Without credentials, or while the server has
     /// authentication off, there is no token.
-    async fn log_in(self: &Arc<Self>, mut live: Live) -> Result<Live, ConnectError> {
+    async fn log_in(
+        self: &Arc<Self>,
+        mut live: ActiveConnection,
+    ) -> Result<ActiveConnection, ConnectError> {
         live.token = None;
         if let Some(credentials) = &self.dialer.options().credentials {
             let failed = |reason: String| ConnectError {
@@ -406,7 +412,10 @@ impl Connection {
     }
 
     /// Connects again, unless another channel has done so since the generation `failed`. Tries for the dial timeout.
-    pub(super) async fn reconnect(self: &Arc<Self>, failed: u64) -> Result<Live, ConnectError> {
+    pub(super) async fn reconnect(
+        self: &Arc<Self>,
+        failed: u64,
+    ) -> Result<ActiveConnection, ConnectError> {
         let _one_at_a_time = self.renewing.lock().await;
         // A newer generation may be only a login, on the connection that is lost.
         if let Some(newer) = self.newer_than(failed).filter(|_| self.is_open()) {
@@ -418,7 +427,7 @@ impl Connection {
             match self.dialer.dial(&self.endpoint).await {
                 Ok(open) => {
                     // A server that was started again may know no older token.
-                    return self.log_in(Live { open, token: None, generation }).await;
+                    return self.log_in(ActiveConnection { open, token: None, generation }).await;
                 }
                 Err(error) if Instant::now() >= give_up => return Err(error),
                 Err(_) => sleep_until(Instant::now() + RECONNECT_PAUSE).await,
@@ -427,16 +436,19 @@ impl Connection {
     }
 
     /// Logs in again on the same connection, unless another channel has done so since the generation `failed`.
-    pub(super) async fn renew_token(self: &Arc<Self>, failed: u64) -> Result<Live, ConnectError> {
+    pub(super) async fn renew_token(
+        self: &Arc<Self>,
+        failed: u64,
+    ) -> Result<ActiveConnection, ConnectError> {
         let _one_at_a_time = self.renewing.lock().await;
         if let Some(newer) = self.newer_than(failed) {
             return Ok(newer);
         }
         let live = self.live().clone();
-        self.log_in(Live { generation: failed + 1, ..live }).await
+        self.log_in(ActiveConnection { generation: failed + 1, ..live }).await
     }
 
-    fn newer_than(&self, generation: u64) -> Option<Live> {
+    fn newer_than(&self, generation: u64) -> Option<ActiveConnection> {
         Some(self.live().clone()).filter(|live| live.generation != generation)
     }
 }
@@ -476,7 +488,7 @@ mod tests {
         let writes = Arc::new(AtomicUsize::new(0));
         let counted = writes.clone();
         let near = InspectWriter::new(near, move |_| _ = counted.fetch_add(1, Ordering::Relaxed));
-        let Open { sender, .. } = begin(near, FAST, None, false).await.unwrap();
+        let Http2Connection { sender, .. } = begin(near, FAST, None, false).await.unwrap();
         let before = writes.load(Ordering::Relaxed);
         let send = |_| {
             let request = Request::post("http://server/").body(()).unwrap();
@@ -493,7 +505,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_that_are_ready_together_leave_in_one_write() {
-        // Where a socket takes no vectored writes, the library itself joins bodies of less than 1 KiB.
+        // Where a socket takes no vectored writes, h2 itself joins bodies of less than 1 KiB.
         assert_eq!(writes_for(20, 2000, 1 << 20).await, 1);
     }
 

@@ -39,7 +39,7 @@ pub mod v2;
 #[cfg(test)]
 mod tests;
 
-pub use channel::{Channel, Passing};
+pub use channel::{Channel, RawCall};
 pub use client::{Client, ClientError, Route};
 pub use connection::{Connection, Dialer, KeepAlive, Options};
 pub use endpoint::{Endpoint, EndpointError};
@@ -53,5 +53,5 @@ pub use stream::Stream;
 pub use task::spawn;
 
 /// A future whose code is compiled with the function that boxes it. The code of an `async fn` is compiled in each crate
-/// that awaits it, with all that it calls: here that is the whole HTTP library.
-type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+/// that awaits it, with all that it calls: here that is hyper.
+type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;

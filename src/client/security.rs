@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_tls::{
-    Allowed, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
+    AllowedNames, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
 };
 
 use super::endpoint::{Endpoint, Scheme};
@@ -13,7 +13,7 @@ use super::endpoint::{Endpoint, Scheme};
 /// those without a scheme speak it if any field here differs from its default.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Security {
-    /// `--cacert`: the authorities that vouch for servers. Empty: the authorities of the system.
+    /// `--cacert`: the CAs that vouch for servers. Empty: the CAs of the system.
     pub cacert: PathBuf,
     /// `--cert` and `--key`: the certificate for servers that ask for a certificate. Set both, or leave both empty.
     pub cert: PathBuf,
@@ -64,9 +64,9 @@ impl Tls {
             identity: has_certificate.then_some(identity),
             trust: match insecure_skip_tls_verify {
                 true => Trust::Everybody,
-                false => Trust::Authorities(Source { flag: "--cacert", path: cacert.clone() }),
+                false => Trust::CaCerts(Source { flag: "--cacert", path: cacert.clone() }),
             },
-            allowed: Allowed::Any,
+            allowed: AllowedNames::Any,
             policy: Policy::default(),
             protocols,
             observer: Arc::new(()),

@@ -15,7 +15,7 @@ use super::frame::{HEADER, decoded, encoded, split};
 /// A stream that carries `Q` to the server and `R` back. To drop it ends both directions.
 pub struct Stream<Q, R> {
     send: SendStream<Bytes>,
-    receive: Receive,
+    receive: RecvState,
     /// Bytes that were received and not yet taken.
     buffer: BytesMut,
     /// Tells the connection that a stream is open.
@@ -23,7 +23,7 @@ pub struct Stream<Q, R> {
     messages: PhantomData<fn(Q) -> R>,
 }
 
-enum Receive {
+enum RecvState {
     /// A gRPC server may send its headers only with the first message.
     Waiting(ResponseFuture),
     Open {
@@ -39,7 +39,7 @@ impl<Q, R> Stream<Q, R> {
         response: ResponseFuture,
         open: Option<Arc<()>>,
     ) -> Self {
-        let receive = Receive::Waiting(response);
+        let receive = RecvState::Waiting(response);
         Stream { send, receive, buffer: BytesMut::new(), _open: open, messages: PhantomData }
     }
 
@@ -71,7 +71,7 @@ impl<Q, R> Stream<Q, R> {
                 return Ok(message.freeze());
             }
             match &mut self.receive {
-                Receive::Waiting(response) => {
+                RecvState::Waiting(response) => {
                     let response = match response.await {
                         Ok(response) => response,
                         Err(error) => return Err(self.failed(error.into())),
@@ -81,9 +81,9 @@ impl<Q, R> Stream<Q, R> {
                         return Err(self.failed(refusal));
                     }
                     let (parts, body) = response.into_parts();
-                    self.receive = Receive::Open { body, headers: parts.headers };
+                    self.receive = RecvState::Open { body, headers: parts.headers };
                 }
-                Receive::Open { body, headers } => match body.data().await {
+                RecvState::Open { body, headers } => match body.data().await {
                     Some(Ok(chunk)) => {
                         body.flow_control().release_capacity(chunk.len())?;
                         self.buffer.extend_from_slice(&chunk);
@@ -98,14 +98,14 @@ impl<Q, R> Stream<Q, R> {
                         return Err(self.failed(status.err().unwrap_or(CallError::Ended)));
                     }
                 },
-                Receive::Failed => return Err(CallError::Ended),
+                RecvState::Failed => return Err(CallError::Ended),
             }
         }
     }
 
     /// Remembers that nothing more will come: a finished response must not be polled again.
     fn failed(&mut self, error: CallError) -> CallError {
-        self.receive = Receive::Failed;
+        self.receive = RecvState::Failed;
         error
     }
 }

@@ -10,7 +10,7 @@ use h2::server::SendResponse;
 use http::{HeaderMap, Request, Response};
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
-use quorate_tls::{Allowed, Pair, Policy, ServerSettings, Source};
+use quorate_tls::{AllowedNames, Pair, Policy, ServerSettings, Source};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -515,8 +515,8 @@ fn demanding(ca: &Authority, dir: &Path) -> quorate_tls::Server {
     replace(&path, ca.pem.as_bytes());
     let settings = ServerSettings {
         identity: Pair { flag: "--cert-file", certificate: own.cert, key: own.key },
-        authorities: Some(Source { flag: "--trusted-ca-file", path }),
-        allowed: Allowed::Any,
+        ca_certs: Some(Source { flag: "--trusted-ca-file", path }),
+        allowed: AllowedNames::Any,
         revoked: None,
         policy: Policy::default(),
         protocols: &["h2"],

@@ -1,15 +1,15 @@
 //! The state machine: a committed entry goes in; a reply, effects and an engine batch come out.
 //!
-//! [`Machine::apply`] takes the entries in index order, and skips the entries that the engine already holds. A conf
+//! [`StateMachine::apply`] takes the entries in index order, and skips the entries that the engine already holds. A conf
 //! change is applied here, and a request in `execute.rs`. Both change the state in memory, and add the changed rows to
 //! the next engine batch. The result is an [`Outcome`] for the caller, and [`Effects`] for the other parts of the
 //! member.
 //!
-//! [`Machine::cut`] hands out the batch, with the applied index in it. So a crash can neither repeat nor lose a change.
-//! At the next start, [`Machine::restore`] reads the state from the engine.
+//! [`StateMachine::cut`] hands out the batch, with the applied index in it. So a crash can neither repeat nor lose a change.
+//! At the next start, [`StateMachine::restore`] reads the state from the engine.
 //!
 //! **Invariant**: everything here depends only on the log, and not on the clock, the disk's size or the member. There
-//! are two exceptions. `answered` decides whether a reply is made at all. [`Machine::now`] is the time from which
+//! are two exceptions. `answered` decides whether a reply is made at all. [`StateMachine::now`] is the time from which
 //! replies of the v2 API count remaining seconds.
 
 mod execute;
@@ -22,21 +22,21 @@ use quorate_proto::raftpb;
 
 use super::alarm::Alarms;
 use super::auth::AuthStore;
-use super::command::{CommandError, Logged};
+use super::command::{CommandError, LoggedCommand};
 use super::lease::LeaseTable;
 use super::membership::{Membership, MembershipChange, MembershipError, Version};
 use super::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
 use super::mvcc::saved::{Encoder, Mark};
-use super::mvcc::{Store, Values};
+use super::mvcc::{Store, ValueReader};
 use super::quota::{self, Quota, Sizes};
 use super::types::{Index, MemberId, Term};
 use super::v2;
 
 pub use outcome::{ApplyError, Effects, Fatal, Kind, LeaseChange, Outcome, Reply, TokenChange};
-pub use stored::{Restored, Stored};
+pub use stored::{RestoredMachine, StoredState};
 
 /// All replicated state of a member.
-pub struct Machine {
+pub struct StateMachine {
     pub store: Store,
     pub leases: LeaseTable,
     pub alarms: Alarms,
@@ -46,7 +46,7 @@ pub struct Machine {
     /// entry.
     pub v2: v2::Store,
     /// The time of this member when it applies the next entries.
-    pub now: v2::Moment,
+    pub now: v2::Timestamp,
     applied: Index,
     term: Term,
     /// The changes since the last cut, without those of the table `key`.
@@ -59,17 +59,17 @@ pub struct Machine {
     server: Version,
 }
 
-impl Machine {
+impl StateMachine {
     /// A machine over an empty engine.
     pub fn new(members: Membership, ttl_min_s: i64, server: Version) -> Self {
-        Machine {
+        StateMachine {
             store: Store::default(),
             leases: LeaseTable::new(ttl_min_s),
             alarms: Alarms::default(),
             auth: AuthStore::default(),
             members,
             v2: v2::Store::new(),
-            now: v2::Moment(0),
+            now: v2::Timestamp(0),
             applied: Index(0),
             term: Term(0),
             ops: Batch::default(),
@@ -143,7 +143,7 @@ impl Machine {
     /// The member cannot go on, and must stop.
     pub fn apply(
         &mut self,
-        values: &Values<'_>,
+        values: &ValueReader<'_>,
         entry: &raftpb::Entry,
         answered: impl Fn(u64) -> bool,
         quota: Quota,
@@ -161,7 +161,7 @@ impl Machine {
             if entry.data.is_empty() {
                 Outcome { id: 0, result: Ok(Reply::Done), over_quota: None, kind: Kind::Empty }
             } else {
-                let logged = Logged::decode(entry.data.clone())
+                let logged = LoggedCommand::decode(entry.data.clone())
                     .map_err(|source| Fatal::Entry { index, source })?;
                 let id = logged.id;
                 let answered = answered(id);

@@ -14,23 +14,23 @@ pub const DURABLE_AFTER_MS: u64 = 10_000;
 
 /// Knows since when the engine holds more than it keeps.
 #[derive(Clone, Copy, Debug)]
-pub struct Batching {
+pub struct DurabilityPolicy {
     /// The last time at which everything was durable.
     whole: Uptime,
     /// There have been buffered batches since.
     buffered: bool,
 }
 
-impl Batching {
+impl DurabilityPolicy {
     /// Begins at `now`, when everything in the engine is durable.
     pub fn new(now: Uptime) -> Self {
-        Batching { whole: now, buffered: false }
+        DurabilityPolicy { whole: now, buffered: false }
     }
 
     /// A batch goes to the engine now: how durable it has to be. `at_once`: it may not be buffered.
     pub fn cut(&mut self, now: Uptime, at_once: bool) -> Durability {
         if at_once || now.since_ms(self.whole) >= DURABLE_AFTER_MS {
-            *self = Batching::new(now);
+            *self = DurabilityPolicy::new(now);
             return Durability::Durable;
         }
         self.buffered = true;
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn nothing_stays_buffered_for_long() {
         use Durability::{Buffered, Durable};
-        let mut batching = Batching::new(Uptime(1_000));
+        let mut batching = DurabilityPolicy::new(Uptime(1_000));
         assert_eq!(batching.due(), None, "an idle engine needs no timer");
         // The time of a batch, whether it must be durable at once, its durability, and the deadline of the next batch.
         for (at, at_once, durability, due) in [

@@ -17,13 +17,13 @@ const WEIGHT: f64 = 1.0 / 8.0;
 
 /// Knows the speed of the engine.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Brake {
+pub struct WriteThrottle {
     /// Moving averages of the large batches.
     seconds: f64,
     bytes: f64,
 }
 
-impl Brake {
+impl WriteThrottle {
     /// The engine has taken this time for a batch of so many bytes.
     pub fn committed(&mut self, bytes: usize, took: Duration) {
         if bytes >= TIMED_BYTES_MIN {
@@ -51,10 +51,10 @@ mod tests {
 
     #[test]
     fn the_pause_grows_with_the_change_and_with_what_waits() {
-        let mut brake = Brake::default();
-        brake.committed(MIB - 1, Duration::from_secs(9));
-        assert_eq!(brake.pause(MIB, 64 * MIB), Duration::ZERO, "the speed is not known");
-        brake.committed(4 * MIB, Duration::from_secs(1));
+        let mut throttle = WriteThrottle::default();
+        throttle.committed(MIB - 1, Duration::from_secs(9));
+        assert_eq!(throttle.pause(MIB, 64 * MIB), Duration::ZERO, "the speed is not known");
+        throttle.committed(4 * MIB, Duration::from_secs(1));
         // In MiB, MiB and milliseconds.
         for (changed, waiting, pause) in [
             (1, 0, 0),
@@ -65,7 +65,7 @@ mod tests {
             (1, 64, 750),
             (0, 64, 0),
         ] {
-            let found = brake.pause(changed * MIB, waiting * MIB);
+            let found = throttle.pause(changed * MIB, waiting * MIB);
             assert_eq!(found, Duration::from_millis(pause), "{changed} MiB, and {waiting} wait");
         }
     }
@@ -75,16 +75,16 @@ mod tests {
     fn long_commits_do_not_stop_the_applier_whatever_the_speed_of_the_engine() {
         const GROUP: usize = 4 * MIB;
         for commit in [10, 30, 500] {
-            let mut brake = Brake::default();
+            let mut throttle = WriteThrottle::default();
             let (mut waiting, mut applied_at, mut began, mut commits) = (GROUP, 0, 0, 0);
             for now in 1..400 * commit {
                 let took = if commits % 20 == 19 { 5 * commit } else { commit };
                 if now - began == took {
-                    brake.committed(GROUP, Duration::from_millis(took));
+                    throttle.committed(GROUP, Duration::from_millis(took));
                     (waiting, began, commits) = (waiting - GROUP, now, commits + 1);
                 }
                 let since = Duration::from_millis(now - applied_at);
-                if waiting < 64 * MIB && since >= brake.pause(GROUP, waiting) {
+                if waiting < 64 * MIB && since >= throttle.pause(GROUP, waiting) {
                     (waiting, applied_at) = (waiting + GROUP, now);
                 }
                 assert!(waiting > 0, "the engine has nothing to do");

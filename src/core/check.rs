@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use smallvec::SmallVec;
 
-/// Why a request is refused at the door.
+/// Why a request is refused before it is proposed.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CheckError {
     #[error("key is not provided")]

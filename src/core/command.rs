@@ -20,7 +20,7 @@ use super::membership::null_is_empty;
 
 /// A request with the header that every entry carries.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Logged {
+pub struct LoggedCommand {
     /// Unique in the cluster: wakes the caller on the member that proposed it.
     pub id: u64,
     /// The authenticated user; empty when auth is off.
@@ -126,10 +126,10 @@ requests! {
     9900 DowngradeVersionTest(pb::DowngradeVersionTestRequest),
 }
 
-impl Logged {
+impl LoggedCommand {
     /// A request without a user.
     pub fn new(id: u64, command: Command) -> Self {
-        Logged { id, username: String::new(), auth_revision: 0, command }
+        LoggedCommand { id, username: String::new(), auth_revision: 0, command }
     }
 
     /// The entry's data, fields in ascending order as etcd writes them.
@@ -159,8 +159,8 @@ impl Logged {
         buf.freeze()
     }
 
-    /// As [`Logged::encode`], for a request that has come in `memory`. The value of a put stays there, and the rest of
-    /// the entry is written around it, so that a long value is not copied.
+    /// As [`LoggedCommand::encode`], for a request that has come in `memory`. The value of a put stays there, and the rest of
+    /// the entry is written around it, so that a large value is not copied.
     ///
     /// This needs the 5 bytes of a gRPC prefix before the request, [`ROOM`] behind it, and that nothing else uses the
     /// memory. Otherwise the value is copied.
@@ -230,14 +230,14 @@ impl Logged {
     ///
     /// # Errors
     /// If it is not a request, or a request that this version does not know.
-    pub fn decode(data: Bytes) -> Result<Logged, CommandError> {
+    pub fn decode(data: Bytes) -> Result<LoggedCommand, CommandError> {
         match V2Request::of(&data) {
             Some(request) => request.logged(),
             None => Self::decode_v3(data),
         }
     }
 
-    fn decode_v3(mut data: Bytes) -> Result<Logged, CommandError> {
+    fn decode_v3(mut data: Bytes) -> Result<LoggedCommand, CommandError> {
         let mut command = None;
         let mut header = pb::RequestHeader::default();
         let mut old_id = 0;
@@ -260,7 +260,7 @@ impl Logged {
                 _ => skip_field(wire_type, tag, &mut data, DecodeContext::default())?,
             }
         }
-        Ok(Logged {
+        Ok(LoggedCommand {
             id: if header.id == 0 { old_id } else { header.id },
             username: header.username,
             auth_revision: header.auth_revision,
@@ -345,7 +345,7 @@ impl V2Request {
     /// and URLs that members publish in this form.
     pub fn is_in(data: &Bytes) -> bool {
         let logged = V2Request::of(data).map(V2Request::logged);
-        matches!(logged, Some(Ok(Logged { command: Command::V2(_), .. })))
+        matches!(logged, Some(Ok(LoggedCommand { command: Command::V2(_), .. })))
     }
 
     /// The data of its entry, with another ID. It is cut from `room`, which is empty and grows if it has to.
@@ -363,9 +363,9 @@ impl V2Request {
 
     /// The request as the log has it. A name or URLs that a member publishes become the request of the v3 API that
     /// replaced this form.
-    fn logged(self) -> Result<Logged, CommandError> {
+    fn logged(self) -> Result<LoggedCommand, CommandError> {
         if !self.path.starts_with(V2_MEMBERS_ONLY) {
-            return Ok(Logged::new(self.id, Command::V2(V2Request { id: 0, ..self })));
+            return Ok(LoggedCommand::new(self.id, Command::V2(V2Request { id: 0, ..self })));
         }
         let (id, path) = (self.id, String::from_utf8_lossy(&self.path).into_owned());
         let is_set = self.method == V2_PUT
@@ -375,12 +375,12 @@ impl V2Request {
         if is_set && path == V2_VERSION {
             let ver = String::from_utf8_lossy(&self.value).into_owned();
             let set = membershippb::ClusterVersionSetRequest { ver };
-            return Ok(Logged::new(id, Command::ClusterVersionSet(set)));
+            return Ok(LoggedCommand::new(id, Command::ClusterVersionSet(set)));
         }
         let member = path.strip_prefix(V2_MEMBERS).and_then(|p| p.strip_suffix(V2_ATTRIBUTES));
         let member_id = member.and_then(|id| u64::from_str_radix(id, 16).ok());
         let Some(member_id) = member_id.filter(|_| is_set) else {
-            return Ok(Logged::new(id, Command::V2(V2Request { id: 0, ..self })));
+            return Ok(LoggedCommand::new(id, Command::V2(V2Request { id: 0, ..self })));
         };
         let attributes: V2Attributes = serde_json::from_slice(&self.value)
             .map_err(|error| CommandError::V2Value { path, why: error.to_string() })?;
@@ -389,7 +389,7 @@ impl V2Request {
             member_id,
             member_attributes: Some(membershippb::Attributes { name, client_urls }),
         };
-        Ok(Logged::new(id, Command::ClusterMemberAttrSet(set)))
+        Ok(LoggedCommand::new(id, Command::ClusterMemberAttrSet(set)))
     }
 }
 
@@ -439,10 +439,10 @@ mod tests {
             ),
         ] {
             let header = pb::RequestHeader { id: 77, username: "u".into(), auth_revision: 3 };
-            let logged = Logged { id: 77, username: "u".into(), auth_revision: 3, command };
+            let logged = LoggedCommand { id: 77, username: "u".into(), auth_revision: 3, command };
             let expected = pb::InternalRaftRequest { header: Some(header), ..generated };
             assert_eq!(logged.encode(), expected.encode_to_vec());
-            assert_eq!(Logged::decode(logged.encode()).unwrap(), logged);
+            assert_eq!(LoggedCommand::decode(logged.encode()).unwrap(), logged);
         }
     }
 
@@ -456,7 +456,7 @@ mod tests {
             prev_kv: true,
             ..Default::default()
         };
-        let logged = |put| Logged {
+        let logged = |put| LoggedCommand {
             id: u64::MAX,
             username: "user".into(),
             auth_revision: 300,
@@ -497,14 +497,14 @@ mod tests {
             compaction: Some(pb::CompactionRequest { revision: 5, physical: false }),
             ..Default::default()
         };
-        let logged = Logged::decode(old.encode_to_vec().into()).unwrap();
+        let logged = LoggedCommand::decode(old.encode_to_vec().into()).unwrap();
         assert_eq!(logged.id, 9);
     }
 
     #[test]
     fn what_old_members_publish_is_read_and_written_as_they_do() {
         let version = membershippb::ClusterVersionSetRequest { ver: "3.4.0".into() };
-        let version = Logged::new(0x1234, Command::ClusterVersionSet(version));
+        let version = LoggedCommand::new(0x1234, Command::ClusterVersionSet(version));
         let attributes = membershippb::Attributes {
             name: "m1".into(),
             client_urls: vec!["http://127.0.0.1:2379".into()],
@@ -513,7 +513,7 @@ mod tests {
             member_id: 0x8e9e_05c5_2164_694d,
             member_attributes: Some(attributes),
         };
-        let attributes = Logged::new(7, Command::ClusterMemberAttrSet(attributes));
+        let attributes = LoggedCommand::new(7, Command::ClusterMemberAttrSet(attributes));
         for (logged, path, value) in [
             (version, "/0/version", "3.4.0"),
             (
@@ -529,11 +529,11 @@ mod tests {
                 (path.as_bytes(), value.as_bytes())
             );
             assert_eq!((request.id, request.method.as_str()), (logged.id, "PUT"));
-            assert_eq!(Logged::decode(data).unwrap(), logged);
-            let whole = Logged::decode(v2("PUT", path, value)).unwrap();
-            assert_eq!(whole, Logged { id: 1, ..logged });
+            assert_eq!(LoggedCommand::decode(data).unwrap(), logged);
+            let whole = LoggedCommand::decode(v2("PUT", path, value)).unwrap();
+            assert_eq!(whole, LoggedCommand { id: 1, ..logged });
         }
-        assert_eq!(Logged::new(1, put("k")).encode_v2(), None);
+        assert_eq!(LoggedCommand::new(1, put("k")).encode_v2(), None);
     }
 
     /// A request of the v2 API as etcd 3.4 writes it: every field, empty or not.
@@ -569,17 +569,18 @@ mod tests {
             ("PUT", "/0/members/xyz/attributes", "{}"),
         ];
         for (method, path, value) in cases {
-            let logged = Logged::decode(v2(method, path, value)).unwrap();
+            let logged = LoggedCommand::decode(v2(method, path, value)).unwrap();
             let Command::V2(request) = &logged.command else { panic!("{method} {path}") };
             assert_eq!((logged.id, request.id, &*request.method), (1, 0, method));
             assert_eq!(
                 (&request.path[..], &request.value[..]),
                 (path.as_bytes(), value.as_bytes())
             );
-            assert_eq!(Logged::decode(logged.encode()).unwrap(), logged);
+            assert_eq!(LoggedCommand::decode(logged.encode()).unwrap(), logged);
             assert!(V2Request::is_in(&logged.encode()));
         }
-        let error = Logged::decode(v2("PUT", "/0/members/1/attributes", "no JSON")).unwrap_err();
+        let error =
+            LoggedCommand::decode(v2("PUT", "/0/members/1/attributes", "no JSON")).unwrap_err();
         assert_eq!(
             error.to_string(),
             "log entry puts a value at /0/members/1/attributes that cannot be read: expected ident \
@@ -589,11 +590,11 @@ mod tests {
 
     #[test]
     fn damaged_and_foreign_entries_are_errors() {
-        let whole = Logged::new(1, put("key")).encode();
+        let whole = LoggedCommand::new(1, put("key")).encode();
         for len in 1..whole.len() {
-            let cut = Logged::decode(whole.slice(..len));
+            let cut = LoggedCommand::decode(whole.slice(..len));
             assert!(cut.is_err() || cut.is_ok_and(|c| c.id == 0), "cut at {len}");
         }
-        assert!(matches!(Logged::decode(Bytes::new()), Err(CommandError::Unknown)));
+        assert!(matches!(LoggedCommand::decode(Bytes::new()), Err(CommandError::Unknown)));
     }
 }

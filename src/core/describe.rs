@@ -13,7 +13,7 @@ const KEY_MAX: usize = 256;
 const OPS_MAX: usize = 8;
 
 /// Shows a request.
-pub struct Described<'r, T>(pub &'r T);
+pub struct RequestSummary<'r, T>(pub &'r T);
 
 /// A key between quotes. Bytes that cannot be printed are escaped.
 struct Key<'k>(&'k [u8]);
@@ -57,7 +57,7 @@ impl<'f, 'g> Fields<'f, 'g> {
     }
 }
 
-impl Display for Described<'_, pb::RangeRequest> {
+impl Display for RequestSummary<'_, pb::RangeRequest> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let range = self.0;
         let mut fields = Fields::new(f);
@@ -73,7 +73,7 @@ impl Display for Described<'_, pb::RangeRequest> {
     }
 }
 
-impl Display for Described<'_, pb::PutRequest> {
+impl Display for RequestSummary<'_, pb::PutRequest> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let put = self.0;
         let mut fields = Fields::new(f);
@@ -86,7 +86,7 @@ impl Display for Described<'_, pb::PutRequest> {
     }
 }
 
-impl Display for Described<'_, pb::DeleteRangeRequest> {
+impl Display for RequestSummary<'_, pb::DeleteRangeRequest> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let mut fields = Fields::new(f);
         fields.key("key", &self.0.key)?;
@@ -95,7 +95,7 @@ impl Display for Described<'_, pb::DeleteRangeRequest> {
     }
 }
 
-impl Display for Described<'_, pb::TxnRequest> {
+impl Display for RequestSummary<'_, pb::TxnRequest> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let mut fields = Fields::new(f);
         for compare in self.0.compare.iter().take(OPS_MAX) {
@@ -126,11 +126,13 @@ impl Display for Operation<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match &self.0.request {
             Some(Op::RequestRange(request)) => {
-                write!(f, "<request_range:<{}>>", Described(request))
+                write!(f, "<request_range:<{}>>", RequestSummary(request))
             }
-            Some(Op::RequestPut(request)) => write!(f, "<request_put:<{}>>", Described(request)),
+            Some(Op::RequestPut(request)) => {
+                write!(f, "<request_put:<{}>>", RequestSummary(request))
+            }
             Some(Op::RequestDeleteRange(request)) => {
-                write!(f, "<request_delete_range:<{}>>", Described(request))
+                write!(f, "<request_delete_range:<{}>>", RequestSummary(request))
             }
             // The content is not shown, because it may be long and deep.
             Some(Op::RequestTxn(request)) => {
@@ -142,12 +144,14 @@ impl Display for Operation<'_> {
     }
 }
 
-impl Display for Described<'_, Command> {
+impl Display for RequestSummary<'_, Command> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self.0 {
-            Command::Put(request) => write!(f, "put:<{}>", Described(request)),
-            Command::DeleteRange(request) => write!(f, "delete_range:<{}>", Described(request)),
-            Command::Txn(request) => write!(f, "txn:<{}>", Described(request)),
+            Command::Put(request) => write!(f, "put:<{}>", RequestSummary(request)),
+            Command::DeleteRange(request) => {
+                write!(f, "delete_range:<{}>", RequestSummary(request))
+            }
+            Command::Txn(request) => write!(f, "txn:<{}>", RequestSummary(request)),
             Command::Compaction(request) => {
                 write!(f, "compaction:<revision:{}>", request.revision)
             }
@@ -181,16 +185,16 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            Described(&range).to_string(),
+            RequestSummary(&range).to_string(),
             r#"key:"a\n\xc3\xa9" range_end:"b" limit:5 serializable:true"#
         );
-        assert_eq!(Described(&put("k")).to_string(), r#"key:"k" value_size:6 lease:7"#);
+        assert_eq!(RequestSummary(&put("k")).to_string(), r#"key:"k" value_size:6 lease:7"#);
         let txn = pb::TxnRequest {
             compare: vec![pb::Compare { key: "c".into(), ..Default::default() }],
             success: vec![pb::RequestOp { request: Some(Op::RequestPut(put("k"))) }; 20],
             failure: vec![pb::RequestOp { request: Some(Op::RequestTxn(Default::default())) }],
         };
-        let text = Described(&Command::Txn(txn)).to_string();
+        let text = RequestSummary(&Command::Txn(txn)).to_string();
         assert!(text.starts_with(r#"txn:<compare:<target:0 "c"> success:<request_put:<key:"k""#));
         assert!(text.ends_with("successes:20 failure:<request_txn:<operations:0>>>"), "{text}");
         assert!(!text.contains("secret"), "{text}");
@@ -198,7 +202,7 @@ mod tests {
 
     #[test]
     fn a_long_key_is_cut() {
-        let text = Described(&pb::DeleteRangeRequest {
+        let text = RequestSummary(&pb::DeleteRangeRequest {
             key: vec![b'k'; 100_000].into(),
             ..Default::default()
         })
@@ -213,6 +217,6 @@ mod tests {
             password: "secret".into(),
             ..Default::default()
         });
-        assert_eq!(Described(&request).to_string(), "AuthUserAdd");
+        assert_eq!(RequestSummary(&request).to_string(), "AuthUserAdd");
     }
 }

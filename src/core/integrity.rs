@@ -13,7 +13,7 @@ use super::types::MemberId;
 
 /// A hash, and the state of the member that computed it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Hashed {
+pub struct MemberHash {
     pub hash: KvHash,
     /// The newest revision of the member.
     pub newest: i64,
@@ -36,12 +36,12 @@ pub enum NoHash {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerAnswer {
     pub id: MemberId,
-    pub answer: Result<Hashed, NoHash>,
+    pub answer: Result<MemberHash, NoHash>,
 }
 
 /// The result of a comparison at the start with a peer that is not simply equal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AtStart {
+pub enum InitialCheckResult {
     /// The peer has other data under the same compact revision.
     Different,
     /// The peer has other data under another compact revision, which proves nothing.
@@ -55,16 +55,16 @@ pub enum AtStart {
 }
 
 /// Compares a member's own hash at its newest revision with its peers', before it serves.
-pub fn at_start(own: &Hashed, peer: &PeerAnswer) -> Option<AtStart> {
+pub fn at_start(own: &MemberHash, peer: &PeerAnswer) -> Option<InitialCheckResult> {
     match &peer.answer {
         Ok(theirs) if theirs.hash.hash == own.hash.hash => None,
         Ok(theirs) if theirs.hash.compact_revision == own.hash.compact_revision => {
-            Some(AtStart::Different)
+            Some(InitialCheckResult::Different)
         }
-        Ok(_) => Some(AtStart::OtherCompaction),
-        Err(NoHash::Future) => Some(AtStart::PeerBehind),
-        Err(NoHash::Compacted) => Some(AtStart::LocalBehind),
-        Err(NoHash::Unreachable(_)) => Some(AtStart::Silent),
+        Ok(_) => Some(InitialCheckResult::OtherCompaction),
+        Err(NoHash::Future) => Some(InitialCheckResult::PeerBehind),
+        Err(NoHash::Compacted) => Some(InitialCheckResult::LocalBehind),
+        Err(NoHash::Unreachable(_)) => Some(InitialCheckResult::Silent),
     }
 }
 
@@ -83,10 +83,12 @@ pub enum StartVerdict {
 
 /// Counts the comparable hashes, with the member's own. The majority is that of these hashes and not of all members:
 /// a member has to be able to start while others are down.
-pub fn start_verdict(own: &Hashed, peers: &[PeerAnswer]) -> StartVerdict {
+pub fn start_verdict(own: &MemberHash, peers: &[PeerAnswer]) -> StartVerdict {
     let mut votes = BTreeMap::from([(own.hash.hash, 1)]);
     for peer in peers {
-        if let (Ok(theirs), None | Some(AtStart::Different)) = (&peer.answer, at_start(own, peer)) {
+        if let (Ok(theirs), None | Some(InitialCheckResult::Different)) =
+            (&peer.answer, at_start(own, peer))
+        {
             *votes.entry(theirs.hash.hash).or_default() += 1;
         }
     }
@@ -114,7 +116,7 @@ fn outvoted<K>(groups: &BTreeMap<K, Vec<MemberId>>, members: usize) -> Vec<Membe
 
 /// How a member differs from the leader's first hash in the periodic check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Suspicion {
+pub enum MismatchKind {
     /// The leader's own hash at one revision was another a moment later.
     OwnHashChanged,
     /// Ahead of the leader, which has everything that is committed.
@@ -126,15 +128,15 @@ pub enum Suspicion {
 
 /// A member that differs from the leader's first hash. The damaged member may be the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Suspect {
+pub struct Mismatch {
     pub id: MemberId,
-    pub why: Suspicion,
+    pub why: MismatchKind,
 }
 
 /// The result of a periodic check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeriodicVerdict {
-    pub suspects: Vec<Suspect>,
+    pub suspects: Vec<Mismatch>,
     /// The members to raise an alarm for: those outside the majority, or 0 (the cluster) if there is no majority.
     pub alarm: Vec<MemberId>,
     /// There are peers, and each has answered with the leader's hash.
@@ -145,8 +147,8 @@ pub struct PeriodicVerdict {
 /// `second` covers everything that any member had applied when it answered.
 pub fn periodic(
     leader: MemberId,
-    first: &Hashed,
-    second: &Hashed,
+    first: &MemberHash,
+    second: &MemberHash,
     peers: &[PeerAnswer],
 ) -> PeriodicVerdict {
     let suspects = suspects(leader, first, second, peers);
@@ -154,7 +156,7 @@ pub fn periodic(
     // Suspects are grouped by their data. `None` is the leader's group.
     let mut groups = BTreeMap::from([(None, vec![leader])]);
     for peer in peers {
-        let Ok(Hashed { hash, .. }) = &peer.answer else { continue };
+        let Ok(MemberHash { hash, .. }) = &peer.answer else { continue };
         let data = is_suspect(peer.id).then_some((hash.compact_revision, hash.hash));
         if data.is_some() || hash.compact_revision == first.hash.compact_revision {
             groups.entry(data).or_default().push(peer.id);
@@ -169,29 +171,29 @@ pub fn periodic(
 
 fn suspects(
     leader: MemberId,
-    first: &Hashed,
-    second: &Hashed,
+    first: &MemberHash,
+    second: &MemberHash,
     peers: &[PeerAnswer],
-) -> Vec<Suspect> {
+) -> Vec<Mismatch> {
     let mut suspects = Vec::new();
     let compacted = (first.hash.compact_revision, second.hash.compact_revision);
     if second.hash.hash != first.hash.hash
         && second.newest == first.newest
         && compacted.0 == compacted.1
     {
-        suspects.push(Suspect { id: leader, why: Suspicion::OwnHashChanged });
+        suspects.push(Mismatch { id: leader, why: MismatchKind::OwnHashChanged });
     }
     for peer in peers {
         let Ok(theirs) = &peer.answer else { continue };
-        let mut suspect = |why| suspects.push(Suspect { id: peer.id, why });
+        let mut suspect = |why| suspects.push(Mismatch { id: peer.id, why });
         if theirs.newest > second.newest {
-            suspect(Suspicion::RevisionAhead);
+            suspect(MismatchKind::RevisionAhead);
         }
         if theirs.hash.compact_revision > compacted.1 {
-            suspect(Suspicion::CompactRevisionAhead);
+            suspect(MismatchKind::CompactRevisionAhead);
         }
         if theirs.hash.compact_revision == compacted.0 && theirs.hash.hash != first.hash.hash {
-            suspect(Suspicion::HashDiffers);
+            suspect(MismatchKind::HashDiffers);
         }
     }
     suspects
@@ -258,15 +260,15 @@ mod tests {
     const LEADER: MemberId = MemberId(1);
 
     /// A hash taken at revision 10.
-    fn hashed(hash: u32, compact_revision: i64, newest: i64) -> Hashed {
-        Hashed { hash: KvHash { hash, compact_revision, revision: 10 }, newest }
+    fn hashed(hash: u32, compact_revision: i64, newest: i64) -> MemberHash {
+        MemberHash { hash: KvHash { hash, compact_revision, revision: 10 }, newest }
     }
 
-    fn peer(id: u64, answer: Result<Hashed, NoHash>) -> PeerAnswer {
+    fn peer(id: u64, answer: Result<MemberHash, NoHash>) -> PeerAnswer {
         PeerAnswer { id: MemberId(id), answer }
     }
 
-    fn silent() -> Result<Hashed, NoHash> {
+    fn silent() -> Result<MemberHash, NoHash> {
         Err(NoHash::Unreachable("refused".to_string()))
     }
 
@@ -277,11 +279,11 @@ mod tests {
             (Ok(hashed(7, 3, 10)), None),
             // Equal data is equal whatever else differs.
             (Ok(hashed(7, 5, 12)), None),
-            (Ok(hashed(8, 3, 12)), Some(AtStart::Different)),
-            (Ok(hashed(8, 4, 12)), Some(AtStart::OtherCompaction)),
-            (Err(NoHash::Future), Some(AtStart::PeerBehind)),
-            (Err(NoHash::Compacted), Some(AtStart::LocalBehind)),
-            (silent(), Some(AtStart::Silent)),
+            (Ok(hashed(8, 3, 12)), Some(InitialCheckResult::Different)),
+            (Ok(hashed(8, 4, 12)), Some(InitialCheckResult::OtherCompaction)),
+            (Err(NoHash::Future), Some(InitialCheckResult::PeerBehind)),
+            (Err(NoHash::Compacted), Some(InitialCheckResult::LocalBehind)),
+            (silent(), Some(InitialCheckResult::Silent)),
         ] {
             assert_eq!(at_start(&own, &peer(2, answer.clone())), expected, "{answer:?}");
         }
@@ -289,7 +291,7 @@ mod tests {
 
     #[test]
     fn the_periodic_check_suspects_who_cannot_be_right() {
-        use Suspicion::*;
+        use MismatchKind::*;
         let own = hashed(7, 3, 10);
         for (second, answers, expected) in [
             (own, vec![Ok(own), Ok(own)], vec![]),
@@ -320,7 +322,7 @@ mod tests {
                 answers.into_iter().zip(2..).map(|(answer, id)| peer(id, answer)).collect();
             let suspects = periodic(LEADER, &own, &second, &peers).suspects;
             let expected: Vec<_> =
-                expected.into_iter().map(|(id, why)| Suspect { id: MemberId(id), why }).collect();
+                expected.into_iter().map(|(id, why)| Mismatch { id: MemberId(id), why }).collect();
             assert_eq!(suspects, expected, "{second:?} {peers:?}");
         }
     }
@@ -366,7 +368,7 @@ mod tests {
     #[test]
     fn what_was_agreed_on_is_not_compared_again() {
         let at = |revision| KvHash { hash: 1, compact_revision: revision - 1, revision };
-        let answer = |hash: KvHash| peer(2, Ok(Hashed { hash, newest: 90 }));
+        let answer = |hash: KvHash| peer(2, Ok(MemberHash { hash, newest: 90 }));
         let mut check = CompactionCheck::default();
         assert_eq!(check.open([at(9), at(6), at(3)]), [at(9), at(6), at(3)]);
         assert_eq!(check.compare(LEADER, &at(6), &[answer(at(6))]), CompactionVerdict::Agreed);
@@ -376,7 +378,7 @@ mod tests {
         assert_eq!(check.open([at(9), at(6), at(3)]), [at(9)]);
     }
 
-    fn peers(answers: Vec<Result<Hashed, NoHash>>) -> Vec<PeerAnswer> {
+    fn peers(answers: Vec<Result<MemberHash, NoHash>>) -> Vec<PeerAnswer> {
         answers.into_iter().zip(2..).map(|(answer, id)| peer(id, answer)).collect()
     }
 

@@ -13,7 +13,7 @@ use std::fmt;
 use engine_api::{Batch, Table};
 use quorate_proto::raftpb;
 
-use crate::apply::Stored;
+use crate::apply::StoredState;
 use crate::membership::{MemberRecord, Membership};
 use crate::meta::TERM;
 use crate::raft::confchange::{self, ConfChangeError};
@@ -64,7 +64,7 @@ impl fmt::Display for Votes {
 
 /// The changes that an engine needs.
 #[derive(Default, Debug)]
-pub struct Mending {
+pub struct MembershipRepair {
     /// The batch to commit; empty if the engine is correct.
     pub batch: Batch,
     /// The members after `batch`, if the engine had others.
@@ -80,12 +80,12 @@ pub struct Mending {
 ///
 /// # Errors
 /// [`FromLogError`].
-pub fn mend(
-    stored: &Stored,
+pub fn repair(
+    stored: &StoredState,
     keeps_members: bool,
     snapshot: &raftpb::Snapshot,
     entries: &[raftpb::Entry],
-) -> Result<Mending, FromLogError> {
+) -> Result<MembershipRepair, FromLogError> {
     let applied = stored.applied;
     let done = &entries[..entries.partition_point(|entry| entry.index <= applied.0)];
     let begin = snapshot.metadata.clone().unwrap_or_default();
@@ -94,12 +94,12 @@ pub fn mend(
     // storage version and the members of the cluster that it was saved from.
     let founders = begin.conf_state.as_ref().map_or(0, |state| state.voters.len() as u64);
     let restored = founders > 0 && (begin.term, begin.index, applied.0) == (1, founders, founders);
-    let mut mending = Mending::default();
+    let mut membership_repair = MembershipRepair::default();
     if stored.term.0 == 0 || restored && stored.term.0 != term {
-        mending.batch.put(Table::Meta, TERM, term.to_be_bytes().to_vec());
+        membership_repair.batch.put(Table::Meta, TERM, term.to_be_bytes().to_vec());
     }
     let Some(mut members) = members_after(&stored.members, snapshot, done)? else {
-        return Ok(mending);
+        return Ok(membership_repair);
     };
     // Client URLs would tell the other founders that they have run in this cluster before.
     let is_stale = |member: &&MemberRecord| restored && !member.client_urls.is_empty();
@@ -108,7 +108,7 @@ pub fn mend(
         members.set_attributes(MemberId(member.id), &member.name, &[]);
     }
     if stale.is_empty() && agree(&stored.members, &members) {
-        return Ok(mending);
+        return Ok(membership_repair);
     }
     let ids = |members: &Membership| members.members().map(|member| member.id).collect::<Vec<_>>();
     let same_ids = ids(&stored.members) == ids(&members);
@@ -118,9 +118,9 @@ pub fn mend(
         let (engine, log) = (Votes::of(&stored.members), Votes::of(&members));
         return Err(FromLogError::Unexplained { index: applied, engine, log });
     }
-    replace(&stored.members, &members, &mut mending.batch);
-    mending.members = Some(members);
-    Ok(mending)
+    replace(&stored.members, &members, &mut membership_repair.batch);
+    membership_repair.members = Some(members);
+    Ok(membership_repair)
 }
 
 /// Whether an engine has the members of the log. Names and client URLs are not compared, because the log does not
@@ -242,10 +242,10 @@ mod tests {
         MemberRecord { id, peer_urls, is_learner, name: name.to_owned(), ..MemberRecord::default() }
     }
 
-    fn stored(applied: u64, term: u64, members: &[MemberRecord], removed: &[u64]) -> Stored {
+    fn stored(applied: u64, term: u64, members: &[MemberRecord], removed: &[u64]) -> StoredState {
         let mut membership = Membership::new(ClusterId(1), MemberId(1), 1);
         membership.restore(members.to_vec(), removed.iter().copied().map(MemberId));
-        Stored { applied: Index(applied), term: Term(term), members: membership }
+        StoredState { applied: Index(applied), term: Term(term), members: membership }
     }
 
     fn change(term: u64, index: u64, kind: Type, id: u64, is_promote: bool) -> raftpb::Entry {
@@ -286,12 +286,12 @@ mod tests {
         raftpb::Snapshot { data: told.to_v2_store().into(), metadata: Some(metadata) }
     }
 
-    /// The members and removed members that an engine has after it was mended, read from what is committed.
-    fn mended(mending: &Mending) -> (Vec<MemberRecord>, Vec<u64>) {
-        let members = mending.members.as_ref().expect("the engine had others");
+    /// The members and removed members that an engine has after it was repaired, read from what is committed.
+    fn repaired(membership_repair: &MembershipRepair) -> (Vec<MemberRecord>, Vec<u64>) {
+        let members = membership_repair.members.as_ref().expect("the engine had others");
         let mut batch = Batch::default();
         replace(members, members, &mut batch);
-        let written = |op: &engine_api::Op| mending.batch.ops.contains(op);
+        let written = |op: &engine_api::Op| membership_repair.batch.ops.contains(op);
         assert!(
             batch.ops.iter().filter(|op| matches!(op, engine_api::Op::Put { .. })).all(written)
         );
@@ -302,12 +302,14 @@ mod tests {
     fn what_is_right_stays() {
         let (one, two) = (member(1, false, "one"), member(2, false, "two"));
         let right = stored(3, 2, &[one.clone(), two.clone()], &[]);
-        let mending = mend(&right, true, &raftpb::Snapshot::default(), &entries()).unwrap();
-        assert!(mending.batch.is_empty() && mending.members.is_none());
+        let membership_repair =
+            repair(&right, true, &raftpb::Snapshot::default(), &entries()).unwrap();
+        assert!(membership_repair.batch.is_empty() && membership_repair.members.is_none());
         // Before 3.5 the term was not stored.
         let old = stored(3, 0, &[one, two], &[]);
-        let mending = mend(&old, false, &raftpb::Snapshot::default(), &entries()).unwrap();
-        assert_eq!((mending.batch.len(), mending.members), (1, None));
+        let membership_repair =
+            repair(&old, false, &raftpb::Snapshot::default(), &entries()).unwrap();
+        assert_eq!((membership_repair.batch.len(), membership_repair.members), (1, None));
     }
 
     #[test]
@@ -317,8 +319,8 @@ mod tests {
         for keeps_members in [false, true] {
             let stale = stored(5, 3, &stale, &[]);
             let begin = raftpb::Snapshot::default();
-            let mending = mend(&stale, keeps_members, &begin, &entries()).unwrap();
-            assert_eq!(mended(&mending), (right.to_vec(), vec![]));
+            let membership_repair = repair(&stale, keeps_members, &begin, &entries()).unwrap();
+            assert_eq!(repaired(&membership_repair), (right.to_vec(), vec![]));
         }
         // The promotion lies before the newest snapshot, whose file may lack it or be wrong too.
         let behind = [raftpb::Entry { r#type: 0, term: 3, index: 5, data: "".into() }];
@@ -326,14 +328,14 @@ mod tests {
             let snapshot = snapshot(&[3, 2, 1], &[], told);
             for applied in [4, 5] {
                 let stale = stored(applied, applied - 2, &stale, &[9]);
-                let mending = mend(&stale, true, &snapshot, &behind).unwrap();
-                assert_eq!(mended(&mending), (right.to_vec(), vec![9]));
+                let membership_repair = repair(&stale, true, &snapshot, &behind).unwrap();
+                assert_eq!(repaired(&membership_repair), (right.to_vec(), vec![9]));
             }
         }
         // A member that is a learner to raft does not vote either. Up to 3.5.30, an update of its URLs hid that.
         let snapshot = snapshot(&[1, 2], &[3], &right);
-        let mending = mend(&stored(4, 2, &right, &[9]), true, &snapshot, &[]).unwrap();
-        assert_eq!(mended(&mending).0, stale);
+        let membership_repair = repair(&stored(4, 2, &right, &[9]), true, &snapshot, &[]).unwrap();
+        assert_eq!(repaired(&membership_repair).0, stale);
     }
 
     #[test]
@@ -342,14 +344,15 @@ mod tests {
         let right = (vec![member(1, false, "one"), three.clone()], vec![2]);
         let stale = [member(1, false, "one"), member(2, false, "two"), member(3, true, "three")];
         let begin = raftpb::Snapshot::default();
-        let mending = mend(&stored(6, 3, &stale, &[]), false, &begin, &entries()).unwrap();
-        assert_eq!(mended(&mending), right);
+        let membership_repair =
+            repair(&stored(6, 3, &stale, &[]), false, &begin, &entries()).unwrap();
+        assert_eq!(repaired(&membership_repair), right);
         // A backup that etcdctl 3.4 restored: the members are those of the old cluster, and one of them has become a
         // member again.
         let old = stored(6, 0, &[member(7, false, "seven"), member(2, false, "two")], &[3, 8]);
-        let mending = mend(&old, false, &begin, &entries()).unwrap();
+        let membership_repair = repair(&old, false, &begin, &entries()).unwrap();
         let unnamed = vec![member(1, false, ""), member(3, false, "")];
-        assert_eq!(mended(&mending), (unnamed, vec![2, 8]));
+        assert_eq!(repaired(&membership_repair), (unnamed, vec![2, 8]));
     }
 
     #[test]
@@ -358,11 +361,13 @@ mod tests {
         entries.insert(4, change(2, 5, Type::AddLearnerNode, 4, false));
         let right = [member(1, false, "one"), member(2, false, "two"), member(3, true, "three")];
         let begin = raftpb::Snapshot::default();
-        let mending = mend(&stored(5, 2, &right, &[]), true, &begin, &entries[..5]).unwrap();
-        assert_eq!(mending.members, None);
+        let membership_repair =
+            repair(&stored(5, 2, &right, &[]), true, &begin, &entries[..5]).unwrap();
+        assert_eq!(membership_repair.members, None);
         let more = [&right[..], &[member(4, true, "four")]].concat();
-        let mending = mend(&stored(5, 2, &more, &[]), true, &begin, &entries[..5]).unwrap();
-        assert_eq!(mending.members, None);
+        let membership_repair =
+            repair(&stored(5, 2, &more, &[]), true, &begin, &entries[..5]).unwrap();
+        assert_eq!(membership_repair.members, None);
     }
 
     #[test]
@@ -373,28 +378,28 @@ mod tests {
         begin.metadata.as_mut().unwrap().index = 2;
         // The database tells of the cluster that it was saved from, its term and storage version included.
         let old = stored(2, 5, &[member(7, false, "seven")], &[]);
-        let mending = mend(&old, true, &begin, &[]).unwrap();
-        assert_eq!(mended(&mending), (founders.to_vec(), vec![9]));
+        let membership_repair = repair(&old, true, &begin, &[]).unwrap();
+        assert_eq!(repaired(&membership_repair), (founders.to_vec(), vec![9]));
         let term = engine_api::Op::Put {
             table: Table::Meta,
             key: TERM.into(),
             value: 1_u64.to_be_bytes().to_vec().into(),
         };
-        assert!(mending.batch.ops.contains(&term));
+        assert!(membership_repair.batch.ops.contains(&term));
 
         // With the old token, the founders have their old IDs.
         let published = founders
             .clone()
             .map(|member| MemberRecord { client_urls: vec!["http://c:1".into()], ..member });
-        let mending = mend(&stored(2, 5, &published, &[9]), true, &begin, &[]).unwrap();
-        assert_eq!(mended(&mending), (founders.to_vec(), vec![9]));
+        let membership_repair = repair(&stored(2, 5, &published, &[9]), true, &begin, &[]).unwrap();
+        assert_eq!(repaired(&membership_repair), (founders.to_vec(), vec![9]));
     }
 
     #[test]
     fn what_nothing_explains_is_refused() {
         let begin = raftpb::Snapshot::default();
-        let said = |stored: &Stored, keeps_members, snapshot: &raftpb::Snapshot| {
-            mend(stored, keeps_members, snapshot, &entries()).unwrap_err().to_string()
+        let said = |stored: &StoredState, keeps_members, snapshot: &raftpb::Snapshot| {
+            repair(stored, keeps_members, snapshot, &entries()).unwrap_err().to_string()
         };
         let one = [member(1, false, "one")];
         // A database of another log has another term.
@@ -415,7 +420,8 @@ mod tests {
         // Without file and configuration the engine is all there is.
         let metadata = raftpb::SnapshotMetadata { index: 4, term: 2, conf_state: None };
         let nothing = raftpb::Snapshot { data: "".into(), metadata: Some(metadata) };
-        let mending = mend(&stored(5, 0, &one, &[]), false, &nothing, &entries()[4..]).unwrap();
-        assert_eq!((mending.batch.len(), mending.members), (1, None));
+        let membership_repair =
+            repair(&stored(5, 0, &one, &[]), false, &nothing, &entries()[4..]).unwrap();
+        assert_eq!((membership_repair.batch.len(), membership_repair.members), (1, None));
     }
 }

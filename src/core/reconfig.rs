@@ -17,7 +17,7 @@ pub enum ReconfigError {
 
 /// The quality of the connection between the deciding member and another member.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Contact {
+pub enum Connectivity {
     None,
     /// The connection is younger than [`STABLE_AFTER`].
     Recent,
@@ -45,9 +45,9 @@ fn started(members: &Membership, but: Option<MemberId>) -> usize {
     voters(members).filter(|m| !m.name.is_empty() && Some(MemberId(m.id)) != but).count()
 }
 
-fn stable(members: &Membership, contact: impl Fn(MemberId) -> Contact) -> usize {
+fn stable(members: &Membership, contact: impl Fn(MemberId) -> Connectivity) -> usize {
     voters(members)
-        .filter(|m| m.id == members.local.0 || contact(MemberId(m.id)) == Contact::Stable)
+        .filter(|m| m.id == members.local.0 || contact(MemberId(m.id)) == Connectivity::Stable)
         .count()
 }
 
@@ -58,7 +58,7 @@ fn stable(members: &Membership, contact: impl Fn(MemberId) -> Contact) -> usize 
 pub fn may_add(
     members: &Membership,
     learner: bool,
-    contact: impl Fn(MemberId) -> Contact,
+    contact: impl Fn(MemberId) -> Connectivity,
 ) -> Result<(), ReconfigError> {
     let now = voters(members).count();
     let started = started(members, None);
@@ -80,7 +80,7 @@ pub fn may_add(
 pub fn may_remove(
     members: &Membership,
     id: MemberId,
-    contact: impl Fn(MemberId) -> Contact,
+    contact: impl Fn(MemberId) -> Connectivity,
 ) -> Result<(), ReconfigError> {
     if members.get(id).is_some_and(|member| member.is_learner) {
         return Ok(());
@@ -91,7 +91,7 @@ pub fn may_remove(
         return Err(ReconfigError::NotEnoughStarted);
     }
     // Removing a member that is down takes no active voter away.
-    if id != members.local && contact(id) == Contact::None {
+    if id != members.local && contact(id) == Connectivity::None {
         return Ok(());
     }
     let active = stable(members, contact).saturating_sub(1);
@@ -120,7 +120,7 @@ pub fn is_ready(matched: Index, leader: Index) -> bool {
 
 /// Why a proposal that raft may have taken was not answered in time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Silence {
+pub enum TimeoutCause {
     /// There was no known leader at any time, so the proposal did not reach the log.
     NeverProposed,
     /// The proposal was made while the cluster was losing its leader.
@@ -143,25 +143,25 @@ pub struct Leadership {
 
 /// Why a proposal made at `start_ms` is silent. `since` answers from when on, without interruption, a
 /// member could be reached.
-pub fn silence(
+pub fn timeout_cause(
     members: &Membership,
     now: Leadership,
     start_ms: u64,
     election_ms: u64,
     since: impl Fn(MemberId) -> Option<u64>,
-) -> Silence {
+) -> TimeoutCause {
     let led_meanwhile = match (now.leader.0, now.lost_ms) {
         (0, lost) => lost.is_some_and(|lost| lost > start_ms),
         _ => true,
     };
     if !led_meanwhile {
-        return Silence::NeverProposed;
+        return TimeoutCause::NeverProposed;
     }
     if let Some(elected) = now.elected_ms
         && start_ms < elected
         && start_ms > elected.saturating_sub(2 * election_ms)
     {
-        return Silence::LeaderFailed;
+        return TimeoutCause::LeaderFailed;
     }
     let reached = |id: MemberId| since(id).is_some_and(|since| since < start_ms);
     let lost = if now.leader.0 == 0 {
@@ -173,7 +173,7 @@ pub fn silence(
     } else {
         !reached(now.leader)
     };
-    if lost { Silence::ConnectionLost } else { Silence::Slow }
+    if lost { TimeoutCause::ConnectionLost } else { TimeoutCause::Slow }
 }
 
 /// Voters other than this member to which leadership can be handed, the longest connected first: it is
@@ -212,11 +212,11 @@ mod tests {
     }
 
     /// The contact of each member: `S` is stable, `R` recent, `-` no connection.
-    fn contact(text: &str) -> impl Fn(MemberId) -> Contact + '_ {
+    fn contact(text: &str) -> impl Fn(MemberId) -> Connectivity + '_ {
         |id| match text.as_bytes().get(id.0 as usize - 1) {
-            Some(b'S') => Contact::Stable,
-            Some(b'R') => Contact::Recent,
-            _ => Contact::None,
+            Some(b'S') => Connectivity::Stable,
+            Some(b'R') => Connectivity::Recent,
+            _ => Connectivity::None,
         }
     }
 
@@ -316,27 +316,27 @@ mod tests {
         let never = |_| None;
         let three = members("sss");
         for (now, start, reached, why) in [
-            (led(0, None, None), 1, true, Silence::NeverProposed),
-            (led(0, elected, Some(20_000)), 21_000, true, Silence::NeverProposed),
-            // The leader went while the proposal waited, so its fate is unknown.
-            (led(0, elected, Some(20_000)), 19_000, true, Silence::Slow),
-            (led(2, elected, Some(9_000)), 9_500, true, Silence::LeaderFailed),
-            (led(2, elected, Some(9_000)), 8_001, false, Silence::LeaderFailed),
-            (led(2, elected, Some(9_000)), 8_000, true, Silence::Slow),
-            (led(2, elected, None), 10_000, true, Silence::Slow),
-            (led(2, elected, None), 11_000, false, Silence::ConnectionLost),
-            (led(1, elected, None), 11_000, true, Silence::Slow),
-            (led(1, elected, None), 11_000, false, Silence::ConnectionLost),
+            (led(0, None, None), 1, true, TimeoutCause::NeverProposed),
+            (led(0, elected, Some(20_000)), 21_000, true, TimeoutCause::NeverProposed),
+            // The leader went while the proposal waited, so its outcome is unknown.
+            (led(0, elected, Some(20_000)), 19_000, true, TimeoutCause::Slow),
+            (led(2, elected, Some(9_000)), 9_500, true, TimeoutCause::LeaderFailed),
+            (led(2, elected, Some(9_000)), 8_001, false, TimeoutCause::LeaderFailed),
+            (led(2, elected, Some(9_000)), 8_000, true, TimeoutCause::Slow),
+            (led(2, elected, None), 10_000, true, TimeoutCause::Slow),
+            (led(2, elected, None), 11_000, false, TimeoutCause::ConnectionLost),
+            (led(1, elected, None), 11_000, true, TimeoutCause::Slow),
+            (led(1, elected, None), 11_000, false, TimeoutCause::ConnectionLost),
         ] {
             let since = |id: MemberId| if reached { always(id) } else { never(id) };
-            assert_eq!(silence(&three, now, start, 1000, since), why, "{now:?} {start}");
+            assert_eq!(timeout_cause(&three, now, start, 1000, since), why, "{now:?} {start}");
         }
         // Connected, but only since the proposal was made.
         let late = |_| Some(11_500);
         let now = led(2, elected, None);
-        assert_eq!(silence(&three, now, 11_000, 1000, late), Silence::ConnectionLost);
+        assert_eq!(timeout_cause(&three, now, 11_000, 1000, late), TimeoutCause::ConnectionLost);
         let alone = led(1, elected, None);
-        assert_eq!(silence(&members("s"), alone, 11_000, 1000, never), Silence::Slow);
+        assert_eq!(timeout_cause(&members("s"), alone, 11_000, 1000, never), TimeoutCause::Slow);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use engine_api::{Batch, EngineError, Table, View};
 use quorate_proto::raftpb;
 
-use super::command::{Command, Logged};
+use super::command::{Command, LoggedCommand};
 use super::membership::Version;
 use super::meta::TERM;
 
@@ -73,7 +73,7 @@ pub fn needed_by(entries: &[raftpb::Entry]) -> Option<Version> {
     let normal = raftpb::EntryType::EntryNormal as i32;
     let requests = entries.iter().filter(|entry| entry.r#type == normal && !entry.data.is_empty());
     requests
-        .filter_map(|entry| match Logged::decode(entry.data.clone()).ok()?.command {
+        .filter_map(|entry| match LoggedCommand::decode(entry.data.clone()).ok()?.command {
             // The request names its release.
             Command::DowngradeVersionTest(test) => Version::parse(&test.ver).max(Some(FIRST_NAMED)),
             _ => None,
@@ -186,7 +186,7 @@ mod tests {
     #[test]
     fn only_entries_that_say_so_need_a_release() {
         let entry = |command| raftpb::Entry {
-            data: Logged::new(1, command).encode(),
+            data: LoggedCommand::new(1, command).encode(),
             ..Default::default()
         };
         let test = |ver: &str| {

@@ -33,7 +33,7 @@ use prost::encoding::{
 };
 use quorate_proto::{raftpb, walpb};
 
-pub use self::replay::{Replay, Replayed, SnapshotScan};
+pub use self::replay::{Replay, ReplayedState, SnapshotScan};
 pub use self::sync_mark::SyncMark;
 
 /// The size at which a segment is closed and the next begins, and the space that is allocated for each segment. It is
@@ -212,7 +212,7 @@ impl Encoder {
 
     /// Appends `entry`, copying its data once.
     pub fn entry(&mut self, entry: &raftpb::Entry, out: &mut Vec<u8>) {
-        let mut head = Small::default();
+        let mut head = StackMessage::default();
         head.varint_field(1, entry.r#type as u64);
         head.varint_field(2, entry.term);
         head.varint_field(3, entry.index);
@@ -225,7 +225,7 @@ impl Encoder {
 
     /// Appends `state`.
     pub fn hard_state(&mut self, state: &raftpb::HardState, out: &mut Vec<u8>) {
-        let mut data = Small::default();
+        let mut data = StackMessage::default();
         data.varint_field(1, state.term);
         data.varint_field(2, state.vote);
         data.varint_field(3, state.commit);
@@ -249,7 +249,7 @@ impl Encoder {
         if let Some((head, tail)) = data {
             self.crc = crc32c::crc32c_append(crc32c::crc32c_append(self.crc, head), tail);
         }
-        let mut fields = Small::default();
+        let mut fields = StackMessage::default();
         fields.varint_field(1, kind as u64);
         fields.varint_field(2, u64::from(self.crc));
         let mut length = fields.bytes().len();
@@ -272,18 +272,18 @@ impl Encoder {
 }
 
 /// A short message built on the stack: at most four varints with their keys, 44 bytes.
-struct Small {
+struct StackMessage {
     buffer: [u8; 44],
     len: usize,
 }
 
-impl Default for Small {
+impl Default for StackMessage {
     fn default() -> Self {
-        Small { buffer: [0; 44], len: 0 }
+        StackMessage { buffer: [0; 44], len: 0 }
     }
 }
 
-impl Small {
+impl StackMessage {
     fn bytes(&self) -> &[u8] {
         &self.buffer[..self.len]
     }

@@ -135,7 +135,7 @@ pub async fn move_leader(args: MoveLeaderArgs, globals: &Globals) -> Result<(), 
         if status.header.is_some_and(|header| header.member_id == status.leader) {
             let request = pb::MoveLeaderRequest { target_id };
             let reply = session.call(methods::MOVE_LEADER, &request).await?;
-            return printer.show(&Moved { from: status.leader, to: target_id, reply });
+            return printer.show(&MoveLeaderReply { from: status.leader, to: target_id, reply });
         }
     }
     let endpoints: Vec<&str> = servers.iter().map(|server| &*server.text).collect();
@@ -144,13 +144,13 @@ pub async fn move_leader(args: MoveLeaderArgs, globals: &Globals) -> Result<(), 
 }
 
 /// The reply has nothing that would fit the format `fields`.
-struct Moved {
+struct MoveLeaderReply {
     from: u64,
     to: u64,
     reply: pb::MoveLeaderResponse,
 }
 
-impl Reply for Moved {
+impl Reply for MoveLeaderReply {
     fn simple(&self, page: &mut Page) {
         page.line(format_args!("Leadership transferred from {:x} to {:x}", self.from, self.to));
     }
@@ -196,17 +196,17 @@ pub async fn downgrade(command: DowngradeCommand, globals: &Globals) -> Result<(
     };
     let (session, printer) = globals.open()?;
     let request = pb::DowngradeRequest { action: action.into(), version };
-    printer.show(&Downgraded { name, reply: session.call(methods::DOWNGRADE, &request).await? })
+    printer.show(&DowngradeReply { name, reply: session.call(methods::DOWNGRADE, &request).await? })
 }
 
-struct Downgraded {
+struct DowngradeReply {
     name: &'static str,
     reply: pb::DowngradeResponse,
 }
 
-impl Reply for Downgraded {
+impl Reply for DowngradeReply {
     fn simple(&self, page: &mut Page) {
-        let Downgraded { name, reply } = self;
+        let DowngradeReply { name, reply } = self;
         page.line(format_args!("Downgrade {name} success, cluster version {}", reply.version));
     }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
-use crate::output::{self, Done, Members, Object, Page, Reply, Unsupported, base64, list};
+use crate::output::{self, Confirmation, Members, Object, Page, Reply, Unsupported, base64, list};
 use crate::session::{Session, breathe};
 use crate::values::signed;
 
@@ -141,7 +141,7 @@ pub async fn run(command: LeaseCommand, globals: &Globals) -> Result<(), Failure
                 .call(methods::LEASE_REVOKE, &request)
                 .await
                 .map_err(|failure| failure.told(|why| format!("failed to revoke lease ({why})")))?;
-            printer.show(&Done::new(format!("lease {id:016x} revoked"), reply))
+            printer.show(&Confirmation::new(format!("lease {id:016x} revoked"), reply))
         }
         LeaseCommand::Timetolive(args) => {
             let id =
@@ -150,7 +150,7 @@ pub async fn run(command: LeaseCommand, globals: &Globals) -> Result<(), Failure
             let request = pb::LeaseTimeToLiveRequest { id, keys: args.keys };
             let reply = session.call(methods::LEASE_TIME_TO_LIVE, &request).await;
             let reply = reply.map_err(|failure| failure.exit(Exit::Connection))?;
-            printer.show(&Left { reply, keys: args.keys })
+            printer.show(&TimeToLiveReply { reply, keys: args.keys })
         }
         LeaseCommand::List => {
             let (session, printer) = globals.open_patient()?;
@@ -242,13 +242,13 @@ impl Reply for pb::LeaseKeepAliveResponse {
 }
 
 /// The time that a lease has left.
-struct Left {
+struct TimeToLiveReply {
     reply: pb::LeaseTimeToLiveResponse,
     /// Whether its keys were asked for.
     keys: bool,
 }
 
-impl Reply for Left {
+impl Reply for TimeToLiveReply {
     fn simple(&self, page: &mut Page) {
         let pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. } = &self.reply;
         if *granted_ttl == 0 && *ttl == -1 {

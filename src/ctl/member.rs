@@ -102,14 +102,14 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
             let (session, printer) = globals.open()?;
             let reply =
                 session.call(methods::MEMBER_PROMOTE, &pb::MemberPromoteRequest { id }).await?;
-            printer.show(&Changed { id, how: "promoted in", message: &reply })
+            printer.show(&MemberChangeReply { id, how: "promoted in", message: &reply })
         }
         MemberCommand::Remove { id } => {
             let id = member_id(&id)?;
             let (session, printer) = globals.open()?;
             let reply =
                 session.call(methods::MEMBER_REMOVE, &pb::MemberRemoveRequest { id }).await?;
-            printer.show(&Changed { id, how: "removed from", message: &reply })
+            printer.show(&MemberChangeReply { id, how: "removed from", message: &reply })
         }
         MemberCommand::Update(args) => {
             let id = member_id(&args.id)?;
@@ -117,7 +117,7 @@ pub async fn run(command: MemberCommand, globals: &Globals) -> Result<(), Failur
             let (session, printer) = globals.open()?;
             let request = pb::MemberUpdateRequest { id, peer_ur_ls };
             let reply = session.call(methods::MEMBER_UPDATE, &request).await?;
-            printer.show(&Changed { id, how: "updated in", message: &reply })
+            printer.show(&MemberChangeReply { id, how: "updated in", message: &reply })
         }
     }
 }
@@ -130,7 +130,7 @@ async fn add(args: &AddArgs, globals: &Globals) -> Result<(), Failure> {
     let reply = session.call(methods::MEMBER_ADD, &request).await?;
     let added = reply.member.clone().unwrap_or_default();
     let how = if added.is_learner { "added as learner to" } else { "added to" };
-    printer.show(&Changed { id: added.id, how, message: &reply })?;
+    printer.show(&MemberChangeReply { id: added.id, how, message: &reply })?;
     if !printer.is_simple() {
         return Ok(());
     }
@@ -224,13 +224,13 @@ fn hex_member(page: &mut Page, member: &pb::Member) {
 }
 
 /// The reply to a change.
-struct Changed<'a> {
+struct MemberChangeReply<'a> {
     id: u64,
     how: &'static str,
     message: &'a dyn Membership,
 }
 
-impl Reply for Changed<'_> {
+impl Reply for MemberChangeReply<'_> {
     fn simple(&self, page: &mut Page) {
         let cluster = self.message.header().map_or(0, |header| header.cluster_id);
         page.line(format_args!("Member {:16x} {} cluster {cluster:16x}", self.id, self.how));

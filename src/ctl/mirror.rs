@@ -20,7 +20,7 @@ use crate::kv::prefix_range;
 use crate::output;
 use crate::session::{Session, Wait};
 use crate::values::bytes;
-use crate::watch::stream::{Heard, Watch};
+use crate::watch::stream::{Watch, WatchMessage};
 
 /// Keys in a part of the first copy.
 const PAGE: i64 = 1000;
@@ -86,12 +86,12 @@ impl MirrorArgs {
 }
 
 /// The prefix of the copied keys, and its replacement.
-struct Renaming {
+struct PrefixRewrite {
     prefix: Bytes,
     replacement: Bytes,
 }
 
-impl Renaming {
+impl PrefixRewrite {
     fn key(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(&self.prefix[..]).unwrap_or(key);
         [&self.replacement, rest].concat().into()
@@ -133,13 +133,17 @@ impl Batch {
     }
 }
 
-fn put(renaming: &Renaming, pair: KeyValue) -> Request {
+fn put(renaming: &PrefixRewrite, pair: KeyValue) -> Request {
     let (key, value) = (renaming.key(&pair.key), pair.value);
     Request::RequestPut(pb::PutRequest { key, value, ..Default::default() })
 }
 
 /// Copies all keys as they are now; answers their revision.
-async fn copy(source: &Session, renaming: &Renaming, batch: &mut Batch) -> Result<i64, Failure> {
+async fn copy(
+    source: &Session,
+    renaming: &PrefixRewrite,
+    batch: &mut Batch,
+) -> Result<i64, Failure> {
     let (mut key, range_end) = prefix_range(renaming.prefix.clone());
     let mut revision = 0;
     loop {
@@ -171,7 +175,7 @@ async fn copy(source: &Session, renaming: &Renaming, batch: &mut Batch) -> Resul
 /// Copies each change from `revision` on. The changes of a revision are a single transaction there as well.
 async fn follow(
     source: &Session,
-    renaming: &Renaming,
+    renaming: &PrefixRewrite,
     batch: &mut Batch,
     revision: i64,
 ) -> Result<(), Failure> {
@@ -181,8 +185,8 @@ async fn follow(
     let mut watch = Watch::new(source.clone(), request);
     loop {
         let news = match watch.next().await? {
-            Heard::News(news) => news,
-            Heard::End(_, reason) => return Err(Failure::new(Exit::Error, reason)),
+            WatchMessage::News(news) => news,
+            WatchMessage::End(_, reason) => return Err(Failure::new(Exit::Error, reason)),
         };
         let mut last = 0;
         for event in news.events {
@@ -226,7 +230,7 @@ pub async fn run(args: MirrorArgs, globals: &Globals) -> Result<(), Failure> {
         empty if empty.is_empty() && !args.no_dest_prefix => prefix.clone(),
         replacement => replacement,
     };
-    let renaming = Renaming { prefix, replacement };
+    let renaming = PrefixRewrite { prefix, replacement };
     let wait = Wait::Reach(globals.command_timeout);
     let destination = Server::new(&destination.to_string_lossy())?;
     let total = Arc::new(AtomicU64::new(0));
@@ -258,7 +262,8 @@ mod tests {
     #[test]
     fn only_the_prefix_of_a_key_changes() {
         let renamed = |prefix: &'static str, replacement: &'static str, key: &str| {
-            Renaming { prefix: prefix.into(), replacement: replacement.into() }.key(key.as_bytes())
+            PrefixRewrite { prefix: prefix.into(), replacement: replacement.into() }
+                .key(key.as_bytes())
         };
         assert_eq!(renamed("a/", "b/", "a/a/x"), &b"b/a/x"[..]);
         assert_eq!(renamed("a/", "", "a/x"), &b"x"[..]);

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::error::StartError;
 use crate::config::Config;
-use crate::core::apply::Stored;
+use crate::core::apply::StoredState;
 use crate::core::membership::Membership;
 use crate::core::types::{ClusterId, MemberId};
 use crate::engines::{self, BuiltIn};
@@ -20,7 +20,7 @@ use crate::utl::directory::target::{CONVERTING, RESTORING};
 
 /// How long a start waits for the process that uses the directory. A member that is started anew at once needs it, because
 /// the process before may still be writing its last bytes.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Locks the member's directory.
 ///
@@ -28,7 +28,7 @@ const LOCK_PATIENCE: Duration = Duration::from_secs(1);
 /// If another process keeps it.
 pub(super) async fn lock(disk: &dyn Disk, config: &Config) -> Result<DataDirLock, LockError> {
     let (data_dir, wal_dir) = (&config.member.data_dir, config.member.wal_dir());
-    let give_up = Instant::now() + LOCK_PATIENCE;
+    let give_up = Instant::now() + LOCK_TIMEOUT;
     loop {
         match DataDirLock::take(disk, data_dir, &wal_dir) {
             Err(LockError::HeldBy { .. } | LockError::Held { .. }) if Instant::now() < give_up => {
@@ -115,7 +115,8 @@ fn several_engines(config: &Config, present: &[&BuiltIn]) -> StartError {
 
 fn applied_index(engine: &BuiltIn, dir: &Path) -> Result<u64, EngineError> {
     let engine = engine.open(dir, &Options::defaults(engine.about))?;
-    let stored = Stored::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
+    let stored =
+        StoredState::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
     Ok(stored.applied.0)
 }
 

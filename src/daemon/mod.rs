@@ -33,7 +33,7 @@ pub const NOT_STARTED: &str =
     "discovery failed (in etcd's words; that is: the member cannot start)";
 
 /// How the member ended.
-enum Ended {
+enum ExitReason {
     Failed,
     /// This member was removed from the cluster.
     Removed,
@@ -68,16 +68,16 @@ pub fn run(config: Config, _logging: Logging) -> ExitCode {
             Ok(member) => member.serve().await,
             Err(StartError::Removed) => {
                 report::removed(&config);
-                Ended::Removed
+                ExitReason::Removed
             }
             Err(StartError::BecomeProxy(peer_urls)) => serve_as_proxy(&config, peer_urls).await,
             Err(error) => not_started(&error),
         }
     });
     match ended {
-        Ended::Failed => ExitCode::FAILURE,
-        Ended::Removed => ExitCode::SUCCESS,
-        Ended::Signal(signal) => {
+        ExitReason::Failed => ExitCode::FAILURE,
+        ExitReason::Removed => ExitCode::SUCCESS,
+        ExitReason::Signal(signal) => {
             end_by(signal);
             ExitCode::SUCCESS
         }
@@ -93,16 +93,16 @@ fn run_to_end<T>(work: impl Future<Output = T>) -> T {
 }
 
 /// Forwards requests to the cluster with these peer URLs.
-async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> Ended {
+async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> ExitReason {
     match proxy::serve(config, peer_urls).await {
         Ok(never) => match never {},
         Err(error) => not_started(&error),
     }
 }
 
-fn not_started(error: &StartError) -> Ended {
+fn not_started(error: &StartError) -> ExitReason {
     crate::fatal!(error = %error.with_remedy(), "{NOT_STARTED}");
-    Ended::Failed
+    ExitReason::Failed
 }
 
 /// A member that has lost an actor must not go on answering. Release builds abort on a panic anyway;

@@ -13,11 +13,11 @@ use crate::transport::http::member::HttpMember;
 use crate::transport::http::pages::{client_router, metrics_router};
 use crate::transport::http::rules::ClientRules;
 use crate::transport::http::{discovery, pprof, v2};
-use crate::transport::listener::{self, Bound, Served, Services};
+use crate::transport::listener::{self, BoundSocket, ListenerServices, Services};
 use crate::transport::peer;
-use crate::transport::peer::server::Door;
+use crate::transport::peer::server::PeerHandler;
 use crate::transport::peer::v2::Agreement;
-use crate::transport::socket::{Secured, Security};
+use crate::transport::socket::{ListenerTls, Security};
 use crate::transport::tls;
 
 /// A gRPC message may be larger than a request by this much.
@@ -104,7 +104,7 @@ pub(super) struct Socket {
     pub(super) port: Port,
     /// The URLs with this address, at most one for each scheme.
     pub(super) urls: Vec<Url>,
-    pub(super) bound: Bound,
+    pub(super) bound: BoundSocket,
     pub(super) security: Security,
 }
 
@@ -164,8 +164,8 @@ impl Certificates<'_> {
     /// How a socket is protected that `urls` share.
     fn security(&mut self, port: Port, urls: &[Url]) -> Result<Security, StartError> {
         let (side, settings) = match port {
-            Port::Peer => (tls::Side::Peer, &self.config.peer_tls),
-            _ => (tls::Side::Client, &self.config.client_tls),
+            Port::Peer => (tls::TlsRole::Peer, &self.config.peer_tls),
+            _ => (tls::TlsRole::Client, &self.config.client_tls),
         };
         let (secure, clear): (Vec<&Url>, Vec<&Url>) =
             urls.iter().partition(|url| url.scheme().is_tls());
@@ -178,14 +178,14 @@ impl Certificates<'_> {
             return Ok(Security::Clear);
         }
         let checks_address = port.is_for_machines() && !settings.skip_client_san_verification;
-        let secured = Secured::new(server, port.endpoint(), checks_address);
+        let secured = ListenerTls::new(server, port.endpoint(), checks_address);
         Ok(if clear.is_empty() { Security::Tls(secured) } else { Security::Either(secured) })
     }
 
-    fn server(&mut self, side: tls::Side) -> Result<Option<tls::Server>, StartError> {
+    fn server(&mut self, side: tls::TlsRole) -> Result<Option<tls::Server>, StartError> {
         let (slot, load): (_, fn(&Config, &'static Metrics) -> _) = match side {
-            tls::Side::Client => (&mut self.clients, tls::Server::for_clients),
-            tls::Side::Peer => (&mut self.peers, tls::Server::for_peers),
+            tls::TlsRole::Client => (&mut self.clients, tls::Server::for_clients),
+            tls::TlsRole::Peer => (&mut self.peers, tls::Server::for_peers),
         };
         if slot.is_none() {
             *slot = load(self.config, Metrics::global())?;
@@ -213,26 +213,26 @@ fn warn_of_clear(url: &Url, settings: &Tls) {
 }
 
 /// Everything that a member can serve.
-pub(super) struct Offer<'a> {
+pub(super) struct PortServices<'a> {
     pub(super) config: &'a Config,
     pub(super) access: &'a Arc<Access>,
     pub(super) services: Arc<Services>,
-    pub(super) door: Arc<Door>,
+    pub(super) peer_handler: Arc<PeerHandler>,
     /// The agreement of all members about the v2 API, if this port serves it.
     pub(super) agreement: Option<Arc<Agreement>>,
 }
 
-impl Offer<'_> {
+impl PortServices<'_> {
     /// The services that belong on `port`.
-    pub(super) fn on(&self, port: Port) -> Served {
-        let http = |router: Router| Served { grpc: None, http: Some(router) };
+    pub(super) fn on(&self, port: Port) -> ListenerServices {
+        let http = |router: Router| ListenerServices { grpc: None, http: Some(router) };
         match port {
-            Port::Peer => http(peer::router(self.access.clone(), self.door.clone())),
+            Port::Peer => http(peer::router(self.access.clone(), self.peer_handler.clone())),
             Port::Metrics => http(metrics_router(self.subject(), self.access.member.metrics())),
             Port::ClientHttp => http(self.client_http()),
             Port::Client => {
                 let shares = self.config.listen.client_http_urls.is_empty();
-                Served {
+                ListenerServices {
                     grpc: Some(self.services.clone()),
                     http: shares.then(|| self.client_http()),
                 }

@@ -13,7 +13,7 @@ use crate::config::{Config, Origins, ProxyMode, Tls, Url};
 use crate::metrics::Metrics;
 use crate::storage::disk::OsDisk;
 use crate::storage::lock::DataDirLock;
-use crate::transport::listener::{self, Bound};
+use crate::transport::listener::{self, BoundSocket};
 use crate::transport::tls;
 
 /// The file that a member locks.
@@ -147,8 +147,8 @@ fn bind(config: &Config) -> Result<Vec<Listener>, StartError> {
             }
         };
         match listener::bind(url, &options)? {
-            Bound::Tcp(socket) => listeners.push(Listener { socket, tls }),
-            Bound::Unix(..) => {
+            BoundSocket::Tcp(socket) => listeners.push(Listener { socket, tls }),
+            BoundSocket::Unix(..) => {
                 return Err(StartError::Refused(format!(
                     "a proxy cannot listen on {url}: --listen-client-urls needs http or https here"
                 )));
@@ -173,7 +173,7 @@ fn security(config: &Config) -> Security {
         cacert: tls.trusted_ca_file.clone(),
         cert: tls.cert_file.clone(),
         key: tls.key_file.clone(),
-        // Members that have made their certificates themselves know no authority.
+        // Members that have made their certificates themselves know no CA.
         insecure_skip_tls_verify: tls.auto && tls.cert_file.as_os_str().is_empty(),
         ..Security::default()
     }

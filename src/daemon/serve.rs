@@ -11,13 +11,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::ports::{Port, Socket};
 use super::systemd::notify_ready;
 use super::ticks::advance_ticks;
-use super::{Ended, report};
+use super::{ExitReason, report};
 use crate::actors::applier::SaveIndex;
-use crate::actors::downgrade::{self, DowngradeWatch};
+use crate::actors::downgrade::{self, DowngradeMonitor};
 use crate::actors::exit::Reason;
-use crate::actors::integrity::{self, Integrity, Peers};
+use crate::actors::integrity::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::{AlarmOptions, Monitor};
-use crate::actors::raft::{Abandon, SaveCommit};
+use crate::actors::raft::{DropWaiters, SaveCommit};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{Arbiters, task};
 use crate::actors::wal::{Close, WalWriter};
@@ -27,7 +27,7 @@ use crate::core::membership::server_version;
 use crate::core::types::Index;
 use crate::logging::with_causes;
 use crate::storage::lock::DataDirLock;
-use crate::transport::listener::{self, Served, Workers};
+use crate::transport::listener::{self, ListenerServices, Workers};
 use crate::transport::member::{Actors, Member};
 
 /// How long a member that its own raft refuses waits for the reason.
@@ -61,11 +61,11 @@ pub(super) struct Daemon {
 /// A socket, with the services for it.
 pub(super) struct Listener {
     pub(super) socket: Socket,
-    pub(super) served: Served,
+    pub(super) served: ListenerServices,
 }
 
 /// The daemon's ends of two channels: it tells the listeners to stop, and they report failures.
-struct Accepting {
+struct ListenerControl {
     /// Stops the listeners for clients and metrics.
     stop: watch::Sender<bool>,
     /// Stops the port of the other members. This port stays open until the log is closed.
@@ -75,12 +75,12 @@ struct Accepting {
 
 impl Daemon {
     /// Serves until a signal or a failure ends the member.
-    pub(super) async fn serve(mut self) -> Ended {
+    pub(super) async fn serve(mut self) -> ExitReason {
         let started = Instant::now();
         tracing::info!("starting etcd server");
         report::addresses(&self.shared, &self.config);
         let (failures, mut failed) = mpsc::unbounded_channel();
-        let accepting = Accepting {
+        let accepting = ListenerControl {
             stop: watch::Sender::new(false),
             stop_peers: watch::Sender::new(false),
             failures,
@@ -105,7 +105,7 @@ impl Daemon {
             Ok(signals) => signals,
             Err(error) => {
                 crate::fatal!(%error, "cannot handle signals");
-                return Ended::Failed;
+                return ExitReason::Failed;
             }
         };
         self.accept(|_| true, &accepting);
@@ -114,15 +114,15 @@ impl Daemon {
         report::client_traffic(&self.config);
         self.start_checks();
         let ended = tokio::select! {
-            signal = signals.next() => Ended::Signal(signal),
+            signal = signals.next() => ExitReason::Signal(signal),
             reason = self.exits.recv() => self.ended(reason),
             Some(error) = failed.recv() => listener_ended(&error),
         };
         match ended {
-            Ended::Failed => return ended,
+            ExitReason::Failed => return ended,
             // Requests that wait for raft would get no answer.
-            Ended::Removed => self.actors.raft.do_send(Abandon),
-            Ended::Signal(signal) => {
+            ExitReason::Removed => self.actors.raft.do_send(DropWaiters),
+            ExitReason::Signal(signal) => {
                 tracing::info!(signal = %signal_name(signal), "received signal; shutting down");
             }
         }
@@ -131,7 +131,7 @@ impl Daemon {
     }
 
     /// Starts accepting on the ports that `wanted` picks.
-    fn accept(&mut self, wanted: fn(Port) -> bool, accepting: &Accepting) {
+    fn accept(&mut self, wanted: fn(Port) -> bool, accepting: &ListenerControl) {
         for listener in self.listeners.extract_if(.., |listener| wanted(listener.socket.port)) {
             let Listener { socket: Socket { port, urls, bound, security }, served } = listener;
             let mut options = self.options;
@@ -160,7 +160,7 @@ impl Daemon {
     async fn publish(
         &mut self,
         failed: &mut mpsc::UnboundedReceiver<std::io::Error>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), ExitReason> {
         let published = tokio::select! {
             published = assembly::publish(&self.member, &*self.peers, &self.config) => published,
             reason = self.exits.recv() => return Err(self.ended(reason)),
@@ -193,14 +193,14 @@ impl Daemon {
         .start();
         let interval = |time: Duration| (!time.is_zero()).then_some(time);
         if let Some(interval) = interval(self.config.cluster.downgrade_check_time) {
-            let links = downgrade::Links {
+            let deps = downgrade::Dependencies {
                 shared: self.shared.clone(),
                 raft: self.actors.raft.clone(),
                 peers: self.peers.clone(),
             };
             let options =
                 downgrade::Options { interval, request_timeout, server: server_version() };
-            DowngradeWatch::new(links, options).start();
+            DowngradeMonitor::new(deps, options).start();
         }
         let checks = &self.config.checks;
         let options = integrity::Options {
@@ -210,34 +210,34 @@ impl Daemon {
             request_timeout,
         };
         if options.periodic.is_some() || options.compactions.is_some() {
-            let links = integrity::Links {
+            let deps = integrity::Dependencies {
                 shared: self.shared.clone(),
                 raft: self.actors.raft.clone().recipient(),
                 peers: self.peers.clone(),
             };
-            Integrity::new(links, options).start();
+            CorruptionChecker::new(deps, options).start();
         }
     }
 
     /// The member has stopped itself. Acknowledged writes are in the log; nothing more is written.
-    fn ended(&self, reason: Option<Reason>) -> Ended {
+    fn ended(&self, reason: Option<Reason>) -> ExitReason {
         match reason {
             Some(Reason::Removed) => {
                 report::removed(&self.config);
-                Ended::Removed
+                ExitReason::Removed
             }
             Some(Reason::Failed { part, error }) => {
                 let hint =
                     "if the error is about damaged data, `quorate utl check DIR` says what to do";
                 crate::fatal!(part, error, hint, "member stopped");
-                Ended::Failed
+                ExitReason::Failed
             }
-            None => Ended::Failed,
+            None => ExitReason::Failed,
         }
     }
 
     /// Stops the member's parts in order: clients first, the disk last.
-    async fn stop(mut self, accepting: &Accepting) {
+    async fn stop(mut self, accepting: &ListenerControl) {
         let request_timeout = self.config.raft.request_timeout();
         let deadline = Instant::now() + request_timeout;
         accepting.stop.send_replace(true);
@@ -281,9 +281,9 @@ impl Daemon {
 }
 
 /// A member that has lost a listener must not look as if it served.
-fn listener_ended(error: &std::io::Error) -> Ended {
+fn listener_ended(error: &std::io::Error) -> ExitReason {
     crate::fatal!(error = %with_causes(error), "listener failed");
-    Ended::Failed
+    ExitReason::Failed
 }
 
 /// The signals that stop a member in order.

@@ -9,7 +9,7 @@ use engine_api::{Engine, EngineError, Options, Reclaim};
 use quorate_discovery::DiscoveryError;
 
 use super::error::StartError;
-use super::ports::{self, Offer};
+use super::ports::{self, PortServices};
 use super::serve::{Daemon, Listener};
 use super::{available_memory, directory, memory, report};
 use crate::actors::exit::Exit;
@@ -17,10 +17,12 @@ use crate::actors::integrity::{self, Peers};
 use crate::actors::peers;
 use crate::actors::raft::{EndQuarantine, RaftActor};
 use crate::actors::read_ahead::read_ahead;
-use crate::actors::shared::{self, Published, Shared};
-use crate::actors::spawn::{Arbiters, Seat, task};
-use crate::assembly::{self, Found, Ground, Parts, PeerLinks, Started};
-use crate::bootstrap::prior_run::Founder;
+use crate::actors::shared::{self, PublishedState, Shared};
+use crate::actors::spawn::{Arbiters, Mailbox, task};
+use crate::assembly::{
+    self, Dependencies, MemberStorage, PeerHandles, RecoveredMember, StartedMember,
+};
+use crate::bootstrap::prior_run::InitialMember;
 use crate::bootstrap::{self, BootstrapError, Plan, discover};
 use crate::config::{Config, ConfigError, Gate, Url, url};
 use crate::core::membership::server_version;
@@ -31,7 +33,7 @@ use crate::logging::with_causes;
 use crate::metrics::Metrics;
 use crate::spans::{self, Tracer};
 use crate::storage::disk::{OsDisk, SharedDisk};
-use crate::storage::initial_log::{Birth, FOUNDING_TERM};
+use crate::storage::initial_log::{FOUNDING_TERM, InitialLog};
 use crate::storage::lock::DataDirLock;
 use crate::storage::snap_dir::SnapDir;
 use crate::storage::wal_log::{self, WalOptions};
@@ -41,10 +43,10 @@ use crate::transport::grpc::maintenance::Maintenance;
 use crate::transport::listener::{Services, Workers};
 use crate::transport::member::Actors;
 use crate::transport::peer::client::Dialer;
-use crate::transport::peer::hashkv::Asker;
-use crate::transport::peer::net::{self, Net, RaftLink};
+use crate::transport::peer::hashkv::HashClient;
+use crate::transport::peer::net::{self, PeerContext, RaftHandle};
 use crate::transport::peer::network::Network;
-use crate::transport::peer::server::Door;
+use crate::transport::peer::server::PeerHandler;
 use crate::transport::peer::snapshot::{FromEngine, Snapshots};
 use crate::transport::peer::v2::Agreement;
 use crate::transport::tls;
@@ -62,7 +64,7 @@ const CHOSEN_THREADS_MAX: usize = 8;
 /// Starts a member: its actors run, its sockets are bound, and it accepts no connection yet.
 ///
 /// # Errors
-/// [`StartError`]. Up to [`bootstrap::birth`] the data directory gets only a lock file, and the certificates that
+/// [`StartError`]. Up to [`bootstrap::initial_log`] the data directory gets only a lock file, and the certificates that
 /// `--auto-tls` and `--peer-auto-tls` make.
 pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let mut config = prepare(config)?;
@@ -70,9 +72,9 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let tracer = tracer(&config)?;
     let disk: SharedDisk = Arc::new(OsDisk);
     let plan = plan(&mut config, &disk).await?;
-    let mut founder = match plan {
+    let mut initial_member = match plan {
         Plan::Restart => check_restart(&config, &disk).await?,
-        Plan::Found | Plan::Join => None,
+        Plan::NewCluster | Plan::Join => None,
     };
     directory::create(&config.member.data_dir)?;
     let mut lock = directory::lock(&*disk, &config).await?;
@@ -80,8 +82,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let options = ports::options(&config);
     let sockets = ports::bind(&config, &options)?;
     let dialer = dialer(&config, plan)?;
-    let birth = match bootstrap::birth(&config, plan, &dialer, server_version()).await {
-        Ok(birth) => birth,
+    let initial_log = match bootstrap::initial_log(&config, plan, &dialer, server_version()).await {
+        Ok(initial_log) => initial_log,
         Err(error) => {
             directory::give_back(&config.member.data_dir);
             return Err(match error {
@@ -91,18 +93,19 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         }
     };
 
-    let ground = ground(&config, disk, &mut lock)?;
-    let mut found = read_directory(&config, &ground, plan, birth.as_ref())?;
+    let member_storage = member_storage(&config, disk, &mut lock)?;
+    let mut found = read_directory(&config, &member_storage, plan, initial_log.as_ref())?;
     defragment(&config, &*found.engine)?;
-    if plan == Plan::Found {
-        founder = Founder::of(&found.recovered);
+    if plan == Plan::NewCluster {
+        initial_member = InitialMember::of(&found.recovered);
     }
     let revision = found.machine.store.now().revision();
-    let founder = founder.map(|founder| founder.with_revision(revision));
-    let founding_revision = founder.as_ref().filter(|it| !it.is_alone()).map(|_| revision);
+    let initial_member =
+        initial_member.map(|initial_member| initial_member.with_revision(revision));
+    let founding_revision = initial_member.as_ref().filter(|it| !it.is_alone()).map(|_| revision);
     let mut node = assembly::restore_node(&config, &mut found, shared::random())?;
-    node.set_quarantined(founder.is_some());
-    let shared = share(&config, &found, tracer, founding_revision, birth.is_some());
+    node.set_quarantined(initial_member.is_some());
+    let shared = share(&config, &found, tracer, founding_revision, initial_log.is_some());
     // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
     if found.saved_index.is_some() {
         let (files, keys) = (found.engine.row_files(), found.machine.store.now().live_keys());
@@ -110,7 +113,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         read_ahead(files, keys, available_memory::bytes(), is_sole_voter).await;
     }
     let peers: Arc<dyn Peers> =
-        Arc::new(Asker { cluster_id: found.cluster_id, dialer: dialer.clone() });
+        Arc::new(HashClient { cluster_id: found.cluster_id, dialer: dialer.clone() });
     if plan == Plan::Restart && config.gates.enabled(Gate::InitialCorruptCheck) {
         let timeout = config.raft.request_timeout();
         let checked = integrity::check_at_start(&shared, &*peers, timeout).await;
@@ -119,15 +122,15 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
 
     let log_end = Index(found.recovered.last_index);
     let remotes = std::mem::take(&mut found.remotes);
-    let snapshots = ground.snapshots.clone();
+    let snapshots = member_storage.snapshots.clone();
     let mut arbiters = Arbiters::default();
     let raft_thread = arbiters.start("raft");
-    let network = Seat::<Network>::new(peers::MAILBOX);
+    let network = Mailbox::<Network>::new(peers::MAILBOX);
     let (exit, exits) = Exit::new();
-    let parts = Parts {
+    let parts = Dependencies {
         shared: shared.clone(),
         exit: exit.clone(),
-        peers: PeerLinks {
+        peers: PeerHandles {
             send: network.addr().recipient(),
             members: network.addr().recipient(),
             thread: Box::new(raft_thread.clone()),
@@ -136,21 +139,26 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         tokens,
         index_changes: CHANGES_MIN,
     };
-    let Started { access, actors, wal } =
-        assembly::start(&config, ground, found, node, parts, &mut arbiters);
+    let StartedMember { access, actors, wal } =
+        assembly::start(&config, member_storage, found, node, parts, &mut arbiters);
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
-    let links = net_links(&config, &shared, &actors, exit, dialer, snapshots);
-    let door = connect_peers(&config, links, network, remotes, &raft_thread);
-    if let Some(founder) = founder {
+    let deps = peer_deps(&config, &shared, &actors, exit, dialer, snapshots);
+    let peer_handler = connect_peers(&config, deps, network, remotes, &raft_thread);
+    if let Some(initial_member) = initial_member {
         let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
-        task(end_quarantine(founder, door.net.clone(), heartbeat, actors.raft.clone()));
+        task(end_quarantine(
+            initial_member,
+            peer_handler.net.clone(),
+            heartbeat,
+            actors.raft.clone(),
+        ));
     }
 
-    let offer = Offer {
+    let offer = PortServices {
         config: &config,
         access: &access,
         services: services(&config, &access, options.receive_max),
-        door,
+        peer_handler,
         agreement: config.listen.v2.then(|| Arc::new(agreement)),
     };
     let listeners = sockets
@@ -218,7 +226,7 @@ async fn plan(config: &mut Config, disk: &SharedDisk) -> Result<Plan, StartError
         config,
         plan,
         &bootstrap::resolve,
-        bootstrap::RESOLVE_PATIENCE,
+        bootstrap::RESOLVE_TIMEOUT,
         bootstrap::RESOLVE_PAUSE,
     )?;
     Ok(plan)
@@ -226,29 +234,33 @@ async fn plan(config: &mut Config, disk: &SharedDisk) -> Result<Plan, StartError
 
 /// Refuses a member that has lost acknowledged writes, before any of its files is opened for writing. Answers a founder
 /// that still has to hear from a quorum.
-async fn check_restart(config: &Config, disk: &SharedDisk) -> Result<Option<Founder>, StartError> {
+async fn check_restart(
+    config: &Config,
+    disk: &SharedDisk,
+) -> Result<Option<InitialMember>, StartError> {
     let wal_dir = config.member.wal_dir();
     let state = wal_log::verify_tail(&**disk, &wal_dir)?;
     if state.term != FOUNDING_TERM || config.cluster.force_new {
         return Ok(None);
     }
-    let mut founder = Founder::of(&wal_log::read(&**disk, &wal_dir, |_| Default::default())?);
-    if let Some(founder) = &mut founder {
-        founder.check(&dialer(config, Plan::Restart)?).await?;
+    let mut initial_member =
+        InitialMember::of(&wal_log::read(&**disk, &wal_dir, |_| Default::default())?);
+    if let Some(initial_member) = &mut initial_member {
+        initial_member.check(&dialer(config, Plan::Restart)?).await?;
     }
-    Ok(founder)
+    Ok(initial_member)
 }
 
 /// Lets a founder vote if no peer knows an earlier run of it, or stops it.
 async fn end_quarantine(
-    founder: Founder,
-    net: Arc<Net>,
+    initial_member: InitialMember,
+    net: Arc<PeerContext>,
     heartbeat: Duration,
     raft: Addr<RaftActor>,
 ) {
-    let checked = match founder.is_alone() {
-        true => founder.wait_for_dials(&net, heartbeat).await,
-        false => founder.wait_for_quorum(&net.dialer).await,
+    let checked = match initial_member.is_alone() {
+        true => initial_member.wait_for_dials(&net, heartbeat).await,
+        false => initial_member.wait_for_quorum(&net.dialer).await,
     };
     match checked {
         Ok(()) => raft.do_send(EndQuarantine),
@@ -294,14 +306,18 @@ fn local_address(config: &Config) -> Option<IpAddr> {
     address
 }
 
-fn ground(config: &Config, disk: SharedDisk, lock: &mut DataDirLock) -> Result<Ground, StartError> {
+fn member_storage(
+    config: &Config,
+    disk: SharedDisk,
+    lock: &mut DataDirLock,
+) -> Result<MemberStorage, StartError> {
     let snapshots = SnapDir::open(disk.clone(), &config.member.snap_dir())?;
     if engines::etcds() == Some(config.storage.engine) {
         // It locks its file itself, and would find it locked.
         lock.release_db();
     }
     let installer = assembly::installer(config, &disk, &snapshots)?;
-    Ok(Ground {
+    Ok(MemberStorage {
         disk,
         snapshots,
         installer,
@@ -314,11 +330,11 @@ fn ground(config: &Config, disk: SharedDisk, lock: &mut DataDirLock) -> Result<G
 /// Reads the data directory, and makes this member the only one if `--force-new-cluster` asks for it.
 fn read_directory(
     config: &Config,
-    ground: &Ground,
+    member_storage: &MemberStorage,
     plan: Plan,
-    birth: Option<&Birth>,
-) -> Result<Found, StartError> {
-    let mut found = assembly::read_directory(config, ground, birth)?;
+    initial_log: Option<&InitialLog>,
+) -> Result<RecoveredMember, StartError> {
+    let mut found = assembly::read_directory(config, member_storage, initial_log)?;
     if config.cluster.force_new && plan == Plan::Restart {
         let applied = found.machine.applied();
         bootstrap::force::force(
@@ -401,12 +417,12 @@ fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
 /// Publishes the state that was found, for the actors and for metrics.
 fn share(
     config: &Config,
-    found: &Found,
+    found: &RecoveredMember,
     tracer: Option<Tracer>,
     founding_revision: Option<i64>,
     is_new: bool,
 ) -> Arc<Shared> {
-    let published = Published::of(&found.machine, found.engine.clone(), None);
+    let published = PublishedState::of(&found.machine, found.engine.clone(), None);
     let mut shared = Shared::new(found.cluster_id, found.member_id, published);
     shared.tracer = tracer;
     shared.founding_revision = founding_revision;
@@ -426,25 +442,25 @@ fn share(
 }
 
 /// The parts that the network of members is connected to.
-fn net_links(
+fn peer_deps(
     config: &Config,
     shared: &Arc<Shared>,
     actors: &Actors,
     exit: Exit,
     dialer: Dialer,
     snapshots: SnapDir,
-) -> net::Links {
+) -> net::Dependencies {
     let from_engine = FromEngine {
         shared: shared.clone(),
         applier: actors.applier.clone(),
         snapshots: snapshots.clone(),
     };
-    net::Links {
+    net::Dependencies {
         cluster_id: shared.cluster_id,
         local: shared.member_id,
         own_urls: config.cluster.advertise_peer_urls.clone(),
         dialer,
-        raft: RaftLink {
+        raft: RaftHandle {
             step: actors.raft.clone().recipient(),
             unreachable: actors.raft.clone().recipient(),
             snapshot_done: actors.raft.clone().recipient(),
@@ -457,31 +473,36 @@ fn net_links(
     }
 }
 
-/// Starts the members' network in its seat. The answer serves the other members' requests.
+/// Starts the members' network on its mailbox. The answer serves the other members' requests.
 fn connect_peers(
     config: &Config,
-    links: net::Links,
-    seat: Seat<Network>,
+    deps: net::Dependencies,
+    mailbox: Mailbox<Network>,
     remotes: Vec<(MemberId, Vec<Url>)>,
     thread: &ArbiterHandle,
-) -> Arc<Door> {
-    let net = Net::new(links, net::Options { read_timeout: config.raft.read_timeout });
-    let door = Arc::new(Door { net: net.clone(), network: seat.addr() });
-    seat.start_in(thread, move || Network::new(net, remotes));
-    door
+) -> Arc<PeerHandler> {
+    let net = PeerContext::new(deps, net::Options { read_timeout: config.raft.read_timeout });
+    let peer_handler = Arc::new(PeerHandler { net: net.clone(), network: mailbox.addr() });
+    mailbox.start_in(thread, move || Network::new(net, remotes));
+    peer_handler
 }
 
 fn services(config: &Config, access: &Arc<Access>, receive_max: usize) -> Arc<Services> {
     let maintenance = Maintenance::new(access.clone(), config.member.snap_dir());
     let stops_on_defrag = config.gates.enabled(Gate::StopGRPCServiceOnDefrag);
-    Arc::new(Services::new(grpc::All::new(access, maintenance, stops_on_defrag, receive_max)))
+    Arc::new(Services::new(grpc::TonicRoutes::new(
+        access,
+        maintenance,
+        stops_on_defrag,
+        receive_max,
+    )))
 }
 
 fn transport_threads(config: &Config, arbiters: &mut Arbiters) -> Vec<ArbiterHandle> {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let threads = match config.listen.transport_threads {
-        // A processor is left to the actors. They would interrupt a further thread, and wake it for each group.
-        0 => (processors - 1).clamp(1, CHOSEN_THREADS_MAX),
+        // A CPU is left to the actors. They would interrupt a further thread, and wake it for each group.
+        0 => (cpus - 1).clamp(1, CHOSEN_THREADS_MAX),
         set => set as usize,
     };
     (0..threads).map(|_| arbiters.start("transport")).collect()

@@ -22,4 +22,4 @@ pub use error::DiscoveryError;
 
 /// What a registry will answer. It is boxed, so that the search is compiled here and not again in the crate that awaits
 /// it.
-pub type Search<'a, T> = Pin<Box<dyn Future<Output = Result<T, DiscoveryError>> + 'a>>;
+pub type DiscoveryFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, DiscoveryError>> + 'a>>;

@@ -6,14 +6,14 @@ use super::error::DiscoveryError;
 
 /// The registered members, in the order of their registration. The first `size` of them are the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Roll {
+pub struct Roster {
     size: usize,
-    members: Vec<Registered>,
+    members: Vec<Registration>,
 }
 
 /// A member's record in a registry.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Registered {
+pub struct Registration {
     /// The member's ID as hexadecimal digits: the last part of the record's key.
     pub id: String,
     /// `name=url`, and further URLs as `,name=url`.
@@ -24,7 +24,7 @@ pub struct Registered {
 
 /// Why a record does not count. The texts are etcd's.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Skipped {
+pub enum SkipReason {
     #[error("found duplicate peer from discovery service")]
     Known,
     #[error("invalid peer info returned from discovery service")]
@@ -33,7 +33,7 @@ pub enum Skipped {
 
 /// The next step of a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum RosterStatus {
     /// So many members are missing.
     Wait(usize),
     /// The members, as `--initial-cluster` has them.
@@ -47,10 +47,10 @@ pub fn size(text: &str) -> Option<usize> {
     text.trim().parse().ok().filter(|size| *size > 0)
 }
 
-impl Roll {
-    /// An empty roll for a cluster of `size` members.
+impl Roster {
+    /// An empty roster for a cluster of `size` members.
     pub fn new(size: usize) -> Self {
-        Roll { size, members: Vec::new() }
+        Roster { size, members: Vec::new() }
     }
 
     pub fn size(&self) -> usize {
@@ -65,12 +65,12 @@ impl Roll {
     ///
     /// # Errors
     /// Why the record does not count.
-    pub fn add(&mut self, member: Registered) -> Result<(), Skipped> {
+    pub fn add(&mut self, member: Registration) -> Result<(), SkipReason> {
         if !member.urls.contains('=') {
-            return Err(Skipped::Malformed);
+            return Err(SkipReason::Malformed);
         }
         if self.members.iter().any(|known| known.id == member.id) {
-            return Err(Skipped::Known);
+            return Err(SkipReason::Known);
         }
         let place = self.members.partition_point(|known| known.since <= member.since);
         self.members.insert(place, member);
@@ -78,17 +78,19 @@ impl Roll {
     }
 
     /// The result for the member `own`. `None` stands for a proxy, which only reads.
-    pub fn standing(&self, own: Option<&str>) -> Standing {
+    pub fn status(&self, own: Option<&str>) -> RosterStatus {
         let missing = self.size.saturating_sub(self.members.len());
         if missing > 0 {
-            return Standing::Wait(missing);
+            return RosterStatus::Wait(missing);
         }
         let first = &self.members[..self.size];
         let urls: Vec<&str> = first.iter().map(|member| member.urls.as_str()).collect();
         let cluster = urls.join(",");
         match own {
-            Some(own) if !first.iter().any(|member| member.id == own) => Standing::Full(cluster),
-            _ => Standing::Found(cluster),
+            Some(own) if !first.iter().any(|member| member.id == own) => {
+                RosterStatus::Full(cluster)
+            }
+            _ => RosterStatus::Found(cluster),
         }
     }
 }
@@ -109,33 +111,33 @@ pub fn named(cluster: String, size: usize) -> Result<String, DiscoveryError> {
 mod tests {
     use super::*;
 
-    fn registered(id: &str, since: u64) -> Registered {
-        Registered { id: id.into(), urls: format!("{id}=http://{id}:1"), since }
+    fn registered(id: &str, since: u64) -> Registration {
+        Registration { id: id.into(), urls: format!("{id}=http://{id}:1"), since }
     }
 
     #[test]
     fn the_first_to_register_are_the_cluster() {
-        let mut roll = Roll::new(2);
-        assert_eq!(roll.standing(Some("a")), Standing::Wait(2));
-        roll.add(registered("b", 9)).unwrap();
-        assert_eq!(roll.standing(Some("a")), Standing::Wait(1));
+        let mut roster = Roster::new(2);
+        assert_eq!(roster.status(Some("a")), RosterStatus::Wait(2));
+        roster.add(registered("b", 9)).unwrap();
+        assert_eq!(roster.status(Some("a")), RosterStatus::Wait(1));
         // Listed later, and created earlier.
-        roll.add(registered("a", 5)).unwrap();
-        roll.add(registered("c", 7)).unwrap();
+        roster.add(registered("a", 5)).unwrap();
+        roster.add(registered("c", 7)).unwrap();
         let both = "a=http://a:1,c=http://c:1".to_owned();
-        assert_eq!(roll.standing(Some("a")), Standing::Found(both.clone()));
-        assert_eq!(roll.standing(None), Standing::Found(both.clone()));
-        assert_eq!(roll.standing(Some("b")), Standing::Full(both));
+        assert_eq!(roster.status(Some("a")), RosterStatus::Found(both.clone()));
+        assert_eq!(roster.status(None), RosterStatus::Found(both.clone()));
+        assert_eq!(roster.status(Some("b")), RosterStatus::Full(both));
     }
 
     #[test]
     fn records_that_make_no_sense_do_not_count() {
-        let mut roll = Roll::new(1);
-        let odd = Registered { id: "x".into(), urls: String::new(), since: 1 };
-        assert_eq!(roll.add(odd), Err(Skipped::Malformed));
-        roll.add(registered("a", 1)).unwrap();
-        assert_eq!(roll.add(registered("a", 2)), Err(Skipped::Known));
-        assert_eq!(roll.registered(), 1);
+        let mut roster = Roster::new(1);
+        let odd = Registration { id: "x".into(), urls: String::new(), since: 1 };
+        assert_eq!(roster.add(odd), Err(SkipReason::Malformed));
+        roster.add(registered("a", 1)).unwrap();
+        assert_eq!(roster.add(registered("a", 2)), Err(SkipReason::Known));
+        assert_eq!(roster.registered(), 1);
     }
 
     #[test]

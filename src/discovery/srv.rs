@@ -47,7 +47,7 @@ impl Domain<'_> {
 
 /// A URL that a member advertises to the other members.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Own {
+pub struct AdvertisedUrl {
     pub scheme: String,
     pub host: String,
     pub port: u16,
@@ -73,7 +73,11 @@ pub enum SrvError {
 ///
 /// # Errors
 /// If neither scheme has a record that leads to an address.
-pub async fn members(domain: Domain<'_>, name: &str, own: &[Own]) -> Result<Vec<String>, SrvError> {
+pub async fn members(
+    domain: Domain<'_>,
+    name: &str,
+    own: &[AdvertisedUrl],
+) -> Result<Vec<String>, SrvError> {
     let mut addresses = Vec::new();
     for own in own {
         let address = address(&own.host, own.port).await;
@@ -119,7 +123,7 @@ fn entries(
     scheme: &str,
     service: &str,
     name: &str,
-    own: &[(SocketAddr, Own)],
+    own: &[(SocketAddr, AdvertisedUrl)],
     records: &[(Srv, Result<SocketAddr, String>)],
 ) -> Result<Vec<String>, SrvError> {
     let mut entries = Vec::new();
@@ -203,9 +207,10 @@ mod tests {
         Srv { priority: 0, weight: 0, target: target.into(), port }
     }
 
-    fn own(scheme: &str, address: &str) -> (SocketAddr, Own) {
+    fn own(scheme: &str, address: &str) -> (SocketAddr, AdvertisedUrl) {
         let address: SocketAddr = address.parse().unwrap();
-        let own = Own { scheme: scheme.into(), host: "me.test".into(), port: address.port() };
+        let own =
+            AdvertisedUrl { scheme: scheme.into(), host: "me.test".into(), port: address.port() };
         (address, own)
     }
 

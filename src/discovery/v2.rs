@@ -4,12 +4,12 @@
 
 use http::Uri;
 use quorate_client::Endpoint;
-use quorate_client::v2::{Client, Error, Keys, Node, Options, Refused, Response};
+use quorate_client::v2::{Client, Error, KeyError, Keys, Node, Options, Response};
 
-use super::Search;
+use super::DiscoveryFuture;
 use super::error::DiscoveryError;
 use super::retry::Retry;
-use super::roll::{self, Registered, Roll, Standing};
+use super::roll::{self, Registration, Roster, RosterStatus};
 
 /// A directory in which the members of a new cluster register.
 pub struct Registry {
@@ -48,15 +48,15 @@ impl Registry {
     ///
     /// # Errors
     /// [`DiscoveryError`]. A registry that cannot be reached is no error: the call tries again for ever.
-    pub fn join<'a>(&'a self, id: &'a str, urls: &'a str) -> Search<'a, String> {
+    pub fn join<'a>(&'a self, id: &'a str, urls: &'a str) -> DiscoveryFuture<'a, String> {
         Box::pin(self.register_and_wait(id, urls))
     }
 
     async fn register_and_wait(&self, id: &str, urls: &str) -> Result<String, DiscoveryError> {
         let mut retry = Retry::default();
         // A member that comes too late leaves no record.
-        let (roll, _) = self.read(&mut retry).await?;
-        if let Standing::Full(cluster) = roll.standing(Some(id)) {
+        let (roster, _) = self.read(&mut retry).await?;
+        if let RosterStatus::Full(cluster) = roster.status(Some(id)) {
             return Err(DiscoveryError::Full { cluster });
         }
         self.register(id, urls, &mut retry).await?;
@@ -67,31 +67,31 @@ impl Registry {
     ///
     /// # Errors
     /// As [`Registry::join`], but `Full`.
-    pub fn cluster(&self) -> Search<'_, String> {
+    pub fn cluster(&self) -> DiscoveryFuture<'_, String> {
         Box::pin(async { self.wait(None, &mut Retry::default()).await })
     }
 
     async fn wait(&self, own: Option<&str>, retry: &mut Retry) -> Result<String, DiscoveryError> {
         loop {
-            let (mut roll, index) = self.read(retry).await?;
+            let (mut roster, index) = self.read(retry).await?;
             let mut watch = self.keys.watch(&self.dir, true, index);
             loop {
-                let missing = match roll.standing(own) {
-                    Standing::Wait(missing) => missing,
-                    Standing::Found(cluster) => return self.found(&roll, cluster),
-                    Standing::Full(cluster) => return Err(DiscoveryError::Full { cluster }),
+                let missing = match roster.status(own) {
+                    RosterStatus::Wait(missing) => missing,
+                    RosterStatus::Found(cluster) => return self.found(&roster, cluster),
+                    RosterStatus::Full(cluster) => return Err(DiscoveryError::Full { cluster }),
                 };
                 tracing::info!(
                     "discovery-url" = self.url,
-                    "found-peers" = roll.registered(),
+                    "found-peers" = roster.registered(),
                     "needed-peers" = missing,
                     "found peers from discovery server; waiting for more"
                 );
                 match watch.next().await {
-                    Ok(Response { node: Some(node), .. }) => self.add(&mut roll, &node),
+                    Ok(Response { node: Some(node), .. }) => self.add(&mut roster, &node),
                     Ok(_) => {}
                     // The directory is read again.
-                    Err(error) if error.code() == Some(Refused::INDEX_CLEARED) => break,
+                    Err(error) if error.code() == Some(KeyError::INDEX_CLEARED) => break,
                     Err(error @ Error::Unavailable(_)) => {
                         self.failed(&error);
                         retry.pause(&self.url, "waiting for other nodes").await;
@@ -103,18 +103,18 @@ impl Registry {
         }
     }
 
-    fn found(&self, roll: &Roll, cluster: String) -> Result<String, DiscoveryError> {
-        let cluster = roll::named(cluster, roll.size())?;
+    fn found(&self, roster: &Roster, cluster: String) -> Result<String, DiscoveryError> {
+        let cluster = roll::named(cluster, roster.size())?;
         tracing::info!(
             "discovery-url" = self.url,
-            "found-peers" = roll.size(),
+            "found-peers" = roster.size(),
             "found all needed peers from discovery server"
         );
         Ok(cluster)
     }
 
     /// The members that have registered, and the index at which they were listed.
-    async fn read(&self, retry: &mut Retry) -> Result<(Roll, u64), DiscoveryError> {
+    async fn read(&self, retry: &mut Retry) -> Result<(Roster, u64), DiscoveryError> {
         loop {
             match self.try_read().await {
                 Err(DiscoveryError::V2(error @ Error::Unavailable(_))) => {
@@ -129,11 +129,11 @@ impl Registry {
         }
     }
 
-    async fn try_read(&self) -> Result<(Roll, u64), DiscoveryError> {
+    async fn try_read(&self) -> Result<(Roster, u64), DiscoveryError> {
         let key = format!("{}/_config/size", self.dir);
         let size = match self.keys.get(&key).await {
             Ok(response) => response.node.unwrap_or_default().value,
-            Err(error) if error.code() == Some(Refused::KEY_NOT_FOUND) => {
+            Err(error) if error.code() == Some(KeyError::KEY_NOT_FOUND) => {
                 return Err(DiscoveryError::NoSize { key });
             }
             Err(Error::NotJson | Error::Empty) => {
@@ -143,23 +143,23 @@ impl Registry {
         };
         let size = roll::size(&size).ok_or(DiscoveryError::BadSize { key, value: size })?;
         let listed = self.keys.get(&self.dir).await.map_err(DiscoveryError::V2)?;
-        let mut roll = Roll::new(size);
+        let mut roster = Roster::new(size);
         for node in listed.node.unwrap_or_default().nodes.unwrap_or_default() {
-            self.add(&mut roll, &node);
+            self.add(&mut roster, &node);
         }
-        Ok((roll, listed.index))
+        Ok((roster, listed.index))
     }
 
-    /// Takes a record into the roll, and logs it.
-    fn add(&self, roll: &mut Roll, node: &Node) {
+    /// Takes a record into the roster, and logs it.
+    fn add(&self, roster: &mut Roster, node: &Node) {
         let id = node.key.rsplit('/').next().unwrap_or_default().to_owned();
         // Its directory is hidden, but some servers may list it.
         if node.dir || node.key.contains("/_config/") {
             return;
         }
         let peer = id.clone();
-        let member = Registered { id, urls: node.value.clone(), since: node.created_index };
-        match roll.add(member) {
+        let member = Registration { id, urls: node.value.clone(), since: node.created_index };
+        match roster.add(member) {
             Ok(()) => {
                 tracing::info!("discovery-url" = self.url, peer, "found peer from discovery server")
             }
@@ -180,7 +180,7 @@ impl Registry {
         loop {
             let error = match self.keys.create(&key, urls).await {
                 Ok(_) => return Ok(()),
-                Err(error) if error.code() == Some(Refused::KEY_EXISTS) => {
+                Err(error) if error.code() == Some(KeyError::KEY_EXISTS) => {
                     match self.keys.get(&key).await {
                         Ok(Response { node: Some(node), .. }) if node.value == urls => {
                             return Ok(());

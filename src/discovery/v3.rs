@@ -13,10 +13,10 @@ use quorate_proto::etcdserverpb::{
     WatchResponse,
 };
 
-use super::Search;
+use super::DiscoveryFuture;
 use super::error::DiscoveryError;
 use super::retry::Retry;
-use super::roll::{self, Registered, Roll, Standing};
+use super::roll::{self, Registration, Roster, RosterStatus};
 
 /// gRPC's codes for a server that may do better later: deadline exceeded, resource exhausted, aborted, unavailable.
 const PASSING: [u32; 4] = [4, 8, 10, 14];
@@ -50,7 +50,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Endpoint`, `Tls`; `V3` if the login is refused.
-    pub fn open(settings: Settings) -> Search<'static, Self> {
+    pub fn open(settings: Settings) -> DiscoveryFuture<'static, Self> {
         Box::pin(Registry::connect(settings))
     }
 
@@ -80,14 +80,14 @@ impl Registry {
     ///
     /// # Errors
     /// As there.
-    pub fn join<'a>(&'a self, id: &'a str, urls: &'a str) -> Search<'a, String> {
+    pub fn join<'a>(&'a self, id: &'a str, urls: &'a str) -> DiscoveryFuture<'a, String> {
         Box::pin(self.register_and_wait(id, urls))
     }
 
     async fn register_and_wait(&self, id: &str, urls: &str) -> Result<String, DiscoveryError> {
         let mut retry = Retry::default();
-        let (roll, _) = self.read(&mut retry).await?;
-        if let Standing::Full(cluster) = roll.standing(Some(id)) {
+        let (roster, _) = self.read(&mut retry).await?;
+        if let RosterStatus::Full(cluster) = roster.status(Some(id)) {
             return Err(DiscoveryError::Full { cluster });
         }
         self.register(id, urls, &mut retry).await?;
@@ -98,22 +98,22 @@ impl Registry {
     ///
     /// # Errors
     /// As there.
-    pub fn cluster(&self) -> Search<'_, String> {
+    pub fn cluster(&self) -> DiscoveryFuture<'_, String> {
         Box::pin(async { self.wait(None, &mut Retry::default()).await })
     }
 
     async fn wait(&self, own: Option<&str>, retry: &mut Retry) -> Result<String, DiscoveryError> {
         loop {
-            let (mut roll, revision) = self.read(retry).await?;
-            if let Some(done) = outcome(&roll, own) {
+            let (mut roster, revision) = self.read(retry).await?;
+            if let Some(done) = outcome(&roster, own) {
                 return done;
             }
             tracing::info!(
-                "clusterSize" = roll.size(),
-                "found-peers" = roll.registered(),
+                "clusterSize" = roster.size(),
+                "found-peers" = roster.registered(),
                 "waiting for peers from discovery service"
             );
-            match self.watch(&mut roll, own, revision + 1).await {
+            match self.watch(&mut roster, own, revision + 1).await {
                 Ok(done) => return done,
                 Err(error) if is_final(&error) => return Err(self.error(error)),
                 Err(error) => {
@@ -135,7 +135,7 @@ impl Registry {
     /// Adds the records from `revision` on, until there are enough. The outer error is an error of the watch.
     async fn watch(
         &self,
-        roll: &mut Roll,
+        roster: &mut Roster,
         own: Option<&str>,
         revision: i64,
     ) -> Result<Result<String, DiscoveryError>, CallError> {
@@ -156,9 +156,9 @@ impl Registry {
                 _ => return Err(CallError::Ended),
             };
             for record in response.events.iter().filter_map(|event| event.kv.as_ref()) {
-                self.add(roll, record);
+                self.add(roster, record);
             }
-            if let Some(done) = outcome(roll, own) {
+            if let Some(done) = outcome(roster, own) {
                 return Ok(done);
             }
         }
@@ -171,7 +171,7 @@ impl Registry {
     }
 
     /// The members that have registered, and the revision at which they were listed.
-    async fn read(&self, retry: &mut Retry) -> Result<(Roll, i64), DiscoveryError> {
+    async fn read(&self, retry: &mut Retry) -> Result<(Roster, i64), DiscoveryError> {
         loop {
             match self.try_read().await {
                 Err(error) if !is_final(&error) => {
@@ -192,7 +192,7 @@ impl Registry {
     }
 
     /// The outer error is a failed call, and the inner error a fault of the keys.
-    async fn try_read(&self) -> Result<Result<(Roll, i64), DiscoveryError>, CallError> {
+    async fn try_read(&self) -> Result<Result<(Roster, i64), DiscoveryError>, CallError> {
         let key = format!("{}/_config/size", self.dir);
         let size = self.range(RangeRequest { key: key.clone().into(), ..Default::default() });
         let Some(size) = size.await?.kvs.first().and_then(|record| record.parse().ok()) else {
@@ -210,26 +210,26 @@ impl Registry {
         if let Err(error) = fits("max-recv-bytes", bytes, self.max_recv_bytes) {
             return Ok(Err(error));
         }
-        let mut roll = Roll::new(size);
+        let mut roster = Roster::new(size);
         for record in &listed.kvs {
-            self.add(&mut roll, record);
+            self.add(&mut roster, record);
         }
-        Ok(Ok((roll, listed.header.map_or(0, |header| header.revision))))
+        Ok(Ok((roster, listed.header.map_or(0, |header| header.revision))))
     }
 
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, CallError> {
         self.client.call(methods::RANGE, &request).await.map_err(|failed| failed.error)
     }
 
-    /// Takes a record into the roll, and logs it.
-    fn add(&self, roll: &mut Roll, record: &KeyValueBytes) {
+    /// Takes a record into the roster, and logs it.
+    fn add(&self, roster: &mut Roster, record: &KeyValueBytes) {
         // The record of a deletion has no value, and does not count.
         let record = record.parse().unwrap_or_default();
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         let (key, urls) = (text(&record.key), text(&record.value));
         let id = key.rsplit('/').next().unwrap_or_default().to_owned();
         let since = record.create_revision.unsigned_abs();
-        match roll.add(Registered { id, urls: urls.clone(), since }) {
+        match roster.add(Registration { id, urls: urls.clone(), since }) {
             Ok(()) => tracing::info!(
                 "memberKey" = key,
                 "memberInfo" = urls,
@@ -289,18 +289,18 @@ fn fits(key: &'static str, bytes: usize, limit: usize) -> Result<(), DiscoveryEr
 }
 
 /// The end of the wait; `None` while members are missing.
-fn outcome(roll: &Roll, own: Option<&str>) -> Option<Result<String, DiscoveryError>> {
-    match roll.standing(own) {
-        Standing::Wait(_) => None,
-        Standing::Found(cluster) => {
+fn outcome(roster: &Roster, own: Option<&str>) -> Option<Result<String, DiscoveryError>> {
+    match roster.status(own) {
+        RosterStatus::Wait(_) => None,
+        RosterStatus::Found(cluster) => {
             tracing::info!(
-                "clusterSize" = roll.size(),
-                "found-peers" = roll.registered(),
+                "clusterSize" = roster.size(),
+                "found-peers" = roster.registered(),
                 "found all needed peers from discovery service"
             );
-            Some(roll::named(cluster, roll.size()))
+            Some(roll::named(cluster, roster.size()))
         }
-        Standing::Full(cluster) => Some(Err(DiscoveryError::Full { cluster })),
+        RosterStatus::Full(cluster) => Some(Err(DiscoveryError::Full { cluster })),
     }
 }
 

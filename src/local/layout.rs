@@ -24,7 +24,7 @@ pub(super) const MEMBERS_MAX: usize = 9;
 
 /// A member to be run.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Planned {
+pub struct MemberSpec {
     pub name: String,
     pub client_url: String,
     pub peer_url: String,
@@ -36,7 +36,7 @@ pub struct Planned {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Layout {
     pub base_dir: PathBuf,
-    pub members: Vec<Planned>,
+    pub members: Vec<MemberSpec>,
     /// Flags that every member gets.
     pub extra: Vec<String>,
 }
@@ -114,7 +114,7 @@ impl Layout {
         }
         let members = (1..).zip(client.into_iter().zip(peer)).zip(engines);
         let members = members
-            .map(|((n, (client, peer)), engine)| Planned {
+            .map(|((n, (client, peer)), engine)| MemberSpec {
                 name: format!("member-{n}"),
                 client_url: format!("http://127.0.0.1:{client}"),
                 peer_url: format!("http://127.0.0.1:{peer}"),
@@ -132,7 +132,7 @@ impl Layout {
     }
 
     /// The flags of a member, as pairs of name and value. [`Layout::extra`] follows them on the command line.
-    pub fn flags(&self, member: &Planned) -> Vec<(&'static str, String)> {
+    pub fn flags(&self, member: &MemberSpec) -> Vec<(&'static str, String)> {
         let mut flags = vec![
             ("name", member.name.clone()),
             ("data-dir", member.data_dir.display().to_string()),
@@ -156,7 +156,7 @@ impl Layout {
         io::stdout().is_terminal() && !self.extra.iter().any(names_format)
     }
 
-    pub(super) fn command(&self, member: &Planned, program: &Path) -> Command {
+    pub(super) fn command(&self, member: &MemberSpec, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.arg("serve");
         // A member refuses a variable that repeats a flag, and a configuration file would replace the flags.

@@ -9,7 +9,7 @@ use quorate_flags::command::{parse, with_rules};
 
 /// A command line that starts no program.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct UsageError {
     pub text: String,
     /// Help that was asked for goes to standard output, and is no failure.
     pub is_help: bool,
@@ -19,7 +19,7 @@ pub struct Refusal {
 ///
 /// # Errors
 /// The help, or what is wrong with a word.
-pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, Refusal> {
+pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, UsageError> {
     parse(with_rules(T::command()), words.get(1..).unwrap_or_default()).map_err(|error| {
         let is_help = matches!(
             error.kind(),
@@ -27,7 +27,7 @@ pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, Refusal> {
                 | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
                 | ErrorKind::DisplayVersion
         );
-        Refusal { text: error.render().to_string(), is_help }
+        UsageError { text: error.render().to_string(), is_help }
     })
 }
 

@@ -22,7 +22,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 
-pub use flags::Refusal;
+pub use flags::UsageError;
 
 /// A program that the command line asks for.
 #[derive(Subcommand, Debug)]
@@ -64,7 +64,7 @@ impl Program {
     ///
     /// # Errors
     /// The help, or what is wrong.
-    pub fn parse(args: &[String]) -> Result<Program, Refusal> {
+    pub fn parse(args: &[String]) -> Result<Program, UsageError> {
         flags::read::<Cli>(&start_first(args)).map(|cli| cli.program)
     }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-/// Memory, processor time and open files, as every program tells Prometheus.
+/// Memory, CPU time and open files, as every program tells Prometheus.
 pub(crate) fn page() -> String {
     let mut page = String::new();
     let mut add = |name: &str, kind: &str, help: &str, value: f64| {

@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Files that are neither connections of clients nor links to members: sockets to listen on, what the threads need, the
+/// Files that are neither connections of clients nor connections to members: sockets to listen on, what the threads need, the
 /// cluster file, and logs.
 const OTHER_FILES: u64 = 100;
-/// Members that a proxy has links to, if it does not know their number. While they are replaced, it has links to the old
+/// Members that a proxy has connections to, if it does not know their number. While they are replaced, it has connections to the old
 /// and the new ones.
 const MEMBERS: usize = 7;
 
 /// Places for connections; a handle that is cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Room {
+pub(crate) struct ConnectionLimit {
     places: Arc<Semaphore>,
     connections: usize,
     /// The limit of open files, if that is what bounds the connections.
@@ -26,32 +26,32 @@ pub(crate) struct Room {
 }
 
 /// Held as long as the connection.
-type Place = Option<OwnedSemaphorePermit>;
+type ConnectionPermit = Option<OwnedSemaphorePermit>;
 
-/// Files for the links of these threads: two to each member, because streams have their own.
-pub(crate) fn links(threads: usize, members: usize) -> u64 {
+/// Files for the connections of these threads: two to each member, because streams have their own.
+pub(crate) fn upstream_files(threads: usize, members: usize) -> u64 {
     (2 * threads * members.max(MEMBERS)) as u64
 }
 
-impl Room {
+impl ConnectionLimit {
     /// The room in a process that may open so many files, if a connection takes `each`. Clients leave `reserve` files
     /// free, but never more than a quarter of all.
     pub(crate) fn new(files: u64, each: u64, reserve: u64) -> Self {
         let kept = OTHER_FILES + reserve.min(files / 4);
         let connections = (files.saturating_sub(kept) / each).max(1);
         let connections = usize::try_from(connections).unwrap_or(usize::MAX);
-        Room { files: Some(files), ..Room::of(connections) }
+        ConnectionLimit { files: Some(files), ..ConnectionLimit::of(connections) }
     }
 
     /// Room for so many connections. Their files are in the reserve of the others.
     pub(crate) fn of(connections: usize) -> Self {
         let connections = connections.min(Semaphore::MAX_PERMITS);
         let places = Arc::new(Semaphore::new(connections));
-        Room { places, connections, files: None, is_told: Arc::default() }
+        ConnectionLimit { places, connections, files: None, is_told: Arc::default() }
     }
 
     /// Waits for the place of a connection.
-    pub(crate) async fn place(&self) -> Place {
+    pub(crate) async fn place(&self) -> ConnectionPermit {
         if let Ok(place) = self.places.clone().try_acquire_owned() {
             return Some(place);
         }
@@ -84,23 +84,27 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_waits_until_another_ends() {
-        let room = Room::new(OTHER_FILES + 5, 2, 0);
-        let first = room.place().await;
-        let _second = room.place().await;
-        assert!(timeout(Duration::from_millis(10), room.place()).await.is_err());
+        let connection_limit = ConnectionLimit::new(OTHER_FILES + 5, 2, 0);
+        let first = connection_limit.place().await;
+        let _second = connection_limit.place().await;
+        assert!(timeout(Duration::from_millis(10), connection_limit.place()).await.is_err());
         drop(first);
-        assert!(room.place().await.is_some());
-        assert_eq!(Room::new(u64::MAX, 2, 0).connections, Semaphore::MAX_PERMITS);
-        assert_eq!(Room::new(1, 2, 0).connections, 1);
+        assert!(connection_limit.place().await.is_some());
+        assert_eq!(ConnectionLimit::new(u64::MAX, 2, 0).connections, Semaphore::MAX_PERMITS);
+        assert_eq!(ConnectionLimit::new(1, 2, 0).connections, 1);
     }
 
     #[test]
-    fn clients_leave_files_for_the_links_to_members() {
-        let reserve = links(4, 3);
+    fn clients_leave_files_for_the_connections_to_members() {
+        let reserve = upstream_files(4, 3);
         assert_eq!(reserve, 56);
-        assert_eq!(Room::new(1000, 1, reserve).connections, 1000 - 100 - 56);
-        assert_eq!(Room::new(1000, 2, reserve).connections, (1000 - 100 - 56) / 2);
-        assert_eq!(Room::new(200, 1, reserve).connections, 200 - 100 - 50, "clients need some too");
-        assert_eq!(links(1, 9), 18);
+        assert_eq!(ConnectionLimit::new(1000, 1, reserve).connections, 1000 - 100 - 56);
+        assert_eq!(ConnectionLimit::new(1000, 2, reserve).connections, (1000 - 100 - 56) / 2);
+        assert_eq!(
+            ConnectionLimit::new(200, 1, reserve).connections,
+            200 - 100 - 50,
+            "clients need some too"
+        );
+        assert_eq!(upstream_files(1, 9), 18);
     }
 }

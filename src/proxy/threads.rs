@@ -20,7 +20,7 @@ struct Inner {
 }
 
 impl Threads {
-    /// Starts a thread for each processor. They run until the process ends.
+    /// Starts a thread for each CPU. They run until the process ends.
     pub(crate) fn start() -> io::Result<Threads> {
         let count = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
         let runtimes = (0..count)

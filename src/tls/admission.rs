@@ -1,6 +1,6 @@
 //! Limits the handshakes that a listener has under way.
 //!
-//! A handshake costs memory and processor time before the listener knows who connects. Each handshake has
+//! A handshake costs memory and CPU time before the listener knows who connects. Each handshake has
 //! [`HANDSHAKE_TIMEOUT`]. If there are more than [`HANDSHAKES_MAX`] at once, the oldest gives way to the newest. A
 //! client that holds a connection open and sends nothing is always among the oldest. An honest client is done in a few
 //! round trips.
@@ -43,7 +43,7 @@ impl Handshakes {
     }
 
     /// Begins a handshake. If there are too many, the oldest handshake ends.
-    pub fn begin(&self) -> Offered {
+    pub fn begin(&self) -> HandshakePermit {
         let (sender, over) = oneshot::channel();
         let mut queue = self.0.lock();
         if queue.waiting.len() >= queue.max {
@@ -54,7 +54,7 @@ impl Handshakes {
         queue.next += 1;
         queue.waiting.push_back((id, sender));
         drop(queue);
-        Offered { handshakes: self.clone(), id, time, over }
+        HandshakePermit { handshakes: self.clone(), id, time, over }
     }
 
     /// Handshakes under way.
@@ -64,7 +64,7 @@ impl Handshakes {
 }
 
 /// A handshake's place, until it is dropped.
-pub struct Offered {
+pub struct HandshakePermit {
     handshakes: Handshakes,
     id: u64,
     time: Duration,
@@ -73,29 +73,29 @@ pub struct Offered {
 
 /// Why a handshake was not let finish.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ended {
+pub enum AbortReason {
     #[error("TLS handshake takes longer than {0:?}")]
     TooLong(Duration),
     #[error("too many TLS handshakes: the oldest gives way")]
-    GaveWay,
+    Evicted,
 }
 
-impl Offered {
+impl HandshakePermit {
     /// Runs `handshake` within its time and place.
     ///
     /// # Errors
     /// If it was not let finish.
-    pub async fn run<T>(mut self, handshake: impl Future<Output = T>) -> Result<T, Ended> {
+    pub async fn run<T>(mut self, handshake: impl Future<Output = T>) -> Result<T, AbortReason> {
         tokio::select! {
             biased;
             done = handshake => Ok(done),
-            _ = &mut self.over => Err(Ended::GaveWay),
-            () = tokio::time::sleep(self.time) => Err(Ended::TooLong(self.time)),
+            _ = &mut self.over => Err(AbortReason::Evicted),
+            () = tokio::time::sleep(self.time) => Err(AbortReason::TooLong(self.time)),
         }
     }
 }
 
-impl Drop for Offered {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
         let mut queue = self.handshakes.0.lock();
         // The handshakes are in order of their numbers.
@@ -119,8 +119,8 @@ mod tests {
         let [second, third] = [handshakes.begin(), handshakes.begin()];
         assert_eq!(handshakes.under_way(), 2);
         let never = std::future::pending::<()>;
-        assert_eq!(first.run(never()).await, Err(Ended::GaveWay));
-        assert_eq!(second.run(never()).await, Err(Ended::TooLong(time)));
+        assert_eq!(first.run(never()).await, Err(AbortReason::Evicted));
+        assert_eq!(second.run(never()).await, Err(AbortReason::TooLong(time)));
         drop(third);
         assert_eq!(handshakes.under_way(), 0);
     }

@@ -1,13 +1,13 @@
-//! Mends invalid authorities, as Go clients of etcd send them.
+//! Rewrites invalid authorities, as Go clients of etcd send them.
 //!
 //! A client of etcd 3.4 that dials `http://127.0.0.1:2379` sends exactly this text in `:authority`. A client of 3.5
-//! sends `#initially=[http://127.0.0.1:2379]`. etcd serves both, because its gRPC server reads no authority. The HTTP
-//! library parses the authority, and resets the stream before Quorate's code sees the request. So [`mend`] overwrites
-//! an invalid value below the library. A valid authority is left as it is, because plain HTTP pages and log lines may
+//! sends `#initially=[http://127.0.0.1:2379]`. etcd serves both, because its gRPC server reads no authority.
+//! hyper parses the authority, and resets the stream before Quorate's code sees the request. So [`rewrite`] overwrites
+//! an invalid value below hyper. A valid authority is left as it is, because plain HTTP pages and log lines may
 //! use it.
 //!
 //! The new value is as long as the old value, both as encoded and as decoded. Because of the encoded length, all
-//! lengths around it stay true. Because of the decoded length, the library's dynamic table evicts the same entries as
+//! lengths around it stay true. Because of the decoded length, hyper's dynamic table evicts the same entries as
 //! the client's table: an entry weighs as much as its decoded text (RFC 7541 section 4.1). So indexes mean the same to
 //! both sides. A later request that refers to the entry gets the new value.
 
@@ -25,15 +25,15 @@ const NAME_INDEX: usize = 1;
 const NAME: &[u8] = b":authority";
 const NAME_HUFFMAN: &[u8] = &[0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
 
-/// A prefix integer goes on for no more bytes than this, as in the HTTP library: 28 bits and the
+/// A prefix integer goes on for no more bytes than this, as in hyper: 28 bits and the
 /// prefix.
 const INTEGER_BYTES_MAX: usize = 4;
 
 /// Gives the `:authority` in a HEADERS frame's payload another value if it is no authority.
 ///
-/// Other faults are left to the HTTP library. So are the parts of a block in CONTINUATION frames, because the
+/// Other faults are left to hyper. So are the parts of a block in CONTINUATION frames, because the
 /// authority is among the first fields.
-pub(super) fn mend(flags: u8, payload: &mut [u8]) {
+pub(super) fn rewrite(flags: u8, payload: &mut [u8]) {
     let Some(Text { huffman, range }) = find(flags, payload) else { return };
     let value = &mut payload[range];
     if !huffman {

@@ -35,7 +35,7 @@ pub enum AutoError {
 }
 
 /// The files of a certificate.
-pub struct Made {
+pub struct GeneratedFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
 }
@@ -50,11 +50,11 @@ pub fn certificate<'a>(
     dir: &Path,
     hosts: impl Iterator<Item = &'a str>,
     years: u64,
-) -> Result<Made, AutoError> {
+) -> Result<GeneratedFiles, AutoError> {
     if years == 0 {
         return Err(AutoError::NoValidity);
     }
-    let made = Made { certificate: dir.join("cert.pem"), key: dir.join("key.pem") };
+    let made = GeneratedFiles { certificate: dir.join("cert.pem"), key: dir.join("key.pem") };
     if made.certificate.exists() && made.key.exists() {
         return Ok(made);
     }

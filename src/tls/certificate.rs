@@ -1,7 +1,7 @@
 //! Reads the parts of a certificate that matter for trust.
 //!
-//! `chain` decides about trust. This module only reads. It accepts properties of ordinary certificates that the TLS
-//! library refuses: version 1, and critical extensions other than the five that the library knows.
+//! `chain` decides about trust. This module only reads. It accepts properties of ordinary certificates that
+//! rustls refuses: version 1, and critical extensions other than the five that rustls knows.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -52,7 +52,7 @@ pub(super) struct Certificate {
     algorithm: Bytes,
     signature: Bytes,
     /// The basic constraints, if the certificate has any.
-    pub(super) basic: Option<Basic>,
+    pub(super) basic: Option<BasicConstraints>,
     /// Whether the key may sign certificates. True if the certificate does not limit the usage of its key.
     pub(super) may_sign: bool,
     /// The extended key usages. `None`: all usages are allowed.
@@ -75,9 +75,9 @@ pub(super) struct Key {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Basic {
-    pub(super) is_authority: bool,
-    /// The most authorities between this authority and the last certificate of a chain.
+pub(super) struct BasicConstraints {
+    pub(super) is_ca: bool,
+    /// The most CAs between this CA and the last certificate of a chain.
     pub(super) below_max: Option<u64>,
 }
 
@@ -167,7 +167,7 @@ impl Certificate {
             not_understood: None,
             der: all.clone(),
         };
-        // Go reads no extensions of older versions. The TLS library would read them, so a certificate with them is
+        // Go reads no extensions of older versions. rustls would read them, so a certificate with them is
         // refused.
         if version == 3
             && let Some(extensions) = rest.take(numbered_parts(3))
@@ -263,7 +263,7 @@ impl Certificate {
         signed.map_err(|_| BadSignature::Wrong)
     }
 
-    /// The whole certificate, in the type of the TLS library.
+    /// The whole certificate, in the type of rustls.
     pub(super) fn as_der(&self) -> CertificateDer<'_> {
         CertificateDer::from(&*self.der)
     }
@@ -293,9 +293,9 @@ impl Key {
     }
 }
 
-fn basic(value: &[u8]) -> Option<Basic> {
+fn basic(value: &[u8]) -> Option<BasicConstraints> {
     let mut rest = Der(Der(value).take(SEQUENCE)?);
-    let is_authority = match rest.take(BOOLEAN) {
+    let is_ca = match rest.take(BOOLEAN) {
         None | Some([0]) => false,
         Some([0xff]) => true,
         Some(_) => return None,
@@ -307,7 +307,7 @@ fn basic(value: &[u8]) -> Option<Basic> {
         }
         Some(_) => return None,
     };
-    rest.is_empty().then_some(Basic { is_authority, below_max })
+    rest.is_empty().then_some(BasicConstraints { is_ca, below_max })
 }
 
 /// The usages in the list. `Some(None)` if the list is empty.

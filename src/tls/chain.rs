@@ -1,32 +1,32 @@
-//! Decides whether a trusted authority vouches for a certificate, by the rules of Go's `crypto/x509`.
+//! Decides whether a trusted CA vouches for a certificate, by the rules of Go's `crypto/x509`.
 //!
-//! A chain leads from a certificate over authorities that were sent along to a trusted authority. Each authority has
-//! signed the certificate before it, may sign, and is valid at the moment. This holds for the trusted authority as
-//! well. A certificate that is trusted itself needs no chain. It vouches for other certificates only if it is an
-//! authority.
+//! A chain leads from a certificate over CAs that were sent along to a trusted CA. Each CA has
+//! signed the certificate before it, may sign, and is valid at the moment. This holds for the trusted CA as
+//! well. A certificate that is trusted itself needs no chain. It vouches for other certificates only if it is a
+//! CA.
 //!
-//! Two things differ from Go. RSA keys have at least 2048 bits. A chain in which an authority demands explicit policies
+//! Two things differ from Go. RSA keys have at least 2048 bits. A chain in which a CA demands explicit policies
 //! is refused, because policies are not compared.
 
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use x509_parser::time::ASN1Time;
 
-use super::certificate::{BadSignature, Basic, Certificate, Malformed, WeakKey};
+use super::certificate::{BadSignature, BasicConstraints, Certificate, Malformed, WeakKey};
 
-/// The most authorities that are looked at for a certificate. A useful chain is shorter, and a stranger cannot cause
+/// The most CAs that are looked at for a certificate. A useful chain is shorter, and a stranger cannot cause
 /// much work.
 const LOOKS_MAX: usize = 100;
 
 /// The side of a connection that a certificate speaks for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Use {
+pub(super) enum Purpose {
     Client,
     Server,
 }
 
 /// Why a certificate is not trusted. The texts begin as Go's texts do.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
-pub(super) enum Distrust {
+pub(super) enum VerifyError {
     #[error("there is no certificate")]
     NoCertificate,
     #[error(transparent)]
@@ -40,7 +40,7 @@ pub(super) enum Distrust {
     #[error(transparent)]
     Key(#[from] WeakKey),
     #[error("x509: certificate signed by unknown authority: the issuer is {issuer:?}{hint}")]
-    Unknown { issuer: String, hint: String, told: Told },
+    Unknown { issuer: String, hint: String, alert: Alert },
     #[error("x509: certificate specifies an incompatible key usage: {subject:?} is not for {whom}")]
     Usage { subject: String, whom: &'static str },
     #[error(
@@ -55,48 +55,48 @@ pub(super) enum Distrust {
 
 /// The alerts that Go sends to the other side.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) enum Told {
+pub(super) enum Alert {
     #[default]
     UnknownAuthority,
     Expired,
     BadCertificate,
 }
 
-impl Distrust {
+impl VerifyError {
     /// The alert for a client. A server always gets the alert for a bad certificate.
-    pub(super) fn told(&self) -> Told {
+    pub(super) fn alert(&self) -> Alert {
         match self {
-            Distrust::Ended(_) | Distrust::NotBegun(_) => Told::Expired,
-            Distrust::Unknown { told, .. } => *told,
-            _ => Told::BadCertificate,
+            VerifyError::Ended(_) | VerifyError::NotBegun(_) => Alert::Expired,
+            VerifyError::Unknown { alert, .. } => *alert,
+            _ => Alert::BadCertificate,
         }
     }
 }
 
-/// Why an authority that has the right name does not vouch for a certificate.
+/// Why a CA that has the right name does not vouch for a certificate.
 #[derive(thiserror::Error, Debug)]
-enum NoVoucher {
+enum IssuerError {
     #[error("it is no authority (CA:TRUE is missing)")]
-    NoAuthority,
+    NotCa,
     #[error("its key usage does not include signing certificates")]
     MayNotSign,
     #[error("{0}")]
-    Invalid(#[from] Distrust),
+    Invalid(#[from] VerifyError),
     #[error("it vouches for at most {0} authorities below it")]
     TooDeep(u64),
     #[error("{0}")]
     Signature(#[from] BadSignature),
 }
 
-impl NoVoucher {
+impl IssuerError {
     /// The alert that Go sends if no chain is found because of this. Go sees some of these errors only after it has
-    /// accepted `authority` as the issuer.
-    fn told(&self, authority: &Certificate) -> Told {
+    /// accepted `ca` as the issuer.
+    fn alert(&self, ca: &Certificate) -> Alert {
         match self {
-            NoVoucher::Invalid(why) => why.told(),
-            NoVoucher::TooDeep(_) => Told::BadCertificate,
-            NoVoucher::NoAuthority if authority.version < 3 => Told::BadCertificate,
-            _ => Told::UnknownAuthority,
+            IssuerError::Invalid(why) => why.alert(),
+            IssuerError::TooDeep(_) => Alert::BadCertificate,
+            IssuerError::NotCa if ca.version < 3 => Alert::BadCertificate,
+            _ => Alert::UnknownAuthority,
         }
     }
 }
@@ -111,37 +111,37 @@ fn or_nobody(names: &[String]) -> String {
 
 impl Certificate {
     /// Whether the certificate can be used at this moment.
-    pub(super) fn check_now(&self, now_s: i64) -> Result<(), Distrust> {
+    pub(super) fn check_now(&self, now_s: i64) -> Result<(), VerifyError> {
         if let Some(extension) = &self.not_understood {
-            return Err(Distrust::Extension(extension.clone()));
+            return Err(VerifyError::Extension(extension.clone()));
         }
         if now_s < *self.valid_s.start() {
-            return Err(Distrust::NotBegun(*self.valid_s.start()));
+            return Err(VerifyError::NotBegun(*self.valid_s.start()));
         }
         if now_s > *self.valid_s.end() {
-            return Err(Distrust::Ended(*self.valid_s.end()));
+            return Err(VerifyError::Ended(*self.valid_s.end()));
         }
         Ok(())
     }
 
     /// Whether the certificate may vouch for other certificates at all. Certificates of versions 1 and 2 cannot say
-    /// so, and count as authorities if they are trusted.
-    pub(super) fn is_authority(&self) -> bool {
+    /// so, and count as CAs if they are trusted.
+    pub(super) fn is_ca(&self) -> bool {
         match self.basic {
-            Some(basic) => basic.is_authority && self.may_sign,
+            Some(basic) => basic.is_ca && self.may_sign,
             None => self.version < 3,
         }
     }
 
     /// Whether the certificate may speak for a host.
-    pub(super) fn check_host(&self, host: &str) -> Result<(), Distrust> {
+    pub(super) fn check_host(&self, host: &str) -> Result<(), VerifyError> {
         let names = self.names.as_ref();
         if names.is_some_and(|names| names.cover(host)) {
             return Ok(());
         }
         let ips = names.iter().flat_map(|names| &names.ips).map(ToString::to_string);
         let dns = names.iter().flat_map(|names| &names.dns).cloned();
-        Err(Distrust::Host { host: host.to_owned(), names: dns.chain(ips).collect() })
+        Err(VerifyError::Host { host: host.to_owned(), names: dns.chain(ips).collect() })
     }
 
     /// Whether both certificates have the same owner, key and names. Their signatures may differ.
@@ -149,12 +149,12 @@ impl Certificate {
         self.subject == other.subject && self.key == other.key && self.names == other.names
     }
 
-    fn allows(&self, role: Use) -> bool {
+    fn allows(&self, role: Purpose) -> bool {
         self.usages.is_none_or(|usages| {
             usages.any
                 || match role {
-                    Use::Client => usages.client,
-                    Use::Server => usages.server,
+                    Purpose::Client => usages.client,
+                    Purpose::Server => usages.server,
                 }
         })
     }
@@ -162,60 +162,60 @@ impl Certificate {
 
 /// The circumstances in which a certificate is checked.
 #[derive(Clone, Copy)]
-pub(super) struct Question<'a> {
-    pub(super) role: Use,
+pub(super) struct VerifyOptions<'a> {
+    pub(super) role: Purpose,
     /// Unix time.
     pub(super) now_s: i64,
     pub(super) algorithms: &'a WebPkiSupportedAlgorithms,
 }
 
-impl Question<'_> {
-    /// Whether `leaf` is trusted: it is one of `pinned`, or a chain leads over `between` to one of `authorities`. The
+impl VerifyOptions<'_> {
+    /// Whether `leaf` is trusted: it is one of `pinned`, or a chain leads over `between` to one of `ca_certs`. The
     /// other side has sent `between` along with `leaf`.
     pub(super) fn ask(
         self,
         leaf: &Certificate,
         between: &[Certificate],
         pinned: &[Certificate],
-        authorities: &[Certificate],
-    ) -> Result<(), Distrust> {
+        ca_certs: &[Certificate],
+    ) -> Result<(), VerifyError> {
         leaf.check_now(self.now_s)?;
         leaf.key.check_strength()?;
         if pinned.iter().any(|pinned| pinned.der == leaf.der) {
             return self.check_usage(&[leaf]);
         }
         let mut search =
-            Search { question: self, between, authorities, looks: 0, hint: None, refusal: None };
+            ChainBuilder { question: self, between, ca_certs, looks: 0, hint: None, refusal: None };
         if search.climb(&mut vec![leaf]) {
             return Ok(());
         }
-        let (hint, told) = search.hint.unwrap_or_default();
+        let (hint, alert) = search.hint.unwrap_or_default();
         let issuer = leaf.shown_issuer();
-        Err(search.refusal.unwrap_or(Distrust::Unknown { issuer, hint, told }))
+        Err(search.refusal.unwrap_or(VerifyError::Unknown { issuer, hint, alert }))
     }
 
     /// Whether all certificates of a chain may be used in this role.
-    fn check_usage(self, chain: &[&Certificate]) -> Result<(), Distrust> {
+    fn check_usage(self, chain: &[&Certificate]) -> Result<(), VerifyError> {
         let whom = match self.role {
-            Use::Client => "clients",
-            Use::Server => "servers",
+            Purpose::Client => "clients",
+            Purpose::Server => "servers",
         };
         match chain.iter().find(|certificate| !certificate.allows(self.role)) {
-            Some(other) => Err(Distrust::Usage { subject: other.shown_subject(), whom }),
+            Some(other) => Err(VerifyError::Usage { subject: other.shown_subject(), whom }),
             None => Ok(()),
         }
     }
 
-    /// The checks of a whole chain. Its last certificate is the trusted authority.
-    fn check_whole(self, chain: &[&Certificate]) -> Result<(), Distrust> {
+    /// The checks of a whole chain. Its last certificate is the trusted CA.
+    fn check_whole(self, chain: &[&Certificate]) -> Result<(), VerifyError> {
         self.check_usage(chain)?;
-        for (at, authority) in chain.iter().enumerate() {
-            if authority.demands_policies && at + 1 < chain.len() {
-                return Err(Distrust::Policies(authority.shown_subject()));
+        for (at, ca) in chain.iter().enumerate() {
+            if ca.demands_policies && at + 1 < chain.len() {
+                return Err(VerifyError::Policies(ca.shown_subject()));
             }
-            let Some(constraints) = &authority.constraints else { continue };
+            let Some(constraints) = &ca.constraints else { continue };
             for names in chain[..at].iter().filter_map(|below| below.names.as_ref()) {
-                constraints.check(names).map_err(Distrust::Name)?;
+                constraints.check(names).map_err(VerifyError::Name)?;
             }
         }
         Ok(())
@@ -223,22 +223,22 @@ impl Question<'_> {
 }
 
 /// The search for a chain.
-struct Search<'a> {
-    question: Question<'a>,
+struct ChainBuilder<'a> {
+    question: VerifyOptions<'a>,
     between: &'a [Certificate],
-    authorities: &'a [Certificate],
+    ca_certs: &'a [Certificate],
     looks: usize,
-    /// Why the first authority of the right name does not vouch for its certificate.
-    hint: Option<(String, Told)>,
+    /// Why the first CA of the right name does not vouch for its certificate.
+    hint: Option<(String, Alert)>,
     /// Why the first whole chain was refused.
-    refusal: Option<Distrust>,
+    refusal: Option<VerifyError>,
 }
 
-impl<'a> Search<'a> {
-    /// Extends `chain` from its end. Answers whether this leads to a trusted authority.
+impl<'a> ChainBuilder<'a> {
+    /// Extends `chain` from its end. Answers whether this leads to a trusted CA.
     fn climb(&mut self, chain: &mut Vec<&'a Certificate>) -> bool {
         let Some(child) = chain.last().copied() else { return false };
-        let trusted = self.authorities.iter().map(|parent| (parent, true));
+        let trusted = self.ca_certs.iter().map(|parent| (parent, true));
         let sent = self.between.iter().map(|parent| (parent, false));
         for (parent, is_trusted) in trusted.chain(sent) {
             if parent.subject != child.issuer {
@@ -247,16 +247,16 @@ impl<'a> Search<'a> {
             self.looks += 1;
             if self.looks > LOOKS_MAX {
                 let hint = format!("; no chain was found in {LOOKS_MAX} steps");
-                self.hint = Some((hint, Told::BadCertificate));
+                self.hint = Some((hint, Alert::BadCertificate));
                 return false;
             }
             if chain.iter().any(|other| other.is_like(parent)) {
                 continue;
             }
-            if let Err(why) = self.vouches(parent, is_trusted, chain) {
+            if let Err(why) = self.check_issuer(parent, is_trusted, chain) {
                 let subject = || parent.shown_subject();
                 let hint = || format!("; authority {:?} does not count: {why}", subject());
-                self.hint.get_or_insert_with(|| (hint(), why.told(parent)));
+                self.hint.get_or_insert_with(|| (hint(), why.alert(parent)));
                 continue;
             }
             chain.push(parent);
@@ -280,25 +280,25 @@ impl<'a> Search<'a> {
     }
 
     /// Whether `parent` vouches for the end of `chain`.
-    fn vouches(
+    fn check_issuer(
         &self,
         parent: &Certificate,
         is_trusted: bool,
         chain: &[&Certificate],
-    ) -> Result<(), NoVoucher> {
+    ) -> Result<(), IssuerError> {
         match parent.basic {
-            Some(Basic { is_authority: true, below_max }) => {
+            Some(BasicConstraints { is_ca: true, below_max }) => {
                 let below = chain.len() as u64 - 1;
                 if let Some(max) = below_max.filter(|max| below > *max) {
-                    return Err(NoVoucher::TooDeep(max));
+                    return Err(IssuerError::TooDeep(max));
                 }
             }
             // Version 1 has no way to say it.
             None if is_trusted && parent.version < 3 => {}
-            _ => return Err(NoVoucher::NoAuthority),
+            _ => return Err(IssuerError::NotCa),
         }
         if !parent.may_sign {
-            return Err(NoVoucher::MayNotSign);
+            return Err(IssuerError::MayNotSign);
         }
         parent.check_now(self.question.now_s)?;
         let Some(child) = chain.last() else { return Ok(()) };

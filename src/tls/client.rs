@@ -11,18 +11,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::TlsError;
-use super::files::{Authorities, Identity, Pair, Roots, Source, Watched};
-use super::refusal::worded;
-use super::reload::{self, Observer, Reloader, Told};
+use super::files::{CaCerts, Identity, Pair, Roots, Source, WatchedFiles};
+use super::refusal::readable_error;
+use super::reload::{self, Observer, ReloadReport, Reloader};
 use super::suites::Policy;
-use super::verify::{Allowed, Servers};
+use super::verify::{AllowedNames, ServerVerifier};
 
 /// Settings of the dialling end.
 pub struct ClientSettings {
     /// The certificate for servers that ask for a certificate.
     pub identity: Option<Pair>,
     pub trust: Trust,
-    pub allowed: Allowed,
+    pub allowed: AllowedNames,
     pub policy: Policy,
     /// The names of the protocols that may be used over TLS, the preferred protocol first.
     pub protocols: &'static [&'static str],
@@ -32,9 +32,9 @@ pub struct ClientSettings {
 /// The servers that are trusted.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// Servers whose certificate is signed by an authority of this file. With an empty path the authorities are
+    /// Servers whose certificate is signed by a CA of this file. With an empty path the CAs are
     /// the system's, and are read at the first handshake.
-    Authorities(Source),
+    CaCerts(Source),
     /// Every server that has the key of its certificate. Neither chain nor name is looked at.
     Everybody,
 }
@@ -46,20 +46,20 @@ pub struct Client(Arc<Reloader<Arc<ClientConfig>>>);
 /// The files from which a [`ClientConfig`] is made.
 struct Files {
     settings: ClientSettings,
-    identity: Option<Watched<Identity>>,
-    /// `None`: the authorities of the system, or no authority is needed.
-    authorities: Option<Authorities>,
+    identity: Option<WatchedFiles<Identity>>,
+    /// `None`: the CAs of the system, or no CA is needed.
+    ca_certs: Option<CaCerts>,
 }
 
 impl Files {
     fn open(settings: ClientSettings) -> Result<Self, TlsError> {
         let identity = settings.identity.as_ref();
         let identity = identity.map(|pair| pair.open(&settings.policy)).transpose()?;
-        let authorities = match &settings.trust {
-            Trust::Authorities(source) if source.is_given() => Some(source.authorities()?),
-            Trust::Authorities(_) | Trust::Everybody => None,
+        let ca_certs = match &settings.trust {
+            Trust::CaCerts(source) if source.is_given() => Some(source.ca_certs()?),
+            Trust::CaCerts(_) | Trust::Everybody => None,
         };
-        Ok(Files { settings, identity, authorities })
+        Ok(Files { settings, identity, ca_certs })
     }
 }
 
@@ -67,31 +67,31 @@ impl reload::Files for Files {
     type State = Arc<ClientConfig>;
 
     fn look(&mut self) -> bool {
-        let mut told = Told::new(&*self.settings.observer);
+        let mut report = ReloadReport::new(&*self.settings.observer);
         if let Some(identity) = &mut self.identity {
-            told.add("client certificate", identity.look());
+            report.add("client certificate", identity.look());
         }
-        if let Some(authorities) = &mut self.authorities {
-            told.add("authorities", authorities.look());
+        if let Some(ca_certs) = &mut self.ca_certs {
+            report.add("authorities", ca_certs.look());
         }
-        told.changed
+        report.changed
     }
 
     fn build(&self) -> Result<Arc<ClientConfig>, String> {
         let settings = &self.settings;
-        let (roots, verify) = match (&settings.trust, &self.authorities) {
+        let (roots, verify) = match (&settings.trust, &self.ca_certs) {
             (Trust::Everybody, _) => (Arc::new(Roots::none()), false),
-            (Trust::Authorities(_), Some(authorities)) => (authorities.value().clone(), true),
-            (Trust::Authorities(_), None) => (Arc::new(Roots::system()), true),
+            (Trust::CaCerts(_), Some(ca_certs)) => (ca_certs.value().clone(), true),
+            (Trust::CaCerts(_), None) => (Arc::new(Roots::system()), true),
         };
-        if let Trust::Authorities(source) = &settings.trust
+        if let Trust::CaCerts(source) = &settings.trust
             && roots.all.is_empty()
         {
             let nobody = TlsError::NobodyTrusted { flag: source.flag, whom: "servers" };
             return Err(nobody.to_string());
         }
         let provider = &settings.policy.provider;
-        let servers = Servers::new(roots, verify, settings.allowed.clone(), provider);
+        let servers = ServerVerifier::new(roots, verify, settings.allowed.clone(), provider);
         let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(settings.policy.versions)
             .map_err(|error| error.to_string())?
@@ -114,14 +114,14 @@ impl reload::Files for Files {
 }
 
 impl Client {
-    /// Reads the files; the system's authorities are read at the first handshake.
+    /// Reads the files; the system's CAs are read at the first handshake.
     ///
     /// # Errors
     /// Which file is wrong, and why.
     pub fn new(settings: ClientSettings) -> Result<Client, TlsError> {
         let files = Files::open(settings)?;
         let reads_system =
-            files.authorities.is_none() && matches!(files.settings.trust, Trust::Authorities(_));
+            files.ca_certs.is_none() && matches!(files.settings.trust, Trust::CaCerts(_));
         let state = match reads_system {
             true => None,
             false => Some(reload::Files::build(&files).map_err(TlsError::Library)?),
@@ -142,6 +142,6 @@ impl Client {
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         let config: Arc<ClientConfig> = (*self.0.now().await?).clone();
-        worded(TlsConnector::from(config).connect(name, io)).await
+        readable_error(TlsConnector::from(config).connect(name, io)).await
     }
 }

@@ -1,7 +1,7 @@
 //! Revoked certificates, by their serial numbers.
 //!
 //! As in etcd, the issuer of a list is not checked: the operator vouches for the file. A serial number on the list is
-//! refused whichever authority issued the certificate, and at any place in the presented chain.
+//! refused whichever CA issued the certificate, and at any place in the presented chain.
 
 use rustc_hash::FxHashSet;
 use rustls::pki_types::pem::PemObject;
@@ -12,7 +12,7 @@ use x509_parser::revocation_list::CertificateRevocationList;
 
 /// Serial numbers that are refused.
 #[derive(Default, Debug)]
-pub struct Revoked {
+pub struct RevocationLists {
     lists: Vec<List>,
     /// Why the list cannot be read. Then every certificate is refused.
     unreadable: Option<String>,
@@ -37,13 +37,13 @@ pub enum CrlError {
     Certificate,
 }
 
-impl Revoked {
+impl RevocationLists {
     /// Reads lists in PEM, or a single list in DER.
     ///
     /// # Errors
     /// A text that says what is wrong with the list.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
-        let mut revoked = Revoked::default();
+        let mut revoked = RevocationLists::default();
         if !is_pem(bytes) {
             revoked.add(bytes)?;
             return Ok(revoked);
@@ -61,7 +61,7 @@ impl Revoked {
 
     /// A list that refuses every certificate.
     pub fn unreadable(why: String) -> Self {
-        Revoked { unreadable: Some(why), ..Revoked::default() }
+        RevocationLists { unreadable: Some(why), ..RevocationLists::default() }
     }
 
     fn add(&mut self, der: &[u8]) -> Result<(), String> {
@@ -148,11 +148,12 @@ mod tests {
 
     #[test]
     fn what_is_no_list_is_refused_by_name() {
-        let error = Revoked::parse(b"hello").unwrap_err();
+        let error = RevocationLists::parse(b"hello").unwrap_err();
         assert!(error.starts_with("not a certificate revocation list"), "{error}");
-        let error =
-            Revoked::parse(b"-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n");
+        let error = RevocationLists::parse(
+            b"-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n",
+        );
         assert!(error.unwrap_err().contains("no revocation list in it"));
-        assert!(Revoked::parse(b"").is_err());
+        assert!(RevocationLists::parse(b"").is_err());
     }
 }

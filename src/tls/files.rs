@@ -1,4 +1,4 @@
-//! Certificates, keys, authorities and revocation lists as files. Changes of the files are noticed.
+//! Certificates, keys, CAs and revocation lists as files. Changes of the files are noticed.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -16,11 +16,11 @@ use sha2::{Digest, Sha256};
 
 use super::TlsError;
 use super::certificate::Certificate;
-use super::crl::Revoked;
+use super::crl::RevocationLists;
 use super::der::{Der, SEQUENCE};
 use super::suites::Policy;
 
-/// More than any bundle of authorities or revocation list of sense; a wrong path, say to a device,
+/// More than any bundle of CAs or revocation list of sense; a wrong path, say to a device,
 /// must not fill the memory.
 const FILE_MAX: u64 = 64 << 20;
 /// A file that was written so recently can be written again without its times telling: their
@@ -40,26 +40,26 @@ impl Source {
         !self.path.as_os_str().is_empty()
     }
 
-    /// The authorities of the file. Without a file, the authorities of the system.
-    pub(super) fn authorities(&self) -> Result<Authorities, TlsError> {
+    /// The CAs of the file. Without a file, the CAs of the system.
+    pub(super) fn ca_certs(&self) -> Result<CaCerts, TlsError> {
         if !self.is_given() {
-            return Ok(Authorities::Fixed(Arc::new(Roots::system())));
+            return Ok(CaCerts::Fixed(Arc::new(Roots::system())));
         }
-        self.open(Roots::parse, None).map(Authorities::Of)
+        self.open(Roots::parse, None).map(CaCerts::Of)
     }
 
     /// The revocation lists of the file. As in etcd, all clients are refused while the file cannot be read.
-    pub(super) fn revoked(&self) -> Result<Watched<Revoked>, TlsError> {
-        self.open(Revoked::parse, Some(Revoked::unreadable))
+    pub(super) fn revoked(&self) -> Result<WatchedFiles<RevocationLists>, TlsError> {
+        self.open(RevocationLists::parse, Some(RevocationLists::unreadable))
     }
 
     fn open<T: 'static>(
         &self,
         parse: fn(&[u8]) -> Result<T, String>,
         unreadable: Option<fn(String) -> T>,
-    ) -> Result<Watched<T>, TlsError> {
+    ) -> Result<WatchedFiles<T>, TlsError> {
         let parse = move |files: &[Vec<u8>]| parse(files.first().map_or(&[], Vec::as_slice));
-        Watched::open(vec![self.path.clone()], parse, unreadable)
+        WatchedFiles::open(vec![self.path.clone()], parse, unreadable)
             .map_err(|error| TlsError::File { flag: self.flag, file: error.to_string() })
     }
 }
@@ -81,35 +81,35 @@ impl Pair {
         self.open(policy).map(|_| ())
     }
 
-    pub(super) fn open(&self, policy: &Policy) -> Result<Watched<Identity>, TlsError> {
+    pub(super) fn open(&self, policy: &Policy) -> Result<WatchedFiles<Identity>, TlsError> {
         let provider = policy.provider.clone();
         let parse = move |files: &[Vec<u8>]| match files {
             [chain, key] => Identity::parse(chain, key, &provider),
             _ => Err("a certificate and a key are needed".to_owned()),
         };
-        Watched::open(vec![self.certificate.clone(), self.key.clone()], parse, None)
+        WatchedFiles::open(vec![self.certificate.clone(), self.key.clone()], parse, None)
             .map_err(|error| TlsError::File { flag: self.flag, file: error.to_string() })
     }
 }
 
-/// The trusted authorities.
-pub(super) enum Authorities {
+/// The trusted CAs.
+pub(super) enum CaCerts {
     Fixed(Arc<Roots>),
-    Of(Watched<Roots>),
+    Of(WatchedFiles<Roots>),
 }
 
-impl Authorities {
+impl CaCerts {
     pub(super) fn value(&self) -> &Arc<Roots> {
         match self {
-            Authorities::Fixed(roots) => roots,
-            Authorities::Of(watched) => watched.value(),
+            CaCerts::Fixed(roots) => roots,
+            CaCerts::Of(watched) => watched.value(),
         }
     }
 
-    pub(super) fn look(&mut self) -> Seen {
+    pub(super) fn look(&mut self) -> FileChange {
         match self {
-            Authorities::Fixed(_) => Seen::Same,
-            Authorities::Of(watched) => watched.look(),
+            CaCerts::Fixed(_) => FileChange::Same,
+            CaCerts::Of(watched) => watched.look(),
         }
     }
 }
@@ -138,7 +138,7 @@ impl Identity {
         leaf.key.check_strength().map_err(|error| error.to_string())?;
         let key = provider.key_provider.load_private_key(key);
         let key = key.map_err(|error| format!("the private key cannot be used: {error}"))?;
-        // The library's own comparison does not read all certificates that are accepted here.
+        // rustls's own comparison does not read all certificates that are accepted here.
         if key.public_key().is_some_and(|public| *public != *leaf.key.whole) {
             return Err("private key does not match the certificate".to_owned());
         }
@@ -192,13 +192,13 @@ impl Roots {
         Roots { all: found.certs.iter().filter_map(|der| Certificate::parse(der).ok()).collect() }
     }
 
-    /// Logs trusted certificates that vouch for no others. This tells an operator about a forgotten old authority, or
-    /// a certificate that is no authority.
+    /// Logs trusted certificates that vouch for no others. This tells an operator about a forgotten old CA, or
+    /// a certificate that is no CA.
     fn tell_who_vouches_for_nobody(&self) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         for certificate in &self.all {
             let subject = certificate.shown_subject();
-            if !certificate.is_authority() {
+            if !certificate.is_ca() {
                 tracing::info!(
                     subject,
                     "a trusted certificate is no authority: it is accepted itself"
@@ -219,7 +219,7 @@ impl Roots {
     }
 
     /// All certificates that `revoked` does not list.
-    pub(super) fn without(self: &Arc<Self>, revoked: &Revoked) -> Arc<Self> {
+    pub(super) fn without(self: &Arc<Self>, revoked: &RevocationLists) -> Arc<Self> {
         let is_good = |certificate: &&Certificate| !revoked.holds(&certificate.as_der());
         if self.all.iter().all(|certificate| is_good(&certificate)) {
             return self.clone();
@@ -230,7 +230,7 @@ impl Roots {
 
 /// Properties of a file that show a possible change without reading the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Stamp {
+struct FileStamp {
     device: u64,
     inode: u64,
     size: u64,
@@ -238,11 +238,11 @@ struct Stamp {
     changed: (i64, i64),
 }
 
-impl Stamp {
+impl FileStamp {
     /// The stamp of the file behind all links, because secrets are often replaced by changing a link.
     fn of(path: &Path) -> io::Result<Self> {
         let found = std::fs::metadata(path)?;
-        Ok(Stamp {
+        Ok(FileStamp {
             device: found.dev(),
             inode: found.ino(),
             size: found.size(),
@@ -259,7 +259,7 @@ impl Stamp {
 
 /// The result of a check of the files.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Seen {
+pub(super) enum FileChange {
     Same,
     Changed,
     /// The files cannot be used. Reported again only if the reason changes.
@@ -270,12 +270,12 @@ pub(super) enum Seen {
 type Parse<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
 
 /// Something read from files, and read again when they change.
-pub(super) struct Watched<T> {
+pub(super) struct WatchedFiles<T> {
     paths: Vec<PathBuf>,
     parse: Parse<T>,
     /// Makes the value that is used while a file cannot be opened. `None`: the old value stays.
     unreadable: Option<fn(String) -> T>,
-    stamps: Vec<Stamp>,
+    stamps: Vec<FileStamp>,
     settled: bool,
     /// The digest of the bytes that the value is made of.
     digest: Option<[u8; 32]>,
@@ -296,7 +296,7 @@ impl fmt::Display for FileError {
     }
 }
 
-impl<T> Watched<T> {
+impl<T> WatchedFiles<T> {
     /// Reads `paths`, which has at least one path. An error of `parse` names the first path.
     pub(super) fn open(
         paths: Vec<PathBuf>,
@@ -306,7 +306,7 @@ impl<T> Watched<T> {
         let read = Contents::of(&paths)?;
         let value = parse(&read.bytes)
             .map_err(|why| FileError { path: paths.first().cloned().unwrap_or_default(), why })?;
-        Ok(Watched {
+        Ok(WatchedFiles {
             parse: Box::new(parse),
             unreadable,
             settled: read.settled,
@@ -323,12 +323,12 @@ impl<T> Watched<T> {
     }
 
     /// Looks whether the files changed, and reads them if so.
-    pub(super) fn look(&mut self) -> Seen {
-        let stamps: io::Result<Vec<Stamp>> =
-            self.paths.iter().map(|path| Stamp::of(path)).collect();
+    pub(super) fn look(&mut self) -> FileChange {
+        let stamps: io::Result<Vec<FileStamp>> =
+            self.paths.iter().map(|path| FileStamp::of(path)).collect();
         let same = stamps.is_ok_and(|stamps| stamps == self.stamps);
         if same && self.settled && self.digest.is_some() {
-            return Seen::Same;
+            return FileChange::Same;
         }
         let read = match Contents::of(&self.paths) {
             Ok(read) => read,
@@ -341,32 +341,32 @@ impl<T> Watched<T> {
         (self.stamps, self.settled) = (read.stamps, read.settled);
         if self.digest == Some(read.digest) {
             // Who heard of a bad file hears that the old one is back.
-            return if self.told.take().is_some() { Seen::Changed } else { Seen::Same };
+            return if self.told.take().is_some() { FileChange::Changed } else { FileChange::Same };
         }
         match (self.parse)(&read.bytes) {
             Ok(value) => {
                 self.value = Arc::new(value);
                 self.digest = Some(read.digest);
                 self.told = None;
-                Seen::Changed
+                FileChange::Changed
             }
             Err(why) => self.tell(format!("{}: {why}", self.shown())),
         }
     }
 
-    fn unreadable(&mut self, why: String) -> Seen {
+    fn unreadable(&mut self, why: String) -> FileChange {
         let Some(stand_in) = self.unreadable else { return self.tell(why) };
         self.digest = None;
         self.value = Arc::new(stand_in(why.clone()));
         self.tell(why)
     }
 
-    fn tell(&mut self, why: String) -> Seen {
+    fn tell(&mut self, why: String) -> FileChange {
         if self.told.as_ref() == Some(&why) {
-            return Seen::Same;
+            return FileChange::Same;
         }
         self.told = Some(why.clone());
-        Seen::Bad(why)
+        FileChange::Bad(why)
     }
 
     fn shown(&self) -> String {
@@ -378,7 +378,7 @@ impl<T> Watched<T> {
 /// Files as they were read.
 struct Contents {
     bytes: Vec<Vec<u8>>,
-    stamps: Vec<Stamp>,
+    stamps: Vec<FileStamp>,
     settled: bool,
     digest: [u8; 32],
 }
@@ -393,7 +393,7 @@ impl Contents {
             let failed =
                 |error: io::Error| FileError { path: path.clone(), why: error.to_string() };
             // The stamp comes first: a change after it is found at the next look.
-            let stamp = Stamp::of(path).map_err(failed)?;
+            let stamp = FileStamp::of(path).map_err(failed)?;
             let bytes = read_bounded(path).map_err(failed)?;
             read.settled &= stamp.is_settled(now);
             digest.update((bytes.len() as u64).to_le_bytes());

@@ -1,11 +1,11 @@
-//! Sends together what the HTTP library writes piece by piece.
+//! Sends together what hyper writes piece by piece.
 //!
-//! The library writes and flushes each part of a message by itself. A system call for each part would cost more than the
-//! request. So [`Gathered`] lies between the library and the socket, and keeps the bytes. After each poll of the
-//! connection, [`Outlet::send`] hands them to the socket at once. Over TLS they fill few records.
+//! hyper writes and flushes each part of a message by itself. A system call for each part would cost more than the
+//! request. So [`CoalescingIo`] lies between hyper and the socket, and keeps the bytes. After each poll of the
+//! connection, [`FlushHandle::send`] hands them to the socket at once. Over TLS they fill few records.
 //!
-//! If the socket does not take everything, the library has to wait for the socket, as it would without this layer. So a
-//! slow reader ties up at most `GATHERED_MAX` bytes here, and no other connection waits for it.
+//! If the socket does not take everything, hyper has to wait for the socket, as it would without this layer. So a
+//! slow reader ties up at most `BUFFERED_MAX` bytes here, and no other connection waits for it.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Bytes that a connection gathers before it sends them in the middle of a poll.
-const GATHERED_MAX: usize = 64 << 10;
+const BUFFERED_MAX: usize = 64 << 10;
 /// A write of so many bytes goes to the socket at once if no bytes wait before it. To gather it would only copy it: who
 /// writes so much at a time has mostly gathered it already.
 const DIRECT_MIN: usize = 4 << 10;
@@ -29,35 +29,35 @@ thread_local! {
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// The way from the HTTP library to the socket.
-struct Line<IO> {
+/// The way from hyper to the socket.
+struct WriteBuffer<IO> {
     io: IO,
-    gathered: Vec<u8>,
+    buffered: Vec<u8>,
     /// How many of the gathered bytes the socket has taken.
     sent: usize,
     /// The socket was given bytes and has not taken all of them.
     is_blocked: bool,
-    /// A flush sends the bytes, because the [`Outlet`] is gone.
+    /// A flush sends the bytes, because the [`FlushHandle`] is gone.
     sends_on_flush: bool,
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Line<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> WriteBuffer<IO> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.gathered.is_empty() && !self.is_blocked {
+        if self.buffered.is_empty() && !self.is_blocked {
             return Poll::Ready(Ok(()));
         }
         self.is_blocked = true;
-        while self.sent < self.gathered.len() {
-            let rest = &self.gathered[self.sent..];
+        while self.sent < self.buffered.len() {
+            let rest = &self.buffered[self.sent..];
             match ready!(Pin::new(&mut self.io).poll_write(cx, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 taken => self.sent += taken,
             }
         }
-        if !self.gathered.is_empty() {
-            self.gathered.clear();
+        if !self.buffered.is_empty() {
+            self.buffered.clear();
             self.sent = 0;
-            SPARE.set(std::mem::take(&mut self.gathered));
+            SPARE.set(std::mem::take(&mut self.buffered));
         }
         // TLS has a buffer of its own.
         ready!(Pin::new(&mut self.io).poll_flush(cx))?;
@@ -66,8 +66,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Line<IO> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let is_first = self.gathered.is_empty();
-        if self.is_blocked || self.gathered.len() >= GATHERED_MAX {
+        let is_first = self.buffered.is_empty();
+        if self.is_blocked || self.buffered.len() >= BUFFERED_MAX {
             ready!(self.poll_send(cx))?;
         }
         if is_first && bytes.len() >= DIRECT_MIN {
@@ -75,18 +75,18 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Line<IO> {
             self.is_blocked = true;
             return Pin::new(&mut self.io).poll_write(cx, bytes);
         }
-        if self.gathered.capacity() == 0 {
-            self.gathered = SPARE.take();
+        if self.buffered.capacity() == 0 {
+            self.buffered = SPARE.take();
         }
-        let taken = bytes.len().min(GATHERED_MAX - self.gathered.len());
-        self.gathered.extend_from_slice(&bytes[..taken]);
+        let taken = bytes.len().min(BUFFERED_MAX - self.buffered.len());
+        self.buffered.extend_from_slice(&bytes[..taken]);
         Poll::Ready(Ok(taken))
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.is_blocked || self.sends_on_flush {
             self.poll_send(cx)
-        } else if self.gathered.is_empty() {
+        } else if self.buffered.is_empty() {
             // TLS may have an answer of its own to send.
             Pin::new(&mut self.io).poll_flush(cx)
         } else {
@@ -95,35 +95,35 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Line<IO> {
     }
 }
 
-/// A connection for the HTTP library, which keeps the bytes that are written to it.
-pub struct Gathered<IO>(Arc<Mutex<Line<IO>>>);
+/// A connection for hyper, which keeps the bytes that are written to it.
+pub struct CoalescingIo<IO>(Arc<Mutex<WriteBuffer<IO>>>);
 
-/// The other handle of a [`Gathered`] connection, for the task that polls the HTTP library.
+/// The other handle of a [`CoalescingIo`] connection, for the task that polls hyper.
 ///
-/// When this is dropped, a flush of the connection sends its bytes: a WebSocket goes on without the HTTP library.
-pub struct Outlet<IO>(Arc<Mutex<Line<IO>>>);
+/// When this is dropped, a flush of the connection sends its bytes: a WebSocket goes on without hyper.
+pub struct FlushHandle<IO>(Arc<Mutex<WriteBuffer<IO>>>);
 
 /// Puts the layer over a connection.
-pub fn gather<IO>(io: IO) -> (Gathered<IO>, Outlet<IO>) {
-    let (gathered, sent) = (Vec::new(), 0);
-    let line = Line { io, gathered, sent, is_blocked: false, sends_on_flush: false };
-    let line = Arc::new(Mutex::new(line));
-    (Gathered(line.clone()), Outlet(line))
+pub fn coalesce_writes<IO>(io: IO) -> (CoalescingIo<IO>, FlushHandle<IO>) {
+    let (buffered, sent) = (Vec::new(), 0);
+    let buffer = WriteBuffer { io, buffered, sent, is_blocked: false, sends_on_flush: false };
+    let buffer = Arc::new(Mutex::new(buffer));
+    (CoalescingIo(buffer.clone()), FlushHandle(buffer))
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> Outlet<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> FlushHandle<IO> {
     /// Hands everything that was written to the socket. Answers the number of bytes that the socket has not taken. The
     /// task is woken when the socket can take them.
     pub fn send(&self, cx: &mut Context<'_>) -> usize {
-        let mut line = self.0.lock();
-        if let Poll::Ready(Err(_)) = line.poll_send(cx) {
-            // The library gets the same error when it next uses the connection, which it does at once.
+        let mut buffer = self.0.lock();
+        if let Poll::Ready(Err(_)) = buffer.poll_send(cx) {
+            // hyper gets the same error when it next uses the connection, which it does at once.
             cx.waker().wake_by_ref();
         }
-        line.gathered.len() - line.sent
+        buffer.buffered.len() - buffer.sent
     }
 
-    /// Does `work`, which polls the HTTP library, and sends what was written after each poll.
+    /// Does `work`, which polls hyper, and sends what was written after each poll.
     pub async fn sending<F: Future>(&self, work: F) -> F::Output {
         let mut work = pin!(work);
         poll_fn(|cx| {
@@ -135,25 +135,25 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Outlet<IO> {
     }
 }
 
-impl<IO> Drop for Outlet<IO> {
+impl<IO> Drop for FlushHandle<IO> {
     fn drop(&mut self) {
         self.0.lock().sends_on_flush = true;
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gathered<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for CoalescingIo<IO> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut line = self.0.lock();
-        let read = Pin::new(&mut line.io).poll_read(cx, buf);
+        let mut buffer = self.0.lock();
+        let read = Pin::new(&mut buffer.io).poll_read(cx, buf);
         // A connection that only reads still has to learn of a failed write. It first gets what has arrived, which may be
         // the last answers of the other side.
         if read.is_pending()
-            && line.is_blocked
-            && let Poll::Ready(Err(error)) = line.poll_send(cx)
+            && buffer.is_blocked
+            && let Poll::Ready(Err(error)) = buffer.poll_send(cx)
         {
             return Poll::Ready(Err(error));
         }
@@ -161,7 +161,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Gathered<IO> {
     }
 }
 
-impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gathered<IO> {
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for CoalescingIo<IO> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -175,9 +175,9 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Gathered<IO> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut line = self.0.lock();
-        ready!(line.poll_send(cx))?;
-        Pin::new(&mut line.io).poll_shutdown(cx)
+        let mut buffer = self.0.lock();
+        ready!(buffer.poll_send(cx))?;
+        Pin::new(&mut buffer.io).poll_shutdown(cx)
     }
 }
 
@@ -238,8 +238,8 @@ mod tests {
         }
     }
 
-    /// Writes like the HTTP library, which flushes after each part. Answers whether the connection took all of it.
-    fn write(connection: &mut Gathered<Socket>, mut bytes: &[u8]) -> bool {
+    /// Writes like hyper, which flushes after each part. Answers whether the connection took all of it.
+    fn write(connection: &mut CoalescingIo<Socket>, mut bytes: &[u8]) -> bool {
         let cx = &mut Context::from_waker(Waker::noop());
         while !bytes.is_empty() {
             match Pin::new(&mut *connection).poll_write(cx, bytes) {
@@ -250,112 +250,116 @@ mod tests {
         flush(connection)
     }
 
-    fn flush(connection: &mut Gathered<Socket>) -> bool {
+    fn flush(connection: &mut CoalescingIo<Socket>) -> bool {
         let cx = &mut Context::from_waker(Waker::noop());
         let flushed = Pin::new(connection).poll_flush(cx);
         matches!(flushed, Poll::Ready(Ok(())))
     }
 
-    fn send(outlet: &Outlet<Socket>) -> usize {
-        outlet.send(&mut Context::from_waker(Waker::noop()))
+    fn send(flush_handle: &FlushHandle<Socket>) -> usize {
+        flush_handle.send(&mut Context::from_waker(Waker::noop()))
     }
 
-    fn over(room: usize) -> (Gathered<Socket>, Outlet<Socket>) {
-        gather(Socket { room, ..Socket::default() })
+    fn over(room: usize) -> (CoalescingIo<Socket>, FlushHandle<Socket>) {
+        coalesce_writes(Socket { room, ..Socket::default() })
     }
 
     #[test]
     fn what_is_written_within_a_poll_leaves_as_one() {
-        let (mut connection, outlet) = over(usize::MAX);
+        let (mut connection, flush_handle) = over(usize::MAX);
         for part in [&b"head"[..], b"body", b"trailer"] {
             assert!(write(&mut connection, part));
         }
-        assert!(outlet.0.lock().io.writes.is_empty());
-        assert_eq!(send(&outlet), 0);
+        assert!(flush_handle.0.lock().io.writes.is_empty());
+        assert_eq!(send(&flush_handle), 0);
         assert!(write(&mut connection, b"next"));
-        assert_eq!((send(&outlet), send(&outlet)), (0, 0));
-        assert_eq!(outlet.0.lock().io.writes, [&b"headbodytrailer"[..], b"next"]);
-        assert_eq!(outlet.0.lock().gathered.capacity(), 0, "a silent connection has no buffer");
+        assert_eq!((send(&flush_handle), send(&flush_handle)), (0, 0));
+        assert_eq!(flush_handle.0.lock().io.writes, [&b"headbodytrailer"[..], b"next"]);
+        assert_eq!(
+            flush_handle.0.lock().buffered.capacity(),
+            0,
+            "a silent connection has no buffer"
+        );
     }
 
     #[test]
     fn a_client_that_does_not_read_ties_up_a_bounded_number_of_bytes() {
-        let (mut connection, outlet) = over(10);
+        let (mut connection, flush_handle) = over(10);
         assert!(write(&mut connection, &[1; 30]));
-        assert_eq!(send(&outlet), 20);
-        // From here on, the library waits for the socket.
+        assert_eq!(send(&flush_handle), 20);
+        // From here on, hyper waits for the socket.
         assert!(!flush(&mut connection) && !write(&mut connection, &[2; 30]));
-        outlet.0.lock().io.room = 25;
+        flush_handle.0.lock().io.room = 25;
         assert!(write(&mut connection, &[2; 30]));
-        assert_eq!(send(&outlet), 25);
-        outlet.0.lock().io.room = usize::MAX;
+        assert_eq!(send(&flush_handle), 25);
+        flush_handle.0.lock().io.room = usize::MAX;
         assert!(flush(&mut connection));
-        assert_eq!(outlet.0.lock().io.writes.concat(), [[1_u8; 30], [2; 30]].concat());
+        assert_eq!(flush_handle.0.lock().io.writes.concat(), [[1_u8; 30], [2; 30]].concat());
 
-        outlet.0.lock().io = Socket::default();
-        let bytes = vec![3; 2 * GATHERED_MAX];
+        flush_handle.0.lock().io = Socket::default();
+        let bytes = vec![3; 2 * BUFFERED_MAX];
         assert!(!bytes.chunks(1000).all(|part| write(&mut connection, part)));
-        assert_eq!(send(&outlet), GATHERED_MAX);
+        assert_eq!(send(&flush_handle), BUFFERED_MAX);
     }
 
     #[test]
     fn much_leaves_before_the_end_of_the_poll() {
-        let (mut connection, outlet) = over(usize::MAX);
-        let bytes: Vec<u8> = (0..3 * GATHERED_MAX + 1).map(|at| at as u8).collect();
+        let (mut connection, flush_handle) = over(usize::MAX);
+        let bytes: Vec<u8> = (0..3 * BUFFERED_MAX + 1).map(|at| at as u8).collect();
         assert!(bytes.chunks(1000).all(|part| write(&mut connection, part)));
-        assert_eq!(outlet.0.lock().io.writes.len(), 3);
-        assert_eq!(send(&outlet), 0);
-        assert_eq!(outlet.0.lock().io.writes.concat(), bytes);
+        assert_eq!(flush_handle.0.lock().io.writes.len(), 3);
+        assert_eq!(send(&flush_handle), 0);
+        assert_eq!(flush_handle.0.lock().io.writes.concat(), bytes);
     }
 
     #[test]
     fn a_long_write_is_gathered_only_behind_other_bytes() {
-        let (mut connection, outlet) = over(DIRECT_MIN + 10);
+        let (mut connection, flush_handle) = over(DIRECT_MIN + 10);
         let long = [1; DIRECT_MIN];
         assert!(write(&mut connection, &long));
-        assert_eq!(outlet.0.lock().io.writes, [&long[..]]);
+        assert_eq!(flush_handle.0.lock().io.writes, [&long[..]]);
         assert!(write(&mut connection, b"short") && write(&mut connection, &long));
-        assert_eq!(outlet.0.lock().io.writes.len(), 1);
-        assert_eq!(send(&outlet), DIRECT_MIN - 5);
+        assert_eq!(flush_handle.0.lock().io.writes.len(), 1);
+        assert_eq!(send(&flush_handle), DIRECT_MIN - 5);
         // The socket is full.
         assert!(!write(&mut connection, &long));
-        outlet.0.lock().io.room = usize::MAX;
+        flush_handle.0.lock().io.room = usize::MAX;
         assert!(write(&mut connection, &long));
-        assert_eq!(send(&outlet), 0);
+        assert_eq!(send(&flush_handle), 0);
         let written = [&long[..], b"short", &long, &long].concat();
-        assert_eq!(outlet.0.lock().io.writes.concat(), written);
+        assert_eq!(flush_handle.0.lock().io.writes.concat(), written);
     }
 
     #[test]
     fn the_end_comes_after_all_bytes() {
-        let (mut connection, outlet) = over(2);
+        let (mut connection, flush_handle) = over(2);
         let cx = &mut Context::from_waker(Waker::noop());
         assert!(write(&mut connection, b"last"));
         assert!(Pin::new(&mut connection).poll_shutdown(cx).is_pending());
-        assert!(!outlet.0.lock().io.is_shut);
-        outlet.0.lock().io.room = 2;
+        assert!(!flush_handle.0.lock().io.is_shut);
+        flush_handle.0.lock().io.room = 2;
         assert!(Pin::new(&mut connection).poll_shutdown(cx).is_ready());
-        let line = outlet.0.lock();
-        assert!(line.io.is_shut);
-        assert_eq!(line.io.writes.concat(), b"last");
+        let buffer = flush_handle.0.lock();
+        assert!(buffer.io.is_shut);
+        assert_eq!(buffer.io.writes.concat(), b"last");
     }
 
     #[test]
     fn without_the_outlet_a_flush_sends() {
-        let (mut connection, outlet) = over(usize::MAX);
-        drop(outlet);
+        let (mut connection, flush_handle) = over(usize::MAX);
+        drop(flush_handle);
         assert!(write(&mut connection, b"frame"));
         assert_eq!(connection.0.lock().io.writes, [b"frame"]);
     }
 
     #[test]
-    fn the_library_learns_of_a_failed_write_after_all_that_has_arrived() {
-        let (mut connection, outlet) = over(usize::MAX);
+    fn hyper_learns_of_a_failed_write_after_all_that_has_arrived() {
+        let (mut connection, flush_handle) = over(usize::MAX);
         assert!(write(&mut connection, b"reply"));
-        outlet.0.lock().io.is_broken = true;
-        assert_eq!(send(&outlet), 5);
+        flush_handle.0.lock().io.is_broken = true;
+        assert_eq!(send(&flush_handle), 5);
         let cx = &mut Context::from_waker(Waker::noop());
-        outlet.0.lock().io.arrived = b"last";
+        flush_handle.0.lock().io.arrived = b"last";
         let mut bytes = [0; 9];
         let mut buf = ReadBuf::new(&mut bytes);
         let mut read = || Pin::new(&mut connection).poll_read(cx, &mut buf);

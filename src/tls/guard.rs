@@ -1,18 +1,18 @@
 //! Limits for connections of the client port: silence, headers that never end, and pings without end.
 //!
-//! The HTTP library answers HTTP/2 pings and does not count them. A [`Guard`] sits below the library and reads the frame
+//! hyper answers HTTP/2 pings and does not count them. A [`Guard`] sits below hyper and reads the frame
 //! headers in both directions, to hold clients to gRPC's keepalive rules as etcd's server does: docs/etcd/api.md,
 //! "Limits". It keeps nine bytes of a frame and skips the rest. It tells HTTP/1 connections by their first bytes and
 //! leaves them alone.
 //!
-//! The guard also mends requests that etcd serves and the HTTP library would refuse, see `authority`. It does so in
+//! The guard also rewrites requests that etcd serves and hyper would refuse, see `authority`. It does so in
 //! place. Only a header block that comes in parts is copied, and held back until it is whole.
 //!
-//! The HTTP library reads everything that a connection holds before it hands out a request. It takes a client that sends
-//! thousands of requests at once and resets them for an attacker. So after some requests the guard lets the library read
+//! hyper reads everything that a connection holds before it hands out a request. It takes a client that sends
+//! thousands of requests at once and resets them for an attacker. So after some requests the guard lets hyper read
 //! nothing more until those requests were handed out.
 //!
-//! A client that breaks the rules gets GOAWAY between two frames of the HTTP library. Then the connection ends.
+//! A client that breaks the rules gets GOAWAY between two frames of hyper. Then the connection ends.
 
 use std::io;
 use std::pin::Pin;
@@ -58,13 +58,13 @@ const LEAVE_TIME: Duration = Duration::from_secs(1);
 /// Most open streams that the guard tracks. The guard only has to know whether a connection is idle.
 const STREAMS_MAX: usize = 1 << 16;
 
-/// Requests after which the library has to hand requests out before it reads on. Until then no account is charged for
+/// Requests after which hyper has to hand requests out before it reads on. Until then no account is charged for
 /// them.
 const REQUESTS_AT_ONCE: u64 = 256;
 /// DATA frames after which the services get to read, long before h2's budget for short frames is spent.
 const DATA_FRAMES_AT_ONCE: u32 = 256;
 
-/// The longest payload that the HTTP library accepts.
+/// The longest payload that hyper accepts.
 const PAYLOAD_MAX: usize = 1 << 14;
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -174,19 +174,19 @@ enum Protocol {
     Http2,
 }
 
-/// The payload of a HEADERS frame that comes in parts. It is filled by the client until it is whole, and then read by the
-/// HTTP library.
-struct Held {
+/// The payload of a HEADERS frame that comes in parts. It is filled by the client until it is whole, and then read by
+/// hyper.
+struct PartialHeaders {
     flags: u8,
     payload: Vec<u8>,
     /// Bytes that have come.
     come: usize,
-    /// Bytes that have gone to the HTTP library.
+    /// Bytes that have gone to hyper.
     gone: usize,
 }
 
 /// The state of both directions of a connection.
-struct Observed {
+struct ConnectionState {
     protocol: Protocol,
     /// The frames of the client.
     read: Frames,
@@ -197,7 +197,7 @@ struct Observed {
     open: FxHashSet<u32>,
     last_stream: u32,
     pings: Pings,
-    held: Option<Held>,
+    held: Option<PartialHeaders>,
     /// The client is between the beginning of a HEADERS frame and the end of the last CONTINUATION.
     in_block: bool,
     /// The frame at hand ends the block.
@@ -210,7 +210,7 @@ struct Observed {
     exceeded: Option<io::Error>,
 }
 
-impl Observed {
+impl ConnectionState {
     /// Looks at bytes from the client. Answers whether they break a rule. Afterwards, the last bytes may be `held`:
     /// they begin a payload that the next bytes continue.
     fn read(&mut self, mut bytes: &mut [u8], ping_interval: Option<PingInterval>) -> bool {
@@ -248,7 +248,7 @@ impl Observed {
                             self.open.insert(frame.stream);
                         }
                     }
-                    if self.mend(frame.flags, bytes) {
+                    if self.rewrite(frame.flags, bytes) {
                         break;
                     }
                 }
@@ -272,28 +272,28 @@ impl Observed {
         (self.in_block && !is_whole).then_some(self.blocks)
     }
 
-    /// Mends the HEADERS frame whose payload `bytes` begin with. If the payload goes on behind `bytes`, it is held,
+    /// Rewrites the HEADERS frame whose payload `bytes` begin with. If the payload goes on behind `bytes`, it is held,
     /// and the answer is true.
-    fn mend(&mut self, flags: u8, bytes: &mut [u8]) -> bool {
+    fn rewrite(&mut self, flags: u8, bytes: &mut [u8]) -> bool {
         let length = self.read.payload as usize;
         if let Some(payload) = bytes.get_mut(..length) {
-            authority::mend(flags, payload);
+            authority::rewrite(flags, payload);
             return false;
         }
-        // The library ends the connection at the header of a frame that is too long.
+        // hyper ends the connection at the header of a frame that is too long.
         if length > PAYLOAD_MAX {
             return false;
         }
         self.read.payload = 0;
         let mut payload = bytes.to_vec();
         payload.resize(length, 0);
-        self.held = Some(Held { flags, payload, come: bytes.len(), gone: 0 });
+        self.held = Some(PartialHeaders { flags, payload, come: bytes.len(), gone: 0 });
         true
     }
 
     /// Reads bytes on their way to the client.
     fn written(&mut self, bytes: &[u8]) {
-        let Observed { written, in_headers, open, pings, exceeded, .. } = self;
+        let ConnectionState { written, in_headers, open, pings, exceeded, .. } = self;
         written.feed(bytes, |frame, payload| match frame.kind {
             DATA | HEADERS => {
                 pings.answered = true;
@@ -320,7 +320,7 @@ impl Observed {
 }
 
 /// The state of a connection's end.
-enum Leaving {
+enum GoAwayState {
     No,
     /// The number of bytes of GOAWAY that were written.
     Asked {
@@ -336,14 +336,14 @@ pub struct Guard<IO> {
     io: IO,
     ping_interval: Option<PingInterval>,
     headers: Duration,
-    observed: Observed,
+    observed: ConnectionState,
     /// The last header block that the deadline was set for.
     timed: u64,
     /// Header blocks that had come when requests were last handed out.
     handed_out: u64,
-    /// Runs after the HTTP library has done all that it can do now, which includes handing out requests.
+    /// Runs after hyper has done all that it can do now, which includes handing out requests.
     pause: Option<JoinHandle<()>>,
-    leaving: Leaving,
+    leaving: GoAwayState,
     /// The time at which the connection is cut. Set while its protocol is unknown, while a header block is not whole,
     /// and while the connection is leaving.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -355,7 +355,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         Guard {
             io,
             ping_interval: rules.ping_interval,
-            observed: Observed {
+            observed: ConnectionState {
                 protocol: Protocol::Unknown(0),
                 read: Frames::default(),
                 written: Frames::default(),
@@ -374,7 +374,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
             timed: 0,
             handed_out: 0,
             pause: None,
-            leaving: Leaving::No,
+            leaving: GoAwayState::No,
             deadline: Some(Box::pin(tokio::time::sleep(rules.handshake))),
         }
     }
@@ -387,8 +387,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         match &mut self.deadline {
             Some(deadline) => deadline.as_mut().poll(cx).map(|()| {
                 let text = match (&self.leaving, self.observed.protocol) {
-                    (Leaving::No, Protocol::Unknown(_)) => "the client sent no request",
-                    (Leaving::No, _) => "the client did not finish its headers",
+                    (GoAwayState::No, Protocol::Unknown(_)) => "the client sent no request",
+                    (GoAwayState::No, _) => "the client did not finish its headers",
                     _ => "too many pings",
                 };
                 io::Error::new(io::ErrorKind::TimedOut, text)
@@ -412,7 +412,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 read => {
                     held.come += read;
                     if held.come == held.payload.len() {
-                        authority::mend(held.flags, &mut held.payload);
+                        authority::rewrite(held.flags, &mut held.payload);
                     }
                 }
             }
@@ -446,16 +446,16 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         goaway.extend(self.observed.last_stream.to_be_bytes());
         goaway.extend(ENHANCE_YOUR_CALM.to_be_bytes());
         goaway.extend(TOO_MANY_PINGS);
-        self.leaving = Leaving::Asked { goaway, sent: 0 };
+        self.leaving = GoAwayState::Asked { goaway, sent: 0 };
         self.deadline = Some(Box::pin(tokio::time::sleep(LEAVE_TIME)));
         tracing::debug!("a client pings too often and is disconnected");
     }
 
     /// Writes GOAWAY and closes the write side, as far as the socket takes it.
     fn poll_say(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if let Leaving::Asked { goaway, sent } = &mut self.leaving {
+        if let GoAwayState::Asked { goaway, sent } = &mut self.leaving {
             if !self.observed.between_frames() {
-                // The HTTP library writes the rest of its frame first.
+                // hyper writes the rest of its frame first.
                 return Poll::Pending;
             }
             while *sent < goaway.len() {
@@ -466,7 +466,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 }
             }
             std::task::ready!(Pin::new(&mut self.io).poll_shutdown(cx))?;
-            self.leaving = Leaving::Said;
+            self.leaving = GoAwayState::Said;
         }
         Poll::Ready(Ok(()))
     }
@@ -493,14 +493,14 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         }
     }
 
-    /// Writes for the HTTP library while the client is sent away: the rest of a frame that has begun,
+    /// Writes for hyper while the client is sent away: the rest of a frame that has begun,
     /// and nothing after it.
     fn poll_write_leaving(
         &mut self,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if matches!(self.leaving, Leaving::Asked { .. }) && !self.observed.between_frames() {
+        if matches!(self.leaving, GoAwayState::Asked { .. }) && !self.observed.between_frames() {
             let rest = self.observed.written.rest().min(bytes.len());
             let written = std::task::ready!(Pin::new(&mut self.io).poll_write(cx, &bytes[..rest]))?;
             self.observed.written(&bytes[..written]);
@@ -522,7 +522,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<IO> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        if !matches!(this.leaving, Leaving::No) {
+        if !matches!(this.leaving, GoAwayState::No) {
             return this.poll_leave(cx).map(Err);
         }
         if let Some(pause) = &mut this.pause {
@@ -574,7 +574,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = &mut *self;
-        if !matches!(this.leaving, Leaving::No) {
+        if !matches!(this.leaving, GoAwayState::No) {
             return this.poll_write_leaving(cx, bytes);
         }
         let written = std::task::ready!(Pin::new(&mut this.io).poll_write(cx, bytes))?;
@@ -590,7 +590,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.leaving {
-            Leaving::Said => Poll::Ready(Ok(())),
+            GoAwayState::Said => Poll::Ready(Ok(())),
             _ => {
                 let closed = std::task::ready!(Pin::new(&mut self.io).poll_shutdown(cx));
                 Poll::Ready(self.observed.exceeded.take().map_or(closed, Err))

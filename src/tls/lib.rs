@@ -3,7 +3,7 @@
 //!
 //! [`Server`] and [`Client`] are made from the paths of their files. The files are read at once, so a start with a bad
 //! file fails and names the file. Later, a handshake checks the files again if the last check is a second or more ago.
-//! This happens off the threads that serve (see `reload`). So certificate, key, authorities and revocation list are
+//! This happens off the threads that serve (see `reload`). So certificate, key, CAs and revocation list are
 //! replaced without a restart. etcd does this for certificate, key and list. Open connections continue.
 //!
 //! `verify` decides inside the handshake whether a certificate is accepted, so that the other side learns the reason. A
@@ -36,16 +36,16 @@ mod tests;
 
 use std::path::PathBuf;
 
-pub use admission::{Ended, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Handshakes, Offered};
-pub use auto::{AutoError, Made, certificate as own_certificate};
+pub use admission::{AbortReason, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HandshakePermit, Handshakes};
+pub use auto::{AutoError, GeneratedFiles, certificate as own_certificate};
 pub use client::{Client, ClientSettings, Trust};
 pub use files::{Pair, Source};
 pub use refusal::reason;
 pub use reload::Observer;
 pub use rustls::pki_types::ServerName;
-pub use server::{Accepted, Refused, Server, ServerSettings};
+pub use server::{AcceptedTls, HandshakeFailure, Server, ServerSettings};
 pub use suites::Policy;
-pub use verify::{Allowed, common_name};
+pub use verify::{AllowedNames, common_name};
 
 /// Why TLS cannot be set up.
 #[derive(thiserror::Error, Debug)]

@@ -1,4 +1,4 @@
-//! The names in a certificate, and the names that an authority may vouch for, by Go's rules.
+//! The names in a certificate, and the names that a CA may vouch for, by Go's rules.
 
 use std::net::IpAddr;
 
@@ -79,7 +79,7 @@ fn is_host(name: &str, pattern: bool) -> bool {
     })
 }
 
-/// The names that the certificates below an authority may have.
+/// The names that the certificates below a CA may have.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Constraints {
     permitted: Subtrees,

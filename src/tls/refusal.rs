@@ -1,7 +1,7 @@
 //! The reasons for which a handshake fails: as text for the log, and as an alert for the other side.
 //!
-//! The library has a fixed set of reasons, each with its alert. No reason carries a text together with the alert that
-//! Go sends. So a verifier leaves its text beside the library's error, for the handshake that has called it.
+//! rustls has a fixed set of reasons, each with its alert. No reason carries a text together with the alert that
+//! Go sends. So a verifier leaves its text beside rustls's error, for the handshake that has called it.
 
 use std::cell::Cell;
 use std::io;
@@ -9,7 +9,7 @@ use std::io;
 use rustls::pki_types::CertificateDer;
 use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
-use super::chain::{Distrust, Told, Use};
+use super::chain::{Alert, Purpose, VerifyError};
 use super::crl::CrlError;
 
 /// A certificate that has no allowed name. The text is etcd's.
@@ -21,7 +21,7 @@ pub struct NotAllowed;
 #[derive(thiserror::Error, Debug)]
 pub(super) enum Refusal {
     #[error("tls: failed to verify certificate: {0}")]
-    Distrusted(#[from] Distrust),
+    Distrusted(#[from] VerifyError),
     #[error("{why}")]
     NotAllowed { why: NotAllowed, leaf: CertificateDer<'static> },
     #[error("{why}")]
@@ -34,7 +34,7 @@ tokio::task_local! {
 }
 
 impl Refusal {
-    /// The certificate, if a trusted authority vouches for it.
+    /// The certificate, if a trusted CA vouches for it.
     pub(super) fn leaf(&self) -> Option<&CertificateDer<'static>> {
         match self {
             Refusal::Distrusted(_) => None,
@@ -42,18 +42,18 @@ impl Refusal {
         }
     }
 
-    /// Keeps the refusal for [`worded`]. Answers the error that makes the library send the alert that Go sends to the
+    /// Keeps the refusal for [`readable_error`]. Answers the error that makes rustls send the alert that Go sends to the
     /// other side in this role.
-    pub(super) fn leave(self, role: Use) -> rustls::Error {
-        let told = match (&self, role) {
-            (Refusal::Distrusted(why), Use::Client) => why.told(),
-            _ => Told::BadCertificate,
+    pub(super) fn leave(self, role: Purpose) -> rustls::Error {
+        let alert = match (&self, role) {
+            (Refusal::Distrusted(why), Purpose::Client) => why.alert(),
+            _ => Alert::BadCertificate,
         };
-        let error = match told {
-            Told::UnknownAuthority => CertificateError::UnknownIssuer,
-            Told::Expired => CertificateError::Expired,
-            // The library sends the alert "bad certificate" for this error.
-            Told::BadCertificate => CertificateError::BadEncoding,
+        let error = match alert {
+            Alert::UnknownAuthority => CertificateError::UnknownIssuer,
+            Alert::Expired => CertificateError::Expired,
+            // rustls sends the alert "bad certificate" for this error.
+            Alert::BadCertificate => CertificateError::BadEncoding,
         };
         REFUSAL.try_with(|refusal| refusal.set(Some(self))).ok();
         rustls::Error::InvalidCertificate(error)
@@ -61,7 +61,9 @@ impl Refusal {
 }
 
 /// Runs a handshake. If that fails because its verifier refused a certificate, the error is the refusal.
-pub(super) async fn worded<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+pub(super) async fn readable_error<T>(
+    handshake: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
     let handshake = async {
         let error = match handshake.await {
             Ok(done) => return Ok(done),
@@ -75,7 +77,7 @@ pub(super) async fn worded<T>(handshake: impl Future<Output = io::Result<T>>) ->
     REFUSAL.scope(Cell::new(None), handshake).await
 }
 
-/// The refusal that an error of [`worded`] is.
+/// The refusal that an error of [`readable_error`] is.
 pub(super) fn refusal(error: &io::Error) -> Option<&Refusal> {
     error.get_ref().and_then(|inner| inner.downcast_ref())
 }
@@ -105,7 +107,7 @@ pub fn reason(error: &io::Error) -> String {
     }
 }
 
-/// The library's name for an error, such as `NoCipherSuitesInCommon`, as a phrase.
+/// rustls's name for an error, such as `NoCipherSuitesInCommon`, as a phrase.
 fn in_words(why: &dyn std::fmt::Debug) -> String {
     let mut words = String::new();
     for character in format!("{why:?}").chars() {

@@ -17,7 +17,7 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::files::Seen;
+use super::files::FileChange;
 
 /// The interval between two checks of the files.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -55,25 +55,25 @@ impl Observer for () {
 }
 
 /// The result of a look so far.
-pub(super) struct Told<'a> {
+pub(super) struct ReloadReport<'a> {
     observer: &'a dyn Observer,
     pub(super) changed: bool,
 }
 
-impl<'a> Told<'a> {
+impl<'a> ReloadReport<'a> {
     pub(super) fn new(observer: &'a dyn Observer) -> Self {
-        Told { observer, changed: false }
+        ReloadReport { observer, changed: false }
     }
 
     /// Adds the result for a kind of file.
-    pub(super) fn add(&mut self, file: &'static str, seen: Seen) {
+    pub(super) fn add(&mut self, file: &'static str, seen: FileChange) {
         match seen {
-            Seen::Same => {}
-            Seen::Changed => {
+            FileChange::Same => {}
+            FileChange::Changed => {
                 self.changed = true;
                 self.observer.reloaded(file, Ok(()));
             }
-            Seen::Bad(error) => self.observer.reloaded(file, Err(error)),
+            FileChange::Bad(error) => self.observer.reloaded(file, Err(error)),
         }
     }
 }

@@ -11,19 +11,19 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 
 use super::TlsError;
-use super::crl::Revoked;
-use super::files::{Authorities, Identity, Pair, Source, Watched};
-use super::refusal::{Refusal, reason, refusal, worded};
-use super::reload::{self, Observer, Reloader, Told};
+use super::crl::RevocationLists;
+use super::files::{CaCerts, Identity, Pair, Source, WatchedFiles};
+use super::refusal::{Refusal, readable_error, reason, refusal};
+use super::reload::{self, Observer, ReloadReport, Reloader};
 use super::suites::Policy;
-use super::verify::{Allowed, Clients};
+use super::verify::{AllowedNames, ClientVerifier};
 
 /// Settings of the accepting end.
 pub struct ServerSettings {
     pub identity: Pair,
-    /// The authorities that vouch for clients. `None`: clients are asked for no certificate.
-    pub authorities: Option<Source>,
-    pub allowed: Allowed,
+    /// The CAs that vouch for clients. `None`: clients are asked for no certificate.
+    pub ca_certs: Option<Source>,
+    pub allowed: AllowedNames,
     pub revoked: Option<Source>,
     pub policy: Policy,
     /// The names of the protocols that may be used over TLS, the preferred protocol first.
@@ -37,32 +37,32 @@ pub struct ServerSettings {
 #[derive(Clone)]
 pub struct Server(Arc<Reloader<State>>);
 
-/// The files as the TLS library takes them.
+/// The files as rustls takes them.
 struct State {
     config: Arc<ServerConfig>,
     /// `None` if clients are asked for no certificate.
-    clients: Option<Arc<Clients>>,
+    clients: Option<Arc<ClientVerifier>>,
 }
 
 /// The files from which [`State`] is made.
 struct Files {
     settings: ServerSettings,
-    identity: Watched<Identity>,
-    authorities: Option<Authorities>,
-    revoked: Option<Watched<Revoked>>,
+    identity: WatchedFiles<Identity>,
+    ca_certs: Option<CaCerts>,
+    revoked: Option<WatchedFiles<RevocationLists>>,
 }
 
 impl Files {
     fn open(settings: ServerSettings) -> Result<Self, TlsError> {
         let identity = settings.identity.open(&settings.policy)?;
-        let authorities = settings.authorities.as_ref().map(Source::authorities).transpose()?;
-        if let (Some(source), Some(found)) = (&settings.authorities, &authorities)
+        let ca_certs = settings.ca_certs.as_ref().map(Source::ca_certs).transpose()?;
+        if let (Some(source), Some(found)) = (&settings.ca_certs, &ca_certs)
             && found.value().all.is_empty()
         {
             return Err(TlsError::NobodyTrusted { flag: source.flag, whom: "clients" });
         }
         let revoked = settings.revoked.as_ref().map(Source::revoked).transpose()?;
-        Ok(Files { settings, identity, authorities, revoked })
+        Ok(Files { settings, identity, ca_certs, revoked })
     }
 }
 
@@ -70,18 +70,18 @@ impl reload::Files for Files {
     type State = State;
 
     fn look(&mut self) -> bool {
-        let mut told = Told::new(&*self.settings.observer);
-        told.add("certificate", self.identity.look());
-        if let Some(authorities) = &mut self.authorities {
-            told.add("authorities", authorities.look());
+        let mut report = ReloadReport::new(&*self.settings.observer);
+        report.add("certificate", self.identity.look());
+        if let Some(ca_certs) = &mut self.ca_certs {
+            report.add("authorities", ca_certs.look());
         }
         if let Some(revoked) = &mut self.revoked {
             // Even a list that cannot be read counts as a change: it refuses everybody.
             let before = revoked.value().clone();
-            told.add("revocation list", revoked.look());
-            told.changed |= !Arc::ptr_eq(&before, revoked.value());
+            report.add("revocation list", revoked.look());
+            report.changed |= !Arc::ptr_eq(&before, revoked.value());
         }
-        told.changed
+        report.changed
     }
 
     fn build(&self) -> Result<State, String> {
@@ -89,9 +89,9 @@ impl reload::Files for Files {
         let builder = ServerConfig::builder_with_provider(settings.policy.provider.clone())
             .with_protocol_versions(settings.policy.versions)
             .map_err(|error| error.to_string())?;
-        let clients = self.authorities.as_ref().map(|authorities| {
-            Arc::new(Clients::new(
-                authorities.value().clone(),
+        let clients = self.ca_certs.as_ref().map(|ca_certs| {
+            Arc::new(ClientVerifier::new(
+                ca_certs.value().clone(),
                 settings.allowed.clone(),
                 self.revoked.as_ref().map(|list| list.value().clone()),
                 &settings.policy.provider,
@@ -121,7 +121,7 @@ impl reload::Files for Files {
 }
 
 /// A connection whose handshake is done.
-pub struct Accepted<IO> {
+pub struct AcceptedTls<IO> {
     pub stream: Box<tokio_rustls::server::TlsStream<IO>>,
     /// The certificate of the other side, verified and allowed. `None` if the other side was asked for no
     /// certificate.
@@ -130,13 +130,13 @@ pub struct Accepted<IO> {
 
 /// A handshake that failed.
 #[derive(Debug)]
-pub struct Refused {
+pub struct HandshakeFailure {
     /// The name of the server that the client asked for; empty if the handshake ended before.
     pub server_name: String,
     pub error: io::Error,
 }
 
-impl Refused {
+impl HandshakeFailure {
     /// Whether the other side has only closed the connection.
     pub fn is_eof(&self) -> bool {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
@@ -172,16 +172,16 @@ impl Server {
     ///
     /// # Errors
     /// Why the other side is refused. The other side has got an alert.
-    pub async fn accept<IO>(&self, io: IO) -> Result<Accepted<IO>, Refused>
+    pub async fn accept<IO>(&self, io: IO) -> Result<AcceptedTls<IO>, HandshakeFailure>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         let mut server_name = String::new();
         let done = self.handshake(io, &mut server_name).await;
-        done.map_err(|error| Refused { server_name, error })
+        done.map_err(|error| HandshakeFailure { server_name, error })
     }
 
-    async fn handshake<IO>(&self, io: IO, server_name: &mut String) -> io::Result<Accepted<IO>>
+    async fn handshake<IO>(&self, io: IO, server_name: &mut String) -> io::Result<AcceptedTls<IO>>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
@@ -191,10 +191,10 @@ impl Server {
             name.clone_into(server_name);
         }
         let state = self.0.now().await?;
-        let stream = worded(start.into_stream(state.config.clone())).await?;
+        let stream = readable_error(start.into_stream(state.config.clone())).await?;
         let (_, connection) = stream.get_ref();
         let Some(clients) = &state.clients else {
-            return Ok(Accepted { stream: Box::new(stream), leaf: None });
+            return Ok(AcceptedTls { stream: Box::new(stream), leaf: None });
         };
         let chain = connection.peer_certificates().unwrap_or_default();
         if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
@@ -202,6 +202,6 @@ impl Server {
             judged.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         }
         let leaf = chain.first().cloned();
-        Ok(Accepted { stream: Box::new(stream), leaf })
+        Ok(AcceptedTls { stream: Box::new(stream), leaf })
     }
 }

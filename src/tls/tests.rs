@@ -10,9 +10,9 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, SupportedProtocolVersion};
 use tokio_rustls::TlsConnector;
 
-use super::crl::Revoked;
+use super::crl::RevocationLists;
 use super::files::Roots;
-use super::verify::{Clients, Servers};
+use super::verify::{ClientVerifier, ServerVerifier};
 use super::*;
 
 #[path = "../../tests/kit/pki.rs"]
@@ -25,10 +25,10 @@ fn chain(issued: &Issued) -> Vec<CertificateDer<'static>> {
     CertificateDer::pem_slice_iter(issued.chain.as_bytes()).map(|c| c.unwrap()).collect()
 }
 
-/// A client that believes every server and shows `issued`, which the library would not take from a file.
+/// A client that believes every server and shows `issued`, which rustls would not take from a file.
 fn showing(issued: &Issued, version: &'static SupportedProtocolVersion) -> TlsConnector {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let servers = Servers::new(Arc::new(Roots::none()), false, Allowed::Any, &provider);
+    let servers = ServerVerifier::new(Arc::new(Roots::none()), false, AllowedNames::Any, &provider);
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
     let key = aws_lc_rs::sign::any_supported_type(&key).unwrap();
     let certified = CertifiedKey::new(chain(issued), key);
@@ -48,8 +48,8 @@ fn server(dir: &Path, ca: &Authority, trusted: &str) -> Server {
     replace(&path, trusted.as_bytes());
     let settings = ServerSettings {
         identity: Pair { flag: "--cert-file", certificate: own.cert, key: own.key },
-        authorities: Some(Source { flag: "--trusted-ca-file", path }),
-        allowed: Allowed::Any,
+        ca_certs: Some(Source { flag: "--trusted-ca-file", path }),
+        allowed: AllowedNames::Any,
         revoked: None,
         policy: Policy::default(),
         protocols: &[],
@@ -66,7 +66,7 @@ async fn certificates_are_judged_by_the_rules_of_go() {
     let server = server(dir.path(), &Authority::new("the root"), &cases.trusted);
     let provider = aws_lc_rs::default_provider();
     let roots = Arc::new(Roots::parse(cases.trusted.as_bytes()).unwrap());
-    let servers = Servers::new(roots, true, Allowed::Any, &provider);
+    let servers = ServerVerifier::new(roots, true, AllowedNames::Any, &provider);
     let localhost = ServerName::try_from("localhost").unwrap();
     let mut wrong = Vec::new();
     for Case { what, shown, client: as_client, server: as_server, .. } in &cases.all {
@@ -96,32 +96,32 @@ fn a_resumed_session_is_judged_as_a_new_one() {
     let roots = Arc::new(Roots::parse(ca.pem.as_bytes()).unwrap());
     let provider = aws_lc_rs::default_provider();
     let with = |allowed, revoked: Vec<u8>| {
-        let revoked = Some(Arc::new(Revoked::parse(&revoked).unwrap()));
-        Clients::new(roots.clone(), allowed, revoked, &provider)
+        let revoked = Some(Arc::new(RevocationLists::parse(&revoked).unwrap()));
+        ClientVerifier::new(roots.clone(), allowed, revoked, &provider)
     };
     let nobody = ca.revoke(&[]);
-    let clients = with(Allowed::Any, nobody.clone());
-    let judge = |clients: &Clients, chain: &[_]| {
+    let clients = with(AllowedNames::Any, nobody.clone());
+    let judge = |clients: &ClientVerifier, chain: &[_]| {
         clients.judge(chain, UnixTime::now()).map_err(|refusal| refusal.to_string())
     };
     assert_eq!(judge(&clients, &chain(&alice)), Ok(()));
     assert!(judge(&clients, &chain(&expired)).is_err());
     assert!(judge(&clients, &[]).is_err());
-    let said = |clients: &Clients| judge(clients, &chain(&alice)).unwrap_err();
-    assert!(said(&with(Allowed::Any, ca.revoke(&[&alice]))).ends_with(" revoked"));
-    let only_bob = Allowed::CommonNames(vec!["bob".to_owned()]);
+    let said = |clients: &ClientVerifier| judge(clients, &chain(&alice)).unwrap_err();
+    assert!(said(&with(AllowedNames::Any, ca.revoke(&[&alice]))).ends_with(" revoked"));
+    let only_bob = AllowedNames::CommonNames(vec!["bob".to_owned()]);
     assert_eq!(said(&with(only_bob, nobody)), "client certificate authentication failed");
 }
 
 #[tokio::test]
-async fn a_dialler_believes_the_authorities_of_its_file_or_everybody() {
+async fn a_dialler_believes_the_cas_of_its_file_or_everybody() {
     let dir = tempfile::tempdir().unwrap();
     let (ca, other) = (Authority::new("the root"), Authority::new("another root"));
     let user = ca.issue(&Leaf::client("alice")).write(dir.path(), "alice");
     let server = server(dir.path(), &ca, &ca.pem);
     let path = dir.path().join("other.crt");
     replace(&path, other.pem.as_bytes());
-    let trust = |path| Trust::Authorities(Source { flag: "--cacert", path });
+    let trust = |path| Trust::CaCerts(Source { flag: "--cacert", path });
     let dial = async |trust, name: &'static str| {
         let settings = ClientSettings {
             identity: Some(Pair {
@@ -130,7 +130,7 @@ async fn a_dialler_believes_the_authorities_of_its_file_or_everybody() {
                 key: user.key.clone(),
             }),
             trust,
-            allowed: Allowed::Any,
+            allowed: AllowedNames::Any,
             policy: Policy::default(),
             protocols: &["h2"],
             observer: Arc::new(()),

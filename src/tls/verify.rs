@@ -17,30 +17,30 @@ use x509_parser::prelude::FromDer;
 
 use super::TlsError;
 use super::certificate::Certificate;
-use super::chain::{Distrust, Question, Use};
-use super::crl::Revoked;
+use super::chain::{Purpose, VerifyError, VerifyOptions};
+use super::crl::RevocationLists;
 use super::files::Roots;
 use super::refusal::{NotAllowed, Refusal};
 
 /// Names of which the certificate of the other side must have at least one.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub enum Allowed {
+pub enum AllowedNames {
     #[default]
     Any,
     CommonNames(Vec<String>),
     Hostnames(Vec<String>),
 }
 
-impl Allowed {
+impl AllowedNames {
     /// Empty lists allow everybody.
     ///
     /// # Errors
     /// If both lists have names.
     pub fn of(cns: &[String], hostnames: &[String]) -> Result<Self, TlsError> {
         match (cns, hostnames) {
-            ([], []) => Ok(Allowed::Any),
-            (cns, []) => Ok(Allowed::CommonNames(cns.to_vec())),
-            ([], hostnames) => Ok(Allowed::Hostnames(hostnames.to_vec())),
+            ([], []) => Ok(AllowedNames::Any),
+            (cns, []) => Ok(AllowedNames::CommonNames(cns.to_vec())),
+            ([], hostnames) => Ok(AllowedNames::Hostnames(hostnames.to_vec())),
             (cns, hostnames) => {
                 Err(TlsError::BothAllowed { cns: cns.to_vec(), hostnames: hostnames.to_vec() })
             }
@@ -49,11 +49,13 @@ impl Allowed {
 
     fn check(&self, leaf: &Certificate) -> Result<(), Refusal> {
         let found = match self {
-            Allowed::Any => true,
-            Allowed::CommonNames(names) => {
+            AllowedNames::Any => true,
+            AllowedNames::CommonNames(names) => {
                 common_name(&leaf.as_der()).is_some_and(|own| names.contains(&own))
             }
-            Allowed::Hostnames(names) => names.iter().any(|name| leaf.check_host(name).is_ok()),
+            AllowedNames::Hostnames(names) => {
+                names.iter().any(|name| leaf.check_host(name).is_ok())
+            }
         };
         if found {
             return Ok(());
@@ -75,7 +77,7 @@ fn read(
     leaf: &CertificateDer<'_>,
     between: &[CertificateDer<'_>],
 ) -> Result<(Certificate, Vec<Certificate>), Refusal> {
-    let read = |der: &CertificateDer<'_>| Certificate::parse(der).map_err(Distrust::from);
+    let read = |der: &CertificateDer<'_>| Certificate::parse(der).map_err(VerifyError::from);
     Ok((read(leaf)?, between.iter().map(read).collect::<Result<_, _>>()?))
 }
 
@@ -83,7 +85,7 @@ fn seconds(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
-/// Whether the owner of a certificate has signed the handshake. The library's own functions cannot read all
+/// Whether the owner of a certificate has signed the handshake. rustls's own functions cannot read all
 /// certificates that are accepted here.
 fn check_tls12(
     message: &[u8],
@@ -126,36 +128,36 @@ fn check_tls13(
 }
 
 /// Judges the certificates of clients.
-pub(super) struct Clients {
+pub(super) struct ClientVerifier {
     /// Accepted as they are.
     pinned: Arc<Roots>,
-    /// The authorities that were not revoked. A revoked authority vouches for no certificate.
-    authorities: Arc<Roots>,
-    /// The names of the authorities that clients see as a hint for the choice of their certificate.
+    /// The CAs that were not revoked. A revoked CA vouches for no certificate.
+    ca_certs: Arc<Roots>,
+    /// The names of the CAs that clients see as a hint for the choice of their certificate.
     hints: Vec<DistinguishedName>,
-    allowed: Allowed,
-    revoked: Option<Arc<Revoked>>,
+    allowed: AllowedNames,
+    revoked: Option<Arc<RevocationLists>>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Clients {
+impl ClientVerifier {
     pub(super) fn new(
         roots: Arc<Roots>,
-        allowed: Allowed,
-        revoked: Option<Arc<Revoked>>,
+        allowed: AllowedNames,
+        revoked: Option<Arc<RevocationLists>>,
         provider: &CryptoProvider,
     ) -> Self {
-        let authorities = match &revoked {
+        let ca_certs = match &revoked {
             Some(revoked) => roots.without(revoked),
             None => roots.clone(),
         };
-        if authorities.all.is_empty() && !roots.all.is_empty() {
+        if ca_certs.all.is_empty() && !roots.all.is_empty() {
             tracing::warn!("all trusted authorities are revoked: they vouch for no client");
         }
-        Clients {
+        ClientVerifier {
             hints: roots.subjects(),
             pinned: roots,
-            authorities,
+            ca_certs,
             allowed,
             revoked,
             algorithms: provider.signature_verification_algorithms,
@@ -165,12 +167,15 @@ impl Clients {
     /// Judges the chain of a resumed session, as the handshake judges the chain of a new session.
     pub(super) fn judge(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Refusal> {
         let Some((leaf, between)) = chain.split_first() else {
-            return Err(Distrust::NoCertificate.into());
+            return Err(VerifyError::NoCertificate.into());
         };
         let (read_leaf, read_between) = read(leaf, between)?;
-        let question =
-            Question { role: Use::Client, now_s: seconds(now), algorithms: &self.algorithms };
-        question.ask(&read_leaf, &read_between, &self.pinned.all, &self.authorities.all)?;
+        let question = VerifyOptions {
+            role: Purpose::Client,
+            now_s: seconds(now),
+            algorithms: &self.algorithms,
+        };
+        question.ask(&read_leaf, &read_between, &self.pinned.all, &self.ca_certs.all)?;
         self.allowed.check(&read_leaf)?;
         match &self.revoked {
             Some(list) => list
@@ -181,13 +186,13 @@ impl Clients {
     }
 }
 
-impl fmt::Debug for Clients {
+impl fmt::Debug for ClientVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Clients").field("allowed", &self.allowed).finish_non_exhaustive()
+        f.debug_struct("ClientVerifier").field("allowed", &self.allowed).finish_non_exhaustive()
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.hints
     }
@@ -201,7 +206,7 @@ impl ClientCertVerifier for Clients {
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).cloned().collect();
         match self.judge(&chain, now) {
             Ok(()) => Ok(ClientCertVerified::assertion()),
-            Err(refusal) => Err(refusal.leave(Use::Client)),
+            Err(refusal) => Err(refusal.leave(Purpose::Client)),
         }
     }
 
@@ -229,23 +234,23 @@ impl ClientCertVerifier for Clients {
 }
 
 /// Judges the certificates of servers.
-pub(super) struct Servers {
+pub(super) struct ServerVerifier {
     roots: Arc<Roots>,
     /// False: chain and name are not checked, as between members that made their own certificates.
     verify: bool,
-    allowed: Allowed,
+    allowed: AllowedNames,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Servers {
+impl ServerVerifier {
     pub(super) fn new(
         roots: Arc<Roots>,
         verify: bool,
-        allowed: Allowed,
+        allowed: AllowedNames,
         provider: &CryptoProvider,
     ) -> Self {
         let algorithms = provider.signature_verification_algorithms;
-        Servers { roots, verify, allowed, algorithms }
+        ServerVerifier { roots, verify, allowed, algorithms }
     }
 
     pub(super) fn judge(
@@ -257,8 +262,11 @@ impl Servers {
     ) -> Result<(), Refusal> {
         let (leaf, between) = read(leaf, between)?;
         if self.verify {
-            let question =
-                Question { role: Use::Server, now_s: seconds(now), algorithms: &self.algorithms };
+            let question = VerifyOptions {
+                role: Purpose::Server,
+                now_s: seconds(now),
+                algorithms: &self.algorithms,
+            };
             leaf.check_host(&name.to_str())?;
             question.ask(&leaf, &between, &self.roots.all, &self.roots.all)?;
         }
@@ -266,14 +274,14 @@ impl Servers {
     }
 }
 
-impl fmt::Debug for Servers {
+impl fmt::Debug for ServerVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Servers");
+        let mut shown = f.debug_struct("ServerVerifier");
         shown.field("verify", &self.verify).field("allowed", &self.allowed).finish_non_exhaustive()
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -284,7 +292,7 @@ impl ServerCertVerifier for Servers {
     ) -> Result<ServerCertVerified, rustls::Error> {
         match self.judge(end_entity, intermediates, server_name, now) {
             Ok(()) => Ok(ServerCertVerified::assertion()),
-            Err(refusal) => Err(refusal.leave(Use::Server)),
+            Err(refusal) => Err(refusal.leave(Purpose::Server)),
         }
     }
 

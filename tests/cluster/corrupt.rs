@@ -272,7 +272,7 @@ fn a_member_that_compares_first_does_not_start_with_other_data() {
         assert!(log.contains(&format!("{id:x} found data inconsistency with peers")), "{log}");
         assert!(log.contains("found different hash values from remote peer"), "{log}");
 
-        // The other members go on, and the damaged member returns once its data is mended.
+        // The other members go on, and the damaged member returns once its data is repaired.
         cluster.client(sound).put("k5", "more").await.unwrap();
         store(&cluster, damaged, &right);
         cluster.run(damaged);

@@ -81,7 +81,7 @@ fn only_to_who_lacks_more_than_is_kept() {
     });
 }
 
-/// A member without others keeps little of its log.
+/// A single-node cluster keeps little of its log.
 #[test]
 fn to_the_second_member_of_a_cluster() {
     for is_learner in [false, true] {

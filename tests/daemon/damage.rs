@@ -104,7 +104,7 @@ fn a_flipped_bit_is_found_and_told() {
 }
 
 #[test]
-fn a_torn_tail_is_mended_and_a_copy_kept() {
+fn a_torn_tail_is_repaired_and_a_copy_kept() {
     let setup = filled(&[]);
     let path = setup.wal_dir().join(SEGMENT);
     let sound = std::fs::read(&path).unwrap();

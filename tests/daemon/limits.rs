@@ -12,10 +12,10 @@ use crate::process::{Client, PATIENCE, Setup, runtime};
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 #[test]
-fn a_processor_is_left_to_the_actors_unless_the_threads_are_set() {
-    let processors = std::thread::available_parallelism().unwrap().get();
+fn a_cpu_is_left_to_the_actors_unless_the_threads_are_set() {
+    let cpus = std::thread::available_parallelism().unwrap().get();
     for (flags, expected) in
-        [(&[][..], (processors - 1).clamp(1, 8)), (&["--transport-threads=11"][..], 11)]
+        [(&[][..], (cpus - 1).clamp(1, 8)), (&["--transport-threads=11"][..], 11)]
     {
         let setup = Setup::new(flags);
         let daemon = setup.start();

@@ -223,7 +223,7 @@ fn shorter(message: &[u8]) -> Vec<Vec<u8>> {
     for field in fields.iter().filter(|field| field.delimited) {
         let content = &message[field.content..field.to];
         let mut inner = shorter(content);
-        // A long value is not a message, or at least not a relevant one.
+        // A large value is not a message, or at least not a relevant one.
         if content.len() > 1 && inner.is_empty() {
             inner.push(content[..1].to_vec());
         }

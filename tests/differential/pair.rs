@@ -147,7 +147,7 @@ impl Pair {
         {
             (self.setting.change)(call, &mut ours);
             if expected.is_none() {
-                rules::mend(other, step, &self.world, &mut theirs);
+                rules::rewrite(other, step, &self.world, &mut theirs);
             }
             if ours != theirs {
                 let names = [&ours, &theirs].map(|answer| match answer {
@@ -236,7 +236,7 @@ impl Pair {
                     self.theirs.reply(stream, created)
                 );
                 let mut theirs = answer(theirs);
-                rules::mend(other, step, &self.world, &mut theirs);
+                rules::rewrite(other, step, &self.world, &mut theirs);
                 (ours, theirs)
             }
         };

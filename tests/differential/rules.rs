@@ -108,10 +108,10 @@ pub fn treatment(other: Kind, step: &Step, world: &World) -> Treatment {
 }
 
 /// Turns the answer of `other` into that of the program under test.
-pub fn mend(other: Kind, step: &Step, world: &World, answer: &mut Answer) {
+pub fn rewrite(other: Kind, step: &Step, world: &World, answer: &mut Answer) {
     for (reason, rule) in rules(other) {
-        if let Mend(mend) = rule
-            && mend(step, world, answer)
+        if let Mend(rewrite) = rule
+            && rewrite(step, world, answer)
         {
             is_needed(reason);
         }

@@ -1,6 +1,6 @@
 //! Certificates of every kind that clients show, with the expected decision about each.
 //!
-//! The rules are those of Go's `crypto/x509`, which etcd uses. All authorities are trusted together, and each has a
+//! The rules are those of Go's `crypto/x509`, which etcd uses. All CAs are trusted together, and each has a
 //! name of its own.
 
 use std::time::{Duration, SystemTime};
@@ -13,7 +13,7 @@ use rcgen::{
     NameConstraints, SigningKey,
 };
 
-use super::{Issued, SINCE, authority_params};
+use super::{Issued, SINCE, ca_params};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// certificatePolicies with one, 1.2.3.4.
@@ -33,7 +33,7 @@ pub struct Case {
     pub server: bool,
 }
 
-/// All cases, and the authorities to trust for them.
+/// All cases, and the CAs to trust for them.
 pub struct Cases {
     pub trusted: String,
     pub all: Vec<Case>,
@@ -50,7 +50,7 @@ struct Signer {
 type Change = fn(&mut CertificateParams);
 
 fn signer(name: &str, by: Option<&Signer>, change: Change) -> Signer {
-    let mut params = authority_params(name);
+    let mut params = ca_params(name);
     change(&mut params);
     let key = KeyPair::generate().unwrap();
     let certificate = match by {
@@ -186,7 +186,7 @@ impl Cases {
     pub fn new() -> Cases {
         let mut cases = Cases { trusted: String::new(), all: Vec::new() };
         cases.add_leaves();
-        cases.add_authorities();
+        cases.add_cas();
         cases.add_between();
         cases.add_names();
         cases
@@ -258,13 +258,13 @@ impl Cases {
         );
         self.case("a stranger's", false, signer("stranger", None, plain).issue(plain));
         self.case("by somebody of the same name", false, signer("root", None, plain).issue(plain));
-        // An authority that has renewed its key.
+        // A CA that has renewed its key.
         let renewed = signer("root", None, plain);
         self.trust(&renewed);
         self.case("by the second of two authorities of a name", true, renewed.issue(plain));
     }
 
-    fn add_authorities(&mut self) {
+    fn add_cas(&mut self) {
         let pinned = signer("pinned", None, |params| {
             *params = leaf(plain).0;
             params.distinguished_name.push(DnType::CommonName, "pinned");

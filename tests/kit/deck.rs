@@ -12,11 +12,11 @@ use crate::pki::{self, Authority, Files, Issued, Leaf};
 use crate::rig::cluster::Options;
 use crate::rig::secure::{Connector, Secure};
 
-/// An authority, the certificates that it has signed for a cluster, and where they are.
+/// A CA, the certificates that it has signed for a cluster, and where they are.
 pub struct Deck {
     dir: TempDir,
     pub root: Authority,
-    /// The intermediate authority that signs for the root. Its certificate has to be sent along.
+    /// The intermediate CA that signs for the root. Its certificate has to be sent along.
     pub signer: Authority,
     pub ca: PathBuf,
     pub member: Files,
@@ -89,7 +89,7 @@ pub fn shows(ca: &Path, files: &Files) -> Vec<String> {
     vec![flag("cacert", ca), flag("cert", &files.cert), flag("key", &files.key)]
 }
 
-/// A client that trusts the authorities in `roots` (PEM) and shows `shown`.
+/// A client that trusts the CAs in `roots` (PEM) and shows `shown`.
 pub fn client_config(roots: &str, shown: Option<&Issued>) -> Arc<ClientConfig> {
     let mut store = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(roots.as_bytes()) {

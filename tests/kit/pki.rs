@@ -1,4 +1,4 @@
-//! Certificates for tests: authorities, certificates that they sign, and revocation lists.
+//! Certificates for tests: CAs, certificates that they sign, and revocation lists.
 
 // Several test binaries share this module, and each uses a part of it.
 #![allow(dead_code)]
@@ -22,10 +22,10 @@ use rcgen::{
 const SINCE: Duration = Duration::from_secs(3600);
 const VALID: Duration = Duration::from_secs(24 * 3600);
 
-/// An authority, which signs certificates.
+/// A CA, which signs certificates.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// The authority's own certificate.
+    /// The CA's own certificate.
     pub pem: String,
     /// The certificates that its subjects send along; empty for a root.
     chain: String,
@@ -110,7 +110,7 @@ pub struct Files {
 impl Authority {
     /// A root, which vouches for itself.
     pub fn new(name: &str) -> Authority {
-        let params = authority_params(name);
+        let params = ca_params(name);
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         Authority {
@@ -121,9 +121,9 @@ impl Authority {
         }
     }
 
-    /// An authority whose certificate this authority signs.
+    /// A CA whose certificate this CA signs.
     pub fn intermediate(&self, name: &str) -> Authority {
-        let params = authority_params(name);
+        let params = ca_params(name);
         let key = KeyPair::generate().unwrap();
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
         let chain = format!("{pem}{}", self.chain);
@@ -133,7 +133,7 @@ impl Authority {
     /// Signs a certificate for a new key.
     pub fn issue(&self, leaf: &Leaf) -> Issued {
         let number = self.next_serial.replace(self.next_serial.get() + 1);
-        // A serial number that differs from those of other authorities. The first bit is 0, so the number is positive.
+        // A serial number that differs from those of other CAs. The first bit is 0, so the number is positive.
         let mut serial = vec![0x51];
         serial.extend(self.pem.as_bytes().iter().rev().skip(40).take(3));
         serial.extend(&number.to_be_bytes()[4..]);
@@ -181,7 +181,7 @@ impl Authority {
     }
 }
 
-fn authority_params(name: &str) -> CertificateParams {
+fn ca_params(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     let now = SystemTime::now();
     params.not_before = (now - SINCE).into();

@@ -14,7 +14,7 @@ use quorate::core::command::Command;
 use quorate::core::event::EventKind;
 use quorate::core::mvcc::history::event;
 use quorate::core::mvcc::keyspace::parse_revision_key;
-use quorate::core::mvcc::{ReadError, Snapshot, Values};
+use quorate::core::mvcc::{ReadError, Snapshot, ValueReader};
 use quorate::core::types::{LeaseId, Revision};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
@@ -167,7 +167,7 @@ impl Maker<'_> {
         }
     }
 
-    /// A transaction that passes the checks at the door.
+    /// A transaction that passes the checks before it is proposed.
     fn checked_txn(&mut self) -> pb::TxnRequest {
         loop {
             let txn = self.txn(2);
@@ -328,7 +328,7 @@ impl Run {
             assert_eq!(leases.lease_of(key).map(|id| id.0), lease);
         }
 
-        let values = Values::new(&*self.rig.engine);
+        let values = ValueReader::new(&*self.rig.engine);
         for _ in 0..3 {
             let (revision, compacted) = (twin.revision(), twin.compacted);
             let request = Maker { rng: &mut self.rng, revision, compacted }.range();
@@ -368,7 +368,7 @@ impl Run {
                 revision: at,
                 ..Default::default()
             };
-            match held.snapshot.range(&Values::new(&*self.rig.engine), &request) {
+            match held.snapshot.range(&ValueReader::new(&*self.rig.engine), &request) {
                 Ok(ranged) => {
                     let at = if at == 0 { revision } else { at };
                     let expected = crate::mvcc::twin::range(self.twin.state(at), &request);

@@ -8,13 +8,13 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine};
-use quorate::actors::shared::{Published, Shared, SharedHistory};
+use quorate::actors::shared::{PublishedState, Shared, SharedHistory};
 use quorate::core::apply::Effects;
 use quorate::core::command::Command;
 use quorate::core::event::{History, HistoryError};
 use quorate::core::mvcc::compact::Compaction;
 use quorate::core::mvcc::history::event;
-use quorate::core::mvcc::{ReadError, Values};
+use quorate::core::mvcc::{ReadError, ValueReader};
 use quorate::core::quota::{Quota, Sizes};
 use quorate::core::types::{ClusterId, MemberId, Revision};
 use quorate_proto::KeyValueBytes;
@@ -66,7 +66,8 @@ fn write(shared: &Shared, requests: &[Command], rng: &mut Rng) {
     let publish = |machine: &_| {
         let previous = shared.published.load_full();
         let engine = previous.engine.clone();
-        let published = Published::of(machine, engine, Some((&*previous, &Effects::default())));
+        let published =
+            PublishedState::of(machine, engine, Some((&*previous, &Effects::default())));
         shared.published.store(Arc::new(published));
     };
     let (batches, to_commit) = mpsc::sync_channel::<Batch>(1);
@@ -92,7 +93,7 @@ fn write(shared: &Shared, requests: &[Command], rng: &mut Rng) {
                 Command::Compaction(pb::CompactionRequest { revision: at, physical: false })
             });
             let mut effects = Effects::default();
-            let values = Values::new(engine);
+            let values = ValueReader::new(engine);
             for request in group.into_iter().chain(&compact) {
                 index += 1;
                 let entry = entry(index, request.clone());
@@ -265,7 +266,7 @@ fn race(engine: Arc<dyn Engine>, writes: usize, seed: u64) {
     for request in &requests {
         twin.apply(request).0.unwrap();
     }
-    let published = Published::of(&machine(), engine, None);
+    let published = PublishedState::of(&machine(), engine, None);
     let shared = Shared::new(ClusterId(1), MemberId(7), published);
     let met = Met::default();
     let stop = AtomicBool::new(false);

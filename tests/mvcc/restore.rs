@@ -4,10 +4,10 @@ use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine, EngineError, Table};
 use engine_memory::Memory;
 use prost::Message;
-use quorate::core::apply::{ApplyError, Effects, Machine, Reply, Restored};
+use quorate::core::apply::{ApplyError, Effects, Reply, RestoredMachine, StateMachine};
 use quorate::core::auth::AuthError;
 use quorate::core::command::Command;
-use quorate::core::mvcc::Values;
+use quorate::core::mvcc::ValueReader;
 use quorate::core::mvcc::keyspace::revision_key;
 use quorate::core::mvcc::saved::Mark;
 use quorate::core::quota::{Quota, Sizes};
@@ -27,8 +27,8 @@ fn engine(rows: &[(Table, Bytes, Bytes)]) -> Memory {
     engine
 }
 
-fn restore(engine: &Memory) -> Result<Restored, EngineError> {
-    Machine::restore(&*engine.view().unwrap(), membership(), TTL_MIN, SERVER)
+fn restore(engine: &Memory) -> Result<RestoredMachine, EngineError> {
+    StateMachine::restore(&*engine.view().unwrap(), membership(), TTL_MIN, SERVER)
 }
 
 fn row(main: i64, tombstone: bool, kv: KeyValue) -> (Table, Bytes, Bytes) {
@@ -66,7 +66,7 @@ fn a_key_whose_lease_is_gone_stays_and_is_attached_to_nothing() {
         Command::Txn(txn),
         Command::Put(pb::PutRequest { key: "k".into(), ..Default::default() }),
     ];
-    let values = Values::new(&engine);
+    let values = ValueReader::new(&engine);
     let mut effects = Effects::default();
     for (index, request) in (1..).zip(requests) {
         let entry = entry(index, request);

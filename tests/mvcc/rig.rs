@@ -5,14 +5,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine};
 use engine_memory::Memory;
-use quorate::core::apply::{Effects, Fatal, Machine, Outcome};
+use quorate::core::apply::{Effects, Fatal, Outcome, StateMachine};
 use quorate::core::auth::access::Caller;
-use quorate::core::command::{Command, Logged};
+use quorate::core::command::{Command, LoggedCommand};
 use quorate::core::membership::{Membership, Version};
-use quorate::core::mvcc::compact::{Compaction, Scheduled, Sliced};
+use quorate::core::mvcc::compact::{Compaction, ScheduledCompaction, SliceProgress};
 use quorate::core::mvcc::hash::{KvHash, KvHasher};
-use quorate::core::mvcc::saved::Saved;
-use quorate::core::mvcc::{Store, Values};
+use quorate::core::mvcc::saved::SavedIndex;
+use quorate::core::mvcc::{Store, ValueReader};
 use quorate::core::quota::{Quota, Sizes};
 use quorate::core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb;
@@ -25,8 +25,8 @@ pub fn membership() -> Membership {
 }
 
 /// A machine without members over an empty engine.
-pub fn machine() -> Machine {
-    Machine::new(membership(), TTL_MIN, SERVER)
+pub fn machine() -> StateMachine {
+    StateMachine::new(membership(), TTL_MIN, SERVER)
 }
 
 /// A log entry that holds a request.
@@ -35,24 +35,24 @@ pub fn entry(index: u64, command: Command) -> raftpb::Entry {
         term: 1,
         index,
         r#type: raftpb::EntryType::EntryNormal as i32,
-        data: Logged::new(index, command).encode(),
+        data: LoggedCommand::new(index, command).encode(),
     }
 }
 
-fn saved(file: &[u8]) -> Saved {
-    Saved::read(&mut &file[..]).expect("a whole file")
+fn saved(file: &[u8]) -> SavedIndex {
+    SavedIndex::read(&mut &file[..]).expect("a whole file")
 }
 
 /// A compaction to do.
 pub struct Due {
     pub compaction: Compaction,
     /// The hash that must be complete before the first slice, and its progress; `None` if it is complete or impossible.
-    hash: Option<(Scheduled, Option<KvHasher>)>,
+    hash: Option<(ScheduledCompaction, Option<KvHasher>)>,
 }
 
 /// The state machine of a member, with its log and its engine.
 pub struct Rig {
-    pub machine: Machine,
+    pub machine: StateMachine,
     pub log: Vec<raftpb::Entry>,
     pub engine: Arc<Memory>,
     /// All batches of the engine, so that a crash can remove the newest.
@@ -109,7 +109,7 @@ impl Rig {
     ) -> (Result<Option<Outcome>, Fatal>, Effects) {
         let index = self.log.len() as u64 + 1;
         let Caller { username, revision: auth_revision } = caller.clone();
-        let data = Logged { id: index, username, auth_revision, command }.encode();
+        let data = LoggedCommand { id: index, username, auth_revision, command }.encode();
         let entry = raftpb::Entry { data, ..entry(index, Command::AuthStatus(<_>::default())) };
         self.log.push(entry.clone());
         self.apply_entry(&entry, answered)
@@ -121,7 +121,7 @@ impl Rig {
         entry: &raftpb::Entry,
         answered: bool,
     ) -> (Result<Option<Outcome>, Fatal>, Effects) {
-        let values = Values::new(&*self.engine);
+        let values = ValueReader::new(&*self.engine);
         let mut effects = Effects::default();
         let outcome = self.machine.apply(
             &values,
@@ -176,19 +176,21 @@ impl Rig {
     /// Hashes about `entries` more entries for the current compaction; answers false if there is nothing to hash.
     pub fn hash_compaction(&mut self, entries: usize) -> bool {
         let Some(due) = self.compactions.first_mut() else { return false };
-        let Some((Scheduled { at, previous }, begun)) = due.hash.take() else { return false };
+        let Some((ScheduledCompaction { at, previous }, begun)) = due.hash.take() else {
+            return false;
+        };
         let now = self.machine.store.now();
         let mut hasher = begun.unwrap_or_else(|| KvHasher::of_compaction(at, previous));
         let view = self.engine.view().unwrap();
         match hasher.slice(now, &*view, entries).unwrap() {
             Some(hash) => self.hashes.push(hash),
-            None => due.hash = Some((Scheduled { at, previous }, Some(hasher))),
+            None => due.hash = Some((ScheduledCompaction { at, previous }, Some(hasher))),
         }
         true
     }
 
     /// Does a piece of the compaction under way, once it is hashed.
-    pub fn slice(&mut self, keys: usize, limit: usize) -> Option<Sliced> {
+    pub fn slice(&mut self, keys: usize, limit: usize) -> Option<SliceProgress> {
         while self.hash_compaction(usize::MAX) {}
         let due = self.compactions.first_mut()?;
         let (store, batch) = self.machine.maintenance();
@@ -226,7 +228,8 @@ impl Rig {
                 Store::restore(&*view).unwrap()
             }
         };
-        let restored = Machine::with_store(&*view, store, membership(), TTL_MIN, SERVER).unwrap();
+        let restored =
+            StateMachine::with_store(&*view, store, membership(), TTL_MIN, SERVER).unwrap();
         assert_eq!(restored.orphans, 0, "a key outlived its lease");
         drop(view);
         self.machine = restored.machine;

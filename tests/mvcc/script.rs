@@ -19,7 +19,7 @@ use quorate::core::event::EventKind;
 use quorate::core::membership::Version;
 use quorate::core::mvcc::history::event;
 use quorate::core::mvcc::txn::{TxnError, read_only};
-use quorate::core::mvcc::{ReadError, Values};
+use quorate::core::mvcc::{ReadError, ValueReader};
 use quorate::core::quota::Quota;
 use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb as pb;
@@ -349,7 +349,7 @@ impl Script {
         Script { rig: Rig::new() }
     }
 
-    fn at_the_door(request: &Command) -> Result<(), CheckError> {
+    fn passes_validation(request: &Command) -> Result<(), CheckError> {
         match request {
             Command::Range(request) => check::range(request),
             Command::Put(request) => check::put(request),
@@ -362,7 +362,7 @@ impl Script {
     /// The answer of a read that does not go through the log.
     fn read(&self, request: &Command) -> Option<Result<Reply, String>> {
         let now = self.rig.machine.store.now();
-        let values = Values::new(&*self.rig.engine);
+        let values = ValueReader::new(&*self.rig.engine);
         match request {
             Command::Range(request) => {
                 Some(now.range(&values, request).map_err(|error| error.to_string()).map(|ranged| {
@@ -387,7 +387,7 @@ impl Script {
 
     fn request(&mut self, request: Command, forced: bool, answered: bool, out: &mut String) {
         if !forced {
-            if let Err(error) = Self::at_the_door(&request) {
+            if let Err(error) = Self::passes_validation(&request) {
                 writeln!(out, "refused: {error}").unwrap();
                 return;
             }

@@ -214,7 +214,7 @@ fn a_late_rejection_is_ignored() {
 fn bench_sole_voter() {
     for batch in [1usize, 64] {
         let conf_state = ConfState { voters: vec![1], ..Default::default() };
-        let restored = Restored { conf_state, ..Default::default() };
+        let restored = RestoredState { conf_state, ..Default::default() };
         let mut node = Node::new(&Config::new(MemberId(1), 0), restored).expect("sound");
         node.campaign();
         let data = Bytes::from(vec![0u8; 128]);

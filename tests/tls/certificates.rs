@@ -20,7 +20,7 @@ use crate::rig::process::{Process, Program};
 use crate::rig::{run, wait_for};
 use crate::{peers, ports};
 
-/// A client that shows `shown`, even if the library would refuse it. It speaks TLS 1.2, where the handshake is complete
+/// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the handshake is complete
 /// only after the server's verdict.
 fn client(deck: &Deck, shown: &Issued) -> TlsConnector {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -48,7 +48,7 @@ async fn connect(port: u16, client: &TlsConnector) -> Result<(), String> {
     client.connect(name, stream).await.map(|_| ()).map_err(|error| error.to_string())
 }
 
-/// A member that trusts all authorities of the cases, and its client port.
+/// A member that trusts all CAs of the cases, and its client port.
 async fn serve(program: &Path, dir: &str, deck: &Deck, client: &TlsConnector) -> (Process, u16) {
     let [client_port, peer_port] = [ports::free_port(), ports::free_port()];
     let (listen, peers) =

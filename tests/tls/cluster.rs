@@ -147,7 +147,7 @@ fn dials_with(files: &Files) -> Vec<String> {
 const NO_CLUSTER: &str = "could not retrieve cluster information from the given URLs";
 
 #[test]
-fn a_member_of_another_authority_is_kept_out() {
+fn a_member_of_another_ca_is_kept_out() {
     let deck = Deck::new();
     let stranger = Authority::new("another").issue(&Leaf::named("member"));
     let files = deck.write(&stranger, "stranger");
@@ -163,7 +163,7 @@ fn a_member_of_another_authority_is_kept_out() {
 }
 
 #[test]
-fn a_member_that_trusts_another_authority_stays_out() {
+fn a_member_that_trusts_another_ca_stays_out() {
     let deck = Deck::new();
     let ca = deck.path().join("other-ca.crt");
     pki::replace(&ca, Authority::new("another").pem.as_bytes());

@@ -191,7 +191,7 @@ fn what_a_dialler_shows_and_trusts_is_read_again() {
         .await;
         let shown = seen.lock().unwrap().last().cloned().unwrap().shown;
         assert_eq!(shown, Some(leaf(&renewed)));
-        // Another authority of the same name is not accepted.
+        // Another CA of the same name is not accepted.
         let (url, _) = serve(&deck, &server).await;
         refusal(&dialer, &url).await;
     });

@@ -1,4 +1,4 @@
-//! New certificates, and a new authority, for a cluster at work. No client may notice.
+//! New certificates, and a new CA, for a cluster at work. No client may notice.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -28,7 +28,7 @@ const STEP: u64 = 15;
 /// A put that takes longer has failed.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// The current authorities and certificate of the clients, which each new connection uses.
+/// The current CAs and certificate of the clients, which each new connection uses.
 #[derive(Clone)]
 struct Current(Arc<Mutex<Arc<ClientConfig>>>);
 
@@ -75,7 +75,7 @@ impl Load {
         name: &str,
         current: &Current,
     ) -> JoinHandle<()> {
-        let seat = Rc::new(Seat {
+        let mailbox = Rc::new(Seat {
             node,
             key: format!("{name}-{node}"),
             connector: current.connector(),
@@ -83,25 +83,27 @@ impl Load {
             puts: Cell::new(0),
             rests: Cell::new(false),
         });
-        self.clients.borrow_mut().push(seat.clone());
+        self.clients.borrow_mut().push(mailbox.clone());
         let (load, port) = (self.clone(), cluster.members[node].client_port);
         tokio::task::spawn_local(async move {
-            let connect = || Client::new(port, DEADLINE, Some(seat.connector.clone()));
+            let connect = || Client::new(port, DEADLINE, Some(mailbox.connector.clone()));
             let mut client = connect();
             while !load.stop.get() {
-                seat.rests.set(load.resting.get() == Some(seat.node));
-                if seat.rests.get() {
+                mailbox.rests.set(load.resting.get() == Some(mailbox.node));
+                if mailbox.rests.get() {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                     continue;
                 }
-                if seat.reconnects {
+                if mailbox.reconnects {
                     client = connect();
                 }
-                let number = seat.puts.get() + 1;
-                match client.put(&seat.key, number.to_string()).await {
-                    Ok(_) => seat.puts.set(number),
+                let number = mailbox.puts.get() + 1;
+                match client.put(&mailbox.key, number.to_string()).await {
+                    Ok(_) => mailbox.puts.set(number),
                     Err(error) => {
-                        load.failures.borrow_mut().push(format!("{} {number}: {error}", seat.key));
+                        load.failures
+                            .borrow_mut()
+                            .push(format!("{} {number}: {error}", mailbox.key));
                         return;
                     }
                 }
@@ -111,12 +113,13 @@ impl Load {
 
     /// Waits until every client that does not rest has had [`STEP`] more answers.
     async fn step(&self) {
-        let before: Vec<u64> = self.clients.borrow().iter().map(|seat| seat.puts.get()).collect();
+        let before: Vec<u64> =
+            self.clients.borrow().iter().map(|mailbox| mailbox.puts.get()).collect();
         wait_for("every client to go on", || async {
             self.check();
             let clients = self.clients.borrow();
-            let behind = clients.iter().zip(&before).filter(|(seat, before)| {
-                self.resting.get() != Some(seat.node) && seat.puts.get() < **before + STEP
+            let behind = clients.iter().zip(&before).filter(|(mailbox, before)| {
+                self.resting.get() != Some(mailbox.node) && mailbox.puts.get() < **before + STEP
             });
             match behind.count() {
                 0 => Ok(()),
@@ -131,7 +134,7 @@ impl Load {
         self.resting.set(node);
         wait_for("clients to rest", || async {
             let clients = self.clients.borrow();
-            let at_work = |seat: &&Rc<Seat>| seat.rests.get() != (node == Some(seat.node));
+            let at_work = |mailbox: &&Rc<Seat>| mailbox.rests.get() != (node == Some(mailbox.node));
             match clients.iter().filter(at_work).count() {
                 0 => Ok(()),
                 n => Err(format!("{n} of them are not there yet")),
@@ -217,7 +220,7 @@ fn replace(deck: &Deck, words: &str, changes: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn authority_and_certificates_are_replaced_under_load_and_no_request_fails() {
+fn ca_and_certificates_are_replaced_under_load_and_no_request_fails() {
     let deck = Deck::new();
     let new_root = Authority::new("new root of the test");
     let new_signer = new_root.intermediate("new signer of the test");
@@ -244,7 +247,7 @@ fn authority_and_certificates_are_replaced_under_load_and_no_request_fails() {
         }
         load.step().await;
 
-        // Members trust both authorities, then so do clients.
+        // Members trust both CAs, then so do clients.
         pki::replace(&deck.path().join("new-ca.crt"), new_root.pem.as_bytes());
         replace(&deck, "both.crt", &[]);
         all_ports(&cluster, "members to trust both", &new_user_trusting_all, |seen| seen.is_ok())
@@ -253,7 +256,7 @@ fn authority_and_certificates_are_replaced_under_load_and_no_request_fails() {
         load.step().await;
         reconnect_all(&mut cluster, &load).await;
 
-        // First the members show the new authority's certificates, then the clients do.
+        // First the members show the new CA's certificates, then the clients do.
         new_member.write(deck.path(), "new");
         replace(&deck, "mv new.crt", &[("server.crt", "member.crt"), ("server.key", "member.key")]);
         if needs::Need::Openssl.is_met() {
@@ -272,7 +275,7 @@ fn authority_and_certificates_are_replaced_under_load_and_no_request_fails() {
         current.set(new_user_trusting_all.clone());
         load.step().await;
 
-        // The old authority is not trusted any more.
+        // The old CA is not trusted any more.
         replace(&deck, "mv new-ca.crt", &[]);
         all_ports(&cluster, "members to refuse the old", &old_user, |seen| seen.is_err()).await;
         current.set(client_config(&new_root.pem, Some(&new_user)));
@@ -285,12 +288,12 @@ fn authority_and_certificates_are_replaced_under_load_and_no_request_fails() {
             client.await.unwrap();
         }
         load.check();
-        for seat in load.clients.take() {
-            let connected = seat.connector.connected() as u64;
-            let expected = if seat.reconnects { seat.puts.get() } else { 1 };
-            assert_eq!(connected, expected, "{}", seat.key);
-            let kept = cluster.client(seat.node).get(&seat.key).await.unwrap().unwrap();
-            assert_eq!(kept.value, seat.puts.get().to_string().into_bytes(), "{}", seat.key);
+        for mailbox in load.clients.take() {
+            let connected = mailbox.connector.connected() as u64;
+            let expected = if mailbox.reconnects { mailbox.puts.get() } else { 1 };
+            assert_eq!(connected, expected, "{}", mailbox.key);
+            let kept = cluster.client(mailbox.node).get(&mailbox.key).await.unwrap().unwrap();
+            assert_eq!(kept.value, mailbox.puts.get().to_string().into_bytes(), "{}", mailbox.key);
         }
         let revision = cluster.client(0).revision().await.unwrap();
         cluster.equal_hashes(&MEMBERS, revision).await;

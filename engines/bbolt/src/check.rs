@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engine_api::EngineError;
 
 use crate::format::{BUCKET_BYTES, IS_BUCKET, Page, PageDamage, u64_at};
-use crate::space::Space;
+use crate::space::PageAllocator;
 use crate::store::Store;
 use crate::tree::{Root, Tree};
 use crate::version::{Version, decode_bucket};
@@ -17,7 +17,7 @@ const GAP_PAGES: u64 = 8;
 
 /// The counts of [`Bbolt::check`](crate::Bbolt::check).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Checked {
+pub struct CheckStats {
     /// Pages of the file, whether in use or not.
     pub pages: u64,
     /// Pages that are free, or will be.
@@ -28,15 +28,15 @@ pub struct Checked {
 
 /// A set of pages.
 #[derive(Debug)]
-pub struct Pages {
+pub struct PageSet {
     words: Vec<u64>,
     pages: u64,
 }
 
-impl Pages {
+impl PageSet {
     /// An empty set, for a file of `pages` pages.
     pub fn new(pages: u64) -> Self {
-        Pages { words: vec![0; pages.div_ceil(64) as usize], pages }
+        PageSet { words: vec![0; pages.div_ceil(64) as usize], pages }
     }
 
     /// Whether the set has a page.
@@ -84,7 +84,7 @@ impl Pages {
 pub(crate) fn unreached(store: &Store, version: &Version) -> Result<Vec<(u64, u64)>, EngineError> {
     let pages = version.pages;
     let page_bytes = store.page_bytes as u64;
-    let mut reached = Pages::new(pages);
+    let mut reached = PageSet::new(pages);
     // the two meta pages, or fewer if the file declares fewer pages
     reached.add(0, 2.min(pages)).map_err(|page| store.damaged(page, PageDamage::Shared))?;
     let mut level = vec![version.root];
@@ -159,11 +159,11 @@ fn note_children(bytes: &[u8], below: &mut Vec<u64>) -> Result<(), PageDamage> {
 pub(crate) fn check(
     store: &Store,
     version: &Version,
-    space: &Space,
+    space: &PageAllocator,
     freelist: Option<(u64, u64)>,
-) -> Result<Checked, EngineError> {
+) -> Result<CheckStats, EngineError> {
     let pages = space.pages();
-    let mut used = Pages::new(pages);
+    let mut used = PageSet::new(pages);
     let mut add =
         |id, length| used.add(id, length).map_err(|page| store.damaged(page, PageDamage::Shared));
     add(0, 2)?;
@@ -196,7 +196,7 @@ pub(crate) fn check(
     }
     match used.missing().first() {
         Some((page, _)) => Err(store.damaged(*page, PageDamage::Lost)),
-        None => Ok(Checked { pages, unused, rows }),
+        None => Ok(CheckStats { pages, unused, rows }),
     }
 }
 

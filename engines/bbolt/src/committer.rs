@@ -16,15 +16,15 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes};
 use engine_api::{Batch, Durability, EngineError, Op, Table};
 
-use crate::check::{self, Checked};
+use crate::check::{self, CheckStats};
 use crate::disk::Disk;
 use crate::format::{
     BUCKET_BYTES, Builder, FREELIST, IS_BUCKET, LEAF, Meta, NO_FREELIST, PAGE_BYTES,
     VALUE_BYTES_MAX, decode_freelist, encode_freelist, freelist_pages, put_header,
 };
-use crate::space::Space;
+use crate::space::PageAllocator;
 use crate::store::Store;
-use crate::tree::{Change, Editor, Kind, Root, Tree, Unwritten, empty};
+use crate::tree::{Change, DirtyPages, Editor, Kind, Root, Tree, empty};
 use crate::version::{Bucket, Snapshot, Version, read_buckets};
 
 /// The largest page size that is written. No operating system has larger pages, and an element's number in its page has
@@ -46,8 +46,8 @@ pub(crate) struct Committer {
     store: Arc<Store>,
     settings: Settings,
     version: Version,
-    space: Space,
-    unwritten: Unwritten,
+    space: PageAllocator,
+    unwritten: DirtyPages,
     /// The version that the newer meta page leads to.
     durable: u64,
     /// The page and transaction of that meta.
@@ -132,7 +132,7 @@ impl Committer {
             let length = (page.len() / store.page_bytes) as u64;
             (ids.into_iter().map(|id| (id, 1)).collect(), Some((freelist, length)))
         };
-        let space = Space::new(pages, free).map_err(|error| store.freed_twice(error))?;
+        let space = PageAllocator::new(pages, free).map_err(|error| store.freed_twice(error))?;
         // This waits for the disk, and has to be done only before the first write. The disk may still be writing a file
         // that was just copied, and goes on while the pages are read.
         store.settle_meta(meta_page)?;
@@ -141,7 +141,7 @@ impl Committer {
             settings,
             version,
             space,
-            unwritten: Unwritten::default(),
+            unwritten: DirtyPages::default(),
             durable: 0,
             meta_page,
             transaction,
@@ -166,7 +166,7 @@ impl Committer {
     ///
     /// # Errors
     /// `Corrupt`, naming the page, or `Io`.
-    pub(crate) fn check(&self) -> Result<Checked, EngineError> {
+    pub(crate) fn check(&self) -> Result<CheckStats, EngineError> {
         check::check(&self.store, &self.version, &self.space, self.freelist)
     }
 

@@ -43,12 +43,12 @@ use engine_api::{
 };
 use engine_shared::files::{create_dir, failed, parent, remove_if_there};
 use engine_shared::poison::Poison;
-use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, Turn, reclaim_rate};
+use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
 use engine_shared::replace::{beside, dir_of, follow_links};
 use failpoint::failpoint;
 use parking_lot::{Mutex, RwLock};
 
-pub use check::{Checked, Pages};
+pub use check::{CheckStats, PageSet};
 
 use committer::{Committer, Settings};
 use disk::{Files, OsFiles};
@@ -104,7 +104,7 @@ pub struct Bbolt {
     writer: Mutex<Writer>,
     /// The state after the last commit.
     newest: RwLock<Arc<Snapshot>>,
-    reclaiming: Turn,
+    reclaiming: ReclaimLock,
     poison: Poison,
 }
 
@@ -172,7 +172,7 @@ impl Bbolt {
             files,
             writer: Mutex::new(Writer { committer, changes: Changes::default() }),
             newest: RwLock::new(newest),
-            reclaiming: Turn::default(),
+            reclaiming: ReclaimLock::default(),
             poison: Poison::default(),
         })
     }
@@ -182,7 +182,7 @@ impl Bbolt {
     ///
     /// # Errors
     /// `Corrupt`, naming the page, or `Io`.
-    pub fn check(&self) -> Result<Checked, EngineError> {
+    pub fn check(&self) -> Result<CheckStats, EngineError> {
         self.writer.lock().committer.check()
     }
 

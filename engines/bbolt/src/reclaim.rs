@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use engine_api::{Batch, Durability, EngineError, Reclaimed, Table};
 use engine_shared::files::{failed, remove_if_there};
-use engine_shared::reclaim::{Committed, Copier};
+use engine_shared::reclaim::{CommittedView, Copier};
 use engine_shared::replace::{beside, dir_of, own_like};
 use failpoint::failpoint;
 
@@ -85,8 +85,8 @@ impl Bbolt {
     }
 
     /// The current rows, and the keys that have changed since the last call.
-    fn committed(&self, writer: &mut Writer) -> Result<Committed<'_>, EngineError> {
-        Ok(Committed { view: Box::new(self.snapshot()), changed: writer.changes.take() })
+    fn committed(&self, writer: &mut Writer) -> Result<CommittedView<'_>, EngineError> {
+        Ok(CommittedView { view: Box::new(self.snapshot()), changed: writer.changes.take() })
     }
 
     /// Completes the new file, puts it in the old one's place and answers its size. Commits wait: for the

@@ -11,7 +11,7 @@ use rustc_hash::FxHashMap;
 
 /// Runs of free pages.
 #[derive(Default, Debug)]
-struct Runs {
+struct FreeExtents {
     /// Length by first page; no run touches another.
     by_start: BTreeMap<u64, u64>,
     /// (length, first page)
@@ -19,7 +19,7 @@ struct Runs {
     pages: u64,
 }
 
-impl Runs {
+impl FreeExtents {
     fn add(&mut self, start: u64, length: u64) {
         self.by_start.insert(start, length);
         self.by_length.insert((length, start));
@@ -74,16 +74,16 @@ impl Runs {
 }
 
 /// (version that wrote the pages or 0 if that is too long ago to matter, version that replaced them)
-type Seen = (u64, u64);
+type VersionSpan = (u64, u64);
 
 /// The pages of one file.
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct PageAllocator {
     /// The high-water mark: the file has had this many pages, in use or free.
     pages: u64,
-    free: Runs,
+    free: FreeExtents,
     /// First page and length.
-    pending: BTreeMap<Seen, Vec<(u64, u64)>>,
+    pending: BTreeMap<VersionSpan, Vec<(u64, u64)>>,
     pending_pages: u64,
     /// The version that wrote each page, for pages that an open view or the durable state may not see.
     born: FxHashMap<u64, u64>,
@@ -91,23 +91,23 @@ pub(crate) struct Space {
 
 /// A page was to become free twice, so that the trees of the file overlap.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) struct FreedTwice(pub(crate) u64);
+pub(crate) struct DoubleFree(pub(crate) u64);
 
-impl Space {
+impl PageAllocator {
     /// A file of `pages` pages, of which those of `free` (first page and length) are free.
     pub(crate) fn new(
         pages: u64,
         free: impl IntoIterator<Item = (u64, u64)>,
-    ) -> Result<Self, FreedTwice> {
-        let mut space = Space {
+    ) -> Result<Self, DoubleFree> {
+        let mut space = PageAllocator {
             pages,
-            free: Runs::default(),
+            free: FreeExtents::default(),
             pending: BTreeMap::new(),
             pending_pages: 0,
             born: FxHashMap::default(),
         };
         for (id, length) in free {
-            space.free.insert(id, length).map_err(FreedTwice)?;
+            space.free.insert(id, length).map_err(DoubleFree)?;
         }
         Ok(space)
     }
@@ -141,16 +141,16 @@ impl Space {
     }
 
     /// Frees the pages that no version in `pinned` (ascending) sees any more; answers the first page of each run.
-    pub(crate) fn release(&mut self, pinned: &[u64]) -> Result<Vec<u64>, FreedTwice> {
+    pub(crate) fn release(&mut self, pinned: &[u64]) -> Result<Vec<u64>, DoubleFree> {
         let mut released = Vec::new();
-        let unseen = |seen: &Seen, _: &mut Vec<(u64, u64)>| {
+        let unseen = |seen: &VersionSpan, _: &mut Vec<(u64, u64)>| {
             let (born, replaced) = *seen;
             let next = pinned.partition_point(|version| *version < born);
             pinned.get(next).is_none_or(|version| *version >= replaced)
         };
         for (_, pages) in self.pending.extract_if(.., unseen) {
             for (id, length) in pages {
-                self.free.insert(id, length).map_err(FreedTwice)?;
+                self.free.insert(id, length).map_err(DoubleFree)?;
                 self.pending_pages -= length;
                 released.push(id);
             }
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn runs_join_and_are_taken_where_they_fit() {
-        let mut runs = Runs::default();
+        let mut runs = FreeExtents::default();
         for (id, length) in [(10, 1), (12, 2), (20, 5), (11, 1)] {
             runs.insert(id, length).unwrap();
         }
@@ -199,15 +199,15 @@ mod tests {
 
     #[test]
     fn a_wrong_list_of_free_pages_is_no_panic() {
-        let mut space = Space::new(6, [(2, 4)]).unwrap();
+        let mut space = PageAllocator::new(6, [(2, 4)]).unwrap();
         space.replace(2, 3, 1);
         assert_eq!((space.pages_in_use(), space.pages_unused()), (0, 7));
-        assert_eq!(space.release(&[1]), Err(FreedTwice(2)));
+        assert_eq!(space.release(&[1]), Err(DoubleFree(2)));
     }
 
     #[test]
     fn pages_are_free_once_no_pinned_version_sees_them() {
-        let mut space = Space::new(4, []).unwrap();
+        let mut space = PageAllocator::new(4, []).unwrap();
         // of the file, replaced by version 1
         space.replace(3, 1, 1);
         assert_eq!(space.allocate(1, 1), 4);
@@ -226,6 +226,6 @@ mod tests {
         assert_eq!(space.release(&[3]), Ok(vec![]));
         assert_eq!(space.release(&[4]), Ok(vec![5]));
         space.replace(5, 1, 5);
-        assert_eq!(space.release(&[]), Err(FreedTwice(5)));
+        assert_eq!(space.release(&[]), Err(DoubleFree(5)));
     }
 }

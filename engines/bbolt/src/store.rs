@@ -15,7 +15,7 @@ use crate::disk::Disk;
 use crate::format::{
     HEADER_BYTES, META_BYTES, Meta, PAGE_SHIFTS, Page, PageDamage, u32_at, u64_at,
 };
-use crate::space::FreedTwice;
+use crate::space::DoubleFree;
 
 /// The state that all versions of a file share.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Store {
         EngineError::Io { what: format!("{doing} {}", self.path.display()), source }
     }
 
-    pub(crate) fn freed_twice(&self, FreedTwice(page): FreedTwice) -> EngineError {
+    pub(crate) fn freed_twice(&self, DoubleFree(page): DoubleFree) -> EngineError {
         self.damaged(page, PageDamage::Shared)
     }
 

@@ -7,7 +7,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use engine_api::EngineError;
 
-pub(crate) use self::editor::{Change, Editor, Kind, Unwritten, empty};
+pub(crate) use self::editor::{Change, DirtyPages, Editor, Kind, empty};
 use crate::format::{DEPTH_MAX, Page, PageDamage};
 use crate::store::Store;
 

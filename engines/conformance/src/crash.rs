@@ -39,7 +39,7 @@ fn live(n: u64) -> Range<u64> {
 
 fn rows_of(n: u64) -> Rows {
     let mut rng = Rng::new(n);
-    // beyond a small cache also in an engine that keeps long values apart
+    // beyond a small cache also in an engine that keeps large values apart
     let is_heavy = rng.one_in(40);
     (0..1 + rng.below(60))
         .map(|sub| {

@@ -35,8 +35,8 @@ impl Loss<'_> {
     /// Answers how many changes were at stake.
     fn build(&self, into: &Path) -> usize {
         // the harshest of disks: whatever survives there survives on those with a journal
-        let fates = self.log.image(self.cut, &mut Rng::new(self.seed), Metadata::Posix, into);
-        fates.expect("a disk can be built").all()
+        let outcomes = self.log.image(self.cut, &mut Rng::new(self.seed), Metadata::Posix, into);
+        outcomes.expect("a disk can be built").all()
     }
 
     /// The number in the last mark of a kind before the power went.

@@ -94,8 +94,8 @@ pub(crate) fn scan(path: &Path, before: Option<u64>) -> Result<Scan, EngineError
                 scan.last = last.or(scan.last);
                 scan.end = reader.at;
             }
-            Err(Stop::Io(error)) => return Err(failed("read", path, error)),
-            Err(Stop::Damage(what)) => {
+            Err(ScanError::Io(error)) => return Err(failed("read", path, error)),
+            Err(ScanError::Damage(what)) => {
                 let zeros = only_zeros(path, scan.end)?;
                 scan.damage = (!zeros).then_some(what);
                 return Ok(scan);
@@ -120,16 +120,16 @@ fn only_zeros(path: &Path, from: u64) -> Result<bool, EngineError> {
     }
 }
 
-enum Stop {
+enum ScanError {
     Io(io::Error),
     Damage(String),
 }
 
-impl From<io::Error> for Stop {
+impl From<io::Error> for ScanError {
     fn from(error: io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof => Stop::Damage("it ends within a batch".to_owned()),
-            _ => Stop::Io(error),
+            io::ErrorKind::UnexpectedEof => ScanError::Damage("it ends within a batch".to_owned()),
+            _ => ScanError::Io(error),
         }
     }
 }
@@ -141,7 +141,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Stop> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], ScanError> {
         let mut bytes = [0; N];
         self.file.read_exact(&mut bytes)?;
         self.at += N as u64;
@@ -149,11 +149,13 @@ impl Reader {
     }
 
     /// Adds the next `len` bytes to the sum; answers them if they are no more than `keep`.
-    fn sum(&mut self, len: u64, keep: usize, sum: &mut Xxh3) -> Result<Vec<u8>, Stop> {
+    fn sum(&mut self, len: u64, keep: usize, sum: &mut Xxh3) -> Result<Vec<u8>, ScanError> {
         // a damaged length must not decide how much memory is allocated; and in a journal that grows meanwhile, a batch
         // can lie beyond the length at the start
         if len > self.len.saturating_sub(self.at) {
-            return Err(Stop::Damage(format!("a row of {len} bytes does not fit into the file")));
+            return Err(ScanError::Damage(format!(
+                "a row of {len} bytes does not fit into the file"
+            )));
         }
         let mut kept = Vec::new();
         let mut left = len;
@@ -172,11 +174,11 @@ impl Reader {
     }
 
     /// Passes over a batch and answers its number, if it has one; the outer `None` is the end of the file.
-    fn batch(&mut self, before: Option<u64>) -> Result<Option<Option<u64>>, Stop> {
+    fn batch(&mut self, before: Option<u64>) -> Result<Option<Option<u64>>, ScanError> {
         if self.at >= self.len {
             return Ok(None);
         }
-        let damage = |what: &str| Err(Stop::Damage(what.to_owned()));
+        let damage = |what: &str| Err(ScanError::Damage(what.to_owned()));
         if self.take()? != [1] {
             return damage("no batch begins there");
         }
@@ -227,9 +229,9 @@ impl Reader {
             return damage("the end of a batch is torn");
         }
         match (before, number) {
-            (Some(before), Some(number)) if number != before + 1 => Err(Stop::Damage(format!(
-                "batch {number} (sequence number {seqno}) follows batch {before}"
-            ))),
+            (Some(before), Some(number)) if number != before + 1 => Err(ScanError::Damage(
+                format!("batch {number} (sequence number {seqno}) follows batch {before}"),
+            )),
             _ => Ok(Some(number.or(filled))),
         }
     }

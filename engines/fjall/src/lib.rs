@@ -125,20 +125,20 @@ pub struct Fjall {
     /// Held by a commit from its start to its end: one committer at a time.
     writer: Mutex<Writer>,
     /// The state between the last batch and the next.
-    current: RwLock<Current>,
+    current: RwLock<CurrentVersion>,
     memtable_bytes: u64,
     threads: Vec<JoinHandle<()>>,
     // last: another process may open the directory only when the files are closed
     _lock: Lock,
 }
 
-struct Current {
+struct CurrentVersion {
     snapshot: Snapshot,
-    own: OwnRow,
+    own: MetaRow,
 }
 
 struct Writer {
-    own: OwnRow,
+    own: MetaRow,
     /// The greatest key of each table, or a greater key. A key beyond it is new and needs no look-up.
     greatest: [Option<Bytes>; Table::ALL.len()],
     /// Bytes in the memtables.
@@ -149,7 +149,7 @@ struct Writer {
 
 /// The row that every batch writes into our own tree.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct OwnRow {
+pub(crate) struct MetaRow {
     /// The number of batches so far, including this one.
     pub(crate) number: u64,
     /// The rows of all tables.
@@ -158,7 +158,7 @@ pub(crate) struct OwnRow {
     pub(crate) bytes: u64,
 }
 
-impl OwnRow {
+impl MetaRow {
     fn encode(self) -> Bytes {
         let words = [self.number, self.rows, self.bytes];
         words.iter().flat_map(|word| word.to_le_bytes()).collect()
@@ -167,7 +167,7 @@ impl OwnRow {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; 24] = bytes.try_into().ok()?;
         let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-        Some(OwnRow { number: word(0), rows: word(8), bytes: word(16) })
+        Some(MetaRow { number: word(0), rows: word(8), bytes: word(16) })
     }
 
     fn add(&mut self, key: usize, value: usize) {
@@ -217,7 +217,7 @@ impl Fjall {
         let mut engine = Fjall {
             shared,
             writer: Mutex::new(writer),
-            current: RwLock::new(Current { snapshot, own: store.own }),
+            current: RwLock::new(CurrentVersion { snapshot, own: store.own }),
             memtable_bytes: options.number(MEMTABLE_BYTES),
             threads: Vec::new(),
             _lock: lock,
@@ -273,7 +273,7 @@ impl Fjall {
         let shared = &*self.shared;
         let mut write = OwnedWriteBatch::with_capacity(shared.db.clone(), last.len() + 1)
             .durability(Some(mode));
-        let mut own = OwnRow { number: writer.own.number + 1, ..writer.own };
+        let mut own = MetaRow { number: writer.own.number + 1, ..writer.own };
         let mut unsealed = 0;
         let mut greatest: [Option<&[u8]>; Table::ALL.len()] = [None; Table::ALL.len()];
         for (at, op) in batch.ops.iter().enumerate() {
@@ -323,8 +323,8 @@ impl Fjall {
     }
 
     /// Makes all commits so far visible to views. Call this only between two batches, see the crate's documentation.
-    fn refresh(&self, own: OwnRow) {
-        let current = Current { snapshot: self.shared.db.snapshot(), own };
+    fn refresh(&self, own: MetaRow) {
+        let current = CurrentVersion { snapshot: self.shared.db.snapshot(), own };
         let outdated = std::mem::replace(&mut *self.current.write(), current);
         // after the lock: closing one takes fjall's own locks
         drop(outdated);
@@ -532,7 +532,7 @@ pub mod fuzzing {
 
     /// Whether a mark can be read.
     pub fn mark(path: &Path) -> Result<(), EngineError> {
-        mark::Mark::open(path).map(drop)
+        mark::MarkFile::open(path).map(drop)
     }
 }
 

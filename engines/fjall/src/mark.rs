@@ -48,7 +48,7 @@ pub(crate) struct State {
     pub(crate) fill: Option<Fill>,
 }
 
-pub(crate) struct Mark {
+pub(crate) struct MarkFile {
     file: File,
     path: PathBuf,
     turn: u64,
@@ -79,7 +79,7 @@ fn decode(bytes: &[u8]) -> Option<(u64, State)> {
     Some((word(8), State { durable: word(16), fill: (fill.end > 0).then_some(fill) }))
 }
 
-impl Mark {
+impl MarkFile {
     /// Makes the file in `dir`, or replaces it. It is written under another name first, so a crash leaves no half file.
     pub(crate) fn create(dir: &Path) -> Result<Self, EngineError> {
         let new = dir.join(MARK_NEW);
@@ -92,7 +92,7 @@ impl Mark {
             .map_err(|error| failed("create", &new, error))?;
         file.set_len(2 * SECTOR as u64).map_err(|error| failed("extend", &new, error))?;
         let state = State::default();
-        let mut mark = Mark { file, path: new.clone(), turn: 0, state, unsynced: 0 };
+        let mut mark = MarkFile { file, path: new.clone(), turn: 0, state, unsynced: 0 };
         mark.write(state, true)?;
         mark.write(state, true)?;
         mark.path = dir.join(MARK);
@@ -123,7 +123,7 @@ impl Mark {
                 what: "neither of its two sectors is whole".to_owned(),
             });
         };
-        Ok(Mark { file, path: path.to_path_buf(), turn, state, unsynced: 0 })
+        Ok(MarkFile { file, path: path.to_path_buf(), turn, state, unsynced: 0 })
     }
 
     pub(crate) fn state(&self) -> State {
@@ -170,13 +170,13 @@ mod tests {
     fn a_torn_sector_leaves_the_one_before() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(MARK);
-        let mut mark = Mark::create(dir.path()).unwrap();
+        let mut mark = MarkFile::create(dir.path()).unwrap();
         let fill = Fill { journal: 3, end: 4_096, number: 7 };
         mark.fill(Some(fill)).unwrap();
         for number in 8..12 {
             mark.durable(number).unwrap();
             assert_eq!(
-                Mark::open(&path).unwrap().state(),
+                MarkFile::open(&path).unwrap().state(),
                 State { durable: number, fill: Some(fill) }
             );
         }
@@ -185,15 +185,15 @@ mod tests {
         drop(mark);
         let file = File::options().write(true).open(&path).unwrap();
         file.write_all_at(&[0xff; 4096], at).unwrap();
-        assert_eq!(Mark::open(&path).unwrap().state(), State { durable: 10, fill: Some(fill) });
+        assert_eq!(MarkFile::open(&path).unwrap().state(), State { durable: 10, fill: Some(fill) });
         // and goes on from there
-        let mut mark = Mark::open(&path).unwrap();
+        let mut mark = MarkFile::open(&path).unwrap();
         mark.fill(None).unwrap();
-        assert_eq!(Mark::open(&path).unwrap().state(), State { durable: 10, fill: None });
+        assert_eq!(MarkFile::open(&path).unwrap().state(), State { durable: 10, fill: None });
         file.write_all_at(&[0xff; 2 * SECTOR], 0).unwrap();
-        let error = Mark::open(&path).err().unwrap();
+        let error = MarkFile::open(&path).err().unwrap();
         assert!(matches!(error, EngineError::Corrupt { .. }), "{error}");
         file.set_len(20).unwrap();
-        assert!(matches!(Mark::open(&path).err().unwrap(), EngineError::Corrupt { .. }));
+        assert!(matches!(MarkFile::open(&path).err().unwrap(), EngineError::Corrupt { .. }));
     }
 }

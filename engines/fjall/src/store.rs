@@ -9,7 +9,7 @@ use std::time::Duration;
 use engine_api::{EngineError, Options, Table};
 use engine_shared::files::{exists, failed, private_file, remove_if_there, sync_dir, sync_new_dir};
 use engine_shared::poison::Poison;
-use engine_shared::reclaim::Turn;
+use engine_shared::reclaim::ReclaimLock;
 use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry};
 use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode,
@@ -18,11 +18,11 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::damage;
 use crate::journal;
-use crate::mark::Mark;
+use crate::mark::MarkFile;
 use crate::space;
 use crate::{
-    CACHE_BYTES, COMPRESSION, DAMAGED, DAMAGED_NEW, FJALL, MARK, NEW, OWN, OWN_BATCH,
-    OWN_COMPRESSION, OWN_ID, OwnRow, TREES,
+    CACHE_BYTES, COMPRESSION, DAMAGED, DAMAGED_NEW, FJALL, MARK, MetaRow, NEW, OWN, OWN_BATCH,
+    OWN_COMPRESSION, OWN_ID, TREES,
 };
 
 /// Runs of tables in the first level from which on commits wait for compaction. fjall itself stops a commit at 30, even
@@ -44,10 +44,10 @@ pub(crate) struct Shared {
     /// The tables in the order of [`Table::ALL`].
     pub(crate) tables: [Keyspace; Table::ALL.len()],
     pub(crate) own: Keyspace,
-    pub(crate) mark: Mutex<Mark>,
+    pub(crate) mark: Mutex<MarkFile>,
     /// The size of the tables when it was last measured.
     pub(crate) tables_bytes: AtomicU64,
-    pub(crate) reclaiming: Turn,
+    pub(crate) reclaiming: ReclaimLock,
     pub(crate) poison: Poison,
     work: Mutex<Work>,
     /// There is work, or the engine is being closed.
@@ -323,7 +323,7 @@ pub(crate) fn convert(doing: &str, dir: &Path, error: fjall::Error) -> EngineErr
 /// An opened database, and the facts that opening found in it.
 pub(crate) struct Store {
     pub(crate) shared: Shared,
-    pub(crate) own: OwnRow,
+    pub(crate) own: MetaRow,
 }
 
 fn database(path: &Path, cache_bytes: u64) -> Result<Database, EngineError> {
@@ -363,7 +363,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
     if exists(&path)? {
         check_is_fjall(&path)?;
     } else {
-        if exists(&mark_path)? && Mark::open(&mark_path)?.state().durable > 0 {
+        if exists(&mark_path)? && MarkFile::open(&mark_path)?.state().durable > 0 {
             return Err(EngineError::Corrupt {
                 at: dir.display().to_string(),
                 what: format!("{FJALL} is missing, but {MARK} says that there was something in it"),
@@ -371,7 +371,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
         }
         create(dir, compression, cache_bytes)?;
     }
-    let mut mark = Mark::open(&mark_path)?;
+    let mut mark = MarkFile::open(&mark_path)?;
     if let Some(fill) = mark.state().fill {
         journal::fill(&path, fill)?;
         mark.fill(None)?;
@@ -388,8 +388,8 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
 
     let row = own.get(OWN_BATCH).map_err(|error| convert("read", dir, error))?;
     let corrupt = |what: String| Err(EngineError::Corrupt { at: path.display().to_string(), what });
-    let found = match row.as_deref().map(OwnRow::decode) {
-        None => OwnRow::default(),
+    let found = match row.as_deref().map(MetaRow::decode) {
+        None => MetaRow::default(),
         Some(Some(row)) => row,
         Some(None) => return corrupt("the row that counts batches is damaged".to_owned()),
     };
@@ -420,7 +420,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
         own,
         mark: Mutex::new(mark),
         tables_bytes: AtomicU64::new(space::occupied(&path.join(TREES))?),
-        reclaiming: Turn::default(),
+        reclaiming: ReclaimLock::default(),
         poison: Poison::default(),
         work: Mutex::default(),
         work_there: Condvar::new(),
@@ -442,7 +442,7 @@ fn existing(db: &Database, name: &str, dir: &Path) -> Result<Keyspace, EngineErr
 /// Makes an empty database under another name first: a crash leaves either no database or a complete one.
 fn create(dir: &Path, compression: &str, cache_bytes: u64) -> Result<(), EngineError> {
     // with its name before there is anything that needs it
-    Mark::create(dir)?;
+    MarkFile::create(dir)?;
     let new = dir.join(NEW);
     let db = database(&new, cache_bytes)?;
     let create = |name: &str| {

@@ -9,7 +9,7 @@ use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered};
 
 use super::*;
 use crate::journal::Scan;
-use crate::mark::{Fill, Mark};
+use crate::mark::{Fill, MarkFile};
 
 mod conformance {
     engine_conformance::suite!(|dir: &std::path::Path| crate::tests::open(dir),
@@ -459,7 +459,7 @@ fn the_beginning_of_a_journal_is_given_back() {
     drop(engine);
     let fill = Fill { journal: 0, end: before.end, number: before.last.unwrap() };
     assert_eq!(newest_journal(dir.path()), journal::at(&dir.path().join(FJALL), 0));
-    Mark::open(&dir.path().join(MARK)).unwrap().fill(Some(fill)).unwrap();
+    MarkFile::open(&dir.path().join(MARK)).unwrap().fill(Some(fill)).unwrap();
     let file = File::options().write(true).open(&journal).unwrap();
     file.write_all_at(&[0xaa; 50_000], 4 << 20).unwrap();
     file.write_all_at(&[0; 100], 0).unwrap();
@@ -813,7 +813,7 @@ fn unfinished_and_foreign_directories() {
 
     let dir = tempfile::tempdir().unwrap();
     drop(fjall::Database::builder(dir.path().join(FJALL)).open().unwrap());
-    Mark::create(dir.path()).unwrap();
+    MarkFile::create(dir.path()).unwrap();
     let error = error_of(dir.path());
     assert!(error.to_string().contains("another program"), "{error}");
 }
@@ -838,7 +838,7 @@ fn counted_rows_and_bytes_are_exact_and_kept() {
     let kept = |engine: &Fjall| engine.writer.lock().own;
     let count = |engine: &Fjall| {
         let view = engine.view().unwrap();
-        let mut own = OwnRow { number: kept(engine).number, ..OwnRow::default() };
+        let mut own = MetaRow { number: kept(engine).number, ..MetaRow::default() };
         for table in Table::ALL {
             view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
                 own.add(key.len(), value.len());

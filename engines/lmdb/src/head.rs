@@ -90,7 +90,7 @@ impl Meta {
 
 /// A durable state of a data file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Point {
+pub(crate) struct Checkpoint {
     pub(crate) generation: u64,
     pub(crate) file_bytes: u64,
     pub(crate) meta: Meta,
@@ -102,7 +102,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
     })
 }
 
-fn encode(sequence: u64, point: &Point) -> [u8; SLOT_LEN] {
+fn encode(sequence: u64, point: &Checkpoint) -> [u8; SLOT_LEN] {
     let mut slot = [0; SLOT_LEN];
     slot[..7].copy_from_slice(&MARK);
     slot[7] = VERSION;
@@ -132,17 +132,17 @@ fn foreign_version(slots: &[Option<u8>], any_whole: bool) -> Option<u8> {
 }
 
 /// The content of a slot; `None` if the slot is damaged.
-fn decode(slot: &[u8; SLOT_LEN]) -> Option<(u64, Point)> {
+fn decode(slot: &[u8; SLOT_LEN]) -> Option<(u64, Checkpoint)> {
     let number = |at: usize| u64::from_le_bytes(slot[at..at + 8].try_into().expect("8 bytes"));
     if version(slot) != Some(VERSION) || number(168) != fnv1a(&slot[..168]) {
         return None;
     }
     let meta = Meta(slot[32..168].try_into().expect("the length of a meta"));
-    Some((number(8), Point { generation: number(16), file_bytes: number(24), meta }))
+    Some((number(8), Checkpoint { generation: number(16), file_bytes: number(24), meta }))
 }
 
 /// Writes a state to each slot of the pair whose turn it is; durable only once `file` is synced.
-fn write_pair(file: &File, sequence: u64, point: &Point) -> io::Result<()> {
+fn write_pair(file: &File, sequence: u64, point: &Checkpoint) -> io::Result<()> {
     let slot = encode(sequence, point);
     let first = sequence % 2 * COPIES as u64;
     (first..first + COPIES as u64).try_for_each(|at| file.write_all_at(&slot, at * SLOT_EVERY))
@@ -158,7 +158,7 @@ pub(crate) struct Head {
 impl Head {
     /// Makes the file `name` in `dir`, naming `point`; durable when it returns. A crash before leaves no
     /// file of this name.
-    pub(crate) fn create(dir: &Path, name: &str, point: &Point) -> Result<Head, EngineError> {
+    pub(crate) fn create(dir: &Path, name: &str, point: &Checkpoint) -> Result<Head, EngineError> {
         let (path, new) = (dir.join(name), dir.join(format!("{name}.new")));
         let written = || -> io::Result<File> {
             let file =
@@ -179,13 +179,13 @@ impl Head {
     ///
     /// # Errors
     /// `Corrupt` if the file holds no state, `Unusable` if it has another version's format.
-    pub(crate) fn open(path: &Path) -> Result<Option<(Head, Point)>, EngineError> {
+    pub(crate) fn open(path: &Path) -> Result<Option<(Head, Checkpoint)>, EngineError> {
         let file = match File::options().read(true).write(true).open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed("open", path, error)),
         };
-        let mut newest: Option<(u64, Point)> = None;
+        let mut newest: Option<(u64, Checkpoint)> = None;
         let mut versions = [None; SLOTS];
         let mut is_short = false;
         for at in 0..SLOTS as u64 {
@@ -231,7 +231,7 @@ impl Head {
 
     /// Makes `point` the durable state. It is on disk when this returns. After an error, the durable state is `point`
     /// or the state before.
-    pub(crate) fn write(&mut self, path: &Path, point: &Point) -> Result<(), EngineError> {
+    pub(crate) fn write(&mut self, path: &Path, point: &Checkpoint) -> Result<(), EngineError> {
         let sequence = self.sequence + 1;
         write_pair(&self.file, sequence, point)
             .and_then(|()| self.file.sync_data())
@@ -245,16 +245,16 @@ impl Head {
 mod tests {
     use super::*;
 
-    fn point(n: u64) -> Point {
+    fn point(n: u64) -> Checkpoint {
         let mut meta = Meta([0; Meta::LEN]);
         meta.0[..4].copy_from_slice(&LMDB_MAGIC.to_ne_bytes());
         meta.0[4..8].copy_from_slice(&LMDB_VERSION.to_ne_bytes());
         meta.0[24..28].copy_from_slice(&4096_u32.to_ne_bytes());
         meta.0[128..].copy_from_slice(&n.to_ne_bytes());
-        Point { generation: 1 + n / 3, file_bytes: n * 4096, meta }
+        Checkpoint { generation: 1 + n / 3, file_bytes: n * 4096, meta }
     }
 
-    fn read(path: &Path) -> Result<Point, EngineError> {
+    fn read(path: &Path) -> Result<Checkpoint, EngineError> {
         Head::open(path).map(|found| found.expect("the file is there").1)
     }
 
@@ -305,7 +305,7 @@ mod tests {
 
     /// The newest state was acknowledged, and the pages of the previous state are reused.
     #[test]
-    fn damage_of_one_slot_loses_nothing_and_is_mended() {
+    fn damage_of_one_slot_loses_nothing_and_is_repaired() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("head");
         let mut head = Head::create(dir.path(), "head", &point(1)).unwrap();

@@ -69,11 +69,11 @@ use engine_shared::files::{Lock, create_dir, failed, lock, restrict, sync_dir, s
 use engine_shared::long_keys::LongKeys;
 use engine_shared::mapped::explain_faults;
 use engine_shared::poison::Poison;
-use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, Turn, reclaim_rate};
+use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
 use parking_lot::{Mutex, RwLock};
 
 use head::{HEAD_BYTES, Head};
-use store::{Read, Settings, Store};
+use store::{ReadTxn, Settings, Store};
 
 const HEAD: &str = "head";
 const NEW: &str = "new.mdb";
@@ -136,7 +136,7 @@ pub struct Lmdb {
     /// Held by a commit from its start to its end: one committer at a time.
     writer: Mutex<Writer>,
     store: RwLock<Arc<Store>>,
-    reclaiming: Turn,
+    reclaiming: ReclaimLock,
     poison: Poison,
     // last: another process may open the directory only when the files are closed
     _lock: Lock,
@@ -146,7 +146,7 @@ struct Writer {
     head: Head,
     generation: u64,
     /// A reader of the last durable state, which keeps the pages of this state from being reused.
-    pin: Read,
+    pin: ReadTxn,
     /// Whether there are commits that are not durable. The next fields are the bytes that these commits have written,
     /// and the length of the file before them.
     dirty: bool,
@@ -206,7 +206,7 @@ impl Lmdb {
                 changes: Changes::default(),
             }),
             store: RwLock::new(Arc::new(store)),
-            reclaiming: Turn::default(),
+            reclaiming: ReclaimLock::default(),
             poison: Poison::default(),
             _lock: lock,
         })

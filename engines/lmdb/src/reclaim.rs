@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use engine_api::{Batch, Durability, EngineError, Reclaimed};
 use engine_shared::files::sync_dir;
-use engine_shared::reclaim::{Committed, Copier};
+use engine_shared::reclaim::{CommittedView, Copier};
 
 use crate::head::HEAD_BYTES;
 use crate::store::{self, Store};
@@ -66,8 +66,8 @@ impl Lmdb {
     }
 
     /// The current rows, and the keys that have changed since the last call.
-    fn committed(&self, writer: &mut Writer) -> Result<Committed<'_>, EngineError> {
-        Ok(Committed { view: Box::new(self.store().view()?), changed: writer.changes.take() })
+    fn committed(&self, writer: &mut Writer) -> Result<CommittedView<'_>, EngineError> {
+        Ok(CommittedView { view: Box::new(self.store().view()?), changed: writer.changes.take() })
     }
 
     /// Completes the new file, puts it in the old one's place and answers the size. Commits wait: for the few

@@ -19,13 +19,13 @@ use heed::{
     WithoutTls,
 };
 
-use crate::head::{Meta, Point};
+use crate::head::{Checkpoint, Meta};
 use crate::{KEY_BYTES_MAX, MAP_BYTES, corrupt};
 
 type Rows = Database<'static, heed::types::Bytes, heed::types::Bytes>;
 
 /// A read transaction that keeps its file open.
-pub(crate) type Read = RoTxn<'static, WithoutTls>;
+pub(crate) type ReadTxn = RoTxn<'static, WithoutTls>;
 
 /// Read transactions that may be open at once. Each has a slot of 64 bytes in the lock file.
 pub(crate) const READERS_MAX: u32 = 8192;
@@ -133,7 +133,7 @@ pub(crate) fn newest_transaction(path: &Path) -> Result<u64, EngineError> {
 }
 
 /// Puts the file back to its durable state: no page of it has been written over since.
-fn restore(path: &Path, point: &Point) -> Result<(), EngineError> {
+fn restore(path: &Path, point: &Checkpoint) -> Result<(), EngineError> {
     let file = match File::options().read(true).write(true).open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -187,7 +187,7 @@ impl Store {
     pub(crate) fn open(
         path: &Path,
         settings: Settings,
-        point: &Point,
+        point: &Checkpoint,
     ) -> Result<Store, EngineError> {
         restore(path, point)?;
         Store::over(path, settings)
@@ -245,7 +245,7 @@ impl Store {
     }
 
     /// A transaction over the last commit.
-    pub(crate) fn read(&self) -> Result<Read, EngineError> {
+    pub(crate) fn read(&self) -> Result<ReadTxn, EngineError> {
         loop {
             let before = self.begun.load(Ordering::Acquire);
             let read = match self.env.clone().static_read_txn() {
@@ -336,7 +336,7 @@ impl Store {
     }
 
     /// The state after the last commit. The caller keeps other commits out.
-    pub(crate) fn point(&self, generation: u64) -> Result<Point, EngineError> {
+    pub(crate) fn point(&self, generation: u64) -> Result<Checkpoint, EngineError> {
         let transaction = self.env.info().last_txn_id as u64;
         let page_bytes = u64::from(self.env.unnamed_database_stat().page_size);
         // which of the two pages a transaction writes follows from its number
@@ -347,7 +347,7 @@ impl Store {
                 format!("the meta page of transaction {transaction} has {}", meta.transaction()),
             ));
         }
-        Ok(Point { generation, file_bytes: self.file_bytes()?, meta })
+        Ok(Checkpoint { generation, file_bytes: self.file_bytes()?, meta })
     }
 
     /// Bytes up to the last page in use or free. The file is shorter if it ends with free pages that were
@@ -434,7 +434,7 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
 /// A frozen state of a file.
 pub(crate) struct Snapshot {
     // before the store: it belongs to it
-    read: Read,
+    read: ReadTxn,
     store: Arc<Store>,
 }
 

@@ -11,9 +11,9 @@ use std::path::Path;
 
 use crate::Rng;
 use crate::log::{Event, Kind, Log, Name, Node, ROOT, Scope};
-use crate::sparse::{SECTOR, Sparse};
+use crate::sparse::{SECTOR, SparseFile};
 
-/// The fate of names that were created, renamed or removed and not synced.
+/// The outcome of names that were created, renamed or removed and not synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Metadata {
     /// The guarantees of POSIX. The sync of a directory makes its names durable, the sync of a file does not. Any
@@ -24,15 +24,15 @@ pub enum Metadata {
     Journaled,
 }
 
-/// The fates of the changes that no sync had made durable.
+/// The outcomes of the changes that no sync had made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Fates {
+pub struct WriteOutcomes {
     pub kept: usize,
     pub torn: usize,
     pub lost: usize,
 }
 
-impl Fates {
+impl WriteOutcomes {
     /// The number of changes that could be lost.
     pub fn all(self) -> usize {
         self.kept + self.torn + self.lost
@@ -40,7 +40,7 @@ impl Fates {
 }
 
 /// The probability that changes are lost, drawn anew for each image: bugs hide at both ends.
-enum Mood {
+enum LossPolicy {
     /// This many of eight changes are lost.
     Lose(u64),
     /// All but one reach the disk.
@@ -52,7 +52,7 @@ enum Mood {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum WriteOutcome {
     Durable,
     Kept,
     Torn,
@@ -73,115 +73,124 @@ impl Log {
         rng: &mut Rng,
         metadata: Metadata,
         into: &Path,
-    ) -> io::Result<Fates> {
+    ) -> io::Result<WriteOutcomes> {
         assert!(self.cuts().contains(&cut), "a cut at {cut} is not within {:?}", self.cuts());
-        let fates = self.fates(cut, rng, metadata);
-        let disk = self.replay(&fates, rng);
+        let outcomes = self.outcomes(cut, rng, metadata);
+        let disk = self.replay(&outcomes, rng);
         store(&self.kinds, &disk, ROOT, into)?;
-        let count = |fate| fates.iter().filter(|(_, f)| *f == fate).count();
-        Ok(Fates { kept: count(Fate::Kept), torn: count(Fate::Torn), lost: count(Fate::Lost) })
+        let count = |outcome| outcomes.iter().filter(|(_, f)| *f == outcome).count();
+        Ok(WriteOutcomes {
+            kept: count(WriteOutcome::Kept),
+            torn: count(WriteOutcome::Torn),
+            lost: count(WriteOutcome::Lost),
+        })
     }
 
     /// Changes that had begun at `cut`, with what becomes of each.
-    fn fates(&self, cut: usize, rng: &mut Rng, metadata: Metadata) -> Vec<(usize, Fate)> {
+    fn outcomes(
+        &self,
+        cut: usize,
+        rng: &mut Rng,
+        metadata: Metadata,
+    ) -> Vec<(usize, WriteOutcome)> {
         let is_change = |at: &usize| {
             matches!(
                 self.events.get(*at),
                 Some(Event::Write { .. } | Event::Resize { .. } | Event::Names(_))
             )
         };
-        let durable = Durable::at(self, cut);
-        let mut fates: Vec<(usize, Fate)> = (0..=cut)
+        let durable = DurableEvents::at(self, cut);
+        let mut outcomes: Vec<(usize, WriteOutcome)> = (0..=cut)
             .filter(is_change)
             .map(|at| {
                 let durable = at < cut && durable.covers(at, &self.events[at], metadata);
-                (at, if durable { Fate::Durable } else { Fate::Lost })
+                (at, if durable { WriteOutcome::Durable } else { WriteOutcome::Lost })
             })
             .collect();
         let at_stake: Vec<usize> =
-            (0..fates.len()).filter(|&place| fates[place].1 == Fate::Lost).collect();
+            (0..outcomes.len()).filter(|&place| outcomes[place].1 == WriteOutcome::Lost).collect();
         if at_stake.is_empty() {
-            return fates;
+            return outcomes;
         }
         let one = rng.below(at_stake.len() as u64) as usize;
-        let mood = match rng.below(8) {
-            0 => Mood::LoseOne(one),
-            1 => Mood::KeepOne(one),
-            2 => Mood::LoseFrom(one),
-            3 => Mood::Lose(0),
-            4 => Mood::Lose(8),
-            _ => Mood::Lose(1 + rng.below(7)),
+        let loss_policy = match rng.below(8) {
+            0 => LossPolicy::LoseOne(one),
+            1 => LossPolicy::KeepOne(one),
+            2 => LossPolicy::LoseFrom(one),
+            3 => LossPolicy::Lose(0),
+            4 => LossPolicy::Lose(8),
+            _ => LossPolicy::Lose(1 + rng.below(7)),
         };
         let tears = !rng.one_in(3);
         for (n, &place) in at_stake.iter().enumerate() {
-            let lost = match mood {
-                Mood::Lose(eighths) => rng.below(8) < eighths,
-                Mood::LoseOne(one) => n == one,
-                Mood::KeepOne(one) => n != one,
-                Mood::LoseFrom(one) => n >= one,
+            let lost = match loss_policy {
+                LossPolicy::Lose(eighths) => rng.below(8) < eighths,
+                LossPolicy::LoseOne(one) => n == one,
+                LossPolicy::KeepOne(one) => n != one,
+                LossPolicy::LoseFrom(one) => n >= one,
             };
-            let (at, fate) = &mut fates[place];
-            let torn = match (&self.events[*at], &mood) {
+            let (at, outcome) = &mut outcomes[place];
+            let torn = match (&self.events[*at], &loss_policy) {
                 (Event::Write { data, .. }, _) if data.len() as u64 <= SECTOR => false,
-                (Event::Write { .. }, Mood::Lose(0 | 8)) => false,
-                (Event::Write { .. }, Mood::Lose(_)) => tears && rng.one_in(2),
-                (Event::Write { .. }, Mood::LoseOne(one) | Mood::LoseFrom(one)) => {
+                (Event::Write { .. }, LossPolicy::Lose(0 | 8)) => false,
+                (Event::Write { .. }, LossPolicy::Lose(_)) => tears && rng.one_in(2),
+                (Event::Write { .. }, LossPolicy::LoseOne(one) | LossPolicy::LoseFrom(one)) => {
                     tears && n == *one
                 }
                 _ => false,
             };
-            *fate = match (torn, lost) {
-                (true, _) => Fate::Torn,
-                (false, true) => Fate::Lost,
-                (false, false) => Fate::Kept,
+            *outcome = match (torn, lost) {
+                (true, _) => WriteOutcome::Torn,
+                (false, true) => WriteOutcome::Lost,
+                (false, false) => WriteOutcome::Kept,
             };
         }
-        self.keep_order_of_metadata(&mut fates, metadata, rng);
-        fates
+        self.keep_order_of_metadata(&mut outcomes, metadata, rng);
+        outcomes
     }
 
     /// Removes impossible combinations: on no file system does a file get its older length back once a later change of
     /// it is on disk, because bytes that are written later do not go to the blocks that were cut off.
     fn keep_order_of_metadata(
         &self,
-        fates: &mut [(usize, Fate)],
+        outcomes: &mut [(usize, WriteOutcome)],
         metadata: Metadata,
         rng: &mut Rng,
     ) {
         let mut written: HashMap<Node, bool> = HashMap::new();
-        for (at, fate) in fates.iter_mut().rev() {
+        for (at, outcome) in outcomes.iter_mut().rev() {
             match &self.events[*at] {
                 Event::Resize { file, from, to } => {
                     let later = written.entry(*file).or_default();
-                    if *later && to < from && *fate == Fate::Lost {
-                        *fate = Fate::Kept;
+                    if *later && to < from && *outcome == WriteOutcome::Lost {
+                        *outcome = WriteOutcome::Kept;
                     }
-                    *later |= *fate != Fate::Lost;
+                    *later |= *outcome != WriteOutcome::Lost;
                 }
                 Event::Write { file, .. } => {
-                    *written.entry(*file).or_default() |= *fate != Fate::Lost;
+                    *written.entry(*file).or_default() |= *outcome != WriteOutcome::Lost;
                 }
                 _ => {}
             }
         }
         if metadata == Metadata::Journaled {
-            let names: Vec<usize> = (0..fates.len())
+            let names: Vec<usize> = (0..outcomes.len())
                 .filter(|&place| {
-                    fates[place].1 != Fate::Durable
-                        && matches!(self.events[fates[place].0], Event::Names(_))
+                    outcomes[place].1 != WriteOutcome::Durable
+                        && matches!(self.events[outcomes[place].0], Event::Names(_))
                 })
                 .collect();
             let kept = rng.below(names.len() as u64 + 1) as usize;
             for (n, place) in names.into_iter().enumerate() {
-                fates[place].1 = if n < kept { Fate::Kept } else { Fate::Lost };
+                outcomes[place].1 = if n < kept { WriteOutcome::Kept } else { WriteOutcome::Lost };
             }
         }
     }
 
-    fn replay(&self, fates: &[(usize, Fate)], rng: &mut Rng) -> Disk {
-        let mut cache: HashMap<Node, Sparse> = HashMap::new();
+    fn replay(&self, outcomes: &[(usize, WriteOutcome)], rng: &mut Rng) -> Disk {
+        let mut cache: HashMap<Node, SparseFile> = HashMap::new();
         let mut disk = Disk::default();
-        for &(at, fate) in fates {
+        for &(at, outcome) in outcomes {
             match &self.events[at] {
                 Event::Write { file, offset, data, .. } => {
                     let cache = cache.entry(*file).or_default();
@@ -190,10 +199,10 @@ impl Log {
                     let disk = disk.files.entry(*file).or_default();
                     let mut start = *offset;
                     while start < end {
-                        let reaches = match fate {
-                            Fate::Durable | Fate::Kept => true,
-                            Fate::Torn => rng.one_in(2),
-                            Fate::Lost => false,
+                        let reaches = match outcome {
+                            WriteOutcome::Durable | WriteOutcome::Kept => true,
+                            WriteOutcome::Torn => rng.one_in(2),
+                            WriteOutcome::Lost => false,
                         };
                         if reaches {
                             disk.copy_sector(cache, start);
@@ -201,7 +210,7 @@ impl Log {
                         start += SECTOR - start % SECTOR;
                     }
                     // the new length can be on disk before the bytes are
-                    if matches!(fate, Fate::Torn | Fate::Lost)
+                    if matches!(outcome, WriteOutcome::Torn | WriteOutcome::Lost)
                         && end > disk.len()
                         && end <= cache.len()
                         && rng.one_in(4)
@@ -211,11 +220,11 @@ impl Log {
                 }
                 Event::Resize { file, to, .. } => {
                     cache.entry(*file).or_default().resize(*to);
-                    if fate != Fate::Lost {
+                    if outcome != WriteOutcome::Lost {
                         disk.files.entry(*file).or_default().resize(*to);
                     }
                 }
-                Event::Names(names) if fate != Fate::Lost => {
+                Event::Names(names) if outcome != WriteOutcome::Lost => {
                     for (name, node) in names {
                         disk.name(name, *node);
                     }
@@ -228,7 +237,7 @@ impl Log {
 }
 
 /// The events that are durable at a cut, because of the syncs that had ended before.
-struct Durable<'a> {
+struct DurableEvents<'a> {
     /// Events of a node below this are durable.
     nodes: HashMap<Node, usize>,
     all: usize,
@@ -237,9 +246,10 @@ struct Durable<'a> {
     ranges: Vec<(usize, &'a Scope)>,
 }
 
-impl<'a> Durable<'a> {
+impl<'a> DurableEvents<'a> {
     fn at(log: &'a Log, cut: usize) -> Self {
-        let mut durable = Durable { nodes: HashMap::new(), all: 0, journal: 0, ranges: Vec::new() };
+        let mut durable =
+            DurableEvents { nodes: HashMap::new(), all: 0, journal: 0, ranges: Vec::new() };
         for event in &log.events[..cut] {
             let Event::SyncEnd(began) = event else {
                 continue;
@@ -283,7 +293,7 @@ impl<'a> Durable<'a> {
 
 #[derive(Default)]
 struct Disk {
-    files: HashMap<Node, Sparse>,
+    files: HashMap<Node, SparseFile>,
     dirs: HashMap<Node, BTreeMap<std::ffi::OsString, Node>>,
 }
 

@@ -37,9 +37,9 @@ mod tracer;
 pub use rng::Rng;
 
 pub use self::{
-    image::{Fates, Metadata},
+    image::{Metadata, WriteOutcomes},
     log::Log,
-    tracer::{Traced, trace},
+    tracer::{Tracee, trace},
 };
 
 /// Tells the traced program where its marks go.

@@ -13,12 +13,12 @@ const PAGE: u64 = 4096;
 
 /// Pages that were never written are zeros. A copy shares the pages.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Sparse {
+pub(crate) struct SparseFile {
     len: u64,
     pages: BTreeMap<u64, Rc<[u8; PAGE as usize]>>,
 }
 
-impl Sparse {
+impl SparseFile {
     pub(crate) fn len(&self) -> u64 {
         self.len
     }
@@ -54,7 +54,7 @@ impl Sparse {
     }
 
     /// Copies the sector around `offset` from `other`, up to the end of `other`.
-    pub(crate) fn copy_sector(&mut self, other: &Sparse, offset: u64) {
+    pub(crate) fn copy_sector(&mut self, other: &SparseFile, offset: u64) {
         let start = offset - offset % SECTOR;
         let end = (start + SECTOR).min(other.len);
         let from = (start % PAGE) as usize;
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
     use crate::Rng;
 
-    fn bytes(sparse: &Sparse) -> Vec<u8> {
+    fn bytes(sparse: &SparseFile) -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("stored");
         sparse.store(&File::create(&path).unwrap()).unwrap();
@@ -123,7 +123,7 @@ mod tests {
     fn it_is_what_plain_bytes_are() {
         let mut rng = Rng::new(1);
         for _ in 0..50 {
-            let (mut sparse, mut plain) = (Sparse::default(), Vec::new());
+            let (mut sparse, mut plain) = (SparseFile::default(), Vec::new());
             for _ in 0..20 {
                 let offset = rng.below(12_000);
                 if rng.one_in(3) {
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_sector_is_copied_up_to_the_end_of_the_other() {
-        let (mut disk, mut cache) = (Sparse::default(), Sparse::default());
+        let (mut disk, mut cache) = (SparseFile::default(), SparseFile::default());
         disk.write(0, &[1; 1_024]);
         cache.write(0, &[2; 1_100]);
         disk.copy_sector(&cache, 700);
@@ -160,7 +160,7 @@ mod tests {
             File::options().read(true).write(true).create_new(true).open(dir.path().join("file"));
         let file = file.unwrap();
         file.write_all_at(&[7; 5_000], 0).unwrap();
-        let mut shadow = Sparse::default();
+        let mut shadow = SparseFile::default();
         assert!(shadow.catch_up(&file).unwrap().1);
         file.write_all_at(&[8], 4_500).unwrap();
         let (pieces, resized) = shadow.catch_up(&file).unwrap();

@@ -17,13 +17,13 @@ fn check(result: c_long) -> io::Result<c_long> {
 
 /// A system call that stops the program: always, or only if its argument has one of the bits.
 #[derive(Clone, Copy)]
-pub(crate) struct Stop {
+pub(crate) struct SyscallFilter {
     pub(crate) number: c_long,
     pub(crate) bits: Option<(u32, u32)>,
 }
 
 /// The program for the kernel that stops at the calls and lets all others run at full speed.
-fn filter(stops: &[Stop]) -> Vec<libc::sock_filter> {
+fn filter(stops: &[SyscallFilter]) -> Vec<libc::sock_filter> {
     const LOAD: u16 = (libc::BPF_LD | libc::BPF_W | libc::BPF_ABS) as u16;
     const EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
     const ANY_BIT: u16 = (libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K) as u16;
@@ -54,7 +54,7 @@ fn filter(stops: &[Stop]) -> Vec<libc::sock_filter> {
 
 /// Makes `command` start a process that is traced by the thread that spawns it, stops at `stops`, and
 /// inherits `keep` open.
-pub(crate) fn traced(command: &mut Command, stops: &[Stop], keep: RawFd) {
+pub(crate) fn traced(command: &mut Command, stops: &[SyscallFilter], keep: RawFd) {
     let mut program = filter(stops);
     let prepare = move || {
         let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
@@ -125,7 +125,7 @@ pub(crate) fn resume(pid: pid_t, to_end_of_call: bool, signal: c_int) -> io::Res
 /// The kernel's `struct ptrace_syscall_info`.
 #[repr(C)]
 #[derive(Default)]
-struct Info {
+struct SyscallInfo {
     op: u8,
     _reserved: u8,
     _flags: u16,
@@ -136,14 +136,14 @@ struct Info {
     words: [u64; 8],
 }
 
-fn info(pid: pid_t) -> io::Result<Option<Info>> {
-    let mut info = Info::default();
+fn info(pid: pid_t) -> io::Result<Option<SyscallInfo>> {
+    let mut info = SyscallInfo::default();
     // SAFETY: the kernel writes at most the size that it is told
     let there = still_there(unsafe {
         libc::ptrace(
             libc::PTRACE_GET_SYSCALL_INFO as _,
             pid,
-            size_of::<Info>(),
+            size_of::<SyscallInfo>(),
             &raw mut info as *mut c_void,
         )
     })?;

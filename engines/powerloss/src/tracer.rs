@@ -23,7 +23,7 @@ use libc::pid_t;
 use self::calls::{Call, Start, stops};
 use crate::MARK_FD;
 use crate::log::{Event, Kind, Log, Name, Node, ROOT, Scope};
-use crate::sparse::Sparse;
+use crate::sparse::SparseFile;
 use crate::sys;
 
 /// The descriptor that stands for the working directory.
@@ -31,7 +31,7 @@ const HERE: i32 = libc::AT_FDCWD;
 
 /// A program that is being traced. Dropping it kills the program and all processes it has started.
 #[derive(Debug)]
-pub struct Traced {
+pub struct Tracee {
     pub stdin: Option<ChildStdin>,
     pub stdout: Option<ChildStdout>,
     pub stderr: Option<ChildStderr>,
@@ -45,7 +45,7 @@ pub struct Traced {
 ///
 /// # Errors
 /// If the program cannot be started or the system does not permit to trace it.
-pub fn trace(mut command: Command, dir: &Path) -> io::Result<Traced> {
+pub fn trace(mut command: Command, dir: &Path) -> io::Result<Tracee> {
     let program = Path::new(command.get_program());
     // A program that cannot be executed could not report it: the filter stands between already.
     if !sys::executable(program) {
@@ -80,7 +80,7 @@ pub fn trace(mut command: Command, dir: &Path) -> io::Result<Traced> {
     })?;
     match start.recv() {
         Ok((pid, stdin, stdout, stderr)) => {
-            Ok(Traced { stdin, stdout, stderr, pid, events, tracer: Some(tracer) })
+            Ok(Tracee { stdin, stdout, stderr, pid, events, tracer: Some(tracer) })
         }
         Err(_) => Err(match tracer.join() {
             Ok(Err(error)) => error,
@@ -90,7 +90,7 @@ pub fn trace(mut command: Command, dir: &Path) -> io::Result<Traced> {
     }
 }
 
-impl Traced {
+impl Tracee {
     /// The process that was started.
     pub fn id(&self) -> u32 {
         self.pid as u32
@@ -117,7 +117,7 @@ impl Traced {
     }
 }
 
-impl Drop for Traced {
+impl Drop for Tracee {
     fn drop(&mut self) {
         if let Some(tracer) = self.tracer.take() {
             self.kill();
@@ -133,7 +133,7 @@ fn lock(events: &Mutex<Vec<Event>>) -> MutexGuard<'_, Vec<Event>> {
 }
 
 /// A file or directory below the watched directory. It stays open, so that no other file gets its inode number.
-struct Known {
+struct TrackedFile {
     handle: File,
     kind: Kind,
 }
@@ -148,13 +148,13 @@ struct Mapping {
 
 struct Tracer {
     nodes: HashMap<(u64, u64), Node>,
-    known: Vec<Known>,
+    known: Vec<TrackedFile>,
     /// The file that the program writes its marks to. It stays open until the program has started and inherited it.
     marks: File,
     events: Arc<Mutex<Vec<Event>>>,
     start: usize,
     /// Files that are mapped to be written, as they were when we last looked.
-    shadows: HashMap<Node, Sparse>,
+    shadows: HashMap<Node, SparseFile>,
     mappings: Vec<Mapping>,
     calls: HashMap<pid_t, Call>,
     /// The thread whose call is changing something.
@@ -230,7 +230,7 @@ impl Tracer {
             self.push(Event::Write { file: node, offset: 0, data: data.into(), durable: false });
         }
         self.nodes.insert(identity(&metadata), node);
-        self.known.push(Known { handle, kind });
+        self.known.push(TrackedFile { handle, kind });
         Ok(node)
     }
 
@@ -424,7 +424,7 @@ impl Tracer {
     /// Begins to look for writes to the file through memory.
     fn shadow(&mut self, file: Node) -> io::Result<()> {
         if !self.shadows.contains_key(&file) {
-            let mut shadow = Sparse::default();
+            let mut shadow = SparseFile::default();
             shadow.catch_up(self.handle(file))?;
             self.shadows.insert(file, shadow);
         }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::{ptr, thread};
 
-use engine_powerloss::{Fates, Log, Metadata, Rng, mark, trace};
+use engine_powerloss::{Log, Metadata, Rng, WriteOutcomes, mark, trace};
 
 const DIR: &str = "POWERLOSS_TEST_DIR";
 const PROGRAM: &str = "POWERLOSS_TEST_PROGRAM";
@@ -273,10 +273,15 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
     found
 }
 
-fn image(log: &Log, cut: usize, seed: u64, metadata: Metadata) -> (tempfile::TempDir, Fates) {
+fn image(
+    log: &Log,
+    cut: usize,
+    seed: u64,
+    metadata: Metadata,
+) -> (tempfile::TempDir, WriteOutcomes) {
     let into = tempfile::tempdir().unwrap();
-    let fates = log.image(cut, &mut Rng::new(seed), metadata, into.path()).unwrap();
-    (into, fates)
+    let outcomes = log.image(cut, &mut Rng::new(seed), metadata, into.path()).unwrap();
+    (into, outcomes)
 }
 
 fn mark_at(log: &Log, name: &str) -> usize {
@@ -371,8 +376,8 @@ fn the_log_tells_all_that_happened() {
         fs::write(dir.path().join("seed"), seed.to_string()).unwrap();
         let log = run("does anything", dir.path());
         let end = *log.cuts().end();
-        let (into, fates) = image(&log, end, seed, Metadata::Posix);
-        assert_eq!(fates.all(), 0, "the program syncs in the end");
+        let (into, outcomes) = image(&log, end, seed, Metadata::Posix);
+        assert_eq!(outcomes.all(), 0, "the program syncs in the end");
         let (expected, found) = (content(dir.path()), content(into.path()));
         assert!(expected.keys().eq(found.keys()), "{:?}, {:?}", expected.keys(), found.keys());
         for (name, bytes) in expected {
@@ -382,8 +387,8 @@ fn the_log_tells_all_that_happened() {
         let cuts = log.cuts().step_by(10).zip(100 * seed..);
         let images = cuts.map(|(cut, seed)| image(&log, cut, seed, Metadata::Posix).1);
         let (mut kept, mut torn, mut lost) = (0, 0, 0);
-        for fates in images {
-            (kept, torn, lost) = (kept + fates.kept, torn + fates.torn, lost + fates.lost);
+        for outcomes in images {
+            (kept, torn, lost) = (kept + outcomes.kept, torn + outcomes.torn, lost + outcomes.lost);
         }
         assert!(kept > 20 && torn > 5 && lost > 20, "{kept} kept, {torn} torn, {lost} lost");
     }
@@ -414,8 +419,8 @@ fn threads_do_not_hide_from_each_other() {
     assert_eq!(marks.len(), 40);
     let mut at_stake = 0;
     for (n, (at, _)) in marks.iter().enumerate() {
-        let (into, fates) = image(&log, at + 1, n as u64, Metadata::Posix);
-        at_stake += fates.all();
+        let (into, outcomes) = image(&log, at + 1, n as u64, Metadata::Posix);
+        at_stake += outcomes.all();
         for (_, name) in &marks[..=n] {
             assert!(fs::read(into.path().join(name)).unwrap() == NEW, "{name} after mark {n}");
         }
@@ -431,8 +436,8 @@ fn children_are_followed() {
     command.args(["-c", script]).current_dir(dir.path());
     let (log, status) = trace(command, dir.path()).unwrap().wait().unwrap();
     assert!(status.success());
-    let (into, fates) = image(&log, *log.cuts().end(), 1, Metadata::Posix);
-    assert_eq!(fates.all(), 0);
+    let (into, outcomes) = image(&log, *log.cuts().end(), 1, Metadata::Posix);
+    assert_eq!(outcomes.all(), 0);
     assert_eq!(fs::read(into.path().join("a/c")).unwrap(), b"one\ntwo\n");
     assert!(!into.path().join("a/b").exists());
 }

@@ -12,14 +12,14 @@ use engine_shared::write_back::WriteBack;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
-use crate::gathered::Gathered;
+use crate::gathered::WriteBuffer;
 
 /// The state of a file that the engine and redb share.
 #[derive(Debug)]
 pub(crate) struct DiskState {
     /// Sends pages to the disk early. Its handle also tells the size of the file.
     pub(crate) write_back: WriteBack,
-    gathered: Gathered,
+    write_buffer: WriteBuffer,
     /// Set once the engine works with this file. A copy has to end in time instead.
     in_use: AtomicBool,
     /// Set once another file has taken the place of this file.
@@ -34,7 +34,7 @@ impl DiskState {
     fn new(write_back: WriteBack) -> Self {
         DiskState {
             write_back,
-            gathered: Gathered::default(),
+            write_buffer: WriteBuffer::default(),
             in_use: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
@@ -46,13 +46,13 @@ impl DiskState {
     /// From now on, nobody else waits for the disk, and the file takes more memory.
     pub(crate) fn hurry(&self) {
         self.write_back.hurry();
-        self.gathered.begin();
+        self.write_buffer.begin();
     }
 
     /// Does `work`, whose pages are written in long runs. Also answers whether the last of them could be written.
     pub(crate) fn in_runs<T>(&self, work: impl FnOnce() -> T) -> (T, io::Result<()>) {
-        self.gathered.begin();
-        (work(), self.gathered.end(&self.write_back))
+        self.write_buffer.begin();
+        (work(), self.write_buffer.end(&self.write_back))
     }
 
     /// Bytes of the file that have blocks on the disk. redb doubles the length of a file that is too short, so the
@@ -118,12 +118,12 @@ impl StorageBackend for Disk {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        self.state.gathered.read(offset, out, |out| self.file.read(offset, out))
+        self.state.write_buffer.read(offset, out, |out| self.file.read(offset, out))
     }
 
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
         self.state.check_abandoned()?;
-        self.state.gathered.flush(&self.state.write_back)?;
+        self.state.write_buffer.flush(&self.state.write_back)?;
         self.file.set_len(len)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::SetLen(len));
@@ -136,7 +136,7 @@ impl StorageBackend for Disk {
         if self.state.retired() {
             return Ok(());
         }
-        self.state.gathered.flush(&self.state.write_back)?;
+        self.state.write_buffer.flush(&self.state.write_back)?;
         self.state.send(&self.state.write_back);
         self.file.sync_data()?;
         #[cfg(test)]
@@ -148,7 +148,7 @@ impl StorageBackend for Disk {
         self.state.check_abandoned()?;
         #[cfg(test)]
         self.state.faults.check_write()?;
-        self.state.gathered.write(offset, data, &self.state.write_back)?;
+        self.state.write_buffer.write(offset, data, &self.state.write_back)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::Write { offset, data: data.to_vec() });
         Ok(())

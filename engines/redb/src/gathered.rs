@@ -13,21 +13,21 @@ use engine_shared::write_back::WriteBack;
 use parking_lot::{RwLock, RwLockUpgradableReadGuard as Turn};
 
 /// Bytes that are written together: as many as redb holds back by default, so that few neighbours are missing.
-const GATHERED_MAX: usize = 32 << 20;
+const BUFFERED_MAX: usize = 32 << 20;
 
 /// A page of this length is a long run by itself.
 const LONG_PAGE: usize = 32 << 10;
 
 /// The writes to a file. A single thread writes at a time. Reads do not wait for it.
 #[derive(Default, Debug)]
-pub(crate) struct Gathered(RwLock<Pages>);
+pub(crate) struct WriteBuffer(RwLock<Pages>);
 
 #[derive(Default, Debug)]
 struct Pages {
     /// By their places in the file. No two overlap.
     pages: BTreeMap<u64, Box<[u8]>>,
     bytes: usize,
-    /// How many calls of [`Gathered::begin`] have had no [`Gathered::end`] yet.
+    /// How many calls of [`WriteBuffer::begin`] have had no [`WriteBuffer::end`] yet.
     reasons: usize,
 }
 
@@ -39,16 +39,16 @@ impl Pages {
     }
 }
 
-impl Gathered {
+impl WriteBuffer {
     /// From now on, pages wait.
     pub(crate) fn begin(&self) {
         self.0.write().reasons += 1;
     }
 
-    /// Takes back a call of [`Gathered::begin`], and writes all pages.
+    /// Takes back a call of [`WriteBuffer::begin`], and writes all pages.
     ///
     /// # Errors
-    /// As [`Gathered::flush`].
+    /// As [`WriteBuffer::flush`].
     pub(crate) fn end(&self, file: &WriteBack) -> io::Result<()> {
         self.0.write().reasons -= 1;
         self.flush(file)
@@ -62,7 +62,7 @@ impl Gathered {
         let mut turn = self.0.upgradable_read();
         let replaces = turn.pages.get(&offset).is_some_and(|old| old.len() == page.len());
         let overlaps = || turn.within(offset..offset + page.len() as u64).next().is_some();
-        if !replaces && (turn.bytes >= GATHERED_MAX || overlaps()) {
+        if !replaces && (turn.bytes >= BUFFERED_MAX || overlaps()) {
             flush(&mut turn, file)?;
         }
         if !replaces && (turn.reasons == 0 || !(1..LONG_PAGE).contains(&page.len())) {
@@ -145,18 +145,18 @@ mod tests {
     #[test]
     fn pages_that_cannot_be_written_stay_and_fail_each_flush() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-        let (gathered, file) = (Gathered::default(), WriteBack::open(&path).unwrap());
+        let (write_buffer, file) = (WriteBuffer::default(), WriteBack::open(&path).unwrap());
         // No file can be as long.
         let beyond = i64::MAX as u64 - 1;
-        gathered.begin();
+        write_buffer.begin();
         for (offset, byte) in [(0, 1), (beyond, 2)] {
-            gathered.write(offset, &[byte; 4096], &file).unwrap();
+            write_buffer.write(offset, &[byte; 4096], &file).unwrap();
         }
-        assert!(gathered.flush(&file).is_err());
-        assert!(gathered.end(&file).is_err());
+        assert!(write_buffer.flush(&file).is_err());
+        assert!(write_buffer.end(&file).is_err());
         for (offset, byte) in [(0, 1), (beyond, 2)] {
             let mut page = [0; 4096];
-            gathered.read(offset, &mut page, |_| panic!("the file was read")).unwrap();
+            write_buffer.read(offset, &mut page, |_| panic!("the file was read")).unwrap();
             assert_eq!(page, [byte; 4096]);
         }
     }

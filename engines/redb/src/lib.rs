@@ -1,11 +1,11 @@
-//! The default engine: redb, a copy-on-write B-tree in a single file. Long values lie in a second file.
+//! The default engine: redb, a copy-on-write B-tree in a single file. Large values lie in a second file.
 //!
 //! In `dir`:
 //!
 //! | file | holds |
 //! |---|---|
 //! | `data.redb` | the tables, under their bbolt names, and the engine's own tables |
-//! | `values-N` | long values. `data.redb` has the number N; files with other numbers are removed on opening |
+//! | `values-N` | large values. `data.redb` has the number N; files with other numbers are removed on opening |
 //! | `data.redb.new` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening |
 //! | `lock` | nothing; locked by the process that has the engine open |
 //!
@@ -40,7 +40,7 @@ use engine_shared::files::{
     Lock, create_dir, exists, failed, lock, remove_if_there, restrict, sync_new_dir,
 };
 use engine_shared::poison::Poison;
-use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, Turn, reclaim_rate};
+use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
 use parking_lot::{Mutex, RwLock};
 
 use store::{Snapshot, Store};
@@ -84,7 +84,7 @@ pub struct Redb {
     /// reclaim.
     writer: Mutex<Changes>,
     shared: RwLock<Shared>,
-    reclaiming: Turn,
+    reclaiming: ReclaimLock,
     poison: Poison,
     // last: another process may open the directory only when the file is closed
     _lock: Lock,
@@ -131,7 +131,7 @@ impl Redb {
             reclaim_rate: reclaim_rate(options),
             writer: Mutex::default(),
             shared: RwLock::new(Shared { store, snapshot: None }),
-            reclaiming: Turn::default(),
+            reclaiming: ReclaimLock::default(),
             poison: Poison::default(),
             _lock: lock,
         })

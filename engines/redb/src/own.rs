@@ -3,8 +3,8 @@
 use engine_api::EngineError;
 use redb::{ReadTransaction, TableDefinition, TableError, TableHandle, WriteTransaction};
 
-use crate::store::Place;
-use crate::usage::{Measured, Usage};
+use crate::store::DbPath;
+use crate::usage::{ReclaimStats, Usage};
 
 const OWN: TableDefinition<'static, &str, u64> = TableDefinition::new("quorate");
 const FORMAT: &str = "format";
@@ -20,14 +20,14 @@ const WHOLE_VALUES: u64 = 1;
 /// The format of a file that has had a pointer. Format 2 had values in parts, but no pointers.
 const POINTERS: u64 = 3;
 
-pub(crate) struct Own {
+pub(crate) struct MetaRecord {
     pub usage: Usage,
     /// The number of the file of values.
     pub values: u64,
 }
 
 /// Checks that the file is ours, and of a known format.
-pub(crate) fn read(read: &ReadTransaction, place: &Place) -> Result<Own, EngineError> {
+pub(crate) fn read(read: &ReadTransaction, place: &DbPath) -> Result<MetaRecord, EngineError> {
     let (path, name) = (place.path().display(), OWN.name());
     let own = match read.open_table(OWN) {
         Ok(own) => own,
@@ -48,12 +48,12 @@ pub(crate) fn read(read: &ReadTransaction, place: &Place) -> Result<Own, EngineE
             let usage = Usage {
                 live: number(LIVE_BYTES, None)?,
                 padding: number(PADDING_BYTES, Some(0))?,
-                reclaimed: Measured {
+                reclaimed: ReclaimStats {
                     padded: number(RECLAIMED_PADDED, Some(0))?,
                     size: number(RECLAIMED_SIZE, Some(0))?,
                 },
             };
-            Ok(Own { usage, values: number(VALUES, Some(0))? })
+            Ok(MetaRecord { usage, values: number(VALUES, Some(0))? })
         }
         other => Err(EngineError::Unusable(format!(
             "{path} has format {other}; this version reads {WHOLE_VALUES} to {POINTERS}"
@@ -65,7 +65,7 @@ pub(crate) fn read(read: &ReadTransaction, place: &Place) -> Result<Own, EngineE
 pub(crate) fn create(
     write: &WriteTransaction,
     values: u64,
-    place: &Place,
+    place: &DbPath,
 ) -> Result<(), EngineError> {
     insert(write, [(FORMAT, WHOLE_VALUES), (LIVE_BYTES, 0), (VALUES, values)], place)
 }
@@ -75,7 +75,7 @@ pub(crate) fn update(
     write: &WriteTransaction,
     usage: Usage,
     has_pointers: bool,
-    place: &Place,
+    place: &DbPath,
 ) -> Result<(), EngineError> {
     let format = has_pointers.then_some((FORMAT, POINTERS));
     let counts = [(LIVE_BYTES, usage.live), (PADDING_BYTES, usage.padding)];
@@ -85,8 +85,8 @@ pub(crate) fn update(
 /// Enters the result of a reclaim.
 pub(crate) fn set_reclaimed(
     write: &WriteTransaction,
-    measured: Measured,
-    place: &Place,
+    measured: ReclaimStats,
+    place: &DbPath,
 ) -> Result<(), EngineError> {
     insert(write, [(RECLAIMED_PADDED, measured.padded), (RECLAIMED_SIZE, measured.size)], place)
 }
@@ -94,7 +94,7 @@ pub(crate) fn set_reclaimed(
 fn insert(
     write: &WriteTransaction,
     rows: impl IntoIterator<Item = (&'static str, u64)>,
-    place: &Place,
+    place: &DbPath,
 ) -> Result<(), EngineError> {
     let mut own = write.open_table(OWN).map_err(|error| place.table("write", error))?;
     for (key, value) in rows {

@@ -1,4 +1,4 @@
-//! Reads and removes the long values of format 2, which lie in parts that fill a page each. A reclaim moves them into
+//! Reads and removes the large values of format 2, which lie in parts that fill a page each. A reclaim moves them into
 //! the file of values.
 //!
 //! The row has the first part of its value. The other parts are rows of a second table, under the same key with the part's

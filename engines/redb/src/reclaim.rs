@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use engine_api::{Batch, Durability, Engine, EngineError, Reclaimed};
 use engine_shared::files::{failed, remove_if_there, sync_dir};
-use engine_shared::reclaim::{ALONE, Changes, Committed, Copier};
+use engine_shared::reclaim::{ALONE, Changes, CommittedView, Copier};
 use failpoint::failpoint;
 
 use crate::store::Store;
@@ -74,8 +74,8 @@ impl Redb {
     }
 
     /// The current rows, and the keys that have changed since the last call.
-    fn committed(&self, changes: &mut Changes) -> Result<Committed<'_>, EngineError> {
-        Ok(Committed { view: self.view()?, changed: changes.take() })
+    fn committed(&self, changes: &mut Changes) -> Result<CommittedView<'_>, EngineError> {
+        Ok(CommittedView { view: self.view()?, changed: changes.take() })
     }
 
     /// Completes the new file, puts it in the old one's place and answers its size. Commits wait: for the

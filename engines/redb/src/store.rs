@@ -20,10 +20,10 @@ use redb::{
 };
 
 use crate::disk::{Disk, DiskState};
-use crate::own::{self, Own};
+use crate::own::{self, MetaRecord};
 use crate::parts;
-use crate::usage::{Measured, Usage};
-use crate::values::{Hold, Pointer, Values};
+use crate::usage::{ReclaimStats, Usage};
+use crate::values::{Pointer, ReadPin, Values};
 use crate::write::apply;
 
 /// First bytes of every redb file.
@@ -31,9 +31,9 @@ const MAGIC: &[u8] = b"redb\x1A\x0A\xA9\x0D\x0A";
 
 /// The path of a file. It names the file in errors, and translates redb's errors.
 #[derive(Clone, Debug)]
-pub(crate) struct Place(Arc<PathBuf>);
+pub(crate) struct DbPath(Arc<PathBuf>);
 
-impl Place {
+impl DbPath {
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
@@ -112,7 +112,7 @@ struct Inner {
     database: Database,
     disk: Arc<DiskState>,
     values: Values,
-    place: Place,
+    place: DbPath,
 }
 
 impl Inner {
@@ -145,7 +145,7 @@ impl Store {
         values: u64,
         cache_bytes: usize,
     ) -> Result<Store, EngineError> {
-        let place = Place(Arc::new(path.to_path_buf()));
+        let place = DbPath(Arc::new(path.to_path_buf()));
         let file = private_file()
             .read(true)
             .write(true)
@@ -166,7 +166,7 @@ impl Store {
     /// # Errors
     /// `Corrupt` or `Unusable` for a file that is damaged, not ours or in use.
     pub(crate) fn open(path: &Path, name: &Path, cache_bytes: usize) -> Result<Store, EngineError> {
-        let place = Place(Arc::new(name.to_path_buf()));
+        let place = DbPath(Arc::new(name.to_path_buf()));
         let file = File::options()
             .read(true)
             .write(true)
@@ -179,7 +179,7 @@ impl Store {
     fn over(
         file: File,
         path: &Path,
-        place: Place,
+        place: DbPath,
         cache_bytes: usize,
         prepare: impl FnOnce(&Database) -> Result<(), EngineError>,
     ) -> Result<Store, EngineError> {
@@ -195,7 +195,7 @@ impl Store {
         let (database, disk) = opened.map_err(|error| place.open(error))?;
         prepare(&database)?;
         let read = database.begin_read().map_err(|error| place.begin(error))?;
-        let Own { usage, values } = own::read(&read, &place)?;
+        let MetaRecord { usage, values } = own::read(&read, &place)?;
         let values = Values::open(path, values, &read, &place)?;
         Ok(Store {
             inner: Arc::new(Inner { database, disk, values, place }),
@@ -264,7 +264,7 @@ impl Store {
     /// Records the current size as the result of a reclaim that has copied `padded` bytes. The next durable commit
     /// brings the record to the disk.
     pub(crate) fn record_reclaim(&self, padded: u64) -> Result<(), EngineError> {
-        let (place, measured) = (&self.inner.place, Measured { padded, size: self.size()? });
+        let (place, measured) = (&self.inner.place, ReclaimStats { padded, size: self.size()? });
         let write = self.begin(Durability::Buffered)?;
         own::set_reclaimed(&write, measured, place)?;
         write.commit().map_err(|error| place.commit(error))?;
@@ -288,7 +288,7 @@ impl Store {
     ///
     /// `Durable` also records which pages are free ("quick repair") and commits in two phases, so that
     /// opening after a crash reads that record instead of the whole file. With two phases, redb also never goes back to
-    /// the commit before, whose long values may be overwritten by then.
+    /// the commit before, whose large values may be overwritten by then.
     pub(crate) fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
         let place = &self.inner.place;
         self.values().file.check()?;
@@ -334,7 +334,7 @@ impl Store {
     }
 }
 
-fn check_magic(file: &File, place: &Place) -> Result<(), EngineError> {
+fn check_magic(file: &File, place: &DbPath) -> Result<(), EngineError> {
     use std::os::unix::fs::FileExt;
 
     let mut start = [0; MAGIC.len()];
@@ -351,20 +351,24 @@ fn check_magic(file: &File, place: &Place) -> Result<(), EngineError> {
 type ReadRows = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 /// A table that is opened when it is needed first. `None` if the file does not have it.
-type Slot = OnceLock<Option<ReadRows>>;
+type LazyTable = OnceLock<Option<ReadRows>>;
 
 /// A frozen state of a file; shared by all views between two commits.
 pub(crate) struct Snapshot {
     // in the order in which they must be dropped
-    tables: [Slot; Table::ALL.len()],
-    parts: [Slot; Table::ALL.len()],
+    tables: [LazyTable; Table::ALL.len()],
+    parts: [LazyTable; Table::ALL.len()],
     read: ReadTransaction,
-    _hold: Hold,
+    _hold: ReadPin,
     inner: Arc<Inner>,
 }
 
 impl Snapshot {
-    fn open<'s>(&self, slot: &'s Slot, name: &str) -> Result<Option<&'s ReadRows>, EngineError> {
+    fn open<'s>(
+        &self,
+        slot: &'s LazyTable,
+        name: &str,
+    ) -> Result<Option<&'s ReadRows>, EngineError> {
         if let Some(rows) = slot.get() {
             return Ok(rows.as_ref());
         }

@@ -62,12 +62,12 @@ pub(crate) struct Usage {
     pub live: u64,
     /// Earlier releases do not count it, so it is inexact for their rows until a reclaim.
     pub padding: u64,
-    pub reclaimed: Measured,
+    pub reclaimed: ReclaimStats,
 }
 
 /// The result of the reclaim that has made the files; zeros if there was none.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(crate) struct Measured {
+pub(crate) struct ReclaimStats {
     /// The highest [`Usage::padded`] during the copy. Rows that were deleted meanwhile have left free pages.
     pub padded: u64,
     pub size: u64,
@@ -86,7 +86,7 @@ impl Usage {
     }
 
     pub(crate) fn size_after_reclaim(self) -> u64 {
-        let Measured { padded, size } = self.reclaimed;
+        let ReclaimStats { padded, size } = self.reclaimed;
         match self.padded().checked_sub(padded) {
             // Not in proportion: a small file consists mostly of pages that any file has.
             Some(grown) => size.saturating_add(grown),
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn a_measurement_shrinks_with_the_rows_but_does_not_grow_with_them() {
-        let reclaimed = Measured { padded: 1000, size: 50_000 };
+        let reclaimed = ReclaimStats { padded: 1000, size: 50_000 };
         let size = |live| Usage { live, padding: 0, reclaimed }.size_after_reclaim();
         assert_eq!([0, 500, 1000, 9000].map(size), [0, 25_000, 50_000, 58_000]);
     }

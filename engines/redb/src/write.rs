@@ -7,7 +7,7 @@ use engine_api::{Batch, EngineError, Op, Table};
 use redb::{CursorError, ReadableTable, StorageError, TableDefinition, WriteTransaction};
 
 use crate::parts::{self, Rows};
-use crate::store::Place;
+use crate::store::DbPath;
 use crate::usage::{Change, Row};
 use crate::values::{Edit, Pointer};
 
@@ -19,7 +19,7 @@ pub(crate) fn apply<'b>(
     write: &WriteTransaction,
     batch: &'b Batch,
     values: &mut Edit<'b>,
-    place: &Place,
+    place: &DbPath,
 ) -> Result<Change, EngineError> {
     let table_of = |op: &Op| match op {
         Op::Put { table, .. } | Op::Delete { table, .. } => *table,
@@ -44,7 +44,7 @@ pub(crate) fn apply<'b>(
 fn open<'w>(
     write: &'w WriteTransaction,
     name: &str,
-    place: &Place,
+    place: &DbPath,
 ) -> Result<Rows<'w>, EngineError> {
     write.open_table(TableDefinition::new(name)).map_err(|error| place.table("write", error))
 }
@@ -59,7 +59,7 @@ fn new_row(key: &[u8], value: &[u8]) -> Row {
 /// Changes a table.
 struct Writer<'w, 'b> {
     write: &'w WriteTransaction,
-    place: &'w Place,
+    place: &'w DbPath,
     table: Table,
     rows: Rows<'w>,
     /// The later parts of its values, once they are needed.
@@ -145,7 +145,7 @@ impl<'w, 'b> Writer<'w, 'b> {
     }
 }
 
-fn failed(place: &Place) -> impl Fn(StorageError) -> EngineError {
+fn failed(place: &DbPath) -> impl Fn(StorageError) -> EngineError {
     |error| place.storage("write", error)
 }
 

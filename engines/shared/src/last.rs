@@ -38,16 +38,16 @@ static REMOVED: Queue = Queue::new(free_bytes);
 /// If the file has no name any more when this is dropped, a thread empties it from its end, unless another process
 /// still reads it.
 #[derive(Debug)]
-pub struct LastHandle(Option<File>);
+pub struct DeferredDelete(Option<File>);
 
-impl LastHandle {
+impl DeferredDelete {
     /// `file` must be open for writing.
     pub fn new(file: File) -> Self {
-        LastHandle(Some(file))
+        DeferredDelete(Some(file))
     }
 }
 
-impl Deref for LastHandle {
+impl Deref for DeferredDelete {
     type Target = File;
 
     fn deref(&self) -> &File {
@@ -55,7 +55,7 @@ impl Deref for LastHandle {
     }
 }
 
-impl Drop for LastHandle {
+impl Drop for DeferredDelete {
     fn drop(&mut self) {
         let Some(file) = self.0.take() else { return };
         if is_removed(&file) {
@@ -69,7 +69,7 @@ impl Drop for LastHandle {
 /// # Errors
 /// If its name cannot be removed.
 pub fn remove(path: &Path) -> io::Result<()> {
-    let _last = File::options().write(true).open(path).map(LastHandle::new);
+    let _last = File::options().write(true).open(path).map(DeferredDelete::new);
     fs::remove_file(path)
 }
 
@@ -84,7 +84,7 @@ fn free_bytes(file: &File) -> u64 {
 }
 
 /// A file that waits for its turn.
-struct Removed {
+struct UnlinkedFile {
     file: File,
     bytes: u64,
     /// What its disk had left when it came.
@@ -96,7 +96,7 @@ struct Removed {
 /// The files that are to be freed, oldest first.
 struct Queue {
     /// `None` while no thread works.
-    waiting: Mutex<Option<VecDeque<Removed>>>,
+    waiting: Mutex<Option<VecDeque<UnlinkedFile>>>,
     free_bytes: fn(&File) -> u64,
 }
 
@@ -116,7 +116,7 @@ impl Queue {
 
     /// Adds a file. Answers whether the caller has to start a thread.
     fn push(&self, file: File) -> bool {
-        let removed = Removed {
+        let removed = UnlinkedFile {
             bytes: file.metadata().map_or(0, |of| of.len()),
             free_bytes: (self.free_bytes)(&file),
             deadline: Instant::now() + OTHERS_END_WITHIN,
@@ -129,7 +129,7 @@ impl Queue {
     }
 
     /// The next file. Without one, the thread has to end.
-    fn pop(&self) -> Option<Removed> {
+    fn pop(&self) -> Option<UnlinkedFile> {
         let mut waiting = self.waiting.lock();
         waiting.take_if(|files| files.is_empty());
         waiting.as_mut()?.pop_front()
@@ -137,7 +137,7 @@ impl Queue {
 
     /// A file that cannot wait: there are too many, or they hold more space than its disk has left. A full disk stops
     /// the member, which is worse than a slow sync.
-    fn pop_urgent(&self) -> Option<Removed> {
+    fn pop_urgent(&self) -> Option<UnlinkedFile> {
         let mut waiting = self.waiting.lock();
         let files = waiting.as_mut()?;
         let are_many = files.len() > FILES_MAX;
@@ -152,7 +152,7 @@ impl Queue {
 
     /// Empties files until none is left. After each piece, `pause` gets the time that it took.
     fn work(&self, mut pause: impl FnMut(Duration)) {
-        while let Some(Removed { file, mut bytes, deadline, .. }) = self.pop() {
+        while let Some(UnlinkedFile { file, mut bytes, deadline, .. }) = self.pop() {
             if !is_alone_by(&file, deadline) {
                 continue;
             }
@@ -290,7 +290,7 @@ mod tests {
     fn the_end_of_the_last_handle_frees_a_removed_file() {
         let (dir, file) = filled();
         fs::remove_file(dir.path().join("file")).unwrap();
-        drop(LastHandle::new(file.try_clone().unwrap()));
+        drop(DeferredDelete::new(file.try_clone().unwrap()));
         let deadline = Instant::now() + Duration::from_secs(60);
         while length(&file) > 0 {
             assert!(Instant::now() < deadline, "the file keeps its space");

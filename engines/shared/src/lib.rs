@@ -28,5 +28,5 @@ pub mod write_back;
 use parking_lot::Mutex;
 
 /// Held by a thread that works through all rows of an engine, for some milliseconds at a time and without waiting for a
-/// sync. Two such threads at once would leave no processor for the calls on a machine with two.
+/// sync. Two such threads at once would leave no CPU for the calls on a machine with two.
 pub static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());

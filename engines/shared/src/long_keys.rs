@@ -94,7 +94,7 @@ impl LongKeys {
 
     /// A view of the keys, over one of the file.
     pub fn view<V: View>(self, file: V) -> impl View {
-        Whole { file, keys: self }
+        LongKeyView { file, keys: self }
     }
 
     /// The same bound for the file's keys. A bound within a group includes the whole group.
@@ -248,12 +248,12 @@ fn decode_length(bytes: [u8; 5]) -> usize {
     bytes.iter().rev().fold(0, |length, byte| length << 7 | usize::from(byte & 0x7f))
 }
 
-struct Whole<V> {
+struct LongKeyView<V> {
     file: V,
     keys: LongKeys,
 }
 
-impl<V: View> View for Whole<V> {
+impl<V: View> View for LongKeyView<V> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         let Some((first, rest)) = key.split_at_checked(self.keys.max) else {
             return self.file.get(table, key);

@@ -1,4 +1,4 @@
-//! Decides which threads go first when several threads want the same processor.
+//! Decides which threads go first when several threads want the same CPU.
 //!
 //! Most threads of a member run for microseconds, and a caller waits for each of them in turn. A few threads work for
 //! seconds, and may take a tenth longer without harm. The system cannot know this. Since 6.6, Linux lets a running
@@ -11,16 +11,16 @@ pub fn prompt() {
     set_turn_ns(100_000);
 }
 
-/// Lets the threads with short turns interrupt the calling one, which keeps its share of the processors. Use this for a
+/// Lets the threads with short turns interrupt the calling one, which keeps its share of the CPUs. Use this for a
 /// thread that works for milliseconds at a time. With short turns of its own, it would be interrupted only by the next tick.
 pub fn patient() {
     set_turn_ns(0);
 }
 
-/// Lets other threads go before the calling one, on the processors and, where the system can, on the disk.
-/// `nice` is added to its niceness: with 5 it gets a third of what another thread gets of a processor that
+/// Lets other threads go before the calling one, on the CPUs and, where the system can, on the disk.
+/// `nice` is added to its niceness: with 5 it gets a third of what another thread gets of a CPU that
 /// both want. Much more would starve it, and some locks are shared with threads that are not to wait.
-pub fn give_way(nice: i32) {
+pub fn lower_priority(nice: i32) {
     const IOPRIO_WHO_PROCESS: i32 = 1;
     const BEST_EFFORT_LOWEST: i32 = (2 << 13) | 7;
     patient();
@@ -77,7 +77,7 @@ mod tests {
                 (now.sched_runtime, now.sched_nice),
                 (before.sched_runtime, before.sched_nice)
             );
-            give_way(5);
+            lower_priority(5);
             let now = attributes();
             assert_eq!(now.sched_policy, before.sched_policy);
             assert_eq!(now.sched_nice, (before.sched_nice + 5).min(19));

@@ -46,7 +46,7 @@ const ORDER: [Table; Table::ALL.len()] = [
 ];
 
 /// Bytes of rows copied in a slice, from one view: it bounds memory, the age of a view and how long a
-/// processor is taken (a millisecond or two, which a request may have to wait).
+/// CPU is taken (a millisecond or two, which a request may have to wait).
 const SLICE_BYTES: u64 = 128 << 10;
 
 /// Memory for a row within a slice beyond its bytes: the operation that carries it.
@@ -117,13 +117,13 @@ pub fn check_space(path: &Path, free: u64, left: u64) -> Result<(), EngineError>
 
 /// Lets one reclaim of an engine run at a time, and end before its time.
 #[derive(Default)]
-pub struct Turn {
+pub struct ReclaimLock {
     running: Mutex<()>,
     cancelled: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Turn {
+impl ReclaimLock {
     /// Waits for the running reclaim, and begins the next, which runs until the guard is dropped.
     pub fn begin(&self) -> MutexGuard<'_, ()> {
         let running = self.running.lock();
@@ -158,11 +158,11 @@ impl Turn {
 /// The keys that commits change, while a reclaim needs them. An engine guards this value with the lock of its
 /// committer.
 #[derive(Default)]
-pub struct Changes(Option<Noted>);
+pub struct Changes(Option<DirtyKeys>);
 
 /// Keys that commits have changed between two slices.
 #[derive(Default)]
-pub struct Noted {
+pub struct DirtyKeys {
     keys: Vec<(Table, Bytes)>,
     bytes: usize,
     overflowed: bool,
@@ -171,7 +171,7 @@ pub struct Noted {
 impl Changes {
     /// Notes all commits from now on.
     pub fn begin(&mut self) {
-        self.0 = Some(Noted::default());
+        self.0 = Some(DirtyKeys::default());
     }
 
     /// Forgets all notes, and stops taking notes.
@@ -189,7 +189,7 @@ impl Changes {
             noted.keys.push((*table, Bytes::copy_from_slice(key)));
         }
         if noted.bytes > NOTED_BYTES_MAX {
-            *noted = Noted { overflowed: true, ..Noted::default() };
+            *noted = DirtyKeys { overflowed: true, ..DirtyKeys::default() };
         }
     }
 
@@ -197,16 +197,16 @@ impl Changes {
     ///
     /// # Panics
     /// Without a [`Changes::begin`] before.
-    pub fn take(&mut self) -> Noted {
+    pub fn take(&mut self) -> DirtyKeys {
         std::mem::take(self.0.as_mut().expect("changes are noted while a reclaim runs"))
     }
 }
 
 /// All committed rows, and the keys that have changed since the previous call. Both are taken together, while no
 /// commit runs.
-pub struct Committed<'v> {
+pub struct CommittedView<'v> {
     pub view: Box<dyn View + 'v>,
-    pub changed: Noted,
+    pub changed: DirtyKeys,
 }
 
 /// The progress of the copy: all tables before `ORDER[table]`, and the keys up to `key` of that table.
@@ -243,7 +243,7 @@ const RATE_MAX: u64 = 256 << 20;
 const PACED_MAX: Duration = Duration::from_secs(2);
 
 /// The pace of a copy: decides when the next slice may begin.
-struct Pace {
+struct CopyThrottle {
     /// Bytes a second without commits; 0 if no rate is set.
     rate: u64,
     began: Instant,
@@ -256,9 +256,9 @@ struct Pace {
     due: Instant,
 }
 
-impl Pace {
+impl CopyThrottle {
     fn new(rate: u64, live: u64, now: Instant) -> Self {
-        Pace { rate, began: now, live, copied: 0, disturbed: None, due: now }
+        CopyThrottle { rate, began: now, live, copied: 0, disturbed: None, due: now }
     }
 
     /// The time at which the next slice may begin, after a slice that began at `began`.
@@ -294,21 +294,22 @@ struct Slice {
 }
 
 /// Answers the rows as they are now. It waits for a commit that is under way.
-pub type Next<'a, 'v> = &'a mut dyn FnMut() -> Result<Committed<'v>, EngineError>;
+pub type NextView<'a, 'v> = &'a mut dyn FnMut() -> Result<CommittedView<'v>, EngineError>;
 
 /// Answers the rows as they are now, or `None` while a commit is under way.
-pub type Newer<'a, 'v> = &'a mut dyn FnMut() -> Result<Option<Committed<'v>>, EngineError>;
+pub type TryNextView<'a, 'v> =
+    &'a mut dyn FnMut() -> Result<Option<CommittedView<'v>>, EngineError>;
 
 /// Commits a batch to the new file, as [`Engine::commit`](engine_api::Engine::commit) does. No view sees it yet.
 pub type Commit<'a> = &'a mut dyn FnMut(&Batch, Durability) -> Result<(), EngineError>;
 
 /// Copies an engine's rows into a new file; see the module.
 pub struct Copier<'t> {
-    turn: &'t Turn,
+    turn: &'t ReclaimLock,
     /// The old file, for messages.
     path: PathBuf,
     position: Position,
-    pace: Pace,
+    pace: CopyThrottle,
     /// The bytes of the rows at the start.
     live: u64,
     /// A copy that takes more than this runs behind commits that are faster.
@@ -320,14 +321,14 @@ pub struct Copier<'t> {
 impl<'t> Copier<'t> {
     /// Begins a copy of the file at `path`, whose rows take `live` bytes, at `rate` bytes a second, or with 0 at a pace
     /// of its own choice; see also [`ALONE`]. The copy ends early when `turn` is cancelled.
-    pub fn new(turn: &'t Turn, path: PathBuf, live: u64, rate: u64) -> Self {
+    pub fn new(turn: &'t ReclaimLock, path: PathBuf, live: u64, rate: u64) -> Self {
         let file = path.clone();
         Copier {
             turn,
             path,
             position: Position::default(),
             // some more, for the rows that change during a short copy
-            pace: Pace::new(rate, live.saturating_add(32 << 20), Instant::now()),
+            pace: CopyThrottle::new(rate, live.saturating_add(32 << 20), Instant::now()),
             live,
             bytes_max: live.saturating_mul(4).saturating_add(1 << 30),
             free: match rate {
@@ -344,8 +345,8 @@ impl<'t> Copier<'t> {
     /// of `next`, `newer` and `commit`.
     pub fn copy_all<'v>(
         &mut self,
-        next: Next<'_, 'v>,
-        newer: Newer<'_, 'v>,
+        next: NextView<'_, 'v>,
+        newer: TryNextView<'_, 'v>,
         commit: Commit<'_>,
     ) -> Result<(), EngineError> {
         let mut unsynced = 0;
@@ -359,7 +360,9 @@ impl<'t> Copier<'t> {
             let began = Instant::now();
             let committed = match last.take() {
                 // without a wait for a commit, which takes as long as its sync
-                Some(view) => newer()?.unwrap_or(Committed { view, changed: Noted::default() }),
+                Some(view) => {
+                    newer()?.unwrap_or(CommittedView { view, changed: DirtyKeys::default() })
+                }
                 None => next()?,
             };
             let alone = ONE_AT_A_TIME.lock();
@@ -389,7 +392,11 @@ impl<'t> Copier<'t> {
     ///
     /// # Errors
     /// As [`copy_all`](Copier::copy_all).
-    pub fn catch_up(&mut self, next: Next<'_, '_>, commit: Commit<'_>) -> Result<(), EngineError> {
+    pub fn catch_up(
+        &mut self,
+        next: NextView<'_, '_>,
+        commit: Commit<'_>,
+    ) -> Result<(), EngineError> {
         let mut unsynced = 0;
         for _ in 0..CATCH_UPS_MAX {
             let bytes = self.round(next, commit)?;
@@ -407,7 +414,7 @@ impl<'t> Copier<'t> {
 
     /// Copies the changes since the last slice, slice by slice up to the end, without a sync. Returns the number of
     /// bytes.
-    fn round(&mut self, next: Next<'_, '_>, commit: Commit<'_>) -> Result<u64, EngineError> {
+    fn round(&mut self, next: NextView<'_, '_>, commit: Commit<'_>) -> Result<u64, EngineError> {
         let mut bytes = 0;
         loop {
             self.turn.check()?;
@@ -427,14 +434,22 @@ impl<'t> Copier<'t> {
     ///
     /// # Errors
     /// The errors of `next` and `commit`.
-    pub fn complete(mut self, next: Next<'_, '_>, commit: Commit<'_>) -> Result<(), EngineError> {
+    pub fn complete(
+        mut self,
+        next: NextView<'_, '_>,
+        commit: Commit<'_>,
+    ) -> Result<(), EngineError> {
         while !self.copy_next(next, commit)?.at_end {}
         commit(&Batch::default(), Durability::Durable)
     }
 
     /// Adds a slice of the rows as they are now.
-    fn copy_next(&mut self, next: Next<'_, '_>, commit: Commit<'_>) -> Result<Slice, EngineError> {
-        let Committed { view, changed } = next()?;
+    fn copy_next(
+        &mut self,
+        next: NextView<'_, '_>,
+        commit: Commit<'_>,
+    ) -> Result<Slice, EngineError> {
+        let CommittedView { view, changed } = next()?;
         self.copy_slice(&*view, changed, commit)
     }
 
@@ -443,7 +458,7 @@ impl<'t> Copier<'t> {
     fn copy_slice(
         &mut self,
         view: &dyn View,
-        changed: Noted,
+        changed: DirtyKeys,
         commit: Commit<'_>,
     ) -> Result<Slice, EngineError> {
         if changed.overflowed {

@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::last::LastHandle;
+use crate::last::DeferredDelete;
 
 /// Requests on their way at a time: ranges of bytes that do not adjoin.
 const RUNS_MAX: usize = 8;
@@ -54,7 +54,7 @@ const WAITING_MAX: u64 = 16 << 20;
 /// The average length of ranges that are few requests, even if none of them adjoin.
 const LONG_RUN: u64 = 32 << 10;
 
-/// Bytes in long ranges that the disk writes while the engine goes on, at most. A batch of long values has some 4 MiB,
+/// Bytes in long ranges that the disk writes while the engine goes on, at most. A batch of large values has some 4 MiB,
 /// and so has a sync of the log then.
 const BEGUN_MAX: u64 = 8 << 20;
 
@@ -71,7 +71,7 @@ const HURRY_BYTES: u64 = 64 << 20;
 /// Knows the writes to a file since its last sync.
 #[derive(Debug)]
 pub struct WriteBack {
-    file: LastHandle,
+    file: DeferredDelete,
     /// The directory of the file. It has hardly anything to write itself, so syncing it only empties the disk's cache,
     /// at least on ext4.
     dir: File,
@@ -93,7 +93,7 @@ impl WriteBack {
     /// # Errors
     /// If it cannot be opened.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let file = LastHandle::new(File::options().read(true).write(true).open(path)?);
+        let file = DeferredDelete::new(File::options().read(true).write(true).open(path)?);
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
         let dir = File::open(dir.unwrap_or(Path::new(".")))?;
         Ok(WriteBack {

@@ -9,14 +9,14 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
 /// All files below a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Survey {
+pub struct DirUsage {
     /// Bytes of blocks, less than the length of a file with holes.
     pub occupied: u64,
 }
 
 /// The files' bytes in the page cache, and all their bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Cached {
+pub struct PageCacheUsage {
     pub cached: u64,
     pub total: u64,
 }
@@ -53,9 +53,9 @@ fn walk(
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn survey(dir: &Path) -> io::Result<Survey> {
+pub fn survey(dir: &Path) -> io::Result<DirUsage> {
     use std::os::unix::fs::MetadataExt;
-    let mut survey = Survey::default();
+    let mut survey = DirUsage::default();
     walk(dir, &mut |_, data| {
         // The unit is 512 bytes on every file system.
         survey.occupied += data.blocks() * 512;
@@ -68,8 +68,8 @@ pub fn survey(dir: &Path) -> io::Result<Survey> {
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn cached(dir: &Path) -> io::Result<Cached> {
-    let mut sum = Cached::default();
+pub fn cached(dir: &Path) -> io::Result<PageCacheUsage> {
+    let mut sum = PageCacheUsage::default();
     walk(dir, &mut |path, data| {
         let cached = resident(&File::open(path)?, data.len())?;
         sum.cached += cached;
@@ -84,7 +84,7 @@ pub fn cached(dir: &Path) -> io::Result<Cached> {
 ///
 /// # Errors
 /// If a file cannot be read or synced.
-pub fn drop_cache(dir: &Path) -> io::Result<Cached> {
+pub fn drop_cache(dir: &Path) -> io::Result<PageCacheUsage> {
     walk(dir, &mut |path, _| {
         let file = File::open(path)?;
         // The system drops only pages that are on the disk.
@@ -140,12 +140,12 @@ mod tests {
     #[test]
     fn what_was_just_written_is_cached_and_counted() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(survey(&dir.path().join("absent")).unwrap(), Survey::default());
+        assert_eq!(survey(&dir.path().join("absent")).unwrap(), DirUsage::default());
         fs::create_dir(dir.path().join("sub")).unwrap();
         fs::write(dir.path().join("sub/a"), vec![1; 100_000]).unwrap();
         fs::write(dir.path().join("b"), vec![1; 50_000]).unwrap();
         File::create(dir.path().join("empty")).unwrap();
-        assert_eq!(cached(dir.path()).unwrap(), Cached { cached: 150_000, total: 150_000 });
+        assert_eq!(cached(dir.path()).unwrap(), PageCacheUsage { cached: 150_000, total: 150_000 });
         let left = drop_cache(dir.path()).unwrap();
         // A file system in memory keeps all pages, and a disk may keep some.
         assert!(left.cached <= left.total && left.total == 150_000, "{left:?}");

@@ -27,7 +27,7 @@ use super::options::duration;
 use super::report::model::{Command, Outcome, Report, Run, SCHEMA, Set, Subject};
 use super::report::table;
 use engine_built_in::{self as engines, BuiltIn};
-use worker::{Told, Worker};
+use worker::{Worker, WorkerMessage};
 use workload::{Event, Job};
 
 /// The pause between two checks of a running worker.
@@ -160,11 +160,14 @@ fn once(option: &'static str, values: &[u64]) -> Result<(), EnginesError> {
     }
 }
 
-type Given = BTreeMap<String, String>;
+type EngineOptions = BTreeMap<String, String>;
 
 /// The options by engine, checked.
-fn options(words: &[String], engines: &[&'static BuiltIn]) -> Result<Vec<Given>, EnginesError> {
-    let mut given = vec![Given::new(); engines.len()];
+fn options(
+    words: &[String],
+    engines: &[&'static BuiltIn],
+) -> Result<Vec<EngineOptions>, EnginesError> {
+    let mut given = vec![EngineOptions::new(); engines.len()];
     for word in words {
         let parts = word.split_once('.').and_then(|(engine, rest)| {
             let at = engines.iter().position(|built_in| built_in.name() == engine)?;
@@ -182,7 +185,7 @@ fn options(words: &[String], engines: &[&'static BuiltIn]) -> Result<Vec<Given>,
 }
 
 /// The facts about an engine that are known before it runs.
-pub fn subject(about: &About, given: &Given) -> Subject {
+pub fn subject(about: &About, given: &EngineOptions) -> Subject {
     let mut facts: BTreeMap<String, String> = [
         ("buffered batches survive".to_owned(), about.buffered_survives.to_string()),
         ("durable batches survive".to_owned(), about.durable_survives.to_string()),
@@ -233,7 +236,7 @@ pub fn measure(
         .iter()
         .flat_map(|keys| args.value_size.iter().map(move |value_bytes| (*keys, *value_bytes)))
         .collect();
-    let job = |engine: &BuiltIn, given: &Given, (keys, value_bytes): (u64, u64)| Job {
+    let job = |engine: &BuiltIn, given: &EngineOptions, (keys, value_bytes): (u64, u64)| Job {
         engine: engine.name().to_owned(),
         options: given.clone(),
         dir: PathBuf::new(),
@@ -331,13 +334,13 @@ fn check_room(
     engines: &[&'static BuiltIn],
     sizes: &[(u64, u64)],
     dir: &Path,
-    job: &dyn Fn(&BuiltIn, &Given, (u64, u64)) -> Job,
+    job: &dyn Fn(&BuiltIn, &EngineOptions, (u64, u64)) -> Job,
     say: &mut dyn FnMut(&str),
 ) -> Result<(), EnginesError> {
     let (mut on_disk, mut in_memory) = (0, None);
     for engine in engines {
         for &size in sizes {
-            let job = job(engine, &Given::new(), size);
+            let job = job(engine, &EngineOptions::new(), size);
             if !keeps_nothing(engine) {
                 on_disk = on_disk.max(job.disk_bytes_max());
             } else {
@@ -390,27 +393,31 @@ fn run(
             heard = Instant::now();
         }
         match told {
-            Ok(Told::Event(Event::Phase { name })) => {
+            Ok(WorkerMessage::Event(Event::Phase { name })) => {
                 bar.set_message(name.clone());
                 bar.set_length(0);
                 bar.set_position(0);
                 sampler.phase(&name);
             }
-            Ok(Told::Event(Event::Progress { done, total })) => {
+            Ok(WorkerMessage::Event(Event::Progress { done, total })) => {
                 bar.set_length(total);
                 bar.set_position(done);
             }
-            Ok(Told::Event(Event::Measured(measure))) => measures.push(measure),
-            Ok(Told::Event(Event::Note { text })) => {
+            Ok(WorkerMessage::Event(Event::Measured(measure))) => measures.push(measure),
+            Ok(WorkerMessage::Event(Event::Note { text })) => {
                 if !notes.contains(&text) {
                     notes.push(text);
                 }
             }
-            Ok(Told::Event(Event::Verified { rows, bytes, digest })) => {
+            Ok(WorkerMessage::Event(Event::Verified { rows, bytes, digest })) => {
                 outcome = Some(Outcome::Verified { rows, bytes, digest });
             }
-            Ok(Told::Event(Event::Failed { error })) => outcome = Some(Outcome::Failed { error }),
-            Ok(Told::Nonsense(line)) => break Some(format!("the engine's process wrote {line:?}")),
+            Ok(WorkerMessage::Event(Event::Failed { error })) => {
+                outcome = Some(Outcome::Failed { error })
+            }
+            Ok(WorkerMessage::Nonsense(line)) => {
+                break Some(format!("the engine's process wrote {line:?}"));
+            }
             Err(RecvTimeoutError::Timeout) if heard.elapsed() > SILENCE => {
                 break Some(format!("nothing was heard for {} s", SILENCE.as_secs()));
             }
@@ -494,7 +501,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let job = Job {
             engine: "memory".into(),
-            options: Given::new(),
+            options: EngineOptions::new(),
             dir: dir.path().into(),
             keys: 100,
             value_bytes: 8,
@@ -519,7 +526,7 @@ mod tests {
     fn the_room_that_is_planned_grows_with_the_data() {
         let job = |keys, value_bytes| Job {
             engine: "redb".into(),
-            options: Given::new(),
+            options: EngineOptions::new(),
             dir: PathBuf::new(),
             keys,
             value_bytes,

@@ -10,7 +10,7 @@ use quorate_core::mvcc::keyspace::parse_revision_key;
 
 /// The amount of data that was compared.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Verified {
+pub struct VerifyStats {
     pub rows: u64,
     /// The length of all keys and values.
     pub bytes: u64,
@@ -44,11 +44,11 @@ pub fn verify(
     rows: &Rows,
     state: &State,
     progress: &mut dyn FnMut(u64),
-) -> Result<Verified, VerifyError> {
+) -> Result<VerifyStats, VerifyError> {
     let view = engine.view()?;
     let mut expected = state.live(rows);
     let mut buffer = BytesMut::new();
-    let mut done = Verified::default();
+    let mut done = VerifyStats::default();
     let mut wrong = None;
     view.scan(Table::Key, Bound::Unbounded, Bound::Unbounded, &mut |key, value| match compare(
         rows,
@@ -213,7 +213,7 @@ mod tests {
     }
 
     /// Verifies 30 rows, 5 of them superseded, of which `row` was altered.
-    fn altered(row: u64, how: How) -> (Result<Verified, VerifyError>, u64) {
+    fn altered(row: u64, how: How) -> (Result<VerifyStats, VerifyError>, u64) {
         let rows = Rows::new(1, 20, 50);
         let (mut state, mut batch) = (State::default(), Batch::default());
         state.put(&rows, 30, &mut batch, &mut BytesMut::new());

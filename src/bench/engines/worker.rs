@@ -58,7 +58,7 @@ pub fn main() -> u8 {
 
 /// A message from a worker.
 #[derive(Debug)]
-pub enum Told {
+pub enum WorkerMessage {
     Event(Event),
     /// A line that is no event.
     Nonsense(String),
@@ -68,7 +68,7 @@ pub enum Told {
 pub struct Worker {
     child: Child,
     /// Ends with the worker's output.
-    pub told: mpsc::Receiver<Told>,
+    pub told: mpsc::Receiver<WorkerMessage>,
     /// The text on the worker's standard error, such as the message of a panic.
     errors: Option<std::thread::JoinHandle<String>>,
 }
@@ -102,7 +102,10 @@ impl Worker {
         std::thread::Builder::new().name("events".to_owned()).spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
                 let event = serde_json::from_str(&line);
-                if tell.send(event.map_or(Told::Nonsense(line), Told::Event)).is_err() {
+                if tell
+                    .send(event.map_or(WorkerMessage::Nonsense(line), WorkerMessage::Event))
+                    .is_err()
+                {
                     break;
                 }
             }

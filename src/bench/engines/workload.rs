@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use engine_api::{Batch, Durability, Engine, Options, Reclaim, Survives, Table};
 use engine_built_in::BuiltIn;
-use quorate_core::bbolt::{For, write_tables};
+use quorate_core::bbolt::{ExportTarget, write_tables};
 
 use self::job::{BATCH_BYTES_MAX, BATCH_MAX, doing};
 pub use self::job::{Event, Job, WorkloadError};
 use self::meter::{Meter, without_latency};
 use super::files;
 use super::rows::{Rows, State};
-use super::verify::{Verified, verify};
+use super::verify::{VerifyStats, verify};
 use crate::report::model::{Cache, Figure, Group, Measure};
 use crate::work::random;
 
@@ -68,7 +68,7 @@ const DURABLE: &str = "each batch durable";
 ///
 /// # Errors
 /// The first thing that went wrong.
-pub fn run(job: &Job, tell: &mut dyn FnMut(Event)) -> Result<Verified, WorkloadError> {
+pub fn run(job: &Job, tell: &mut dyn FnMut(Event)) -> Result<VerifyStats, WorkloadError> {
     let built_in = engine_built_in::find(&job.engine)
         .ok_or_else(|| WorkloadError::NoEngine(job.engine.clone()))?;
     let options = Options::new(built_in.about, &job.options)?;
@@ -284,7 +284,7 @@ impl Bench<'_> {
         let mut meter = Meter::start();
         let start = Instant::now();
         let view = engine.view().map_err(doing("view"))?;
-        let size = write_tables(&*view, For::Client, &mut Nowhere)?;
+        let size = write_tables(&*view, ExportTarget::Client, &mut NullSink)?;
         meter.add(size, start.elapsed());
         let figure = without_latency(meter.rate("bytes"));
         self.measured("export", "Snapshot export", Group::Upkeep, None, Some(Cache::Warm), figure);
@@ -384,7 +384,7 @@ impl Bench<'_> {
         Ok(())
     }
 
-    fn verify(&mut self) -> Result<Verified, WorkloadError> {
+    fn verify(&mut self) -> Result<VerifyStats, WorkloadError> {
         self.phase("verify");
         let engine = Arc::clone(self.engine());
         let Bench { rows, state, tell, .. } = self;
@@ -395,9 +395,9 @@ impl Bench<'_> {
 }
 
 /// Takes everything and keeps nothing.
-struct Nowhere;
+struct NullSink;
 
-impl Write for Nowhere {
+impl Write for NullSink {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         std::hint::black_box(bytes);
         Ok(bytes.len())

@@ -43,7 +43,7 @@ pub enum Command {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Machine {
-    /// Processors that this program may use.
+    /// CPUs that this program may use.
     pub cores: u64,
     pub memory_bytes: u64,
     /// The kernel's name and release.
@@ -180,7 +180,7 @@ pub enum Figure {
         /// The latency of a call, which may be about many units.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         latency_us: Option<Latency>,
-        /// Processor time for a single unit.
+        /// CPU time for a single unit.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         cpu_us: Option<f64>,
         /// Bytes given to the disk for each byte of keys and values.

@@ -29,7 +29,7 @@ use super::report::table;
 use super::{load, machine};
 use member::MemberProcess;
 use rounds::Rounds;
-use side::Side;
+use side::Contender;
 use workload::Scale;
 
 /// Longest time to connect to a server.
@@ -47,7 +47,7 @@ pub struct ServerArgs {
     pub engine: Vec<String>,
     /// Other servers of etcd's v3 API, each a single endpoint, with a name for the report if wanted
     #[arg(long, value_name = "[NAME=]HOST:PORT", value_delimiter = ',', value_parser = versus)]
-    pub versus: Vec<Versus>,
+    pub versus: Vec<ExternalServer>,
     /// Their processes, in the same order, to report their CPU time and memory
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "versus")]
     pub versus_pid: Vec<u32>,
@@ -86,19 +86,19 @@ pub struct ServerArgs {
 
 /// A server that was not started by the benchmark.
 #[derive(Clone, Debug)]
-pub struct Versus {
+pub struct ExternalServer {
     name: Option<String>,
     endpoint: Endpoint,
 }
 
-fn versus(text: &str) -> Result<Versus, String> {
+fn versus(text: &str) -> Result<ExternalServer, String> {
     let (name, endpoint) = match text.split_once('=') {
         Some(("", _)) => return Err("want a name before =".to_owned()),
         Some((name, endpoint)) => (Some(name.to_owned()), endpoint),
         None => (None, text),
     };
     let endpoint = endpoint.parse().map_err(|error: EndpointError| error.to_string())?;
-    Ok(Versus { name, endpoint })
+    Ok(ExternalServer { name, endpoint })
 }
 
 /// Why there is no report.
@@ -204,7 +204,7 @@ impl<'a> Setup<'a> {
         for workload in scale.workloads() {
             rounds::run(&workload, self.args.seed, &mut sides, self.rounds, interrupt)?;
         }
-        let finish = |side: Side| {
+        let finish = |side: Contender| {
             let version = side.version.clone();
             (side.finish(program, &scale.access, &written), version)
         };
@@ -217,12 +217,16 @@ impl<'a> Setup<'a> {
         dir: &Path,
         scale: &Scale,
         interrupt: &Interrupt,
-    ) -> Result<Vec<Side>, ServerError> {
+    ) -> Result<Vec<Contender>, ServerError> {
         let disk = disk_bytes_max(scale.keys, scale.value_bytes, scale.limit);
         let mut sides = Vec::new();
         for engine in &self.engines {
             let member = MemberProcess::start(program, engine, dir.join(engine.name()));
-            sides.push(Side::own(engine.name(), member.map_err(|error| error.to_string()), disk));
+            sides.push(Contender::own(
+                engine.name(),
+                member.map_err(|error| error.to_string()),
+                disk,
+            ));
             if interrupt.is_set() {
                 return Err(EnginesError::Interrupted.into());
             }
@@ -230,7 +234,7 @@ impl<'a> Setup<'a> {
         for (at, versus) in self.args.versus.iter().enumerate() {
             let name = &self.names[self.engines.len() + at];
             let pid = self.args.versus_pid.get(at).copied();
-            sides.push(Side::other(name, versus.endpoint.clone(), pid));
+            sides.push(Contender::other(name, versus.endpoint.clone(), pid));
         }
         Ok(sides)
     }

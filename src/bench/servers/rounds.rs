@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ServerError;
-use super::side::Side;
+use super::side::Contender;
 use super::workload::{Figure, Workload};
 use crate::engines::{self, EnginesError};
 use crate::interrupt::Interrupt;
-use crate::outcome::Column;
+use crate::outcome::ServerTotals;
 use crate::report::model::{self, Latency, Measure};
 use crate::report::table;
 use crate::session::{Budget, Session, SliceResult};
@@ -38,13 +38,13 @@ impl Rounds {
 pub fn run(
     workload: &Workload,
     seed: u64,
-    sides: &mut [Side],
+    sides: &mut [Contender],
     rounds: Rounds,
     interrupt: &Interrupt,
 ) -> Result<(), ServerError> {
     let load = load(&workload.plan, seed);
-    let mut turns: Vec<Turn<'_>> =
-        sides.iter_mut().map(|side| Turn::begin(workload, side, &load)).collect();
+    let mut turns: Vec<ContenderRun<'_>> =
+        sides.iter_mut().map(|side| ContenderRun::begin(workload, side, &load)).collect();
     for round in 0..=rounds.count {
         // Every round begins with the next server.
         let first = round as usize % turns.len();
@@ -62,26 +62,26 @@ pub fn run(
 }
 
 /// A server's part in a workload.
-struct Turn<'a> {
+struct ContenderRun<'a> {
     workload: &'a Workload,
-    side: &'a mut Side,
+    side: &'a mut Contender,
     /// `None` after the server has failed.
     session: Option<Session>,
-    column: Column,
-    /// Processor time of the server, if its process is known.
+    column: ServerTotals,
+    /// CPU time of the server, if its process is known.
     cpu: Option<Duration>,
 }
 
-impl<'a> Turn<'a> {
-    fn begin(workload: &'a Workload, side: &'a mut Side, load: &Arc<Load>) -> Self {
+impl<'a> ContenderRun<'a> {
+    fn begin(workload: &'a Workload, side: &'a mut Contender, load: &Arc<Load>) -> Self {
         let plan = &workload.plan;
         side.sampler.phase(workload.name());
         let kinds = plan.work.kinds().len();
         let column =
-            Column::new(side.name.clone(), side.version.clone(), tally::latencies(), kinds);
+            ServerTotals::new(side.name.clone(), side.version.clone(), tally::latencies(), kinds);
         let session = side.open(plan, load);
         let cpu = side.pid().map(|_| Duration::ZERO);
-        Turn { workload, side, session, column, cpu }
+        ContenderRun { workload, side, session, column, cpu }
     }
 
     fn round(&mut self, round: u32, rounds: Rounds) {
@@ -167,10 +167,10 @@ impl<'a> Turn<'a> {
     }
 }
 
-/// Runs a slice; answers also the processor time that the server has used for it.
+/// Runs a slice; answers also the CPU time that the server has used for it.
 fn measured(
     session: &mut Session,
-    side: &mut Side,
+    side: &mut Contender,
     budget: Budget,
     progress: &mut dyn FnMut(u64),
 ) -> Result<(SliceResult, Duration), BenchError> {

@@ -14,7 +14,7 @@ use crate::report::model::{Figure, Group, Measure, Outcome, Run};
 use crate::session::Session;
 use crate::work::Load;
 
-pub struct Side {
+pub struct Contender {
     pub name: String,
     /// `None` if the server was running before, or could not be started.
     member: Option<MemberProcess>,
@@ -31,23 +31,25 @@ pub struct Side {
     failed: Option<String>,
 }
 
-impl Side {
+impl Contender {
     /// A server that was running before.
     pub fn other(name: &str, endpoint: Endpoint, pid: Option<u32>) -> Self {
-        Side { endpoint: Some(endpoint), pid, ..Side::new(name) }
+        Contender { endpoint: Some(endpoint), pid, ..Contender::new(name) }
     }
 
     /// A member of our own, or the reason why it could not be started.
     pub fn own(name: &str, member: Result<MemberProcess, String>, disk_bytes_max: u64) -> Self {
-        let side = Side { disk_bytes_max, ..Side::new(name) };
+        let side = Contender { disk_bytes_max, ..Contender::new(name) };
         match member {
-            Ok(member) => Side { endpoint: Some(member.endpoint()), member: Some(member), ..side },
-            Err(why) => Side { failed: Some(why), ..side },
+            Ok(member) => {
+                Contender { endpoint: Some(member.endpoint()), member: Some(member), ..side }
+            }
+            Err(why) => Contender { failed: Some(why), ..side },
         }
     }
 
     fn new(name: &str) -> Self {
-        Side {
+        Contender {
             name: name.to_owned(),
             member: None,
             endpoint: None,

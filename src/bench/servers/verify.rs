@@ -30,7 +30,7 @@ async fn read_all(endpoint: &Endpoint, client: &Options, load: &Load) -> Result<
     let dialer = Dialer::new(client.clone()).map_err(|error| error.to_string())?;
     let connection = Connection::open(&dialer, endpoint.clone()).await;
     let mut channel = connection.map_err(|error| error.to_string())?.channel();
-    let mut seen = Seen { load, values: load.values().collect(), rows: 0, bytes: 0, digest: 0 };
+    let mut seen = Verifier { load, values: load.values().collect(), rows: 0, bytes: 0, digest: 0 };
     let mut from = load.keys.key(0);
     loop {
         let request = RangeRequest {
@@ -66,7 +66,7 @@ fn unreadable(error: impl Display) -> String {
 }
 
 /// The result so far.
-struct Seen<'a> {
+struct Verifier<'a> {
     load: &'a Load,
     values: FxHashSet<&'a [u8]>,
     rows: u64,
@@ -74,7 +74,7 @@ struct Seen<'a> {
     digest: u32,
 }
 
-impl Seen<'_> {
+impl Verifier<'_> {
     fn is_whole(&self) -> bool {
         self.rows == self.load.keys.space
     }
@@ -120,8 +120,13 @@ mod tests {
             value: value.to_vec().into(),
             ..Default::default()
         };
-        let seen =
-            || Seen { load: &load, values: load.values().collect(), rows: 0, bytes: 0, digest: 0 };
+        let seen = || Verifier {
+            load: &load,
+            values: load.values().collect(),
+            rows: 0,
+            bytes: 0,
+            digest: 0,
+        };
         let mut good = seen();
         for key in ["0000", "00000001", "0001", "0002"] {
             good.add(&pair(key, &value)).unwrap();

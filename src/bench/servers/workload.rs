@@ -6,9 +6,9 @@ use quorate_client::Options;
 
 use crate::options::Plan;
 use crate::report::model::{Cache, Group};
-use crate::session::{Budget, Shape};
+use crate::session::{Budget, LoadProfile};
 use crate::wire::RangeShape;
-use crate::work::{Keys, Reads, STAMP, Watching, Work};
+use crate::work::{Keys, Reads, STAMP, WatchLayout, Work};
 
 /// Bytes of a key: the number of the key in hexadecimal digits.
 const KEY_BYTES: usize = 16;
@@ -73,7 +73,12 @@ impl Scale {
             keys: Keys { size: KEY_BYTES, space: self.keys, sequential: false },
             value_size: self.value_bytes as usize,
             populate: false,
-            shape: Shape { clients, conns, client: self.access.clone(), ..Shape::default() },
+            shape: LoadProfile {
+                clients,
+                conns,
+                client: self.access.clone(),
+                ..LoadProfile::default()
+            },
             budget: Budget::Time(self.limit),
         }
     }
@@ -135,7 +140,7 @@ impl Scale {
 
     /// Puts to a single key that has many watchers.
     fn watched(&self) -> Workload {
-        let watching = Watching { watchers: 100, streams: 10, keys: 1, prev_kv: false };
+        let watching = WatchLayout { watchers: 100, streams: 10, keys: 1, prev_kv: false };
         let puts = "Puts to a key with 100 watchers, 10 clients".to_owned();
         let events = "Events to 100 watchers, from the put's start".to_owned();
         let plan = self.plan("watch", Work::Watched(watching), 10, 2);

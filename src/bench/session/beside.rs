@@ -63,26 +63,27 @@ const OPERATOR_PAUSE: Duration = Duration::from_secs(1);
 
 /// A task that maintains a server, with the same call over and over.
 #[derive(Clone)]
-pub(super) enum Operator {
+pub(super) enum MaintenanceTask {
     /// Keeps this many revisions. A call ends when the superseded revisions are gone.
     Compacts(Arc<Connection>, i64),
     Defragments(Arc<Connection>),
 }
 
-impl Operator {
+impl MaintenanceTask {
     /// Works until `over` is set. A call that has begun by then is finished.
     pub(super) async fn operate(self, over: Rc<Cell<bool>>, tally: Rc<RefCell<Tally>>) {
-        let (Operator::Compacts(connection, _) | Operator::Defragments(connection)) = &self;
+        let (MaintenanceTask::Compacts(connection, _) | MaintenanceTask::Defragments(connection)) =
+            &self;
         let mut channel = connection.channel();
         let mut compacted = 0;
         while !over.get() {
             let start = Instant::now();
             let (kind, name, result) = match &self {
-                Operator::Compacts(_, keep) => {
+                MaintenanceTask::Compacts(_, keep) => {
                     let result = compact_once(&mut channel, *keep, true, &mut compacted).await;
                     (COMPACTION, "compaction", result)
                 }
-                Operator::Defragments(_) => {
+                MaintenanceTask::Defragments(_) => {
                     let request = pb::DefragmentRequest {};
                     let result = channel.call(methods::DEFRAGMENT, &request).await;
                     (DEFRAGMENTATION, "defragmentation", result.map(|_| ()))

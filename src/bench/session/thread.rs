@@ -13,13 +13,13 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc as commands;
 use tokio::task::{JoinHandle, spawn_local};
 
-use super::beside::{Operator, keep_compacting, keep_logging_in};
-use super::{Command, During, Phase, Ran, Ready, Report, Shape};
+use super::beside::{MaintenanceTask, keep_compacting, keep_logging_in};
+use super::{Command, LoadProfile, MaintenancePlan, Phase, ReadyReport, Report, RunReport};
 use crate::BenchError;
-use crate::pace::{Slice, Supply};
+use crate::pace::{Slice, TicketSource};
 use crate::tally::{Tally, latencies};
 use crate::watch::{Delivery, WatchStream};
-use crate::work::{Client, Done, Load, Work, WorkError, scratch};
+use crate::work::{Client, Load, OpResult, Work, WorkError, scratch};
 
 /// The parts of a thread before it has connected.
 pub(super) struct Context {
@@ -28,20 +28,20 @@ pub(super) struct Context {
     pub(super) endpoints: Vec<Endpoint>,
     pub(super) dialer: Dialer,
     pub(super) load: Arc<Load>,
-    pub(super) shape: Shape,
+    pub(super) shape: LoadProfile,
     pub(super) reports: mpsc::Sender<Report>,
     pub(super) delivery: Arc<Delivery>,
     pub(super) completed: Arc<AtomicU64>,
 }
 
 /// A thread's clients, and the parts that they share.
-struct Station {
+struct ClientGroup {
     clients: Vec<Client>,
     tally: Rc<RefCell<Tally>>,
     /// Tasks beside the clients while a slice runs: compactions and logins.
     beside: Vec<JoinHandle<()>>,
     /// The operators of disturbed slices. Only the first thread has them.
-    operators: Vec<Operator>,
+    operators: Vec<MaintenanceTask>,
     active: Rc<Cell<bool>>,
 }
 
@@ -62,7 +62,7 @@ impl Context {
     }
 
     async fn serve(self, mut commands: commands::Receiver<Command>) {
-        let (mut station, ready) = match self.set_up().await {
+        let (mut client_group, ready) = match self.set_up().await {
             Ok(set_up) => set_up,
             Err(error) => return self.report(Report::Ready(Err(error))),
         };
@@ -70,20 +70,20 @@ impl Context {
         while let Some(command) = commands.recv().await {
             match command {
                 Command::Run(slice, phase) => {
-                    station.active.set(phase != Phase::Populate);
-                    let ran = self.run(&mut station, slice, phase).await;
-                    station.active.set(false);
+                    client_group.active.set(phase != Phase::Populate);
+                    let ran = self.run(&mut client_group, slice, phase).await;
+                    client_group.active.set(false);
                     self.report(Report::Ran(ran));
                 }
                 Command::Collect => {
                     let empty = Tally::new(self.load.work.kinds().len());
-                    self.report(Report::Collected(station.tally.replace(empty)));
+                    self.report(Report::Collected(client_group.tally.replace(empty)));
                 }
                 Command::Close => {
-                    for task in station.beside.drain(..) {
+                    for task in client_group.beside.drain(..) {
                         task.abort();
                     }
-                    let clients = station.clients.drain(..);
+                    let clients = client_group.clients.drain(..);
                     // Many leases take a while. The count shows that this is no stall.
                     let closed = clients.map(|client| client.close(&self.completed));
                     let closed = try_join_all(closed).await;
@@ -97,7 +97,7 @@ impl Context {
         }
     }
 
-    async fn set_up(&self) -> Result<(Station, Ready), BenchError> {
+    async fn set_up(&self) -> Result<(ClientGroup, ReadyReport), BenchError> {
         let mine = (self.thread..self.shape.conns).step_by(self.threads);
         let connections = try_join_all(mine.map(|conn| {
             let endpoint = self.endpoints[conn % self.endpoints.len()].clone();
@@ -179,33 +179,34 @@ impl Context {
             let during = self.shape.during;
             let endpoints = self.endpoints.iter().cloned();
             let connections = endpoints
-                .filter(|_| during != During::default())
+                .filter(|_| during != MaintenancePlan::default())
                 .map(|endpoint| Connection::open(&self.dialer, endpoint));
             // The operators have connections of their own, so that they and the puts do not wait for each other.
             let connections = try_join_all(connections).await?;
             if let (Some(keep), Some(connection)) = (during.compaction, connections.first()) {
-                operators.push(Operator::Compacts(connection.clone(), keep));
+                operators.push(MaintenanceTask::Compacts(connection.clone(), keep));
             }
             let all = connections.iter().filter(|_| during.defragment);
-            operators.extend(all.map(|connection| Operator::Defragments(connection.clone())));
+            operators
+                .extend(all.map(|connection| MaintenanceTask::Defragments(connection.clone())));
         }
         let version = statuses.into_iter().next().filter(|_| self.thread == 0);
         Ok((
-            Station { clients, tally, beside, operators, active },
-            Ready { version: version.map(|status| status.version), created },
+            ClientGroup { clients, tally, beside, operators, active },
+            ReadyReport { version: version.map(|status| status.version), created },
         ))
     }
 
-    async fn run(&self, station: &mut Station, slice: Slice, phase: Phase) -> Ran {
+    async fn run(&self, client_group: &mut ClientGroup, slice: Slice, phase: Phase) -> RunReport {
         let stop: Arc<AtomicBool> = slice.stop.clone();
-        let supply = Rc::new(Supply::new(slice, self.thread, self.threads));
-        let clients: Vec<_> = station
+        let supply = Rc::new(TicketSource::new(slice, self.thread, self.threads));
+        let clients: Vec<_> = client_group
             .clients
             .drain(..)
             .map(|client| {
-                let turn = Turn {
+                let turn = ClientRun {
                     supply: supply.clone(),
-                    tally: station.tally.clone(),
+                    tally: client_group.tally.clone(),
                     completed: self.completed.clone(),
                     stop: stop.clone(),
                     phase,
@@ -214,18 +215,19 @@ impl Context {
             })
             .collect();
         let over = Rc::new(Cell::new(false));
-        let operators = station.operators.iter().filter(|_| phase == Phase::Disturbed);
+        let operators = client_group.operators.iter().filter(|_| phase == Phase::Disturbed);
         let operating: Vec<_> = operators
             .map(|operator| {
-                spawn_local(operator.clone().operate(over.clone(), station.tally.clone()))
+                spawn_local(operator.clone().operate(over.clone(), client_group.tally.clone()))
             })
             .collect();
         let fed = supply.feed(clients.len()).await;
-        let mut ran = Ran { failure: fed.err().map(BenchError::Runtime), ..Ran::default() };
+        let mut ran =
+            RunReport { failure: fed.err().map(BenchError::Runtime), ..RunReport::default() };
         for client in clients {
             let (client, part) =
                 client.await.expect("a client's task is neither aborted nor panics");
-            station.clients.push(client);
+            client_group.clients.push(client);
             ran.failure = ran.failure.or(part.failure);
             ran.events += part.events;
             ran.possible_events += part.possible_events;
@@ -235,23 +237,23 @@ impl Context {
         for operator in operating {
             operator.await.expect("an operator's task is neither aborted nor panics");
         }
-        station.tally.borrow_mut().unsent += supply.unsent();
+        client_group.tally.borrow_mut().unsent += supply.unsent();
         ran
     }
 }
 
 /// A client's turn at a slice.
-struct Turn {
-    supply: Rc<Supply>,
+struct ClientRun {
+    supply: Rc<TicketSource>,
     tally: Rc<RefCell<Tally>>,
     completed: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     phase: Phase,
 }
 
-impl Turn {
-    async fn run(self, mut client: Client) -> (Client, Ran) {
-        let mut ran = Ran::default();
+impl ClientRun {
+    async fn run(self, mut client: Client) -> (Client, RunReport) {
+        let mut ran = RunReport::default();
         while let Some(ticket) = self.supply.take().await {
             let result = match self.phase {
                 Phase::Measure => client.step(&ticket).await.map(Some),
@@ -259,7 +261,7 @@ impl Turn {
                 Phase::Disturbed => client
                     .step(&ticket)
                     .await
-                    .map(|done| Some(Done { kind: done.kind + 1, ..done })),
+                    .map(|done| Some(OpResult { kind: done.kind + 1, ..done })),
                 Phase::Populate => client.populate(ticket.number).await.map(|()| None),
             };
             let now = Instant::now();

@@ -11,7 +11,7 @@ use super::{Channel, exchange};
 use crate::error::CallError;
 
 /// A call that has begun: both directions are open.
-pub struct Passing {
+pub struct RawCall {
     pub send: SendStream<Bytes>,
     pub response: ResponseFuture,
     /// Tells the connection that a stream is open. Keep it as long as the call.
@@ -27,9 +27,9 @@ impl Channel {
         &mut self,
         path: &'static str,
         headers: &HeaderMap,
-    ) -> Result<Passing, CallError> {
+    ) -> Result<RawCall, CallError> {
         let (response, send) = self.start(path, None, headers).await?;
-        Ok(Passing { send, response, open: self.hold() })
+        Ok(RawCall { send, response, open: self.hold() })
     }
 
     /// Makes a call with `headers` beside the channel's own, and a request in a frame. Answers the frame of the reply.

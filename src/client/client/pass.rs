@@ -7,7 +7,7 @@ use http::HeaderMap;
 use tokio::time::timeout;
 
 use super::{Client, ClientError};
-use crate::channel::Passing;
+use crate::channel::RawCall;
 use crate::error::CallError;
 use crate::methods::Method;
 use crate::stream::Stream;
@@ -74,7 +74,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server can be reached.
-    pub async fn pass(&self, route: Route, headers: &HeaderMap) -> Result<Passing, ClientError> {
+    pub async fn pass(&self, route: Route, headers: &HeaderMap) -> Result<RawCall, ClientError> {
         let mut tries = self.tries(true);
         loop {
             let mut channel = tries.channel().await?;
@@ -94,7 +94,7 @@ impl Client {
         method: Method<Q, R>,
         headers: &HeaderMap,
     ) -> Result<Stream<Q, R>, ClientError> {
-        let Passing { send, response, open } = self.pass(method.into(), headers).await?;
+        let RawCall { send, response, open } = self.pass(method.into(), headers).await?;
         Ok(Stream::new(send, response, open))
     }
 }

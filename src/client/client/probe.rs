@@ -21,9 +21,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Whether each endpoint is suspect. The clients of a dialer share this, so that only one of them loses a call.
 #[derive(Default)]
-pub(crate) struct Suspects(Mutex<Vec<(Endpoint, Arc<AtomicBool>)>>);
+pub(crate) struct EndpointHealth(Mutex<Vec<(Endpoint, Arc<AtomicBool>)>>);
 
-impl Suspects {
+impl EndpointHealth {
     pub(super) fn flag(&self, endpoint: &Endpoint) -> Arc<AtomicBool> {
         let mut flags = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         flags.retain(|(_, flag)| Arc::strong_count(flag) > 1);

@@ -26,7 +26,7 @@ async fn streams_for_slow_readers_do_not_hold_up_each_other() {
     let mut unread = Vec::new();
     for _ in 0..8 {
         let begun = client.pass(methods::SNAPSHOT.into(), &HeaderMap::new()).await.unwrap();
-        let Passing { mut send, response, open } = begun;
+        let RawCall { mut send, response, open } = begun;
         send.send_data(frame::encoded(&pb::SnapshotRequest {}), true).unwrap();
         // When the head comes, the server is sending the message already.
         unread.push((response.await.unwrap(), open));

@@ -7,8 +7,8 @@ use quorate_tls::TlsError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::error::{Error, Failure, Refused};
-use super::exchange::{Exchange, Options, Reply};
+use super::error::{Error, Failure, KeyError};
+use super::exchange::{HttpClient, Options, Reply};
 use super::request::Request;
 use crate::Endpoint;
 
@@ -21,7 +21,7 @@ pub struct Client(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    exchange: Arc<Exchange>,
+    exchange: Arc<HttpClient>,
     endpoints: Vec<Endpoint>,
     /// The server that gets the requests.
     current: AtomicUsize,
@@ -42,10 +42,10 @@ impl Client {
     /// # Panics
     /// If there is no endpoint.
     pub fn new(options: &Options, endpoints: Vec<Endpoint>) -> Result<Self, TlsError> {
-        Ok(Client::of(Arc::new(Exchange::new(options)?), endpoints))
+        Ok(Client::of(Arc::new(HttpClient::new(options)?), endpoints))
     }
 
-    fn of(exchange: Arc<Exchange>, endpoints: Vec<Endpoint>) -> Self {
+    fn of(exchange: Arc<HttpClient>, endpoints: Vec<Endpoint>) -> Self {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
         Client(Arc::new(Inner { exchange, endpoints, current: AtomicUsize::new(0) }))
     }
@@ -123,7 +123,7 @@ impl Reply {
 fn failure_of(url: String, reply: &Reply) -> Failure {
     match reply.status.as_u16() {
         500 | 503 => {
-            let refused: Option<Refused> = serde_json::from_slice(&reply.body).ok();
+            let refused: Option<KeyError> = serde_json::from_slice(&reply.body).ok();
             Failure::NoLeader {
                 url,
                 cause: refused.map(|refused| refused.cause).unwrap_or_default(),

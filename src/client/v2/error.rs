@@ -15,7 +15,7 @@ pub enum Error {
     Unavailable(Vec<Failure>),
     /// The server's own answer about a key.
     #[error(transparent)]
-    Refused(#[from] Refused),
+    Refused(#[from] KeyError),
     /// The server's own answer about members, users, roles or statistics.
     #[error("{message}")]
     Status { status: StatusCode, message: String },
@@ -44,7 +44,7 @@ fn listed(failures: &[Failure]) -> String {
 
 /// An error of the tree of keys, as the server sends it.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Refused {
+pub struct KeyError {
     #[serde(rename = "errorCode")]
     pub code: u32,
     #[serde(default)]
@@ -57,7 +57,7 @@ pub struct Refused {
     pub index: u64,
 }
 
-impl Refused {
+impl KeyError {
     pub const KEY_NOT_FOUND: u32 = 100;
     pub const COMPARE_FAILED: u32 = 101;
     pub const KEY_EXISTS: u32 = 105;
@@ -65,9 +65,9 @@ impl Refused {
     pub const INDEX_CLEARED: u32 = 401;
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for KeyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Refused { code, message, cause, index } = self;
+        let KeyError { code, message, cause, index } = self;
         write!(f, "{code}: {message} ({cause}) [{index}]")
     }
 }

@@ -23,7 +23,7 @@ use crate::connection::reach;
 use crate::frame::REPLY_BYTES_MAX;
 use crate::security::Tls;
 use crate::task::spawn;
-use crate::{Boxed, ConnectError, Credentials, Endpoint, Security};
+use crate::{BoxFuture, ConnectError, Credentials, Endpoint, Security};
 
 const REDIRECTS_MAX: usize = 10;
 /// The system asks after a silent server so often.
@@ -42,7 +42,7 @@ pub struct Options {
     /// Requests go through this proxy.
     pub proxy: Option<Proxy>,
     /// Told of each request before it is sent, such as for a log.
-    pub observer: Option<fn(&Sent<'_>)>,
+    pub observer: Option<fn(&SentRequest<'_>)>,
 }
 
 impl Default for Options {
@@ -59,7 +59,7 @@ impl Default for Options {
 }
 
 /// A request as a server gets it.
-pub struct Sent<'a> {
+pub struct SentRequest<'a> {
     pub method: &'a http::Method,
     pub url: String,
     pub body: &'a [u8],
@@ -74,13 +74,13 @@ pub struct Reply {
 }
 
 /// Makes requests; [`Options`] with the files read.
-pub(super) struct Exchange {
+pub(super) struct HttpClient {
     tls: Tls,
     authorization: Option<HeaderValue>,
     dial_timeout: Duration,
     call_timeout: Option<Duration>,
     proxy: Option<Proxy>,
-    observer: Option<fn(&Sent<'_>)>,
+    observer: Option<fn(&SentRequest<'_>)>,
 }
 
 trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -104,9 +104,9 @@ struct Target {
     is_own: bool,
 }
 
-impl Exchange {
+impl HttpClient {
     pub(super) fn new(options: &Options) -> Result<Self, TlsError> {
-        Ok(Exchange {
+        Ok(HttpClient {
             tls: Tls::new(&options.security, &["http/1.1"])?,
             authorization: options.credentials.as_ref().map(Credentials::basic),
             dial_timeout: options.dial_timeout,
@@ -130,7 +130,7 @@ impl Exchange {
         &'a self,
         endpoint: &'a Endpoint,
         request: &'a Request,
-    ) -> Boxed<'a, Result<Reply, Failure>> {
+    ) -> BoxFuture<'a, Result<Reply, Failure>> {
         Box::pin(self.follow(endpoint, request))
     }
 
@@ -176,7 +176,7 @@ impl Exchange {
         let (body, content_type) = request.body();
         if let Some(observer) = self.observer {
             let url = format!("{url}{}", target.path_and_query);
-            observer(&Sent { method: &request.method, url, body: &body });
+            observer(&SentRequest { method: &request.method, url, body: &body });
         }
 
         let io = self.dial(&target.endpoint).await?;
@@ -273,7 +273,7 @@ async fn connect(endpoint: &Endpoint) -> Result<Box<dyn Io>, String> {
     Ok(Box::new(stream))
 }
 
-/// An error of the HTTP library in the words of its cause. A server that refuses a certificate says so here.
+/// An error of hyper in the words of its cause. A server that refuses a certificate says so here.
 fn words(error: &(dyn std::error::Error + 'static)) -> String {
     let mut last = error;
     while let Some(source) = last.source() {
@@ -285,9 +285,9 @@ fn words(error: &(dyn std::error::Error + 'static)) -> String {
     last.to_string()
 }
 
-impl fmt::Debug for Exchange {
+impl fmt::Debug for HttpClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Exchange").finish_non_exhaustive()
+        f.debug_struct("HttpClient").finish_non_exhaustive()
     }
 }
 
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn the_host_has_no_port_that_the_scheme_says() {
-        let exchange = Exchange::new(&Options::default()).unwrap();
+        let exchange = HttpClient::new(&Options::default()).unwrap();
         for (endpoint, host) in [
             ("https://a:443", "a"),
             ("http://a:80", "a"),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::client::Client;
-use super::error::{Error, Refused};
+use super::error::{Error, KeyError};
 use super::exchange::Reply;
 use super::request::Request;
 
@@ -234,7 +234,7 @@ impl Watcher {
     /// Waits for the next change. Calls after the first miss no change, also if a call is dropped.
     ///
     /// # Errors
-    /// `Unavailable`: a further call goes on where this call has failed. The code [`Refused::INDEX_CLEARED`]: changes are
+    /// `Unavailable`: a further call goes on where this call has failed. The code [`KeyError::INDEX_CLEARED`]: changes are
     /// lost, and a new watch has to begin.
     pub async fn next(&mut self) -> Result<Response, Error> {
         loop {
@@ -281,7 +281,7 @@ fn compared(mut request: Request, prev_value: &str, prev_index: u64) -> Request 
 /// Reads the answer to a request about a key.
 fn read(reply: &Reply) -> Result<Response, Error> {
     if !matches!(reply.status, StatusCode::OK | StatusCode::CREATED) {
-        let refused: Refused = serde_json::from_slice(&reply.body).map_err(|_| Error::NotJson)?;
+        let refused: KeyError = serde_json::from_slice(&reply.body).map_err(|_| Error::NotJson)?;
         return Err(refused.into());
     }
     if reply.body.is_empty() {

@@ -26,8 +26,8 @@ mod request;
 mod tests;
 
 pub use client::Client;
-pub use error::{Error, Failure, Refused};
-pub use exchange::{Options, Reply, Sent};
+pub use error::{Error, Failure, KeyError};
+pub use exchange::{Options, Reply, SentRequest};
 pub use keys::{Delete, Exists, Keys, Node, Response, Watcher, Write};
 pub use proxy::{Proxy, ProxyError};
 pub use request::Request;

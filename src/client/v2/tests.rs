@@ -90,7 +90,7 @@ async fn a_key_is_written_and_read_with_the_index_of_the_tree() {
     assert_eq!((&*node.key, &*node.value, node.created_index), ("/a", "x y", 7));
     assert_eq!((response.index, &*response.cluster_id), (7, "ab"));
     let refused = keys.get("/b").await.unwrap_err();
-    assert_eq!(refused.code(), Some(Refused::KEY_NOT_FOUND));
+    assert_eq!(refused.code(), Some(KeyError::KEY_NOT_FOUND));
     assert_eq!(refused.to_string(), "100: Key not found (/b) [7]");
     assert!(matches!(keys.get("/c").await, Err(Error::NotJson)));
 

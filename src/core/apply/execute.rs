@@ -11,13 +11,13 @@ use quorate_proto::membershippb::{
     ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
 };
 
-use super::{ApplyError, Effects, Fatal, LeaseChange, Machine, Reply, TokenChange};
+use super::{ApplyError, Effects, Fatal, LeaseChange, Reply, StateMachine, TokenChange};
 use crate::alarm::Alarms;
 use crate::auth::access::{self, Caller};
 use crate::auth::password::Salt;
 use crate::auth::{AuthError, AuthStore};
 use crate::cluster_version::{self, CLUSTER_VERSION};
-use crate::command::{Command, Logged, V2Request};
+use crate::command::{Command, LoggedCommand, V2Request};
 use crate::downgrade::{self, DOWNGRADE};
 use crate::header::header;
 use crate::lease::LeaseTable;
@@ -25,19 +25,19 @@ use crate::membership::Version;
 use crate::mvcc::compact::SCHEDULED;
 use crate::mvcc::keyspace::revision_key;
 use crate::mvcc::txn::{Txn, TxnError};
-use crate::mvcc::{ReadError, Values};
+use crate::mvcc::{ReadError, ValueReader};
 use crate::quota;
 use crate::storage_version;
 use crate::types::{Index, LeaseId, MemberId, Revision};
 
-impl Machine {
+impl StateMachine {
     /// Executes the request of the entry at `index`. `answered` says whether a caller on this member waits for the
     /// reply.
     pub(super) fn execute(
         &mut self,
-        values: &Values<'_>,
+        values: &ValueReader<'_>,
         index: Index,
-        Logged { id, username, auth_revision, command }: Logged,
+        LoggedCommand { id, username, auth_revision, command }: LoggedCommand,
         answered: bool,
         effects: &mut Effects,
     ) -> Result<Result<Reply, ApplyError>, Fatal> {
@@ -161,7 +161,7 @@ impl Machine {
     /// Begins to change keys.
     fn begin<'a, 'e>(
         &'a mut self,
-        values: &'a Values<'e>,
+        values: &'a ValueReader<'e>,
         answered: bool,
         effects: &'a mut Effects,
     ) -> Txn<'a, 'e> {
@@ -170,7 +170,7 @@ impl Machine {
 
     fn range(
         &self,
-        values: &Values<'_>,
+        values: &ValueReader<'_>,
         request: &pb::RangeRequest,
     ) -> Result<Result<Reply, ApplyError>, Fatal> {
         Ok(match self.store.now().range(values, request) {
@@ -218,7 +218,7 @@ impl Machine {
     fn lease_revoke(
         &mut self,
         id: LeaseId,
-        values: &Values<'_>,
+        values: &ValueReader<'_>,
         answered: bool,
         effects: &mut Effects,
     ) -> Result<Reply, ApplyError> {

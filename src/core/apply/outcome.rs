@@ -10,7 +10,7 @@ use crate::event::Event;
 use crate::lease::LeaseError;
 use crate::membership::MembershipError;
 use crate::mvcc::ReadError;
-use crate::mvcc::compact::Scheduled;
+use crate::mvcc::compact::ScheduledCompaction;
 use crate::quota::Limit;
 use crate::types::{Index, LeaseId};
 use crate::v2;
@@ -131,7 +131,7 @@ pub struct Effects {
     pub events: Vec<Event>,
     pub leases: Vec<LeaseChange>,
     /// Compactions that took effect, in the order of their revisions.
-    pub compactions: Vec<Scheduled>,
+    pub compactions: Vec<ScheduledCompaction>,
     /// Whether alarms have changed.
     pub alarms: bool,
     /// Whether users or roles have changed, or authentication was switched on or off.

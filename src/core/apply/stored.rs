@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 
 use engine_api::{EngineError, Table, View};
 
-use super::Machine;
+use super::StateMachine;
 use crate::auth::{self, AuthStore};
 use crate::cluster_version::CLUSTER_VERSION;
 use crate::downgrade::{self, DOWNGRADE};
@@ -14,14 +14,14 @@ use crate::mvcc::{self, Store};
 use crate::types::{Index, MemberId, Term};
 
 /// The position of an engine in the log, and the members at this position.
-pub struct Stored {
+pub struct StoredState {
     pub applied: Index,
     /// The term of the last applied entry; 0 in a file of a release before 3.5.
     pub term: Term,
     pub members: Membership,
 }
 
-impl Stored {
+impl StoredState {
     /// Reads position and members from `view`. `blank` is a membership without members.
     ///
     /// # Errors
@@ -54,13 +54,13 @@ impl Stored {
         }
         let applied = Index(counter(view, Table::Meta, CONSISTENT_INDEX)?);
         let term = Term(counter(view, Table::Meta, TERM)?);
-        Ok(Stored { applied, term, members })
+        Ok(StoredState { applied, term, members })
     }
 }
 
-/// The result of [`Machine::restore`].
-pub struct Restored {
-    pub machine: Machine,
+/// The result of [`StateMachine::restore`].
+pub struct RestoredMachine {
+    pub machine: StateMachine,
     /// A compaction that has to be resumed.
     pub unfinished: Option<i64>,
     /// Live keys that name a missing lease. Quorate leaves no such keys, but a file of another server may hold some. As
@@ -68,8 +68,8 @@ pub struct Restored {
     pub orphans: usize,
 }
 
-impl Machine {
-    /// Reads all state that an engine holds. Only [`Machine::v2`] is not in the engine.
+impl StateMachine {
+    /// Reads all state that an engine holds. Only [`StateMachine::v2`] is not in the engine.
     ///
     /// # Errors
     /// `Corrupt`, which names table and key.
@@ -78,23 +78,23 @@ impl Machine {
         members: Membership,
         ttl_min_s: i64,
         server: Version,
-    ) -> Result<Restored, EngineError> {
-        Machine::with_store(view, Store::restore(view)?, members, ttl_min_s, server)
+    ) -> Result<RestoredMachine, EngineError> {
+        StateMachine::with_store(view, Store::restore(view)?, members, ttl_min_s, server)
     }
 
-    /// As [`Machine::restore`], with the store that was read from `view`.
+    /// As [`StateMachine::restore`], with the store that was read from `view`.
     ///
     /// # Errors
-    /// As [`Machine::restore`].
+    /// As [`StateMachine::restore`].
     pub fn with_store(
         view: &dyn View,
-        restored: mvcc::restore::Restored,
+        restored: mvcc::restore::RestoredStore,
         members: Membership,
         ttl_min_s: i64,
         server: Version,
-    ) -> Result<Restored, EngineError> {
-        let Stored { applied, term, members } = Stored::read(view, members)?;
-        let mut machine = Machine::new(members, ttl_min_s, server);
+    ) -> Result<RestoredMachine, EngineError> {
+        let StoredState { applied, term, members } = StoredState::read(view, members)?;
+        let mut machine = StateMachine::new(members, ttl_min_s, server);
         machine.applied = applied;
         machine.term = term;
         each(view, Table::Lease, |key, value| {
@@ -110,17 +110,17 @@ impl Machine {
             machine.orphans += usize::from(attached.is_err());
         }
         let orphans = machine.orphans;
-        Ok(Restored { machine, unfinished: restored.unfinished, orphans })
+        Ok(RestoredMachine { machine, unfinished: restored.unfinished, orphans })
     }
 
     /// Reads the state that replaces this machine on the same member.
     ///
     /// # Errors
-    /// As [`Machine::restore`].
-    pub fn replaced_by(&self, view: &dyn View) -> Result<Restored, EngineError> {
+    /// As [`StateMachine::restore`].
+    pub fn replaced_by(&self, view: &dyn View) -> Result<RestoredMachine, EngineError> {
         let Membership { cluster_id, local, learners_max, .. } = self.members;
         let blank = Membership::new(cluster_id, local, learners_max);
-        Machine::restore(view, blank, self.leases.ttl_min(), self.server)
+        StateMachine::restore(view, blank, self.leases.ttl_min(), self.server)
     }
 }
 

@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use smallvec::SmallVec;
 
-use super::ranges::Permitted;
+use super::ranges::RangePermissions;
 use super::{AuthError, AuthStore, ROOT};
 use crate::command::Command;
 use crate::lease::LeaseTable;
@@ -73,7 +73,7 @@ pub type KeyOperations<'a> = SmallVec<[KeyOperation<'a>; 3]>;
 
 /// The permission that a request needs.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Need<'a> {
+pub enum RequiredPermission<'a> {
     Nothing,
     /// Any credential.
     User,
@@ -93,7 +93,7 @@ pub enum Need<'a> {
 
 /// The parts of a call that decide which permission it needs.
 #[derive(Clone, Copy, Debug)]
-pub enum Asked<'a> {
+pub enum AccessRequest<'a> {
     /// Also as a stream.
     Range(&'a pb::RangeRequest),
     Put(&'a pb::PutRequest),
@@ -145,80 +145,91 @@ pub enum Asked<'a> {
 }
 
 /// The permission that a call needs before it is answered or proposed.
-pub fn need(asked: Asked<'_>) -> Need<'_> {
+pub fn need(asked: AccessRequest<'_>) -> RequiredPermission<'_> {
     match asked {
-        Asked::Range(range) => Need::Keys(range_operations(range)),
-        Asked::Put(put) => Need::Keys(put_operations(put)),
-        Asked::DeleteRange(delete) => Need::Keys(delete_operations(delete)),
-        Asked::Txn(txn) => txn_need(txn),
-        Asked::WatchCreate(watch) => {
+        AccessRequest::Range(range) => RequiredPermission::Keys(range_operations(range)),
+        AccessRequest::Put(put) => RequiredPermission::Keys(put_operations(put)),
+        AccessRequest::DeleteRange(delete) => RequiredPermission::Keys(delete_operations(delete)),
+        AccessRequest::Txn(txn) => txn_need(txn),
+        AccessRequest::WatchCreate(watch) => {
             // A watch without a key begins with the first key.
             let key: &[u8] = if watch.key.is_empty() { b"\0" } else { &watch.key };
             let operations = [KeyOperation::range(Operation::Read, key, &watch.range_end)];
-            Need::Keys(operations.into_iter().collect())
+            RequiredPermission::Keys(operations.into_iter().collect())
         }
-        Asked::LeaseRevoke(id) | Asked::LeaseKeepAlive(id) => Need::UserAndKeys(KeyOperation {
-            operation: Operation::Write,
-            keys: Keys::Attached(id),
-        }),
-        Asked::LeaseTimeToLive { id, keys: true } => {
-            Need::UserAndKeys(KeyOperation { operation: Operation::Read, keys: Keys::Attached(id) })
+        AccessRequest::LeaseRevoke(id) | AccessRequest::LeaseKeepAlive(id) => {
+            RequiredPermission::UserAndKeys(KeyOperation {
+                operation: Operation::Write,
+                keys: Keys::Attached(id),
+            })
         }
-        Asked::LeaseLeases => Need::UserAndKeys(KeyOperation {
+        AccessRequest::LeaseTimeToLive { id, keys: true } => {
+            RequiredPermission::UserAndKeys(KeyOperation {
+                operation: Operation::Read,
+                keys: Keys::Attached(id),
+            })
+        }
+        AccessRequest::LeaseLeases => RequiredPermission::UserAndKeys(KeyOperation {
             operation: Operation::Read,
             keys: Keys::AttachedToAny,
         }),
-        Asked::Alarm(alarm) if alarm.action == AlarmAction::Get as i32 => Need::User,
-        Asked::LeaseGrant
-        | Asked::LeaseTimeToLive { keys: false, .. }
-        | Asked::MemberList
-        | Asked::Status => Need::User,
-        Asked::UserGet(get) => Need::SelfOrRoot(&get.name),
-        Asked::RoleGet(get) => Need::HolderOrRoot(&get.role),
-        Asked::Compact
-        | Asked::MemberAdd
-        | Asked::MemberRemove
-        | Asked::MemberUpdate
-        | Asked::MemberPromote
-        | Asked::Alarm(_)
-        | Asked::Defragment
-        | Asked::Hash
-        | Asked::HashKv
-        | Asked::Snapshot
-        | Asked::MoveLeader
-        | Asked::Downgrade
-        | Asked::AuthEnable
-        | Asked::AuthDisable
-        | Asked::UserAdd
-        | Asked::UserList
-        | Asked::UserDelete
-        | Asked::UserChangePassword
-        | Asked::UserGrantRole
-        | Asked::UserRevokeRole
-        | Asked::RoleAdd
-        | Asked::RoleList
-        | Asked::RoleDelete
-        | Asked::RoleGrantPermission
-        | Asked::RoleRevokePermission => Need::Root,
-        Asked::AuthStatus | Asked::Authenticate | Asked::Health => Need::Nothing,
+        AccessRequest::Alarm(alarm) if alarm.action == AlarmAction::Get as i32 => {
+            RequiredPermission::User
+        }
+        AccessRequest::LeaseGrant
+        | AccessRequest::LeaseTimeToLive { keys: false, .. }
+        | AccessRequest::MemberList
+        | AccessRequest::Status => RequiredPermission::User,
+        AccessRequest::UserGet(get) => RequiredPermission::SelfOrRoot(&get.name),
+        AccessRequest::RoleGet(get) => RequiredPermission::HolderOrRoot(&get.role),
+        AccessRequest::Compact
+        | AccessRequest::MemberAdd
+        | AccessRequest::MemberRemove
+        | AccessRequest::MemberUpdate
+        | AccessRequest::MemberPromote
+        | AccessRequest::Alarm(_)
+        | AccessRequest::Defragment
+        | AccessRequest::Hash
+        | AccessRequest::HashKv
+        | AccessRequest::Snapshot
+        | AccessRequest::MoveLeader
+        | AccessRequest::Downgrade
+        | AccessRequest::AuthEnable
+        | AccessRequest::AuthDisable
+        | AccessRequest::UserAdd
+        | AccessRequest::UserList
+        | AccessRequest::UserDelete
+        | AccessRequest::UserChangePassword
+        | AccessRequest::UserGrantRole
+        | AccessRequest::UserRevokeRole
+        | AccessRequest::RoleAdd
+        | AccessRequest::RoleList
+        | AccessRequest::RoleDelete
+        | AccessRequest::RoleGrantPermission
+        | AccessRequest::RoleRevokePermission => RequiredPermission::Root,
+        AccessRequest::AuthStatus | AccessRequest::Authenticate | AccessRequest::Health => {
+            RequiredPermission::Nothing
+        }
     }
 }
 
 /// The permission that a log entry needs. It is exactly etcd's, because members with other rules would come to hold
 /// other data. (etcd looks into nested transactions from 3.4.44, 3.5.30 and 3.6.11 on.) Other permissions of a call
 /// were checked before it was proposed. A member's own proposals have no user.
-pub fn need_of_entry(command: &Command) -> Need<'_> {
+pub fn need_of_entry(command: &Command) -> RequiredPermission<'_> {
     match command {
-        Command::Range(range) => Need::Keys(range_operations(range)),
-        Command::Put(put) => Need::Keys(put_operations(put)),
-        Command::DeleteRange(delete) => Need::Keys(delete_operations(delete)),
+        Command::Range(range) => RequiredPermission::Keys(range_operations(range)),
+        Command::Put(put) => RequiredPermission::Keys(put_operations(put)),
+        Command::DeleteRange(delete) => RequiredPermission::Keys(delete_operations(delete)),
         Command::Txn(txn) => txn_need(txn),
         Command::LeaseRevoke(revoke) => {
             let keys = Keys::Attached(LeaseId(revoke.id));
-            Need::Keys([KeyOperation { operation: Operation::Write, keys }].into_iter().collect())
+            RequiredPermission::Keys(
+                [KeyOperation { operation: Operation::Write, keys }].into_iter().collect(),
+            )
         }
-        Command::AuthUserGet(get) => Need::SelfOrRoot(&get.name),
-        Command::AuthRoleGet(get) => Need::HolderOrRoot(&get.role),
+        Command::AuthUserGet(get) => RequiredPermission::SelfOrRoot(&get.name),
+        Command::AuthRoleGet(get) => RequiredPermission::HolderOrRoot(&get.role),
         Command::AuthEnable(_)
         | Command::AuthDisable(_)
         | Command::AuthUserAdd(_)
@@ -231,7 +242,7 @@ pub fn need_of_entry(command: &Command) -> Need<'_> {
         | Command::AuthRoleAdd(_)
         | Command::AuthRoleDelete(_)
         | Command::AuthRoleGrantPermission(_)
-        | Command::AuthRoleRevokePermission(_) => Need::Root,
+        | Command::AuthRoleRevokePermission(_) => RequiredPermission::Root,
         // The v2 API has users of its own. They are checked before a request is proposed.
         Command::V2(_)
         | Command::Compaction(_)
@@ -243,7 +254,7 @@ pub fn need_of_entry(command: &Command) -> Need<'_> {
         | Command::ClusterVersionSet(_)
         | Command::ClusterMemberAttrSet(_)
         | Command::DowngradeInfoSet(_)
-        | Command::DowngradeVersionTest(_) => Need::Nothing,
+        | Command::DowngradeVersionTest(_) => RequiredPermission::Nothing,
     }
 }
 
@@ -271,16 +282,16 @@ fn delete_operations(delete: &pb::DeleteRangeRequest) -> KeyOperations<'_> {
     list
 }
 
-fn txn_need(txn: &pb::TxnRequest) -> Need<'_> {
+fn txn_need(txn: &pb::TxnRequest) -> RequiredPermission<'_> {
     let mut list = KeyOperations::new();
     match add_txn(txn, &mut list) {
-        Ok(()) => Need::Keys(list),
-        Err(Unknown) => Need::Denied,
+        Ok(()) => RequiredPermission::Keys(list),
+        Err(UnknownOperation) => RequiredPermission::Denied,
     }
 }
 
 /// An operation that this version does not know.
-struct Unknown;
+struct UnknownOperation;
 
 fn add_range<'a>(range: &'a pb::RangeRequest, list: &mut KeyOperations<'a>) {
     list.push(KeyOperation::range(Operation::Read, &range.key, &range.range_end));
@@ -306,7 +317,10 @@ fn add_delete<'a>(delete: &'a pb::DeleteRangeRequest, list: &mut KeyOperations<'
 }
 
 /// The operations of both branches. The choice between them reveals the compared keys.
-fn add_txn<'a>(txn: &'a pb::TxnRequest, list: &mut KeyOperations<'a>) -> Result<(), Unknown> {
+fn add_txn<'a>(
+    txn: &'a pb::TxnRequest,
+    list: &mut KeyOperations<'a>,
+) -> Result<(), UnknownOperation> {
     for compare in &txn.compare {
         list.push(KeyOperation::range(Operation::Read, &compare.key, &compare.range_end));
     }
@@ -316,7 +330,7 @@ fn add_txn<'a>(txn: &'a pb::TxnRequest, list: &mut KeyOperations<'a>) -> Result<
             Some(Op::RequestPut(put)) => add_put(put, list),
             Some(Op::RequestDeleteRange(delete)) => add_delete(delete, list),
             Some(Op::RequestTxn(nested)) => add_txn(nested, list)?,
-            None => return Err(Unknown),
+            None => return Err(UnknownOperation),
         }
     }
     Ok(())
@@ -330,32 +344,32 @@ impl AuthStore {
     pub fn check(
         &self,
         caller: &Caller,
-        need: &Need<'_>,
+        need: &RequiredPermission<'_>,
         leases: &LeaseTable,
     ) -> Result<(), AuthError> {
         if !self.enabled {
             return Ok(());
         }
         match need {
-            Need::Nothing => Ok(()),
-            Need::User => has_credential(caller),
-            Need::Root => self.check_root(caller),
-            Need::Keys(operations) => operations
+            RequiredPermission::Nothing => Ok(()),
+            RequiredPermission::User => has_credential(caller),
+            RequiredPermission::Root => self.check_root(caller),
+            RequiredPermission::Keys(operations) => operations
                 .iter()
                 .try_for_each(|wanted| self.check_operation(caller, wanted, leases)),
-            Need::UserAndKeys(wanted) => {
+            RequiredPermission::UserAndKeys(wanted) => {
                 has_credential(caller)?;
                 self.check_operation(caller, wanted, leases)
             }
-            Need::SelfOrRoot(user) => match self.check_root(caller) {
+            RequiredPermission::SelfOrRoot(user) => match self.check_root(caller) {
                 Err(_) if caller.username == *user => self.user(user).map(|_| ()),
                 checked => checked,
             },
-            Need::HolderOrRoot(role) => match self.check_root(caller) {
+            RequiredPermission::HolderOrRoot(role) => match self.check_root(caller) {
                 Err(_) if self.has_role(caller, role) => Ok(()),
                 checked => checked,
             },
-            Need::Denied => Err(AuthError::PermissionDenied),
+            RequiredPermission::Denied => Err(AuthError::PermissionDenied),
         }
     }
 
@@ -405,7 +419,7 @@ impl AuthStore {
     fn check_attached(
         &self,
         caller: &Caller,
-        has_all: impl FnOnce(&Permitted) -> bool,
+        has_all: impl FnOnce(&RangePermissions) -> bool,
     ) -> Result<(), AuthError> {
         if self.check_root(caller).is_ok() {
             return Ok(());
@@ -414,7 +428,7 @@ impl AuthStore {
     }
 
     /// Checks the user of a request that names keys.
-    fn check_user(&self, caller: &Caller) -> Result<&Permitted, AuthError> {
+    fn check_user(&self, caller: &Caller) -> Result<&RangePermissions, AuthError> {
         has_credential(caller)?;
         if caller.revision < self.revision {
             return Err(AuthError::OldRevision);
@@ -422,7 +436,7 @@ impl AuthStore {
         self.permitted(caller).ok_or(AuthError::PermissionDenied)
     }
 
-    fn permitted(&self, caller: &Caller) -> Option<&Permitted> {
+    fn permitted(&self, caller: &Caller) -> Option<&RangePermissions> {
         self.permitted.get(&caller.username).map(|permitted| &**permitted)
     }
 

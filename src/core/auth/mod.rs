@@ -28,7 +28,7 @@ use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxBuildHasher;
 
 use password::Salt;
-use ranges::Permitted;
+use ranges::RangePermissions;
 
 /// The user and the role that may do anything. Authentication cannot be switched on without this user
 /// in this role.
@@ -93,7 +93,7 @@ pub struct AuthStore {
     users: OrdMap<String, Arc<User>>,
     roles: OrdMap<String, Arc<Role>>,
     /// The permissions of every user, which follow from users and roles.
-    permitted: GenericHashMap<String, Arc<Permitted>, FxBuildHasher, DefaultSharedPtr>,
+    permitted: GenericHashMap<String, Arc<RangePermissions>, FxBuildHasher, DefaultSharedPtr>,
 }
 
 impl Default for AuthStore {
@@ -478,15 +478,16 @@ impl AuthStore {
     }
 
     /// The merged permissions of these roles. Role root need not exist in the store.
-    fn merge(&self, roles: &[String]) -> Permitted {
+    fn merge(&self, roles: &[String]) -> RangePermissions {
         let everything = roles.iter().any(|role| role == ROOT);
         let held = roles.iter().filter_map(|role| self.roles.get(role));
-        Permitted::merge(everything, held.flat_map(|role| &role.key_permission))
+        RangePermissions::merge(everything, held.flat_map(|role| &role.key_permission))
     }
 
     /// Merges the permissions of the users that `in_question` selects. Users with the same roles share the result.
     fn merge_all(&mut self, in_question: impl Fn(&User) -> bool) {
-        let mut merged: HashMap<&[String], Arc<Permitted>, FxBuildHasher> = HashMap::default();
+        let mut merged: HashMap<&[String], Arc<RangePermissions>, FxBuildHasher> =
+            HashMap::default();
         let mut permitted = std::mem::take(&mut self.permitted);
         for (name, user) in self.users.iter().filter(|(_, user)| in_question(user)) {
             let of_roles =

@@ -9,19 +9,19 @@ use super::tree::Tree;
 
 /// The permissions of all roles of a user.
 #[derive(Clone, PartialEq, Default, Debug)]
-pub struct Permitted {
+pub struct RangePermissions {
     /// Whether the user has role root. The other fields do not matter then.
     pub everything: bool,
     pub read: Ranges,
     pub write: Ranges,
 }
 
-impl Permitted {
+impl RangePermissions {
     /// Merges permissions. A permission of an unknown type permits nothing.
     pub fn merge<'a>(
         everything: bool,
         permissions: impl Iterator<Item = &'a Permission>,
-    ) -> Permitted {
+    ) -> RangePermissions {
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for permission in permissions {
             let range = Range::permitted(&permission.key, &permission.range_end);
@@ -35,7 +35,7 @@ impl Permitted {
                 Err(_) => {}
             }
         }
-        Permitted { everything, read: Ranges::of(read), write: Ranges::of(write) }
+        RangePermissions { everything, read: Ranges::of(read), write: Ranges::of(write) }
     }
 
     /// The keys that the operation is permitted for.

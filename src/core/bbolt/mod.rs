@@ -15,7 +15,7 @@ mod writer;
 
 pub use engine_bbolt::format::{LONG_KEYS, PAGE_BYTES, PageDamage};
 pub use reader::{BboltError, Bucket, Reader};
-pub use tables::{For, write_tables};
+pub use tables::{ExportTarget, write_tables};
 pub use writer::{BucketSource, Layout, PairVisitor, Pairs, WriteError, write_compact};
 
 /// The source of a reader.

@@ -12,7 +12,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
-use engine_bbolt::Pages;
+use engine_bbolt::PageSet;
 use engine_bbolt::format::{
     BRANCH, BUCKET_BYTES, DEPTH_MAX, HEADER_BYTES, IS_BUCKET, META_BYTES, Meta, NO_FREELIST,
     PAGE_SHIFTS, Page, PageDamage, decode_freelist, u32_at, u64_at,
@@ -86,12 +86,12 @@ struct Range<'a> {
     /// Pages that may still be read: no more than there are, as each belongs to one place.
     pages: u64,
     /// The pages that were read, for a check of the whole file.
-    used: Option<&'a mut Pages>,
+    used: Option<&'a mut PageSet>,
 }
 
 impl<'a> Range<'a> {
     /// All keys of a file of `pages` pages.
-    fn whole(pages: u64, used: Option<&'a mut Pages>) -> Self {
+    fn whole(pages: u64, used: Option<&'a mut PageSet>) -> Self {
         Range { from: Bound::Unbounded, to: Bound::Unbounded, pages, used }
     }
 }
@@ -196,7 +196,7 @@ impl<R: ReadAt> Reader<R> {
     /// `Page` or `Read`.
     pub fn check(&self, visit: &mut dyn FnMut(&[u8], &[u8], &[u8])) -> Result<(), BboltError> {
         let Meta { pages, freelist, root, .. } = self.meta;
-        let mut used = Pages::new(pages);
+        let mut used = PageSet::new(pages);
         used.add(0, 2.min(pages)).map_err(|page| self.error(page, PageDamage::Shared))?;
         let mut free = None;
         if freelist != NO_FREELIST {

@@ -14,7 +14,7 @@ use crate::mvcc::saved::MARKS;
 
 /// The receiver of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum For {
+pub enum ExportTarget {
     /// A client, who may restore the file with another release. So the file lacks the cluster's version and its
     /// downgrade: a server of an older release would not start with this version, and no tool removes it. The storage version stays: it tells
     /// backups apart, 3.5 ignores it, and `etcdutl migrate` changes it for 3.6.
@@ -28,7 +28,11 @@ pub enum For {
 ///
 /// # Errors
 /// As [`write_compact`].
-pub fn write_tables(view: &dyn View, whom: For, out: &mut dyn Write) -> Result<u64, WriteError> {
+pub fn write_tables(
+    view: &dyn View,
+    whom: ExportTarget,
+    out: &mut dyn Write,
+) -> Result<u64, WriteError> {
     let buckets = Table::ALL.map(|table| Bucket { view, table, whom });
     let sources = buckets.each_ref().map(|bucket| bucket as &dyn BucketSource);
     write_compact(out, &sources, PAGE_BYTES)
@@ -38,7 +42,7 @@ pub fn write_tables(view: &dyn View, whom: For, out: &mut dyn Write) -> Result<u
 struct Bucket<'v> {
     view: &'v dyn View,
     table: Table,
-    whom: For,
+    whom: ExportTarget,
 }
 
 impl BucketSource for Bucket<'_> {
@@ -51,7 +55,7 @@ impl BucketSource for Bucket<'_> {
         LONG_KEYS
             .scan_folded(self.view, self.table, &mut |key, value| {
                 let own = (self.table, key) == (Table::Meta, MARKS);
-                if own || self.table == Table::Cluster && self.whom == For::Client {
+                if own || self.table == Table::Cluster && self.whom == ExportTarget::Client {
                     return ControlFlow::Continue(());
                 }
                 result = visit(key, value);

@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use imbl::OrdMap;
 use quorate_core::mvcc::index::Index;
-use quorate_core::mvcc::key_index::{KeyIndex, Only};
+use quorate_core::mvcc::key_index::{KeyIndex, SingleRevision};
 use quorate_core::types::Revision;
 
 #[path = "../tests/heap/mod.rs"]
@@ -58,7 +58,9 @@ impl Subject for Map {
     fn put(&mut self, key: &[u8], revision: Revision) {
         match self.0.get_mut(key) {
             Some(history) => Arc::make_mut(history).put(revision),
-            None => drop(self.0.insert(key.into(), Arc::new(Only::created(revision).into()))),
+            None => {
+                drop(self.0.insert(key.into(), Arc::new(SingleRevision::created(revision).into())))
+            }
         }
     }
 

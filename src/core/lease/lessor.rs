@@ -78,16 +78,16 @@ pub enum LessorError {
 pub struct Lessor {
     options: LessorOptions,
     primary: bool,
-    leases: BTreeMap<LeaseId, Timed>,
+    leases: BTreeMap<LeaseId, LeaseTimers>,
     /// An alarm counts only if its lease exists and names the same time: others are remains.
     pub(super) alarms: BinaryHeap<Reverse<(Uptime, LeaseId)>>,
-    /// Like `alarms`, for `Timed::checkpoint`.
+    /// Like `alarms`, for `LeaseTimers::checkpoint`.
     pub(super) checkpoints: BinaryHeap<Reverse<(Uptime, LeaseId)>>,
 }
 
 /// The times mean nothing while this member does not lead.
 #[derive(Clone, Copy, Debug)]
-struct Timed {
+struct LeaseTimers {
     ttl: i64,
     /// The seconds in the last checkpoint that was applied.
     remaining: i64,
@@ -101,10 +101,10 @@ struct Timed {
     checkpoint: Option<Uptime>,
 }
 
-impl Timed {
+impl LeaseTimers {
     fn new(ttl: i64, remaining: i64) -> Self {
         let never = Uptime(u64::MAX);
-        Timed {
+        LeaseTimers {
             ttl,
             remaining,
             noted: false,
@@ -149,7 +149,7 @@ impl Lessor {
 
     /// A grant was applied: `ttl` and `remaining` in seconds as the table has them.
     pub fn granted(&mut self, id: LeaseId, ttl: i64, remaining: i64, now: Uptime) {
-        self.leases.insert(id, Timed::new(ttl, remaining));
+        self.leases.insert(id, LeaseTimers::new(ttl, remaining));
         if self.primary {
             self.start(id, now, 0);
             self.schedule_checkpoint(id, now);
@@ -190,7 +190,7 @@ impl Lessor {
         let interval_ms = self.options.checkpoint_interval_ms;
         let restore = |(id, ttl, remaining)| {
             let is_unsure = interval_ms.is_some_and(|interval_ms| millis(ttl) > interval_ms);
-            (id, Timed { is_unsure, ..Timed::new(ttl, remaining) })
+            (id, LeaseTimers { is_unsure, ..LeaseTimers::new(ttl, remaining) })
         };
         self.leases = leases.into_iter().map(restore).collect();
     }

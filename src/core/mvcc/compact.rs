@@ -20,7 +20,7 @@ pub const FINISHED: &[u8] = b"finishedCompactRev";
 
 /// A compaction that has taken effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Scheduled {
+pub struct ScheduledCompaction {
     pub at: i64,
     /// The previous compact revision; -1 if there is none.
     pub previous: i64,
@@ -31,7 +31,7 @@ impl Store {
     ///
     /// # Errors
     /// `Compacted` if that is so already, `Future` if `at` is not reached.
-    pub fn compact(&mut self, at: i64) -> Result<Scheduled, ReadError> {
+    pub fn compact(&mut self, at: i64) -> Result<ScheduledCompaction, ReadError> {
         let previous = self.now.compact_revision;
         if at <= previous {
             return Err(ReadError::Compacted { asked: at, compacted: previous });
@@ -40,7 +40,7 @@ impl Store {
             return Err(ReadError::Future { asked: at, current: self.now.revision });
         }
         self.now.compact_revision = at;
-        Ok(Scheduled { at, previous })
+        Ok(ScheduledCompaction { at, previous })
     }
 }
 
@@ -54,7 +54,7 @@ pub struct Compaction {
 
 /// Progress of a slice.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Sliced {
+pub struct SliceProgress {
     /// Revisions dropped.
     pub dropped: usize,
     /// Whether the compaction is complete.
@@ -81,7 +81,7 @@ impl Compaction {
         batch: &mut Batch,
         keys: usize,
         limit: usize,
-    ) -> Sliced {
+    ) -> SliceProgress {
         let limit = limit.max(1);
         let mut due: Vec<(Key, usize)> = Vec::new();
         let mut looked = 0;
@@ -120,6 +120,6 @@ impl Compaction {
         if done {
             batch.put(Table::Meta, FINISHED, revision_key(Revision::main(self.at), false));
         }
-        Sliced { dropped, done }
+        SliceProgress { dropped, done }
     }
 }

@@ -36,8 +36,8 @@ pub struct KvHasher {
     at: i64,
     compacted: i64,
     /// Comes first.
-    gathering: Option<Gathering>,
-    kept: Kept,
+    gathering: Option<KeepScan>,
+    kept: KeptRevisions,
     /// The main revision that the next slice begins with.
     next: i64,
     hash: u32,
@@ -45,7 +45,7 @@ pub struct KvHasher {
 
 /// The search of all keys for the revisions that are not superseded.
 #[derive(Debug)]
-struct Gathering {
+struct KeepScan {
     keep: Keep,
     at: i64,
     /// The last key that was looked at.
@@ -58,10 +58,10 @@ struct Gathering {
 const KEYS_PER_ENTRY: usize = 8;
 
 /// Revisions that are not superseded. They are found by key and needed in ascending order. Sorting them all at once
-/// would keep a processor busy for long.
+/// would keep a CPU busy for long.
 #[derive(Default, Debug)]
-struct Kept {
-    /// The revisions by [`Kept::part_of`] of their main revision, in no order.
+struct KeptRevisions {
+    /// The revisions by [`KeptRevisions::part_of`] of their main revision, in no order.
     parts: BTreeMap<i64, Vec<Revision>>,
     /// The part that was asked for last.
     part: Option<i64>,
@@ -71,7 +71,7 @@ struct Kept {
     passed: usize,
 }
 
-impl Kept {
+impl KeptRevisions {
     fn part_of(revision: Revision) -> i64 {
         revision.main >> 7
     }
@@ -100,8 +100,8 @@ impl KvHasher {
         KvHasher {
             at,
             compacted,
-            gathering: Some(Gathering { keep, at, after: None, any: false }),
-            kept: Kept::default(),
+            gathering: Some(KeepScan { keep, at, after: None, any: false }),
+            kept: KeptRevisions::default(),
             next: 0,
             hash: crc32c::crc32c(Table::Key.name().as_bytes()),
         }
@@ -116,7 +116,7 @@ impl KvHasher {
 
     /// Looks at so many keys more for revisions that are not superseded; answers whether these were the last.
     fn gather(&mut self, now: &Snapshot, keys: usize) -> bool {
-        while let Some(Gathering { keep, at, after, any }) = &mut self.gathering {
+        while let Some(KeepScan { keep, at, after, any }) = &mut self.gathering {
             let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
             let mut last = None;
             let mut looked = 0;
@@ -143,7 +143,7 @@ impl KvHasher {
             // No key keeps a revision at `at`. etcd then hashes all stored revisions, so its answer changes when a
             // compaction's deletions reach the disk. The hash here is etcd's final answer.
             let stored = (Keep::Physical, self.compacted);
-            self.gathering = (!*any && (*keep, *at) != stored).then_some(Gathering {
+            self.gathering = (!*any && (*keep, *at) != stored).then_some(KeepScan {
                 keep: stored.0,
                 at: stored.1,
                 after: None,
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn kept_revisions_are_found_whatever_their_distance() {
-        let mut kept = Kept::default();
+        let mut kept = KeptRevisions::default();
         let revisions = (0..2000).map(|n| Revision { main: n * n / 100, sub: n % 2 });
         let (some, others): (Vec<_>, Vec<_>) =
             revisions.partition(|revision| revision.main % 3 == 0);

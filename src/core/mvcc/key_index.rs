@@ -22,14 +22,14 @@ const NEAR: usize = 8;
 
 /// A change in memory that the writer shares with readers.
 #[derive(Default, Debug)]
-struct Place {
+struct RevisionSlot {
     main: AtomicI64,
     sub: AtomicI64,
     /// 1 for a creation, 0 for a tombstone.
     version: AtomicI64,
 }
 
-impl Place {
+impl RevisionSlot {
     fn main(&self) -> i64 {
         self.main.load(Ordering::Relaxed)
     }
@@ -54,7 +54,7 @@ impl Place {
 }
 
 /// The place of the newest change whose main revision is at most `main`.
-fn newest(all: &[Place], main: i64) -> Option<usize> {
+fn newest(all: &[RevisionSlot], main: i64) -> Option<usize> {
     let later = all.iter().rev().take(NEAR).take_while(|place| place.main() > main).count();
     let end = if later < NEAR {
         all.len() - later
@@ -66,7 +66,7 @@ fn newest(all: &[Place], main: i64) -> Option<usize> {
 
 /// The revision of a key that a reader at some point in history sees.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Found {
+pub struct KeyRevision {
     pub modified: Revision,
     /// The main revision of the key's creation.
     pub created: i64,
@@ -75,7 +75,7 @@ pub struct Found {
 
 /// Where a put stands in the life of its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Born {
+pub struct KeyVersion {
     /// The main revision of the key's creation.
     pub created: i64,
     pub version: i64,
@@ -83,23 +83,23 @@ pub struct Born {
 
 /// The history of a live key that has a single revision: of most keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Only {
+pub struct SingleRevision {
     pub modified: Revision,
     /// The main revision of the key's creation.
     pub created: i64,
     pub version: i64,
 }
 
-impl Only {
+impl SingleRevision {
     /// A key created at `revision`.
     pub fn created(revision: Revision) -> Self {
-        Only { modified: revision, created: revision.main, version: 1 }
+        SingleRevision { modified: revision, created: revision.main, version: 1 }
     }
 
     /// As [`KeyIndex::get`].
-    pub fn get(&self, at: i64) -> Option<Found> {
-        let Only { modified, created, version } = *self;
-        (modified.main <= at).then_some(Found { modified, created, version })
+    pub fn get(&self, at: i64) -> Option<KeyRevision> {
+        let SingleRevision { modified, created, version } = *self;
+        (modified.main <= at).then_some(KeyRevision { modified, created, version })
     }
 
     /// As [`KeyIndex::kept`].
@@ -108,8 +108,8 @@ impl Only {
     }
 }
 
-impl From<Only> for KeyIndex {
-    fn from(Only { modified, created, version }: Only) -> Self {
+impl From<SingleRevision> for KeyIndex {
+    fn from(SingleRevision { modified, created, version }: SingleRevision) -> Self {
         // The row that a restore leaves when it raises the revision has no version. It is no tombstone.
         KeyIndex::beginning(modified, version.max(1), created)
     }
@@ -124,7 +124,7 @@ impl From<Only> for KeyIndex {
 #[derive(Debug)]
 pub struct KeyIndex {
     /// The changes, ascending.
-    places: Arc<[Place]>,
+    places: Arc<[RevisionSlot]>,
     /// The places at the front whose changes are dropped.
     dropped: usize,
     /// The places in use, with the dropped ones.
@@ -132,7 +132,7 @@ pub struct KeyIndex {
     /// The creation of the oldest change's generation. Later creations are among the changes.
     created: i64,
     /// The version of the newest change. Only the writer reads it, so that a put need not wait for the place of that
-    /// change, which is mostly not in the processor's cache.
+    /// change, which is mostly not in the CPU cache.
     newest_version: AtomicI64,
 }
 
@@ -151,7 +151,7 @@ impl Clone for KeyIndex {
 impl KeyIndex {
     /// A history with a single change, and with room for the next.
     fn beginning(revision: Revision, version: i64, created: i64) -> Self {
-        let places = [Place::default(), Place::default()];
+        let places = [RevisionSlot::default(), RevisionSlot::default()];
         places[0].set(revision, version);
         KeyIndex {
             places: places.into(),
@@ -176,17 +176,17 @@ impl KeyIndex {
         self.newest_version.load(Ordering::Relaxed)
     }
 
-    fn all(&self) -> &[Place] {
+    fn all(&self) -> &[RevisionSlot] {
         &self.places[self.dropped..self.used()]
     }
 
     /// Where the put at a place stands in the life of the key. `None` if there is a tombstone, or no change.
-    fn born(&self, place: usize) -> Option<Born> {
-        self.born_with(place, self.all().get(place).map_or(0, Place::version))
+    fn key_version(&self, place: usize) -> Option<KeyVersion> {
+        self.key_version_with(place, self.all().get(place).map_or(0, RevisionSlot::version))
     }
 
-    /// As `born`, for a place with this version.
-    fn born_with(&self, place: usize, version: i64) -> Option<Born> {
+    /// As `key_version`, for a place with this version.
+    fn key_version_with(&self, place: usize, version: i64) -> Option<KeyVersion> {
         if version <= 0 {
             return None;
         }
@@ -194,24 +194,24 @@ impl KeyIndex {
         let creation = place as i64 + 1 - version;
         let oldest = creation <= 0;
         let created = if oldest { self.created } else { self.all()[creation as usize].main() };
-        Some(Born { created, version })
+        Some(KeyVersion { created, version })
     }
 
     /// The same history in short, if the key is alive and has a single revision.
-    pub fn only(&self) -> Option<Only> {
+    pub fn only(&self) -> Option<SingleRevision> {
         let [change] = self.all() else { return None };
-        let Born { created, version } = self.born(0)?;
-        Some(Only { modified: change.revision(), created, version })
+        let KeyVersion { created, version } = self.key_version(0)?;
+        Some(SingleRevision { modified: change.revision(), created, version })
     }
 
     /// Where the oldest change stands in the life of the key, if this change is a put.
-    pub fn oldest_put(&self) -> Option<Born> {
-        self.born(0)
+    pub fn oldest_put(&self) -> Option<KeyVersion> {
+        self.key_version(0)
     }
 
     /// Where the newest change stands in the life of the key, if this change is a put. Only for the writer.
-    pub(super) fn newest_put(&self) -> Option<Born> {
-        self.born_with(self.all().len().checked_sub(1)?, self.newest_version())
+    pub(super) fn newest_put(&self) -> Option<KeyVersion> {
+        self.key_version_with(self.all().len().checked_sub(1)?, self.newest_version())
     }
 
     /// All changes, the oldest first, and whether each is a tombstone.
@@ -239,7 +239,7 @@ impl KeyIndex {
     pub(super) fn withdraw(&self, main: i64) {
         let all = self.all();
         let stay = all.partition_point(|place| place.main() <= main);
-        let newest = all[..stay].last().map_or(0, Place::version);
+        let newest = all[..stay].last().map_or(0, RevisionSlot::version);
         self.newest_version.store(newest, Ordering::Relaxed);
         self.used.store(self.dropped + stay, Ordering::Release);
     }
@@ -259,7 +259,7 @@ impl KeyIndex {
         let all = self.all();
         let used = all.len();
         let place = |at: usize| {
-            let place = Place::default();
+            let place = RevisionSlot::default();
             if let Some(old) = all.get(at) {
                 place.set(old.revision(), old.version());
             }
@@ -288,19 +288,19 @@ impl KeyIndex {
     }
 
     /// The change that a reader at main revision `at` sees; `None` if the key does not exist then.
-    pub fn get(&self, at: i64) -> Option<Found> {
+    pub fn get(&self, at: i64) -> Option<KeyRevision> {
         let newest = newest(self.all(), at)?;
-        let Born { created, version } = self.born(newest)?;
-        Some(Found { modified: self.all()[newest].revision(), created, version })
+        let KeyVersion { created, version } = self.key_version(newest)?;
+        Some(KeyRevision { modified: self.all()[newest].revision(), created, version })
     }
 
     /// The main revision of the newest change. It may be later than a reader's snapshot.
     pub(super) fn newest_main(&self) -> i64 {
-        self.all().last().map_or(0, Place::main)
+        self.all().last().map_or(0, RevisionSlot::main)
     }
 
     /// The number of changes that a compaction at `at` drops, and the change up to `at` that it keeps for readers.
-    fn kept_at(&self, at: i64) -> (usize, Option<&Place>) {
+    fn kept_at(&self, at: i64) -> (usize, Option<&RevisionSlot>) {
         let all = self.all();
         let Some(newest) = newest(all, at) else { return (0, None) };
         // A transaction at `at` may have deleted the key and put it again. As in etcd, the first tombstone counts then.
@@ -315,12 +315,12 @@ impl KeyIndex {
 
     /// The only revision up to `at` that hashing keeps. A tombstone is not kept.
     pub fn kept_for_hash(&self, at: i64) -> Option<Revision> {
-        self.kept_at(at).1.filter(|place| !place.is_tombstone()).map(Place::revision)
+        self.kept_at(at).1.filter(|place| !place.is_tombstone()).map(RevisionSlot::revision)
     }
 
     /// The only revision up to `at` that a compaction at `at` keeps.
     pub fn kept(&self, at: i64) -> Option<Revision> {
-        self.kept_at(at).1.map(Place::revision)
+        self.kept_at(at).1.map(RevisionSlot::revision)
     }
 
     /// The number of revisions that [`KeyIndex::compact`] at `at` would drop.
@@ -342,7 +342,7 @@ impl KeyIndex {
         for place in &self.all()[..count] {
             dropped(place.revision(), place.is_tombstone());
         }
-        if let Some(oldest) = self.born(count) {
+        if let Some(oldest) = self.key_version(count) {
             self.created = oldest.created;
         }
         self.dropped += count;
@@ -363,7 +363,7 @@ mod tests {
     }
 
     fn created(main: i64) -> KeyIndex {
-        Only::created(r(main)).into()
+        SingleRevision::created(r(main)).into()
     }
 
     fn seen(index: &KeyIndex, at: i64) -> Option<(i64, i64, i64)> {
@@ -518,7 +518,9 @@ mod tests {
                     index.push(revision, tombstone);
                 }
                 assert!(index.changes().eq(plain.0.iter().copied()));
-                let newest = index.newest_put().map(|born| (born.created, born.version));
+                let newest = index
+                    .newest_put()
+                    .map(|key_version| (key_version.created, key_version.version));
                 let found = index.get(i64::MAX).map(|found| (found.created, found.version));
                 assert_eq!(newest, found, "{:?}", plain.0);
             }

@@ -7,7 +7,7 @@ use prost::encoding::{
 };
 use quorate_proto::KeyValueBytes;
 
-use super::room::Room;
+use super::room::Arena;
 use crate::types::Revision;
 
 /// Bytes of a revision key: main, `_`, sub.
@@ -22,9 +22,9 @@ pub fn revision_key(revision: Revision, tombstone: bool) -> Bytes {
 }
 
 /// As [`revision_key`], in memory that keys share.
-pub(super) fn revision_key_in(room: &mut Room, revision: Revision, tombstone: bool) -> Bytes {
+pub(super) fn revision_key_in(arena: &mut Arena, revision: Revision, tombstone: bool) -> Bytes {
     let (key, length) = revision_bytes(revision, tombstone);
-    room.fill(length, |to| to.put_slice(&key[..length]))
+    arena.fill(length, |to| to.put_slice(&key[..length]))
 }
 
 /// The bytes of a revision key, and their number.
@@ -54,7 +54,7 @@ pub fn parse_revision_key(key: &[u8]) -> Option<(Revision, bool)> {
 
 /// The fields of a stored `KeyValue`, without a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Stored<'a> {
+pub struct KeyValueRef<'a> {
     pub key: &'a [u8],
     pub create_revision: i64,
     pub mod_revision: i64,
@@ -63,7 +63,7 @@ pub struct Stored<'a> {
     pub lease: i64,
 }
 
-impl Stored<'_> {
+impl KeyValueRef<'_> {
     /// The message, as `KeyValue` encodes itself. `KeyValue` clones `Bytes` for it, which costs more than the encoding.
     pub fn encode(&self) -> KeyValueBytes {
         let mut bytes = Vec::with_capacity(self.encoded_len());
@@ -71,13 +71,13 @@ impl Stored<'_> {
         KeyValueBytes(bytes.into())
     }
 
-    /// As [`Stored::encode`], in memory that short messages share.
-    pub(super) fn encode_in(&self, room: &mut Room) -> KeyValueBytes {
-        KeyValueBytes(room.fill(self.encoded_len(), |to| self.write(to)))
+    /// As [`KeyValueRef::encode`], in memory that short messages share.
+    pub(super) fn encode_in(&self, arena: &mut Arena) -> KeyValueBytes {
+        KeyValueBytes(arena.fill(self.encoded_len(), |to| self.write(to)))
     }
 
     fn encoded_len(&self) -> usize {
-        let Stored { key, create_revision, mod_revision, version, value, lease } = *self;
+        let KeyValueRef { key, create_revision, mod_revision, version, value, lease } = *self;
         let number = |number: i64| match number {
             0 => 0,
             _ => 1 + encoded_len_varint(number as u64),
@@ -113,8 +113,8 @@ fn put_number(tag: u32, field: i64, to: &mut impl BufMut) {
 }
 
 /// Reads the fields of a stored value.
-pub fn peek(mut value: &[u8]) -> Option<Stored<'_>> {
-    let mut stored = Stored::default();
+pub fn peek(mut value: &[u8]) -> Option<KeyValueRef<'_>> {
+    let mut stored = KeyValueRef::default();
     while !value.is_empty() {
         match decode_key(&mut value).ok()? {
             (tag, WireType::Varint) => {
@@ -147,12 +147,12 @@ pub fn peek(mut value: &[u8]) -> Option<Stored<'_>> {
 
 /// The value under a tombstone's revision key: a `KeyValue` with only the key.
 pub fn tombstone_value(key: &[u8]) -> KeyValueBytes {
-    Stored { key, ..Stored::default() }.encode()
+    KeyValueRef { key, ..KeyValueRef::default() }.encode()
 }
 
 /// The `KeyValue` in a watcher's event for a tombstone: key and `mod_revision`.
 pub fn tombstone_event(key: &[u8], main: i64) -> KeyValueBytes {
-    Stored { key, mod_revision: main, ..Stored::default() }.encode()
+    KeyValueRef { key, mod_revision: main, ..KeyValueRef::default() }.encode()
 }
 
 #[cfg(test)]
@@ -189,7 +189,7 @@ mod tests {
             lease: -5,
         };
         let bytes = kv.encode_to_vec();
-        let expected = Stored {
+        let expected = KeyValueRef {
             key: b"key",
             create_revision: 300,
             mod_revision: 301,
@@ -199,9 +199,9 @@ mod tests {
         };
         assert_eq!(peek(&bytes), Some(expected));
         assert_eq!(expected.encode().0, bytes);
-        assert_eq!(expected.encode_in(&mut Room::default()).0, bytes);
-        assert_eq!(peek(&[]), Some(Stored::default()));
-        assert!(Stored::default().encode().0.is_empty());
+        assert_eq!(expected.encode_in(&mut Arena::default()).0, bytes);
+        assert_eq!(peek(&[]), Some(KeyValueRef::default()));
+        assert!(KeyValueRef::default().encode().0.is_empty());
         assert_eq!(peek(&bytes[..bytes.len() - 20]), None);
     }
 

@@ -32,10 +32,10 @@ use engine_api::{Batch, Engine, EngineError, Table, View};
 use quorate_proto::KeyValueBytes;
 
 use self::index::Index;
-use self::key_index::Found;
+use self::key_index::KeyRevision;
 use self::keyspace::{revision_key, revision_key_in};
 use self::overlay::{Change, Overlay};
-use self::room::Room;
+use self::room::Arena;
 use crate::types::Revision;
 
 /// A user key that is kept: its own memory, never a slice of a request.
@@ -92,14 +92,14 @@ pub enum ReadError {
 /// An engine and a view of it, opened when the first value is asked for.
 ///
 /// **Invariant**: made after the snapshot that it completes.
-pub struct Values<'a> {
+pub struct ValueReader<'a> {
     engine: &'a dyn Engine,
     view: OnceCell<Box<dyn View + 'a>>,
-    recall: Option<&'a dyn Recall>,
+    read_cache: Option<&'a dyn ReadCache>,
 }
 
 /// Remembers values that were read from an engine.
-pub trait Recall: Sync {
+pub trait ReadCache: Sync {
     /// The value of a revision, if it is remembered.
     fn get(&self, revision: Revision) -> Option<KeyValueBytes>;
 
@@ -107,16 +107,16 @@ pub trait Recall: Sync {
     fn keep(&self, revision: Revision, value: &KeyValueBytes);
 }
 
-impl<'a> Values<'a> {
+impl<'a> ValueReader<'a> {
     /// Values of `engine`, opened lazily.
     pub fn new(engine: &'a dyn Engine) -> Self {
-        Values { engine, view: OnceCell::new(), recall: None }
+        ValueReader { engine, view: OnceCell::new(), read_cache: None }
     }
 
-    /// Asks `recall` before the engine. It remembers values of the same store.
+    /// Asks `read_cache` before the engine. It remembers values of the same store.
     #[must_use]
-    pub fn recalling(self, recall: &'a dyn Recall) -> Self {
-        Values { recall: Some(recall), ..self }
+    pub fn with_cache(self, read_cache: &'a dyn ReadCache) -> Self {
+        ValueReader { read_cache: Some(read_cache), ..self }
     }
 
     /// The view, opened on first use.
@@ -154,7 +154,7 @@ impl Snapshot {
     }
 
     /// The change of `key` that a reader at main revision `at` sees.
-    pub fn find(&self, key: &[u8], at: i64) -> Option<Found> {
+    pub fn find(&self, key: &[u8], at: i64) -> Option<KeyRevision> {
         self.index.get(key)?.get(at.min(self.revision))
     }
 
@@ -164,7 +164,7 @@ impl Snapshot {
     /// `Superseded` if it is compacted away, or `Storage`.
     pub fn value(
         &self,
-        values: &Values<'_>,
+        values: &ValueReader<'_>,
         revision: Revision,
     ) -> Result<KeyValueBytes, ReadError> {
         if revision > self.stored {
@@ -173,13 +173,13 @@ impl Snapshot {
                 return Ok(change.value.clone());
             }
         }
-        if let Some(value) = values.recall.and_then(|recall| recall.get(revision)) {
+        if let Some(value) = values.read_cache.and_then(|read_cache| read_cache.get(revision)) {
             return Ok(value);
         }
         let value = values.view()?.get(Table::Key, &revision_key(revision, false))?;
         let value = KeyValueBytes(value.ok_or(ReadError::Superseded(revision))?);
-        if let Some(recall) = values.recall {
-            recall.keep(revision, &value);
+        if let Some(read_cache) = values.read_cache {
+            read_cache.keep(revision, &value);
         }
         Ok(value)
     }
@@ -202,7 +202,7 @@ impl Snapshot {
 /// The applier's side. The store changes only here.
 pub struct Store {
     now: Snapshot,
-    room: Room,
+    arena: Arena,
     /// The bytes of all keys and values that were put since [`Store::take_put_bytes`].
     put_bytes: usize,
 }
@@ -218,7 +218,7 @@ impl Default for Store {
                 revision: 1,
                 compact_revision: -1,
             },
-            room: Room::default(),
+            arena: Arena::default(),
             put_bytes: 0,
         }
     }
@@ -255,7 +255,7 @@ impl Store {
     pub fn take_batch(&mut self, batch: &mut Batch) {
         let taken = std::mem::take(&mut self.now.pending);
         for change in taken.since(Revision::default()) {
-            let key = revision_key_in(&mut self.room, change.revision, change.tombstone);
+            let key = revision_key_in(&mut self.arena, change.revision, change.tombstone);
             batch.put(Table::Key, key, change.value.0.clone());
         }
         Arc::make_mut(&mut self.now.committing).push(taken);

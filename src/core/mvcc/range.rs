@@ -9,16 +9,16 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::mvccpb::KeyValue;
 use smallvec::SmallVec;
 
-use super::key_index::Found;
-use super::keyspace::Stored;
-use super::{KeyRange, ReadError, Snapshot, Values};
+use super::key_index::KeyRevision;
+use super::keyspace::KeyValueRef;
+use super::{KeyRange, ReadError, Snapshot, ValueReader};
 
 /// A read of more pairs than this is long. So many take a millisecond or so if they are in memory.
 pub const SHORT_KEYS_MAX: usize = 1000;
 
 /// The result of a range read.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Ranged {
+pub struct RangeResult {
     /// The encoded pairs, in the requested order.
     pub kvs: Vec<KeyValueBytes>,
     /// Whether more keys than the limit remained after filtering.
@@ -28,7 +28,7 @@ pub struct Ranged {
 }
 
 struct Row {
-    found: Found,
+    found: KeyRevision,
     /// Only if keys are answered without values.
     key: Option<Box<[u8]>>,
     /// The value, if it was read ahead to sort by it. It is boxed, because most ranges have very many rows without such
@@ -39,7 +39,12 @@ struct Row {
 impl Snapshot {
     /// Calls `visit` with each key of the range that exists at main revision `at`, in order, until
     /// it answers false.
-    pub fn visit(&self, range: KeyRange<'_>, at: i64, mut visit: impl FnMut(&[u8], Found) -> bool) {
+    pub fn visit(
+        &self,
+        range: KeyRange<'_>,
+        at: i64,
+        mut visit: impl FnMut(&[u8], KeyRevision) -> bool,
+    ) {
         let at = at.min(self.revision);
         self.index.visit(Bound::Included(range.from), range.to, |key, history| {
             history.get(at).is_none_or(|found| visit(key, found))
@@ -56,7 +61,11 @@ impl Snapshot {
     ///
     /// # Errors
     /// `Compacted`, `Future`, `Superseded`, `Storage`.
-    pub fn range(&self, values: &Values<'_>, request: &RangeRequest) -> Result<Ranged, ReadError> {
+    pub fn range(
+        &self,
+        values: &ValueReader<'_>,
+        request: &RangeRequest,
+    ) -> Result<RangeResult, ReadError> {
         self.select(values, request, true)
     }
 
@@ -65,7 +74,11 @@ impl Snapshot {
     ///
     /// # Errors
     /// As [`Snapshot::range`].
-    pub fn page(&self, values: &Values<'_>, request: &RangeRequest) -> Result<Ranged, ReadError> {
+    pub fn page(
+        &self,
+        values: &ValueReader<'_>,
+        request: &RangeRequest,
+    ) -> Result<RangeResult, ReadError> {
         self.select(values, request, false)
     }
 
@@ -89,10 +102,10 @@ impl Snapshot {
 
     fn select(
         &self,
-        values: &Values<'_>,
+        values: &ValueReader<'_>,
         request: &RangeRequest,
         counted: bool,
-    ) -> Result<Ranged, ReadError> {
+    ) -> Result<RangeResult, ReadError> {
         let at = if request.revision <= 0 { self.revision } else { request.revision };
         self.check_readable(at)?;
         let order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
@@ -114,7 +127,7 @@ impl Snapshot {
                 Some(range) => self.count(Bound::Included(range.from), range.to, at),
                 None => usize::from(self.find(&request.key, at).is_some()),
             };
-            return Ok(Ranged { count: count as i64, ..Ranged::default() });
+            return Ok(RangeResult { count: count as i64, ..RangeResult::default() });
         }
         // Most reads are of one key.
         let mut rows: SmallVec<[Row; 1]> = SmallVec::new();
@@ -155,10 +168,10 @@ impl Snapshot {
         for row in rows {
             kvs.push(match (row.key, row.value) {
                 (Some(key), _) => {
-                    let Found { modified, created, version } = row.found;
+                    let KeyRevision { modified, created, version } = row.found;
                     let (create_revision, mod_revision) = (created, modified.main);
-                    let (key, rest) = (&*key, Stored::default());
-                    Stored { key, create_revision, mod_revision, version, ..rest }.encode()
+                    let (key, rest) = (&*key, KeyValueRef::default());
+                    KeyValueRef { key, create_revision, mod_revision, version, ..rest }.encode()
                 }
                 (None, Some(read)) if request.keys_only => {
                     let kv = read.0.parse().map_err(|_| ReadError::Damaged(row.found.modified))?;
@@ -168,13 +181,13 @@ impl Snapshot {
                 (None, None) => self.value(values, row.found.modified)?,
             });
         }
-        Ok(Ranged { kvs, more, count })
+        Ok(RangeResult { kvs, more, count })
     }
 
     /// Sorts rows that are in the order of their keys. Ties stay in this order in both directions.
     fn sort(
         &self,
-        values: &Values<'_>,
+        values: &ValueReader<'_>,
         rows: &mut [Row],
         order: SortOrder,
         target: SortTarget,
@@ -212,7 +225,7 @@ impl Snapshot {
 }
 
 /// Whether a found key lies within the request's revision bounds. A bound of 0 is off.
-fn passes(request: &RangeRequest, found: &Found) -> bool {
+fn passes(request: &RangeRequest, found: &KeyRevision) -> bool {
     let within =
         |value: i64, min: i64, max: i64| (max == 0 || value <= max) && (min == 0 || value >= min);
     within(found.modified.main, request.min_mod_revision, request.max_mod_revision)

@@ -5,15 +5,15 @@ use std::ops::{Bound, ControlFlow, Range};
 use engine_api::{Batch, EngineError, Table, View};
 
 use super::compact::{Compaction, FINISHED, SCHEDULED};
-use super::index::{DiesTwice, Index, head};
-use super::key_index::Born;
+use super::index::{DoubleTombstone, Index, head};
+use super::key_index::KeyVersion;
 use super::keyspace::{parse_revision_key, peek, revision_key};
-use super::saved::{Attached, Saved};
+use super::saved::{LeasedKeys, SavedIndex};
 use super::{Key, Store};
 use crate::types::{LeaseId, Revision};
 
 /// A restored store, and the other results of the walk through the engine.
-pub struct Restored {
+pub struct RestoredStore {
     pub store: Store,
     /// Live keys that are attached to a lease, ascending.
     pub attached: Vec<(Key, LeaseId)>,
@@ -23,7 +23,7 @@ pub struct Restored {
 
 /// Why a start does not go on from a saved index. It then reads the whole engine.
 #[derive(thiserror::Error, Debug)]
-pub enum Doubt {
+pub enum ResumeError {
     #[error("it belongs to another engine, or to an older state")]
     Foreign,
     #[error("revisions up to {compacted} are compacted, and it ends at revision {revision}")]
@@ -56,15 +56,15 @@ impl Compactions {
 ///
 /// `read` gets a function that hands over the next part of the changes. `enter` has to get each part, in the same
 /// order. Both functions answer false when no further part is wanted.
-pub type Halves = fn(
-    read: &mut dyn FnMut(&mut dyn FnMut(Part) -> bool),
-    enter: &mut (dyn FnMut(Part) -> bool + Send),
+pub type PipelineRunner = fn(
+    read: &mut dyn FnMut(&mut dyn FnMut(ChangeBatch) -> bool),
+    enter: &mut (dyn FnMut(ChangeBatch) -> bool + Send),
 );
 
 /// Runs both halves on the caller's thread.
 fn in_turn(
-    read: &mut dyn FnMut(&mut dyn FnMut(Part) -> bool),
-    enter: &mut (dyn FnMut(Part) -> bool + Send),
+    read: &mut dyn FnMut(&mut dyn FnMut(ChangeBatch) -> bool),
+    enter: &mut (dyn FnMut(ChangeBatch) -> bool + Send),
 ) {
     read(enter);
 }
@@ -74,18 +74,21 @@ impl Store {
     ///
     /// # Errors
     /// `Corrupt` with the table and the impossible key, or the errors of the view.
-    pub fn restore(view: &dyn View) -> Result<Restored, EngineError> {
+    pub fn restore(view: &dyn View) -> Result<RestoredStore, EngineError> {
         Store::restore_by(view, in_turn)
     }
 
-    /// As [`Store::restore`], with `halves` to run the work.
+    /// As [`Store::restore`], with `run_pipeline` to run the work.
     ///
     /// # Errors
     /// As [`Store::restore`].
-    pub fn restore_by(view: &dyn View, halves: Halves) -> Result<Restored, EngineError> {
+    pub fn restore_by(
+        view: &dyn View,
+        run_pipeline: PipelineRunner,
+    ) -> Result<RestoredStore, EngineError> {
         let mut reader = Reader { revision: 1, ..Reader::default() };
-        let mut entered = Entered::new(Index::default());
-        read_all(view, Bound::Unbounded, &mut reader, &mut entered, halves)?;
+        let mut entered = IndexLoader::new(Index::default());
+        read_all(view, Bound::Unbounded, &mut reader, &mut entered, run_pipeline)?;
         let compactions = Compactions::read(view)?;
         Ok(reader.done(entered.index, &compactions))
     }
@@ -93,34 +96,38 @@ impl Store {
     /// As [`Store::restore`], but reads only the changes that came after `saved`.
     ///
     /// # Errors
-    /// [`Doubt`]: the answer might not be what [`Store::restore`] answers.
-    pub fn resume(view: &dyn View, saved: Saved) -> Result<Restored, Doubt> {
+    /// [`ResumeError`]: the answer might not be what [`Store::restore`] answers.
+    pub fn resume(view: &dyn View, saved: SavedIndex) -> Result<RestoredStore, ResumeError> {
         Store::resume_by(view, saved, in_turn)
     }
 
-    /// As [`Store::resume`], with `halves` to run the work.
+    /// As [`Store::resume`], with `run_pipeline` to run the work.
     ///
     /// # Errors
     /// As [`Store::resume`].
-    pub fn resume_by(view: &dyn View, saved: Saved, halves: Halves) -> Result<Restored, Doubt> {
+    pub fn resume_by(
+        view: &dyn View,
+        saved: SavedIndex,
+        run_pipeline: PipelineRunner,
+    ) -> Result<RestoredStore, ResumeError> {
         if !saved.mark.is_in(view)? {
-            return Err(Doubt::Foreign);
+            return Err(ResumeError::Foreign);
         }
-        let Saved { revision, compact_revision, index, attached, .. } = saved;
+        let SavedIndex { revision, compact_revision, index, attached, .. } = saved;
         let compactions = Compactions::read(view)?;
         // A key may have been deleted after the file, and the compaction has left no trace of it.
         if compactions.at > revision {
-            return Err(Doubt::Compacted { compacted: compactions.at, revision });
+            return Err(ResumeError::Compacted { compacted: compactions.at, revision });
         }
         if compactions.at < compact_revision {
-            return Err(Doubt::Foreign);
+            return Err(ResumeError::Foreign);
         }
         let mut reader = Reader { revision, attached, ..Reader::default() };
-        let mut entered = Entered::new(index);
+        let mut entered = IndexLoader::new(index);
         let from = revision_key(Revision::main(revision.saturating_add(1)), false);
-        read_all(view, Bound::Included(&from), &mut reader, &mut entered, halves)?;
+        read_all(view, Bound::Included(&from), &mut reader, &mut entered, run_pipeline)?;
         if !entered.follows {
-            return Err(Doubt::Differs);
+            return Err(ResumeError::Differs);
         }
         let mut restored = reader.done(entered.index, &compactions);
         if compactions.at >= 0 && compactions.unfinished.is_none() {
@@ -137,23 +144,23 @@ impl Store {
 const SLICE: usize = 100_000;
 
 /// Up to so many changes are put into the index at a time, in the order of their keys. In the order of their revisions, each
-/// would come upon another leaf, which is not in the processor's cache.
-const GATHERED: usize = 1 << 18;
+/// would come upon another leaf, which is not in the CPU cache.
+const BATCH_CHANGES: usize = 1 << 18;
 /// The first parts have only so many changes, because the index waits for them. Later parts grow.
-const GATHERED_FIRST: usize = 1 << 14;
+const FIRST_BATCH_CHANGES: usize = 1 << 14;
 /// The changes go into the index earlier if their keys take so many bytes, as each change has a copy of its key.
-const GATHERED_BYTES: usize = 32 << 20;
+const BATCH_BYTES: usize = 32 << 20;
 
 /// Puts all changes from a revision key on into an index.
 fn read_all(
     view: &dyn View,
     from: Bound<&[u8]>,
     reader: &mut Reader,
-    to: &mut Entered,
-    halves: Halves,
+    to: &mut IndexLoader,
+    run_pipeline: PipelineRunner,
 ) -> Result<(), EngineError> {
     let (mut read, mut entered) = (Ok(()), Ok(()));
-    halves(&mut |pass_on| read = reader.scan(view, from, pass_on), &mut |part| {
+    run_pipeline(&mut |pass_on| read = reader.scan(view, from, pass_on), &mut |part| {
         if entered.is_ok() {
             entered = to.enter(part);
         }
@@ -167,28 +174,28 @@ fn read_all(
 struct Reader {
     /// The greatest main revision.
     revision: i64,
-    attached: Attached,
+    attached: LeasedKeys,
     /// The changes that are not handed over yet.
-    part: Part,
+    part: ChangeBatch,
     /// The number of changes that are handed over.
     handed: usize,
 }
 
 /// Stored changes on their way into an index.
 #[derive(Default)]
-pub struct Part {
-    changes: Vec<Gathered>,
+pub struct ChangeBatch {
+    changes: Vec<BatchedChange>,
     keys: Vec<u8>,
 }
 
-struct Gathered {
+struct BatchedChange {
     /// The place in the part's `keys`.
     key: Range<usize>,
     /// The [`head`] of the part of the key that not all gathered keys share. It is known when they are sorted.
     head: u64,
     revision: Revision,
     /// `None` for a tombstone.
-    born: Option<Born>,
+    key_version: Option<KeyVersion>,
 }
 
 impl Reader {
@@ -197,7 +204,7 @@ impl Reader {
         &mut self,
         view: &dyn View,
         from: Bound<&[u8]>,
-        pass_on: &mut dyn FnMut(Part) -> bool,
+        pass_on: &mut dyn FnMut(ChangeBatch) -> bool,
     ) -> Result<(), EngineError> {
         let mut read = Ok(());
         view.scan(Table::Key, from, Bound::Unbounded, &mut |key, value| {
@@ -211,7 +218,7 @@ impl Reader {
         Ok(())
     }
 
-    fn take_part(&mut self) -> Part {
+    fn take_part(&mut self) -> ChangeBatch {
         let mut part = std::mem::take(&mut self.part);
         self.handed += part.changes.len();
         part.sort();
@@ -219,7 +226,7 @@ impl Reader {
     }
 
     /// The store with the index of all changes.
-    fn done(self, index: Index, compactions: &Compactions) -> Restored {
+    fn done(self, index: Index, compactions: &Compactions) -> RestoredStore {
         let mut attached: Vec<(Key, LeaseId)> = self.attached.into_iter().collect();
         attached.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         let mut store = Store::default();
@@ -227,7 +234,7 @@ impl Reader {
         store.now.revision = self.revision.max(compactions.at);
         store.now.stored = Revision { main: store.now.revision, sub: i64::MAX };
         store.now.compact_revision = compactions.at;
-        Restored { store, attached, unfinished: compactions.unfinished }
+        RestoredStore { store, attached, unfinished: compactions.unfinished }
     }
 
     /// Takes the next change of the table.
@@ -244,21 +251,26 @@ impl Reader {
             self.attached.remove(stored.key);
         }
         self.revision = self.revision.max(revision.main);
-        let born = Born { created: stored.create_revision, version: stored.version };
-        let Part { changes, keys } = &mut self.part;
+        let key_version = KeyVersion { created: stored.create_revision, version: stored.version };
+        let ChangeBatch { changes, keys } = &mut self.part;
         let start = keys.len();
         keys.extend_from_slice(stored.key);
         let key = start..keys.len();
-        changes.push(Gathered { key, head: 0, revision, born: (!tombstone).then_some(born) });
+        changes.push(BatchedChange {
+            key,
+            head: 0,
+            revision,
+            key_version: (!tombstone).then_some(key_version),
+        });
         Ok(())
     }
 }
 
-impl Part {
+impl ChangeBatch {
     /// `before`: the changes in all earlier parts.
     fn is_full(&self, before: usize) -> bool {
-        self.changes.len() >= (before / 2).clamp(GATHERED_FIRST, GATHERED)
-            || self.keys.len() >= GATHERED_BYTES
+        self.changes.len() >= (before / 2).clamp(FIRST_BATCH_CHANGES, BATCH_CHANGES)
+            || self.keys.len() >= BATCH_BYTES
     }
 
     /// Puts the changes into the order of their keys.
@@ -266,7 +278,7 @@ impl Part {
         let keys = &self.keys;
         let Some(first) = self.changes.first() else { return };
         let mut shared = &keys[first.key.clone()];
-        for Gathered { key, .. } in &self.changes {
+        for BatchedChange { key, .. } in &self.changes {
             let key = &keys[key.clone()];
             if !key.starts_with(shared) {
                 let alike = key.iter().zip(shared).take_while(|(a, b)| a == b);
@@ -287,22 +299,22 @@ impl Part {
 }
 
 /// An index that gets stored changes.
-struct Entered {
+struct IndexLoader {
     index: Index,
     /// Whether each change followed what the index had of its key.
     follows: bool,
 }
 
-impl Entered {
+impl IndexLoader {
     fn new(index: Index) -> Self {
-        Entered { index, follows: true }
+        IndexLoader { index, follows: true }
     }
 
-    fn enter(&mut self, Part { changes, keys }: Part) -> Result<(), EngineError> {
-        for Gathered { key, revision, born, .. } in changes {
-            match self.index.restore(&keys[key], revision, born) {
+    fn enter(&mut self, ChangeBatch { changes, keys }: ChangeBatch) -> Result<(), EngineError> {
+        for BatchedChange { key, revision, key_version, .. } in changes {
+            match self.index.restore(&keys[key], revision, key_version) {
                 Ok(follows) => self.follows &= follows,
-                Err(DiesTwice) => {
+                Err(DoubleTombstone) => {
                     let key = revision_key(revision, true);
                     return Err(corrupt(&key, "a tombstone follows a tombstone"));
                 }
@@ -331,7 +343,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::mvcc::keyspace::Stored;
+    use crate::mvcc::keyspace::KeyValueRef;
 
     /// An engine with 100 puts of a key.
     struct Puts(Vec<u8>);
@@ -350,7 +362,12 @@ mod tests {
         ) -> Result<(), EngineError> {
             for version in 1..=100 {
                 let row = revision_key(Revision::main(version), false);
-                let put = Stored { key: &self.0, create_revision: 1, version, ..Stored::default() };
+                let put = KeyValueRef {
+                    key: &self.0,
+                    create_revision: 1,
+                    version,
+                    ..KeyValueRef::default()
+                };
                 if visit(&row, &put.encode().0).is_break() {
                     break;
                 }
@@ -365,13 +382,13 @@ mod tests {
 
     #[test]
     fn copies_of_a_long_key_do_not_pile_up() {
-        let halves: Halves = |read, enter| {
+        let run_pipeline: PipelineRunner = |read, enter| {
             read(&mut |part| {
-                assert!(part.keys.len() <= GATHERED_BYTES, "{} bytes", part.keys.len());
+                assert!(part.keys.len() <= BATCH_BYTES, "{} bytes", part.keys.len());
                 enter(part)
             });
         };
-        let store = Store::restore_by(&Puts(vec![b'k'; 1 << 20]), halves).unwrap().store;
+        let store = Store::restore_by(&Puts(vec![b'k'; 1 << 20]), run_pipeline).unwrap().store;
         assert_eq!((store.now.index.len(), store.now.index.revisions()), (1, 100));
     }
 }

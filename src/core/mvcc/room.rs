@@ -9,9 +9,9 @@ const SHORT: usize = SHARED / 4;
 
 /// The free rest of the newest allocation.
 #[derive(Default)]
-pub(super) struct Room(BytesMut);
+pub(super) struct Arena(BytesMut);
 
-impl Room {
+impl Arena {
     /// Memory with the bytes that `write` adds. Their number is `length`.
     pub fn fill(&mut self, length: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         if length > SHORT {
@@ -34,16 +34,16 @@ mod tests {
 
     #[test]
     fn parts_keep_their_bytes_whatever_comes_after_them() {
-        let mut room = Room::default();
+        let mut arena = Arena::default();
         let lengths = [1, 17, 300, SHORT, SHORT + 1, 3 * SHARED, 2, SHORT, SHORT, SHORT, 18];
         let parts: Vec<(usize, u8, Bytes)> = (0..20)
             .flat_map(|round| lengths.map(|length| (length, round)))
             .map(|(length, byte)| {
-                let part = room.fill(length, |to| to.resize(length, byte));
+                let part = arena.fill(length, |to| to.resize(length, byte));
                 (length, byte, part)
             })
             .collect();
-        drop(room);
+        drop(arena);
         for (length, byte, part) in parts {
             assert_eq!(part, vec![byte; length]);
         }

@@ -96,7 +96,7 @@ fn options() -> impl Options {
 /// The index of a moment, in pieces for a file.
 pub struct Encoder {
     /// The state that the file is made from.
-    pub basis: Basis,
+    pub basis: SavePoint,
     head: Option<Head>,
     leaves: Leaves,
     leases: LeaseTable,
@@ -119,7 +119,7 @@ impl Encoder {
     pub fn new(mark: Mark, now: &Snapshot, leases: &LeaseTable) -> Self {
         let (revision, compact_revision) = (now.revision, now.compact_revision);
         Encoder {
-            basis: Basis { mark, revision, changes: now.index.changes() },
+            basis: SavePoint { mark, revision, changes: now.index.changes() },
             head: Some(Head { mark, revision, compact_revision }),
             leaves: now.index.leaves(),
             leases: leases.clone(),
@@ -167,9 +167,9 @@ impl Iterator for Encoder {
             let mut weight = 0;
             let rest = self.leases.attached_after(self.attached.as_deref());
             let some = rest.take(RECORD_KEYS).take_while(|(key, _)| {
-                let has_room = weight < RECORD_BYTES;
+                let has_capacity = weight < RECORD_BYTES;
                 weight += key.len();
-                has_room
+                has_capacity
             });
             let keys: Vec<(Bytes, LeaseId)> = some.map(|(key, id)| (key.clone(), id)).collect();
             if let Some((last, _)) = keys.last() {
@@ -189,7 +189,7 @@ impl Iterator for Encoder {
 
 /// The state of the store that a file was made from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Basis {
+pub struct SavePoint {
     pub mark: Mark,
     /// The last main revision.
     pub revision: i64,
@@ -198,20 +198,20 @@ pub struct Basis {
 }
 
 /// Live keys that are attached to a lease.
-pub(super) type Attached = HashMap<Key, LeaseId, BuildHasherDefault<FxHasher>>;
+pub(super) type LeasedKeys = HashMap<Key, LeaseId, BuildHasherDefault<FxHasher>>;
 
 /// An index that was read from a file.
-pub struct Saved {
+pub struct SavedIndex {
     pub(super) mark: Mark,
     pub(super) revision: i64,
     pub(super) compact_revision: i64,
     pub(super) index: Index,
-    pub(super) attached: Attached,
+    pub(super) attached: LeasedKeys,
 }
 
 /// Why a file gives no index.
 #[derive(thiserror::Error, Debug)]
-pub enum SavedError {
+pub enum SavedIndexError {
     #[error(transparent)]
     Read(#[from] io::Error),
     #[error("it has format {0}, and this server reads format {VERSION}")]
@@ -222,42 +222,44 @@ pub enum SavedError {
     Damaged(&'static str),
 }
 
-impl Saved {
+impl SavedIndex {
     /// The state that the file was made from. From here on the index counts its changes.
-    pub fn basis(&self) -> Basis {
-        Basis { mark: self.mark, revision: self.revision, changes: 0 }
+    pub fn basis(&self) -> SavePoint {
+        SavePoint { mark: self.mark, revision: self.revision, changes: 0 }
     }
 
     /// Reads a file.
     ///
     /// # Errors
-    /// [`SavedError`]; a torn file is `Damaged` or `Read`.
-    pub fn read(input: &mut dyn Read) -> Result<Self, SavedError> {
+    /// [`SavedIndexError`]; a torn file is `Damaged` or `Read`.
+    pub fn read(input: &mut dyn Read) -> Result<Self, SavedIndexError> {
         let mut start = [0; 12];
         input.read_exact(&mut start)?;
         let (magic, version) = start.split_at(MAGIC.len());
         if magic != MAGIC {
-            return Err(SavedError::Foreign);
+            return Err(SavedIndexError::Foreign);
         }
         match u32::from_le_bytes(version.try_into().expect("4 bytes")) {
             VERSION => {}
-            other => return Err(SavedError::Version(other)),
+            other => return Err(SavedIndexError::Version(other)),
         }
         let mut bytes = Vec::new();
         let mut crc = 0;
         next_record(input, &mut bytes, &mut crc)?;
         let Record::Head(head) = record(&bytes)? else {
-            return Err(SavedError::Damaged("it does not begin with the revision"));
+            return Err(SavedIndexError::Damaged("it does not begin with the revision"));
         };
         let mut builder = Builder::default();
-        let mut attached = Attached::default();
+        let mut attached = LeasedKeys::default();
         loop {
             next_record(input, &mut bytes, &mut crc)?;
             match record(&bytes)? {
-                Record::Head(_) => return Err(SavedError::Damaged("it begins twice")),
+                Record::Head(_) => return Err(SavedIndexError::Damaged("it begins twice")),
                 Record::Leaves(leaves) => {
                     for leaf in &leaves {
-                        builder.add(leaf).ok_or(SavedError::Damaged("its keys are in disorder"))?;
+                        builder
+                            .add(leaf)
+                            .ok_or(SavedIndexError::Damaged("its keys are in disorder"))?;
                     }
                 }
                 Record::Attached(keys) => {
@@ -268,15 +270,19 @@ impl Saved {
             }
         }
         if input.read(&mut [0])? > 0 {
-            return Err(SavedError::Damaged("it goes on after its end"));
+            return Err(SavedIndexError::Damaged("it goes on after its end"));
         }
         let Head { mark, revision, compact_revision } = head;
-        Ok(Saved { mark, revision, compact_revision, index: builder.done(), attached })
+        Ok(SavedIndex { mark, revision, compact_revision, index: builder.done(), attached })
     }
 }
 
 /// Reads the next record into `bytes`. `crc` is the checksum of all records so far.
-fn next_record(input: &mut dyn Read, bytes: &mut Vec<u8>, crc: &mut u32) -> Result<(), SavedError> {
+fn next_record(
+    input: &mut dyn Read,
+    bytes: &mut Vec<u8>,
+    crc: &mut u32,
+) -> Result<(), SavedIndexError> {
     let mut head = [0; 8];
     input.read_exact(&mut head)?;
     let (length, sum) = head.split_at(4);
@@ -286,12 +292,12 @@ fn next_record(input: &mut dyn Read, bytes: &mut Vec<u8>, crc: &mut u32) -> Resu
     input.take(u64::from(number(length))).read_to_end(bytes)?;
     *crc = crc32c::crc32c_append(*crc, bytes);
     let is_whole = bytes.len() == number(length) as usize && *crc == number(sum);
-    is_whole.then_some(()).ok_or(SavedError::Damaged("a checksum is wrong"))
+    is_whole.then_some(()).ok_or(SavedIndexError::Damaged("a checksum is wrong"))
 }
 
-fn record(bytes: &[u8]) -> Result<Record<'_>, SavedError> {
+fn record(bytes: &[u8]) -> Result<Record<'_>, SavedIndexError> {
     let limited = options().with_limit(bytes.len() as u64);
-    limited.deserialize(bytes).map_err(|_| SavedError::Damaged("a record is malformed"))
+    limited.deserialize(bytes).map_err(|_| SavedIndexError::Damaged("a record is malformed"))
 }
 
 #[cfg(test)]
@@ -324,9 +330,9 @@ mod tests {
     fn a_file_has_the_whole_index() {
         for keys in [0, 30, 30_000] {
             let bytes = file(keys);
-            let saved = Saved::read(&mut &bytes[..]).unwrap();
+            let saved = SavedIndex::read(&mut &bytes[..]).unwrap();
             let dead = (keys + 2) / 3;
-            assert_eq!(saved.basis(), Basis { mark: MARK, revision: keys + 1, changes: 0 });
+            assert_eq!(saved.basis(), SavePoint { mark: MARK, revision: keys + 1, changes: 0 });
             assert_eq!(
                 (saved.index.len(), saved.index.live()),
                 (keys as usize, (keys - dead) as usize)
@@ -352,7 +358,7 @@ mod tests {
         let pieces: Vec<_> = Encoder::new(MARK, &store.now, &leases).collect();
         let longest = pieces.iter().map(Vec::len).max().unwrap();
         assert!(longest < 2 * RECORD_BYTES, "{longest} bytes");
-        let saved = Saved::read(&mut &pieces.concat()[..]).unwrap();
+        let saved = SavedIndex::read(&mut &pieces.concat()[..]).unwrap();
         assert_eq!((saved.index.revisions(), saved.attached.len()), (400_000, 100));
     }
 
@@ -370,7 +376,7 @@ mod tests {
         store.now.revision += 1;
         store.now.index.tombstone(b"key", Revision::main(store.now.revision));
         let bytes: Vec<u8> = encoder.flatten().collect();
-        let saved = Saved::read(&mut &bytes[..]).unwrap();
+        let saved = SavedIndex::read(&mut &bytes[..]).unwrap();
         let index = &saved.index;
         assert_eq!((saved.revision, index.revisions(), index.live()), (4, 3, 1));
         let index = &store.now.index;
@@ -381,18 +387,21 @@ mod tests {
     fn no_damaged_file_is_read() {
         let bytes = file(60);
         for length in 0..bytes.len() {
-            assert!(Saved::read(&mut &bytes[..length]).is_err(), "torn at {length}");
+            assert!(SavedIndex::read(&mut &bytes[..length]).is_err(), "torn at {length}");
         }
         for at in 0..bytes.len() {
             let mut bytes = bytes.clone();
             bytes[at] ^= 1 << (at % 8);
-            assert!(Saved::read(&mut &bytes[..]).is_err(), "byte {at} is damaged");
+            assert!(SavedIndex::read(&mut &bytes[..]).is_err(), "byte {at} is damaged");
         }
         let twice = [&bytes[..], &bytes].concat();
-        assert!(matches!(Saved::read(&mut &twice[..]), Err(SavedError::Damaged(_))));
+        assert!(matches!(SavedIndex::read(&mut &twice[..]), Err(SavedIndexError::Damaged(_))));
         let mut newer = bytes.clone();
         newer[8] = 2;
-        assert!(matches!(Saved::read(&mut &newer[..]), Err(SavedError::Version(2))));
-        assert!(matches!(Saved::read(&mut &b"SQLite format 3"[..]), Err(SavedError::Foreign)));
+        assert!(matches!(SavedIndex::read(&mut &newer[..]), Err(SavedIndexError::Version(2))));
+        assert!(matches!(
+            SavedIndex::read(&mut &b"SQLite format 3"[..]),
+            Err(SavedIndexError::Foreign)
+        ));
     }
 }

@@ -1,7 +1,7 @@
 //! Decides when the index is saved in a file.
 
 use super::Snapshot;
-use super::saved::Basis;
+use super::saved::SavePoint;
 use crate::types::Uptime;
 
 /// Knows the newest file, and when the next file is due.
@@ -10,7 +10,7 @@ pub struct Schedule {
     /// Nothing is saved for a start that reads fewer changes.
     changes_min: u64,
     /// The newest complete file.
-    last: Option<Basis>,
+    last: Option<SavePoint>,
     /// No file is begun before, unless the store has changed much.
     next: Uptime,
     /// The same for a file that would save a start only few changes.
@@ -40,12 +40,12 @@ const PART_FEW: u64 = 16;
 
 impl Schedule {
     /// Goes on after the file that the start has read, if it has read any.
-    pub fn new(changes_min: u64, last: Option<Basis>) -> Self {
+    pub fn new(changes_min: u64, last: Option<SavePoint>) -> Self {
         Schedule { changes_min, last, next: Uptime(0), next_if_few: Uptime(0), much: u64::MAX }
     }
 
     /// The newest complete file.
-    pub fn last(&self) -> Option<Basis> {
+    pub fn last(&self) -> Option<SavePoint> {
         self.last
     }
 
@@ -86,7 +86,7 @@ impl Schedule {
     }
 
     /// A file of so many bytes is complete.
-    pub fn saved(&mut self, basis: Basis, bytes: u64, at: Uptime) {
+    pub fn saved(&mut self, basis: SavePoint, bytes: u64, at: Uptime) {
         self.last = Some(basis);
         let pause = bytes * 1000 / BYTES_PER_S;
         self.next = at.plus_ms(pause);
@@ -139,9 +139,9 @@ mod tests {
     #[test]
     fn a_file_is_due_when_a_start_would_read_much_and_the_disk_has_rested() {
         let mark = Mark { id: 1, applied: 1 };
-        let last = Some(Basis { mark, revision: 1001, changes: 1000 });
-        let last_of_few = Some(Basis { mark, revision: 11, changes: 1000 });
-        let last_of_many = Some(Basis { mark, revision: 9501, changes: 9500 });
+        let last = Some(SavePoint { mark, revision: 1001, changes: 1000 });
+        let last_of_few = Some(SavePoint { mark, revision: 11, changes: 1000 });
+        let last_of_many = Some(SavePoint { mark, revision: 9501, changes: 9500 });
         // The last file, the store, and whether a new file is due, or of use at a stop.
         for (last, store, due, of_use) in [
             (None, store(1, 0, 1, None), false, false),
@@ -168,7 +168,7 @@ mod tests {
             assert_eq!(told, (due, of_use), "{last:?}, {} at {}", now.live_keys(), now.revision());
         }
         let (mut schedule, store) = (Schedule::new(100, None), store(100, 5000, 1, None));
-        schedule.saved(Basis { mark, revision: 1001, changes: 1000 }, 10 << 20, Uptime(500));
+        schedule.saved(SavePoint { mark, revision: 1001, changes: 1000 }, 10 << 20, Uptime(500));
         assert!(!schedule.is_due(store.now(), Uptime(10_499)));
         assert!(schedule.is_due(store.now(), Uptime(10_500)));
         // 300 changes, and 1300 revisions of few keys.
@@ -185,7 +185,7 @@ mod tests {
     #[test]
     fn a_store_that_grows_fast_is_saved_before_the_disk_has_rested() {
         let mark = Mark { id: 1, applied: 1 };
-        let basis = Basis { mark, revision: 1001, changes: 1000 };
+        let basis = SavePoint { mark, revision: 1001, changes: 1000 };
         let mut schedule = Schedule::new(100, None);
         let is_due = |schedule: &Schedule, puts, compacted| {
             schedule.is_due(store(puts, puts, 1, compacted).now(), Uptime(500))

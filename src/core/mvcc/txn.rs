@@ -7,9 +7,9 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::keyspace::{Stored, peek, tombstone_event};
+use super::keyspace::{KeyValueRef, peek, tombstone_event};
 use super::overlay::Change;
-use super::{KeyRange, ReadError, Snapshot, Store, Values};
+use super::{KeyRange, ReadError, Snapshot, Store, ValueReader};
 use crate::event::{Event, EventKind};
 use crate::header::header;
 use crate::lease::LeaseTable;
@@ -30,7 +30,7 @@ pub enum TxnError {
 pub struct Txn<'a, 'e> {
     pub store: &'a mut Store,
     pub leases: &'a mut LeaseTable,
-    pub values: &'a Values<'e>,
+    pub values: &'a ValueReader<'e>,
     /// The changes, in order.
     pub events: &'a mut Vec<Event>,
     /// Whether a caller waits for the answer. Without a caller, the ranges of a write need not run.
@@ -43,7 +43,7 @@ impl<'a, 'e> Txn<'a, 'e> {
     pub fn begin(
         store: &'a mut Store,
         leases: &'a mut LeaseTable,
-        values: &'a Values<'e>,
+        values: &'a ValueReader<'e>,
         events: &'a mut Vec<Event>,
         answered: bool,
     ) -> Self {
@@ -69,7 +69,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         revision
     }
 
-    fn current(&self, key: &[u8]) -> Option<super::key_index::Found> {
+    fn current(&self, key: &[u8]) -> Option<super::key_index::KeyRevision> {
         self.now().find(key, i64::MAX)
     }
 
@@ -108,7 +108,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         }
         let revision = self.next_revision();
         let before = self.store.now.index.put(&request.key, revision);
-        let stored = Stored {
+        let stored = KeyValueRef {
             key: &request.key,
             create_revision: before.map_or(revision.main, |before| before.created),
             mod_revision: revision.main,
@@ -116,7 +116,7 @@ impl<'a, 'e> Txn<'a, 'e> {
             value,
             lease: lease.0,
         }
-        .encode_in(&mut self.store.room);
+        .encode_in(&mut self.store.arena);
         let change = Change { revision, tombstone: false, value: stored.clone() };
         self.store.now.pending.push(change);
         self.store.put_bytes += request.key.len() + value.len();
@@ -216,18 +216,18 @@ impl<'a, 'e> Txn<'a, 'e> {
         }
     }
 
-    fn execute(&mut self, chosen: &Chosen<'_>) -> Result<pb::TxnResponse, TxnError> {
+    fn execute(&mut self, chosen: &TxnBranch<'_>) -> Result<pb::TxnResponse, TxnError> {
         let mut responses = Vec::with_capacity(chosen.ops.len());
         self.events.reserve(chosen.ops.len());
         for op in &chosen.ops {
             let response = match op {
-                ChosenOp::Range(_) if !self.answered => OpResponse::ResponseRange(<_>::default()),
-                ChosenOp::Range(request) => OpResponse::ResponseRange(self.range(request)?),
-                ChosenOp::Put(request) => OpResponse::ResponsePut(self.put(request)?),
-                ChosenOp::Delete(request) => {
+                BranchOp::Range(_) if !self.answered => OpResponse::ResponseRange(<_>::default()),
+                BranchOp::Range(request) => OpResponse::ResponseRange(self.range(request)?),
+                BranchOp::Put(request) => OpResponse::ResponsePut(self.put(request)?),
+                BranchOp::Delete(request) => {
                     OpResponse::ResponseDeleteRange(self.delete_range(request)?)
                 }
-                ChosenOp::Txn(chosen) => OpResponse::ResponseTxn(self.execute(chosen)?),
+                BranchOp::Txn(chosen) => OpResponse::ResponseTxn(self.execute(chosen)?),
             };
             responses.push(pb::ResponseOp { response: Some(response) });
         }
@@ -245,14 +245,14 @@ impl<'a, 'e> Txn<'a, 'e> {
 /// As [`Txn::txn`].
 pub fn read_only(
     now: &Snapshot,
-    values: &Values<'_>,
+    values: &ValueReader<'_>,
     request: &pb::TxnRequest,
 ) -> Result<pb::TxnResponse, TxnError> {
     let chosen = choose(now, values, request)?;
     check(now, None, &chosen)?;
     let mut responses = Vec::with_capacity(chosen.ops.len());
     for op in &chosen.ops {
-        let ChosenOp::Range(request) = op else {
+        let BranchOp::Range(request) = op else {
             unreachable!("a transaction with a write goes through the log");
         };
         let ranged = now.range(values, request)?;
@@ -269,34 +269,34 @@ pub fn read_only(
 }
 
 /// The operations that a transaction's compares chose, with nested transactions resolved.
-struct Chosen<'r> {
+struct TxnBranch<'r> {
     succeeded: bool,
-    ops: Vec<ChosenOp<'r>>,
+    ops: Vec<BranchOp<'r>>,
 }
 
-enum ChosenOp<'r> {
+enum BranchOp<'r> {
     Range(&'r pb::RangeRequest),
     Put(&'r pb::PutRequest),
     Delete(&'r pb::DeleteRangeRequest),
-    Txn(Chosen<'r>),
+    Txn(TxnBranch<'r>),
 }
 
-impl Chosen<'_> {
+impl TxnBranch<'_> {
     /// Whether some put keeps the key's value or lease.
     fn keeps(&self) -> bool {
         self.ops.iter().any(|op| match op {
-            ChosenOp::Put(put) => put.ignore_value || put.ignore_lease,
-            ChosenOp::Txn(chosen) => chosen.keeps(),
-            ChosenOp::Range(_) | ChosenOp::Delete(_) => false,
+            BranchOp::Put(put) => put.ignore_value || put.ignore_lease,
+            BranchOp::Txn(chosen) => chosen.keeps(),
+            BranchOp::Range(_) | BranchOp::Delete(_) => false,
         })
     }
 }
 
 fn choose<'r>(
     now: &Snapshot,
-    values: &Values<'_>,
+    values: &ValueReader<'_>,
     request: &'r pb::TxnRequest,
-) -> Result<Chosen<'r>, ReadError> {
+) -> Result<TxnBranch<'r>, ReadError> {
     let mut succeeded = true;
     for compare in &request.compare {
         if !holds(now, values, compare)? {
@@ -308,17 +308,21 @@ fn choose<'r>(
     let mut ops = Vec::with_capacity(branch.len());
     for request in branch.iter().filter_map(|op| op.request.as_ref()) {
         ops.push(match request {
-            Op::RequestRange(request) => ChosenOp::Range(request),
-            Op::RequestPut(request) => ChosenOp::Put(request),
-            Op::RequestDeleteRange(request) => ChosenOp::Delete(request),
-            Op::RequestTxn(nested) => ChosenOp::Txn(choose(now, values, nested)?),
+            Op::RequestRange(request) => BranchOp::Range(request),
+            Op::RequestPut(request) => BranchOp::Put(request),
+            Op::RequestDeleteRange(request) => BranchOp::Delete(request),
+            Op::RequestTxn(nested) => BranchOp::Txn(choose(now, values, nested)?),
         });
     }
-    Ok(Chosen { succeeded, ops })
+    Ok(TxnBranch { succeeded, ops })
 }
 
 /// Whether the comparison holds for its key, or for every key of its range.
-fn holds(now: &Snapshot, values: &Values<'_>, compare: &pb::Compare) -> Result<bool, ReadError> {
+fn holds(
+    now: &Snapshot,
+    values: &ValueReader<'_>,
+    compare: &pb::Compare,
+) -> Result<bool, ReadError> {
     let mut rows = Vec::new();
     match KeyRange::of(&compare.key, &compare.range_end) {
         Some(range) => now.visit(range, i64::MAX, |_, found| {
@@ -390,10 +394,14 @@ fn satisfied(compare: &pb::Compare, kv: &KeyValue) -> bool {
 
 /// Checks the chosen operations before anything changes, in their order and with nested transactions in their place. So
 /// the client learns the first fault, as from etcd since 3.7.
-fn check(now: &Snapshot, leases: Option<&LeaseTable>, chosen: &Chosen<'_>) -> Result<(), TxnError> {
+fn check(
+    now: &Snapshot,
+    leases: Option<&LeaseTable>,
+    chosen: &TxnBranch<'_>,
+) -> Result<(), TxnError> {
     for op in &chosen.ops {
         match op {
-            ChosenOp::Put(request) => {
+            BranchOp::Put(request) => {
                 let lease = LeaseId(request.lease);
                 if lease.0 != 0 && !leases.is_some_and(|leases| leases.contains(lease)) {
                     return Err(TxnError::LeaseNotFound(lease));
@@ -404,11 +412,11 @@ fn check(now: &Snapshot, leases: Option<&LeaseTable>, chosen: &Chosen<'_>) -> Re
                     return Err(TxnError::KeyNotFound);
                 }
             }
-            ChosenOp::Range(request) if request.revision != 0 => {
+            BranchOp::Range(request) if request.revision != 0 => {
                 now.check_readable(request.revision)?;
             }
-            ChosenOp::Txn(nested) => check(now, leases, nested)?,
-            ChosenOp::Range(_) | ChosenOp::Delete(_) => {}
+            BranchOp::Txn(nested) => check(now, leases, nested)?,
+            BranchOp::Range(_) | BranchOp::Delete(_) => {}
         }
     }
     Ok(())

@@ -30,7 +30,7 @@ pub(super) struct Voter {
 
 /// The leader's reaction to its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Leading {
+pub(super) enum LeaderAction {
     GoOn,
     /// Let this voter lead.
     HandOver(u64),
@@ -39,7 +39,7 @@ pub(super) enum Leading {
 }
 
 /// Judges the disk by its open writes and the times of its answers.
-pub(super) struct DiskWatch {
+pub(super) struct DiskStallDetector {
     election_ticks: usize,
     /// Ticks of silence after which the disk is stalled.
     patience: usize,
@@ -51,9 +51,9 @@ pub(super) struct DiskWatch {
     asked_at: Option<usize>,
 }
 
-impl DiskWatch {
-    pub(super) fn new(election_ticks: usize) -> DiskWatch {
-        DiskWatch {
+impl DiskStallDetector {
+    pub(super) fn new(election_ticks: usize) -> DiskStallDetector {
+        DiskStallDetector {
             election_ticks,
             patience: election_ticks,
             silent: 0,
@@ -95,23 +95,27 @@ impl DiskWatch {
     ///
     /// The leader goes on while no quorum of the others is known to have the entries on disk that its own disk has not
     /// taken. Then no other member could lead either, and linearizable reads are still answered.
-    pub(super) fn decide(&mut self, tail: Tail, others: &[Voter]) -> Leading {
+    pub(super) fn decide(&mut self, tail: Tail, others: &[Voter]) -> LeaderAction {
         if !self.is_stalled() {
-            return Leading::GoOn;
+            return LeaderAction::GoOn;
         }
         if let Some(asked_at) = self.asked_at {
             let given = self.election_ticks / 2;
-            return if self.silent - asked_at > given { Leading::StepDown } else { Leading::GoOn };
+            return if self.silent - asked_at > given {
+                LeaderAction::StepDown
+            } else {
+                LeaderAction::GoOn
+            };
         }
         let waits = tail.last.min(tail.persisted + 1);
         let able = |voter: &&Voter| voter.active && voter.matched >= waits;
         let quorum = others.len().div_ceil(2) + 1;
         if others.iter().filter(able).count() < quorum {
-            return Leading::GoOn;
+            return LeaderAction::GoOn;
         }
         let best = others.iter().filter(able).max_by_key(|voter| voter.matched);
         self.asked_at = Some(self.silent);
-        best.map_or(Leading::GoOn, |voter| Leading::HandOver(voter.id))
+        best.map_or(LeaderAction::GoOn, |voter| LeaderAction::HandOver(voter.id))
     }
 }
 
@@ -121,7 +125,7 @@ mod tests {
 
     const ELECTION: usize = 10;
 
-    fn silent(watch: &mut DiskWatch, ticks: usize) {
+    fn silent(watch: &mut DiskStallDetector, ticks: usize) {
         for _ in 0..ticks {
             watch.tick(true);
         }
@@ -129,7 +133,7 @@ mod tests {
 
     /// The disk is stalled from the tick after `ticks` on, and not before.
     #[track_caller]
-    fn stalls_after(watch: &mut DiskWatch, ticks: usize) {
+    fn stalls_after(watch: &mut DiskStallDetector, ticks: usize) {
         silent(watch, ticks);
         assert!(!watch.is_stalled(), "stalled within {ticks} ticks");
         watch.tick(true);
@@ -144,7 +148,7 @@ mod tests {
 
     #[test]
     fn only_a_disk_that_is_waited_for_is_stalled() {
-        let mut watch = DiskWatch::new(ELECTION);
+        let mut watch = DiskStallDetector::new(ELECTION);
         for _ in 0..100 {
             watch.tick(false);
         }
@@ -161,7 +165,7 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_given_more_time_and_a_dead_one_is_not() {
-        let mut watch = DiskWatch::new(ELECTION);
+        let mut watch = DiskStallDetector::new(ELECTION);
         for patience in [1, 2, 4, 8, 8, 8] {
             stalls_after(&mut watch, patience * ELECTION);
             watch.answered();
@@ -181,54 +185,54 @@ mod tests {
 
     #[test]
     fn a_leader_hands_over_to_who_has_most_and_steps_down_if_that_fails() {
-        let mut watch = DiskWatch::new(ELECTION);
+        let mut watch = DiskStallDetector::new(ELECTION);
         let others = [voter(2, 8), voter(3, 9)];
         silent(&mut watch, ELECTION);
-        assert_eq!(watch.decide(TAIL, &others), Leading::GoOn);
+        assert_eq!(watch.decide(TAIL, &others), LeaderAction::GoOn);
         watch.tick(true);
-        assert_eq!(watch.decide(TAIL, &others), Leading::HandOver(3));
+        assert_eq!(watch.decide(TAIL, &others), LeaderAction::HandOver(3));
         for _ in 0..ELECTION / 2 {
             watch.tick(true);
-            assert_eq!(watch.decide(TAIL, &others), Leading::GoOn);
+            assert_eq!(watch.decide(TAIL, &others), LeaderAction::GoOn);
         }
         watch.tick(true);
-        assert_eq!(watch.decide(TAIL, &others), Leading::StepDown);
+        assert_eq!(watch.decide(TAIL, &others), LeaderAction::StepDown);
         // With an answer it begins again.
         watch.answered();
-        assert_eq!(watch.decide(TAIL, &others), Leading::GoOn);
+        assert_eq!(watch.decide(TAIL, &others), LeaderAction::GoOn);
     }
 
     #[test]
     fn a_leader_goes_on_where_nobody_else_could() {
-        let cases: [(&[Voter], Leading); 8] = [
+        let cases: [(&[Voter], LeaderAction); 8] = [
             // Alone; of two, both are needed.
-            (&[], Leading::GoOn),
-            (&[voter(2, 9)], Leading::GoOn),
+            (&[], LeaderAction::GoOn),
+            (&[voter(2, 9)], LeaderAction::GoOn),
             // The other disks have taken no more than this disk, or one of them has not.
-            (&[voter(2, 5), voter(3, 5)], Leading::GoOn),
-            (&[voter(2, 9), voter(3, 5)], Leading::GoOn),
-            (&[voter(2, 6), voter(3, 6)], Leading::HandOver(3)),
+            (&[voter(2, 5), voter(3, 5)], LeaderAction::GoOn),
+            (&[voter(2, 9), voter(3, 5)], LeaderAction::GoOn),
+            (&[voter(2, 6), voter(3, 6)], LeaderAction::HandOver(3)),
             // The leader has not heard from one voter.
-            (&[voter(2, 9), Voter { active: false, ..voter(3, 9) }], Leading::GoOn),
-            (&[voter(2, 9), voter(3, 9), voter(4, 5), voter(5, 5)], Leading::GoOn),
-            (&[voter(2, 7), voter(3, 9), voter(4, 8), voter(5, 5)], Leading::HandOver(3)),
+            (&[voter(2, 9), Voter { active: false, ..voter(3, 9) }], LeaderAction::GoOn),
+            (&[voter(2, 9), voter(3, 9), voter(4, 5), voter(5, 5)], LeaderAction::GoOn),
+            (&[voter(2, 7), voter(3, 9), voter(4, 8), voter(5, 5)], LeaderAction::HandOver(3)),
         ];
         for (others, expected) in cases {
-            let mut watch = DiskWatch::new(ELECTION);
+            let mut watch = DiskStallDetector::new(ELECTION);
             silent(&mut watch, ELECTION + 1);
             assert_eq!(watch.decide(TAIL, others), expected, "{others:?}");
             // The leader asks again with each tick, because the others may have become able to lead.
-            if expected == Leading::GoOn {
+            if expected == LeaderAction::GoOn {
                 watch.tick(true);
                 let able = [voter(2, 9), voter(3, 9)];
-                assert!(matches!(watch.decide(TAIL, &able), Leading::HandOver(_)));
+                assert!(matches!(watch.decide(TAIL, &able), LeaderAction::HandOver(_)));
             }
         }
         // The waiting write may be a term or a commit index. Then the others need the whole log on disk.
-        let mut watch = DiskWatch::new(ELECTION);
+        let mut watch = DiskStallDetector::new(ELECTION);
         silent(&mut watch, ELECTION + 1);
         let whole = Tail { last: 9, persisted: 9 };
-        assert_eq!(watch.decide(whole, &[voter(2, 8), voter(3, 9)]), Leading::GoOn);
-        assert_eq!(watch.decide(whole, &[voter(2, 9), voter(3, 9)]), Leading::HandOver(3));
+        assert_eq!(watch.decide(whole, &[voter(2, 8), voter(3, 9)]), LeaderAction::GoOn);
+        assert_eq!(watch.decide(whole, &[voter(2, 9), voter(3, 9)]), LeaderAction::HandOver(3));
     }
 }

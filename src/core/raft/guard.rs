@@ -55,7 +55,7 @@ pub enum StepError {
 }
 
 /// This member's state when a message arrives.
-pub(super) struct Facts {
+pub(super) struct LocalState {
     pub(super) term: u64,
     pub(super) leading: bool,
     pub(super) campaigning: bool,
@@ -227,7 +227,7 @@ pub(super) fn conf_state(state: &raftpb::ConfState) -> Result<(), &'static str> 
 pub(super) fn admit(
     message: &Message,
     kind: MessageType,
-    facts: &Facts,
+    facts: &LocalState,
 ) -> Result<Verdict, StepError> {
     // A message of an older term only gets an answer. A message of a newer term first ends this member's leadership.
     let current = message.term == facts.term;
@@ -261,7 +261,7 @@ pub(super) fn admit(
 
 /// A late rejection names an index below the sender's later acknowledgements. The crate would then resend entries that
 /// the sender has, from an index at or below its match index.
-fn acknowledgement(message: &Message, facts: &Facts) -> Result<Verdict, StepError> {
+fn acknowledgement(message: &Message, facts: &LocalState) -> Result<Verdict, StepError> {
     let Some(matched) = facts.matched else {
         return Err(StepError::UnknownPeer { from: message.from });
     };

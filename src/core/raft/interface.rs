@@ -59,7 +59,7 @@ impl Config {
 
 /// The state that a member finds on its disk. The default is a member that has never run.
 #[derive(Clone, Default, Debug)]
-pub struct Restored {
+pub struct RestoredState {
     pub hard_state: raftpb::HardState,
     /// The members as of `applied`, not as of the snapshot.
     pub conf_state: raftpb::ConfState,

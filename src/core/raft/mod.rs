@@ -28,7 +28,7 @@ mod node;
 pub use confchange::ConfChangeError;
 pub use guard::StepError;
 pub use interface::{
-    Config, LeaderChange, Output, ProposeError, RaftError, ReadState, Restored, Role,
+    Config, LeaderChange, Output, ProposeError, RaftError, ReadState, RestoredState, Role,
 };
 pub use node::{Node, PeerProgress, ProgressState, Status};
 

@@ -12,12 +12,12 @@ use quorate_proto::raftpb;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 
-use self::output::Pending;
+use self::output::PendingOutput;
 pub use self::status::{PeerProgress, ProgressState, Status};
 use super::confchange::{self, ConfChangeError};
-use super::disk::{DiskWatch, Leading, Tail, Voter};
-use super::guard::{self, Facts, StepError, Verdict};
-use super::interface::{Config, LeaderChange, RaftError, Restored, Role};
+use super::disk::{DiskStallDetector, LeaderAction, Tail, Voter};
+use super::guard::{self, LocalState, StepError, Verdict};
+use super::interface::{Config, LeaderChange, RaftError, RestoredState, Role};
 use super::{convert, log::Log};
 use crate::types::{Index, MemberId, Term};
 
@@ -40,8 +40,8 @@ pub struct Node {
     /// Term and vote as last given out.
     voted: (u64, u64),
     /// The outputs that are not on disk yet, oldest first.
-    pending: VecDeque<Pending>,
-    disk: DiskWatch,
+    pending: VecDeque<PendingOutput>,
+    disk: DiskStallDetector,
     /// Messages that were kept back and may leave now.
     released: Vec<raftpb::Message>,
     last_number: u64,
@@ -70,9 +70,9 @@ impl Node {
     ///
     /// # Errors
     /// [`RaftError`]: the parts of the stored state do not fit together.
-    pub fn new(config: &Config, restored: Restored) -> Result<Node, RaftError> {
+    pub fn new(config: &Config, restored: RestoredState) -> Result<Node, RaftError> {
         config.validate().map_err(RaftError::Config)?;
-        let Restored { mut hard_state, conf_state, snapshot, entries, applied } = restored;
+        let RestoredState { mut hard_state, conf_state, snapshot, entries, applied } = restored;
         let (Index(front), Term(front_term)) = snapshot;
         if (front == 0) != (front_term == 0) {
             return Err(RaftError::Snapshot { index: snapshot.0, term: snapshot.1 });
@@ -132,7 +132,7 @@ impl Node {
             reported: LeaderChange { term: Term(hard_state.term), ..Default::default() },
             voted,
             pending: VecDeque::new(),
-            disk: DiskWatch::new(config.election_ticks),
+            disk: DiskStallDetector::new(config.election_ticks),
             released: Vec::new(),
             last_number: 0,
             reads: VecDeque::new(),
@@ -176,9 +176,9 @@ impl Node {
         });
         let others: Vec<Voter> = others.collect();
         match self.disk.decide(tail, &others) {
-            Leading::GoOn => {}
-            Leading::HandOver(to) => self.transfer_leader(MemberId(to)),
-            Leading::StepDown => {
+            LeaderAction::GoOn => {}
+            LeaderAction::HandOver(to) => self.transfer_leader(MemberId(to)),
+            LeaderAction::StepDown => {
                 let term = self.raw.raft.term;
                 self.raw.raft.become_follower(term, 0);
                 self.settle();
@@ -279,12 +279,12 @@ impl Node {
         }
     }
 
-    fn facts(&self, from: u64) -> Facts {
+    fn facts(&self, from: u64) -> LocalState {
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
         let last = log.last_index();
         let role = raft.state;
-        Facts {
+        LocalState {
             term: raft.term,
             leading: role == StateRole::Leader,
             campaigning: matches!(role, StateRole::PreCandidate | StateRole::Candidate),

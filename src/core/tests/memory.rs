@@ -1,7 +1,7 @@
 //! The memory that keys of the v2 API take. All of them are in memory, and there may be a million.
 
 use quorate_core::command::V2Request;
-use quorate_core::v2::{Moment, Store};
+use quorate_core::v2::{Store, Timestamp};
 
 mod heap;
 
@@ -36,7 +36,7 @@ fn a_key_takes_little_beside_its_path_and_its_value() {
             let value = vec![b'x'; VALUE_BYTES].into();
             let method = "PUT".to_owned();
             let request = V2Request { method, path: path.into(), value, ..V2Request::default() };
-            store.apply(&request, Moment(0)).expect("a file may be written again");
+            store.apply(&request, Timestamp(0)).expect("a file may be written again");
             reader = store.shown();
         }
         drop(reader);

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::json;
 use super::path::Path;
-use super::time::Moment;
+use super::time::Timestamp;
 use super::tree::Tree;
 use crate::command::V2Request;
 
@@ -21,7 +21,7 @@ pub const GUEST: &str = "guest";
 
 /// Why a call about users or roles is refused, in etcd's words.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
-pub enum Refusal {
+pub enum AccountError {
     #[error("auth: User {0} does not exist.")]
     NoUser(String),
     #[error("auth: User {0} does not exist")]
@@ -58,24 +58,26 @@ pub enum Refusal {
     Disabled,
 }
 
-impl Refusal {
+impl AccountError {
     /// The status of the HTTP response.
     pub const fn status(&self) -> u16 {
         match self {
-            Refusal::NoUser(_)
-            | Refusal::NoUserToDelete(_)
-            | Refusal::NoRole(_)
-            | Refusal::NoRoleToDelete(_) => 404,
-            Refusal::EmptyPassword(_) | Refusal::UserUnchanged | Refusal::RoleUnchanged => 400,
-            Refusal::RootRole | Refusal::RootUser => 403,
-            Refusal::UserExists(_)
-            | Refusal::RoleExists(_)
-            | Refusal::RoleGranted { .. }
-            | Refusal::RoleNotGranted { .. }
-            | Refusal::PatternGranted { .. }
-            | Refusal::NoRootUser
-            | Refusal::Enabled
-            | Refusal::Disabled => 409,
+            AccountError::NoUser(_)
+            | AccountError::NoUserToDelete(_)
+            | AccountError::NoRole(_)
+            | AccountError::NoRoleToDelete(_) => 404,
+            AccountError::EmptyPassword(_)
+            | AccountError::UserUnchanged
+            | AccountError::RoleUnchanged => 400,
+            AccountError::RootRole | AccountError::RootUser => 403,
+            AccountError::UserExists(_)
+            | AccountError::RoleExists(_)
+            | AccountError::RoleGranted { .. }
+            | AccountError::RoleNotGranted { .. }
+            | AccountError::PatternGranted { .. }
+            | AccountError::NoRootUser
+            | AccountError::Enabled
+            | AccountError::Disabled => 409,
         }
     }
 }
@@ -102,8 +104,8 @@ impl User {
         name: &str,
         hash: Option<String>,
         roles: Option<Vec<String>>,
-    ) -> Result<User, Refusal> {
-        let password = hash.ok_or_else(|| Refusal::EmptyPassword(name.to_owned()))?;
+    ) -> Result<User, AccountError> {
+        let password = hash.ok_or_else(|| AccountError::EmptyPassword(name.to_owned()))?;
         Ok(User { name: name.to_owned(), password, roles }.with_root_role())
     }
 
@@ -116,19 +118,19 @@ impl User {
         hash: Option<String>,
         grant: &[String],
         revoke: &[String],
-    ) -> Result<User, Refusal> {
+    ) -> Result<User, AccountError> {
         let mut roles: BTreeSet<&String> = self.roles.iter().flatten().collect();
         let names = |role: &String| (self.name.clone(), role.clone());
         for role in grant {
             if !roles.insert(role) {
                 let (user, role) = names(role);
-                return Err(Refusal::RoleGranted { user, role });
+                return Err(AccountError::RoleGranted { user, role });
             }
         }
         for role in revoke {
             if !roles.remove(role) {
                 let (user, role) = names(role);
-                return Err(Refusal::RoleNotGranted { user, role });
+                return Err(AccountError::RoleNotGranted { user, role });
             }
         }
         let changed = User {
@@ -136,7 +138,7 @@ impl User {
             password: hash.unwrap_or_else(|| self.password.clone()),
             roles: Some(roles.into_iter().cloned().collect()),
         };
-        if changed == *self { Err(Refusal::UserUnchanged) } else { Ok(changed) }
+        if changed == *self { Err(AccountError::UserUnchanged) } else { Ok(changed) }
     }
 
     /// The JSON that is stored; without `password` also the body of a reply.
@@ -205,9 +207,9 @@ impl Role {
         &self,
         grant: Option<&Permissions>,
         revoke: Option<&Permissions>,
-    ) -> Result<Role, Refusal> {
+    ) -> Result<Role, AccountError> {
         if self.name == ROOT {
-            return Err(Refusal::RootRole);
+            return Err(AccountError::RootRole);
         }
         let mut role = self.clone();
         let kv = &mut role.permissions.kv;
@@ -218,7 +220,10 @@ impl Role {
                 let mut all: BTreeSet<String> = has.take().into_iter().flatten().collect();
                 for pattern in gets.iter().flatten() {
                     if !all.insert(pattern.clone()) {
-                        return Err(Refusal::PatternGranted { kind, pattern: pattern.clone() });
+                        return Err(AccountError::PatternGranted {
+                            kind,
+                            pattern: pattern.clone(),
+                        });
                     }
                 }
                 *has = Some(all.into_iter().collect());
@@ -233,7 +238,7 @@ impl Role {
                 *has = Some(all.into_iter().collect());
             }
         }
-        if role == *self { Err(Refusal::RoleUnchanged) } else { Ok(role) }
+        if role == *self { Err(AccountError::RoleUnchanged) } else { Ok(role) }
     }
 
     /// The JSON that is stored, which is also the body of a reply.
@@ -248,7 +253,7 @@ impl Role {
         out
     }
 
-    fn permits(&self, need: Need<'_>) -> bool {
+    fn permits(&self, need: RequiredPermission<'_>) -> bool {
         let Patterns { read, write } = &self.permissions.kv;
         let patterns = if need.write { write } else { read };
         self.name == ROOT
@@ -277,7 +282,7 @@ fn list(out: &mut Vec<u8>, field: &str, texts: Option<&[String]>) {
 
 /// The permission that a request for keys needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Need<'a> {
+pub struct RequiredPermission<'a> {
     /// The path behind `/v2/keys` as it was sent, with a `/` at its end if it had one.
     pub key: &'a [u8],
     pub write: bool,
@@ -303,20 +308,20 @@ impl Accounts<'_> {
     ///
     /// # Errors
     /// If there is none.
-    pub fn user(self, name: &str) -> Result<User, Refusal> {
+    pub fn user(self, name: &str) -> Result<User, AccountError> {
         let user: Option<User> = self.read(&format!("users/{name}"));
-        user.map(User::with_root_role).ok_or_else(|| Refusal::NoUser(name.to_owned()))
+        user.map(User::with_root_role).ok_or_else(|| AccountError::NoUser(name.to_owned()))
     }
 
     /// The role with this name; `root` is always there.
     ///
     /// # Errors
     /// If there is none.
-    pub fn role(self, name: &str) -> Result<Role, Refusal> {
+    pub fn role(self, name: &str) -> Result<Role, AccountError> {
         if name == ROOT {
             return Ok(Role::unlimited(ROOT));
         }
-        self.read(&format!("roles/{name}")).ok_or_else(|| Refusal::NoRole(name.to_owned()))
+        self.read(&format!("roles/{name}")).ok_or_else(|| AccountError::NoRole(name.to_owned()))
     }
 
     /// The names of all users, ascending.
@@ -333,7 +338,7 @@ impl Accounts<'_> {
     }
 
     /// Whether a request may be done. Without a `user` it is a guest's.
-    pub fn permit(self, user: Option<&User>, need: Need<'_>) -> bool {
+    pub fn permit(self, user: Option<&User>, need: RequiredPermission<'_>) -> bool {
         if !self.are_enabled() {
             return true;
         }
@@ -341,7 +346,7 @@ impl Accounts<'_> {
         match user {
             Some(user) => user.roles.iter().flatten().any(|role| permits(role, need)),
             // For guests etcd does not look whether a request is recursive.
-            None => permits(GUEST, Need { recursive: false, ..need }),
+            None => permits(GUEST, RequiredPermission { recursive: false, ..need }),
         }
     }
 
@@ -355,11 +360,11 @@ impl Accounts<'_> {
     ///
     /// # Errors
     /// If it is on, or there is no `root`.
-    pub fn check_enable(self) -> Result<bool, Refusal> {
+    pub fn check_enable(self) -> Result<bool, AccountError> {
         if self.are_enabled() {
-            return Err(Refusal::Enabled);
+            return Err(AccountError::Enabled);
         }
-        self.user(ROOT).map_err(|_| Refusal::NoRootUser)?;
+        self.user(ROOT).map_err(|_| AccountError::NoRootUser)?;
         Ok(self.role(GUEST).is_err())
     }
 
@@ -367,16 +372,16 @@ impl Accounts<'_> {
     ///
     /// # Errors
     /// If it is off.
-    pub fn check_disable(self) -> Result<(), Refusal> {
-        if self.are_enabled() { Ok(()) } else { Err(Refusal::Disabled) }
+    pub fn check_disable(self) -> Result<(), AccountError> {
+        if self.are_enabled() { Ok(()) } else { Err(AccountError::Disabled) }
     }
 
     /// Checks that a user may be deleted. The user need not exist.
     ///
     /// # Errors
     /// If it is `root`, because then no user could administer.
-    pub fn check_delete_user(self, name: &str) -> Result<(), Refusal> {
-        if name == ROOT && self.are_enabled() { Err(Refusal::RootUser) } else { Ok(()) }
+    pub fn check_delete_user(self, name: &str) -> Result<(), AccountError> {
+        if name == ROOT && self.are_enabled() { Err(AccountError::RootUser) } else { Ok(()) }
     }
 
     /// A value below `/2`; `None` also if it is not what belongs there.
@@ -387,7 +392,7 @@ impl Accounts<'_> {
 
     fn names(self, directory: &str) -> Vec<String> {
         // What is left of a TTL does not matter here.
-        let listing = self.0.get(&Path::new(format!("/2/{directory}")), false, Moment(0));
+        let listing = self.0.get(&Path::new(format!("/2/{directory}")), false, Timestamp(0));
         listing
             .map(|listing| listing.nodes().map(|node| node.path.name()).collect())
             .unwrap_or_default()
@@ -448,7 +453,7 @@ mod tests {
     use crate::v2::{Code, Store};
 
     fn apply(store: &mut Store, request: &V2Request) -> Option<Code> {
-        store.apply(request, Moment(0)).err().map(|error| error.code)
+        store.apply(request, Timestamp(0)).err().map(|error| error.code)
     }
 
     fn texts(texts: &[&str]) -> Vec<String> {
@@ -467,7 +472,7 @@ mod tests {
     /// A store with `root`, `ann` with role `r1` and one that is missing, and authentication on.
     fn protected() -> Store {
         let mut store = Store::new();
-        assert_eq!(Accounts(store.tree()).check_enable(), Err(Refusal::NoRootUser));
+        assert_eq!(Accounts(store.tree()).check_enable(), Err(AccountError::NoRootUser));
         for request in directories() {
             assert_eq!(apply(&mut store, &request), None);
             assert_eq!(apply(&mut store, &request), Some(Code::KeyExists));
@@ -487,11 +492,12 @@ mod tests {
         assert_eq!(apply(&mut store, &put_role(&role(GUEST, &["/free/*"], &[]), false)), None);
         assert_eq!(Accounts(store.tree()).check_enable(), Ok(false));
         assert!(
-            Accounts(store.tree()).permit(None, Need { key: b"/x", write: true, recursive: true })
+            Accounts(store.tree())
+                .permit(None, RequiredPermission { key: b"/x", write: true, recursive: true })
         );
         assert_eq!(apply(&mut store, &put_enabled(true)), None);
-        assert_eq!(Accounts(store.tree()).check_enable(), Err(Refusal::Enabled));
-        assert_eq!(Accounts(store.tree()).check_delete_user(ROOT), Err(Refusal::RootUser));
+        assert_eq!(Accounts(store.tree()).check_enable(), Err(AccountError::Enabled));
+        assert_eq!(Accounts(store.tree()).check_delete_user(ROOT), Err(AccountError::RootUser));
         store
     }
 
@@ -500,7 +506,7 @@ mod tests {
         let store = protected();
         let accounts = Accounts(store.tree());
         let [root, ann] = [ROOT, "ann"].map(|name| accounts.user(name).unwrap());
-        assert_eq!(accounts.user("bob"), Err(Refusal::NoUser("bob".to_owned())));
+        assert_eq!(accounts.user("bob"), Err(AccountError::NoUser("bob".to_owned())));
         // Who, key, write, recursive, permitted.
         let cases = [
             (Some(&root), "", true, true, true),
@@ -517,7 +523,7 @@ mod tests {
             (None, "/r1/x", false, false, false),
         ];
         for (at, (who, key, write, recursive, permitted)) in cases.into_iter().enumerate() {
-            let need = Need { key: key.as_bytes(), write, recursive };
+            let need = RequiredPermission { key: key.as_bytes(), write, recursive };
             assert_eq!(accounts.permit(who, need), permitted, "case {at}");
         }
         assert!(accounts.permit_administration(Some(&root)));
@@ -534,7 +540,7 @@ mod tests {
         let changed = ann.changed(None, &texts(&["c", "a"]), &texts(&["b"])).unwrap();
         assert_eq!(changed, user("ann", &["a", "c"]));
         assert_eq!(ann.changed(Some("new".to_owned()), &[], &[]).unwrap().password, "new");
-        assert_eq!(ann.changed(None, &[], &[]), Err(Refusal::UserUnchanged));
+        assert_eq!(ann.changed(None, &[], &[]), Err(AccountError::UserUnchanged));
         let refused = ann.changed(None, &texts(&["b"]), &[]).unwrap_err();
         assert_eq!(refused.to_string(), "auth: Granting duplicate role b for user ann");
         let refused = ann.changed(None, &[], &texts(&["x"])).unwrap_err();
@@ -556,8 +562,8 @@ mod tests {
         assert_eq!(changed.to_json(), stored);
         let refused = changed.changed(Some(&grant), None).unwrap_err();
         assert_eq!(refused.to_string(), "auth: Granting duplicate read permission /a");
-        assert_eq!(has.changed(None, None), Err(Refusal::RoleUnchanged));
-        assert_eq!(Role::unlimited(ROOT).changed(Some(&grant), None), Err(Refusal::RootRole));
+        assert_eq!(has.changed(None, None), Err(AccountError::RoleUnchanged));
+        assert_eq!(Role::unlimited(ROOT).changed(Some(&grant), None), Err(AccountError::RootRole));
     }
 
     #[test]
@@ -566,7 +572,7 @@ mod tests {
         assert_eq!(apply(&mut store, &delete_user("ann")), None);
         assert_eq!(apply(&mut store, &delete_user("ann")), Some(Code::KeyNotFound));
         assert_eq!(apply(&mut store, &delete_role(GUEST)), None);
-        let need = Need { key: b"/free/x", write: false, recursive: false };
+        let need = RequiredPermission { key: b"/free/x", write: false, recursive: false };
         assert!(!Accounts(store.tree()).permit(None, need));
         assert_eq!(apply(&mut store, &put_enabled(false)), None);
         assert!(Accounts(store.tree()).permit(None, need));

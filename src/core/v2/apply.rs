@@ -6,7 +6,7 @@ use super::error::{Code, Error};
 use super::event::Event;
 use super::path::Path;
 use super::store::{Compare, Expiry, Store};
-use super::time::{Deadline, Moment};
+use super::time::{Deadline, Timestamp};
 use super::tree::Listing;
 use super::value::Value;
 use crate::command::V2Request;
@@ -28,7 +28,7 @@ impl Store {
     ///
     /// # Errors
     /// If the request is refused. It counts as applied, and has changed nothing in the tree.
-    pub fn apply(&mut self, request: &V2Request, now: Moment) -> Result<Reply, Error> {
+    pub fn apply(&mut self, request: &V2Request, now: Timestamp) -> Result<Reply, Error> {
         let path = Path::new(&request.path);
         if matches!(&*request.method, "PUT" | "POST" | "DELETE") && !path.is_of_members() {
             self.numbering.has_begun = true;
@@ -47,7 +47,7 @@ impl Store {
                 return Ok(Reply::Nothing);
             }
             "SYNC" => {
-                self.expire(Moment(request.time), now);
+                self.expire(Timestamp(request.time), now);
                 return Ok(Reply::Nothing);
             }
             _ => return Err(Error::of_request(Code::RaftInternal, "etcdserver: unknown method")),
@@ -61,7 +61,7 @@ impl Store {
         path: &Path,
         compare: Compare<'_>,
         node: Option<Value>,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Reply, Error> {
         let deadline = Deadline::new(request.expiration);
         let expiry = Expiry { deadline, refresh: request.refresh.unwrap_or_default() };
@@ -83,7 +83,7 @@ impl Store {
 }
 
 /// The request that makes nodes expire whose deadline is at or before `now`, the leader's time.
-pub fn expire(now: Moment) -> V2Request {
+pub fn expire(now: Timestamp) -> V2Request {
     V2Request { method: "SYNC".to_owned(), time: now.0, ..V2Request::default() }
 }
 
@@ -109,7 +109,7 @@ mod tests {
 
     /// The action of a write, the code of a refusal, or what else came back.
     fn outcome(store: &mut Store, request: &V2Request) -> String {
-        match store.apply(request, Moment(0)) {
+        match store.apply(request, Timestamp(0)) {
             Ok(Reply::Event(event)) => event.action.name().to_owned(),
             Ok(Reply::Listing(listing)) => format!("listing at {}", listing.index()),
             Ok(Reply::Nothing) => "nothing".to_owned(),

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::json;
 use super::path::{self, Path};
-use super::time::{Deadline, Moment};
+use super::time::{Deadline, Timestamp};
 use super::tree::Node;
 use super::value::Value;
 
@@ -53,7 +53,7 @@ pub struct View {
 }
 
 impl View {
-    pub(super) fn new(path: &Path, node: &Node, now: Moment) -> Self {
+    pub(super) fn new(path: &Path, node: &Node, now: Timestamp) -> Self {
         View {
             path: path.clone(),
             value: node.value.clone(),
@@ -100,7 +100,7 @@ pub(super) struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// Those of the node at the path with these parts.
-    pub fn new(parts: &'a [u8], node: &'a Node, now: Moment) -> Self {
+    pub fn new(parts: &'a [u8], node: &'a Node, now: Timestamp) -> Self {
         Fields {
             parts,
             value: node.value.as_ref(),

@@ -110,13 +110,13 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::v2::{Expiry, Moment, Store, Value, Watch, Watching};
+    use crate::v2::{Expiry, Store, Timestamp, Value, Watch, WatchStart};
 
     /// The index of the event that a watch finds in the history, 0 if it waits, or the cause of its refusal.
     fn find(store: &mut Store, path: &str, recursive: bool, since: u64) -> Result<u64, String> {
         match store.watch(Watch { path: Path::new(path), recursive, stream: false, since }) {
-            Ok(Watching::Past(event)) => Ok(event.index()),
-            Ok(Watching::Live(watcher)) => {
+            Ok(WatchStart::Past(event)) => Ok(event.index()),
+            Ok(WatchStart::Live(watcher)) => {
                 store.cancel(watcher);
                 Ok(0)
             }
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn the_past_is_found_until_it_is_cleared() {
-        let (mut store, now) = (Store::new(), Moment(0));
+        let (mut store, now) = (Store::new(), Timestamp(0));
         let file = || Some(Value::from(&b"x"[..]));
         for path in ["/1/pf/_a", "/1/b"] {
             store.set(&Path::new(path), file(), Expiry::default(), now).unwrap();
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn large_values_shorten_the_past() {
-        let (mut store, now) = (Store::new(), Moment(0));
+        let (mut store, now) = (Store::new(), Timestamp(0));
         let value = Value::from(&vec![b'x'; 1 << 20][..]);
         for _ in 0..100 {
             store.set(&Path::new("/1/b"), Some(value.clone()), Expiry::default(), now).unwrap();

@@ -10,7 +10,7 @@ use super::error::{Code, Error};
 use super::json;
 use super::path::Path;
 use super::store::{Expiry, Store};
-use super::time::Moment;
+use super::time::Timestamp;
 use super::tree::{Listing, Node};
 use super::value::Value;
 use crate::command::V2Attributes;
@@ -18,7 +18,7 @@ use crate::membership::{MemberRecord, Membership};
 use crate::types::{ClusterId, MemberId};
 
 /// No node of a member has a TTL, so no time is needed.
-const NOW: Moment = Moment(0);
+const NOW: Timestamp = Timestamp(0);
 
 /// The role of a member in raft, by the tree.
 #[derive(Deserialize)]

@@ -19,7 +19,7 @@
 //! watchers, and the statistics. Members of etcd compute the same. Comments mark the places where Quorate follows an
 //! oddity of etcd for this reason.
 //!
-//! **On disk.** [`Store::freeze`] shares the tree in constant time, and [`Frozen::to_json`] makes etcd's bytes for the
+//! **On disk.** [`Store::freeze`] shares the tree in constant time, and [`StoreSnapshot::to_json`] makes etcd's bytes for the
 //! `.snap` file from it. After a restart, [`Store::recover`] reads them, and the member applies the log behind the
 //! snapshot again. The storage engines have no part in it.
 //!
@@ -56,8 +56,8 @@ mod value;
 mod watch;
 
 pub use accounts::{
-    Accounts, GUEST, Need, Patterns, Permissions, ROOT, Refusal, Role, User, delete_role,
-    delete_user, directories, put_enabled, put_role, put_user,
+    AccountError, Accounts, GUEST, Patterns, Permissions, ROOT, RequiredPermission, Role, User,
+    delete_role, delete_user, directories, put_enabled, put_role, put_user,
 };
 pub use apply::{Reply, expire, renumber};
 pub use error::{Code, Error};
@@ -66,11 +66,11 @@ pub use history::CAPACITY as HISTORY_EVENTS;
 pub use json::Malformed;
 pub use path::Path;
 pub use replay::ReplayError;
-pub use save::{Frozen, RecoverError};
-pub use shown::{Guard, Shown, TEXT_BYTES_MAX};
+pub use save::{RecoverError, StoreSnapshot};
+pub use shown::{AuthMode, PublishedTree, TEXT_BYTES_MAX};
 pub use stats::Stats;
-pub use store::{Compare, Expiry, Store, Watching};
-pub use time::{Deadline, Moment};
+pub use store::{Compare, Expiry, Store, WatchStart};
+pub use time::{Deadline, Timestamp};
 pub use tree::{File, Listing, Tree};
 pub use value::Value;
 pub use watch::{BACKLOG_MAX, Delivery, Watch, WatcherId};

@@ -22,14 +22,14 @@ pub(super) type Parts = SmallVec<[u8; 128]>;
 ///
 /// It is held as its parts, each behind a separator: `/1/a` is `\0 1 \0 a`, and the root is empty.
 #[derive(Clone)]
-pub struct Path(Held);
+pub struct Path(Repr);
 
 /// The bytes of a path. Each write searches the tree and copies a part of it. If the bytes are in place, no other memory
 /// is touched for them. Clones share longer ones.
 #[derive(Clone)]
-enum Held {
-    Here { length: u8, bytes: [u8; HERE_MAX] },
-    Apart(Arc<[u8]>),
+enum Repr {
+    Inline { length: u8, bytes: [u8; HERE_MAX] },
+    Heap(Arc<[u8]>),
 }
 
 /// With this length, a path takes 32 bytes.
@@ -64,24 +64,24 @@ impl Path {
     pub(super) fn from_parts(parts: &[u8]) -> Self {
         let mut bytes = [0; HERE_MAX];
         let Some(used) = bytes.get_mut(..parts.len()) else {
-            return Path(Held::Apart(parts.into()));
+            return Path(Repr::Heap(parts.into()));
         };
         used.copy_from_slice(parts);
-        Path(Held::Here { length: parts.len() as u8, bytes })
+        Path(Repr::Inline { length: parts.len() as u8, bytes })
     }
 
     /// The bytes that order paths and find them.
     pub(super) fn parts(&self) -> &[u8] {
         match &self.0 {
-            Held::Here { length, bytes } => &bytes[..usize::from(*length)],
-            Held::Apart(bytes) => bytes,
+            Repr::Inline { length, bytes } => &bytes[..usize::from(*length)],
+            Repr::Heap(bytes) => bytes,
         }
     }
 
     /// Numbers that are in the order of the paths: the first 16 bytes, the last 16, and the length. `None` for a path whose
     /// bytes are not in place.
     fn numbers(&self) -> Option<(u128, u128, u8)> {
-        let Held::Here { length, bytes } = &self.0 else { return None };
+        let Repr::Inline { length, bytes } = &self.0 else { return None };
         // Zeros stand behind a shorter path.
         let (first, last) = (bytes.first_chunk()?, bytes.last_chunk()?);
         Some((u128::from_be_bytes(*first), u128::from_be_bytes(*last), *length))

@@ -4,9 +4,9 @@ use quorate_proto::raftpb;
 
 use super::save::RecoverError;
 use super::store::Store;
-use super::time::Moment;
+use super::time::Timestamp;
 use crate::bbolt::ReadAt;
-use crate::command::{Command, CommandError, Logged};
+use crate::command::{Command, CommandError, LoggedCommand};
 use crate::membership::Membership;
 use crate::raft::confchange::{self, ConfChangeError};
 use crate::types::{Index, MemberId};
@@ -77,7 +77,7 @@ impl Store {
         &mut self,
         done: &[raftpb::Entry],
         members: &Membership,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<(), ReplayError> {
         for entry in done {
             let index = Index(entry.index);
@@ -92,7 +92,7 @@ impl Store {
                     self.follow_change(&change);
                 }
             } else if !entry.data.is_empty() {
-                let logged = Logged::decode(entry.data.clone())
+                let logged = LoggedCommand::decode(entry.data.clone())
                     .map_err(|source| ReplayError::Entry { index, source })?;
                 self.follow(&logged.command, now);
             }
@@ -101,7 +101,7 @@ impl Store {
     }
 
     /// Applies the part of a command that concerns this store. The reply is dropped.
-    fn follow(&mut self, command: &Command, now: Moment) {
+    fn follow(&mut self, command: &Command, now: Timestamp) {
         match command {
             // A request that was refused then is refused again.
             Command::V2(request) => drop(self.apply(request, now)),

@@ -23,7 +23,7 @@ use super::value::Value;
 use crate::bbolt::ReadAt;
 use crate::membership::Version;
 
-/// The text is handed on in pieces of this length, or a little more. It is short enough for a processor's cache.
+/// The text is handed on in pieces of this length, or a little more. It is short enough for a CPU cache.
 const PIECE_BYTES: usize = 256 << 10;
 /// The end of each file in the form in which servers write it. No value has it, because quotes are escaped in values.
 const FILE_END: &[u8] = br#""Children":null}"#;
@@ -49,27 +49,27 @@ pub enum RecoverError {
 
 /// A store as it was at one index, to be read and written apart from the log's thread, while requests go on.
 #[derive(Clone, Debug)]
-pub struct Frozen {
+pub struct StoreSnapshot {
     tree: Tree,
     history: History,
     stats: Stats,
     numbering: Numbering,
 }
 
-impl Frozen {
+impl StoreSnapshot {
     /// The tree at that index.
     pub fn tree(&self) -> &Tree {
         &self.tree
     }
 
-    /// See [`Shown::is_astray`].
+    /// See [`PublishedTree::is_astray`].
     ///
-    /// [`Shown::is_astray`]: super::Shown::is_astray
+    /// [`PublishedTree::is_astray`]: super::PublishedTree::is_astray
     pub fn is_astray(&self) -> bool {
         self.numbering.is_astray()
     }
 
-    /// The bytes that [`Frozen::to_json`] makes, about.
+    /// The bytes that [`StoreSnapshot::to_json`] makes, about.
     pub fn text_bytes(&self) -> u64 {
         self.tree.text_bytes() + self.history.text_bytes()
     }
@@ -92,7 +92,7 @@ impl Frozen {
         text
     }
 
-    /// Hands the bytes of [`Frozen::to_json`] to `add`, piece by piece.
+    /// Hands the bytes of [`StoreSnapshot::to_json`] to `add`, piece by piece.
     ///
     /// # Errors
     /// Those of `add`.
@@ -127,7 +127,7 @@ impl Frozen {
         add(&out)
     }
 
-    fn write_tree(&self, out: &mut Vec<u8>, hand_on: &mut HandOn<'_>) -> io::Result<()> {
+    fn write_tree(&self, out: &mut Vec<u8>, hand_on: &mut FlushFn<'_>) -> io::Result<()> {
         let mut writer = NodeWriter::default();
         for (path, node) in self.tree.nodes() {
             writer.write(out, path, node);
@@ -137,7 +137,7 @@ impl Frozen {
         Ok(())
     }
 
-    fn write_history(&self, out: &mut Vec<u8>, hand_on: &mut HandOn<'_>) -> io::Result<()> {
+    fn write_history(&self, out: &mut Vec<u8>, hand_on: &mut FlushFn<'_>) -> io::Result<()> {
         let (events, front) = self.history.events();
         let size = events.len();
         let mut places = vec![None; CAPACITY];
@@ -226,12 +226,12 @@ impl<'t> NodeWriter<'t> {
 }
 
 /// Hands on what is written, once that is long enough.
-type HandOn<'h> = dyn FnMut(&mut Vec<u8>) -> io::Result<()> + 'h;
+type FlushFn<'h> = dyn FnMut(&mut Vec<u8>) -> io::Result<()> + 'h;
 
 impl Store {
     /// The store as it is now, to be written later. The tree is shared, not copied.
-    pub fn freeze(&self) -> Frozen {
-        Frozen {
+    pub fn freeze(&self) -> StoreSnapshot {
+        StoreSnapshot {
             tree: self.tree.clone(),
             history: self.history.clone(),
             stats: self.stats.clone(),
@@ -245,13 +245,13 @@ impl Store {
         let nodes = self.tree.nodes().take_while(|(path, _)| !is_other(path));
         let nodes = nodes.map(|(path, node)| (path.clone(), node.clone()));
         let tree = Tree::of(nodes, self.tree.index());
-        Frozen { tree, history: History::default(), ..self.freeze() }.to_json()
+        StoreSnapshot { tree, history: History::default(), ..self.freeze() }.to_json()
     }
 
     /// The store that a snapshot holds. Nothing expires here, and nobody watches.
     ///
     /// # Errors
-    /// If `data` is not what [`Frozen::to_json`] or etcd up to 3.6 wrote.
+    /// If `data` is not what [`StoreSnapshot::to_json`] or etcd up to 3.6 wrote.
     pub fn recover(data: &[u8]) -> Result<Self, RecoverError> {
         Self::recover_from(&data)
     }
@@ -291,7 +291,7 @@ impl Store {
         tree.index = index.ok_or(RecoverError::Missing { part: "CurrentIndex" })?;
         let numbering = Numbering {
             // The first release of this server wrote no statistics.
-            is_counted: counted.unwrap_or_else(|| stats.is_some() && Frozen::is_old(&tree)),
+            is_counted: counted.unwrap_or_else(|| stats.is_some() && StoreSnapshot::is_old(&tree)),
             has_begun: begun.unwrap_or_else(|| has_clients(&tree, &history)),
         };
         Ok(Self::restored(tree, history, stats.unwrap_or_default(), numbering))
@@ -353,7 +353,7 @@ impl<S: ReadAt + ?Sized> Text<'_, S> {
 }
 
 /// A node that is not read to its end.
-struct Open {
+struct PartialNode {
     node: Node,
     is_dir: bool,
     value: Option<Value>,
@@ -364,10 +364,10 @@ struct Open {
     first: bool,
 }
 
-impl Open {
+impl PartialNode {
     fn new(above: usize) -> Self {
         let node = Node::directory(0);
-        Open { node, is_dir: false, value: None, above, in_node: true, first: true }
+        PartialNode { node, is_dir: false, value: None, above, in_node: true, first: true }
     }
 }
 
@@ -397,7 +397,7 @@ fn read_file(reader: &mut Reader<'_>) -> Option<Node> {
 fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverError> {
     let mut loader = Loader::default();
     let mut path = Parts::new();
-    let mut open = vec![Open::new(0)];
+    let mut open = vec![PartialNode::new(0)];
     let mut reader = text.reader();
     reader.object()?;
     while let Some(top) = open.last_mut() {
@@ -422,7 +422,7 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                     continue;
                 }
                 reader.object()?;
-                open.push(Open::new(above));
+                open.push(PartialNode::new(above));
             }
             // The end of the nodes in a directory: a field of its own comes next, or its end.
             (None, false) => (top.in_node, top.first) = (true, false),
@@ -447,7 +447,7 @@ fn read_tree(text: &mut Text<'_, impl ReadAt + ?Sized>) -> Result<Tree, RecoverE
                 }
             },
             (None, true) => {
-                let Open { mut node, is_dir, value, above, .. } =
+                let PartialNode { mut node, is_dir, value, above, .. } =
                     open.pop().expect("it is the top");
                 if !is_dir {
                     node.value = Some(value.unwrap_or_default());
@@ -547,7 +547,7 @@ fn read_history(data: &[u8]) -> Result<History, RecoverError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::v2::{Expiry, Moment};
+    use crate::v2::{Expiry, Timestamp};
 
     #[test]
     fn a_store_comes_back_however_deep_it_is() {
@@ -555,7 +555,9 @@ mod tests {
         let deep = "/a".repeat(1500);
         let value = Value::from(&b"\"<"[..]);
         for path in [format!("/1{deep}"), "/1/a\0/b".to_owned(), "/1/a".to_owned() + "!"] {
-            store.set(&Path::new(path), Some(value.clone()), Expiry::default(), Moment(0)).unwrap();
+            store
+                .set(&Path::new(path), Some(value.clone()), Expiry::default(), Timestamp(0))
+                .unwrap();
         }
         let text = store.freeze().to_json();
         let recovered = Store::recover(&text).unwrap();
@@ -563,7 +565,7 @@ mod tests {
         assert_eq!(recovered.tree.index(), 3);
         assert!(recovered.freeze().to_json() == text, "the bytes differ");
         // A reply nests as deep.
-        let listing = store.tree.get(&Path::new("/1"), true, Moment(0)).unwrap();
+        let listing = store.tree.get(&Path::new("/1"), true, Timestamp(0)).unwrap();
         assert_eq!(listing.nodes().count(), 1503);
         assert_eq!(listing.to_json().iter().filter(|byte| **byte == b'{').count(), 1505);
     }
@@ -582,7 +584,7 @@ mod tests {
             let path = Path::of_client(parts.collect::<Vec<_>>().join("/").as_bytes());
             let value = (random.u8(..4) == 0).then(Value::default);
             // Some paths are taken, or lie below a file.
-            store.create(&path, value, None, Moment(0)).ok();
+            store.create(&path, value, None, Timestamp(0)).ok();
         }
         let text: serde_json::Value = serde_json::from_slice(&store.freeze().to_json()).unwrap();
         assert!(store.tree.size() > 96);
@@ -595,7 +597,9 @@ mod tests {
             let mut store = Store::new();
             for key in keys {
                 let deadline = Deadline::new(1 << 60);
-                store.create(&Path::of_client(key), Some(key.into()), deadline, Moment(0)).unwrap();
+                store
+                    .create(&Path::of_client(key), Some(key.into()), deadline, Timestamp(0))
+                    .unwrap();
             }
             let text = String::from_utf8(store.freeze().to_json()).unwrap();
             // With the space, each node is read field by field.
@@ -618,7 +622,7 @@ mod tests {
             let deadline = if n % 7 == 0 { Deadline::new(1 << 60) } else { None };
             let (path, value) = (format!("/1/d{}/{n}", n / 100), FILE_END.repeat(times));
             let expiry = Expiry { deadline, refresh: false };
-            store.set(&Path::new(path), Some(value[..].into()), expiry, Moment(0)).unwrap();
+            store.set(&Path::new(path), Some(value[..].into()), expiry, Timestamp(0)).unwrap();
         }
         let text = store.freeze().to_json();
         assert!(text.len() > 8 * PIECE_BYTES);
@@ -638,7 +642,7 @@ mod tests {
         assert!(!store.has_deadlines());
         let mut used = Store::recover(&members.to_v2_store()).unwrap();
         let value = Some(Value::from(&b"x"[..]));
-        used.set(&Path::new("/1/a"), value, Expiry::default(), Moment(0)).unwrap();
+        used.set(&Path::new("/1/a"), value, Expiry::default(), Timestamp(0)).unwrap();
         let told = crate::snap::V2Membership::from_v2_store(&used.members_to_json()).unwrap();
         assert_eq!(told, members);
         assert!(!used.members_to_json().windows(4).any(|text| text == b"/1/a"));
@@ -651,7 +655,7 @@ mod tests {
             let (path, value) = (format!("/1/d{}/{n}", n / 10), Value::from(&b"x<"[..n % 3]));
             let deadline = if n % 2 == 0 { Deadline::new(1 << 60) } else { None };
             let expiry = Expiry { deadline, refresh: false };
-            store.set(&Path::new(path), Some(value), expiry, Moment(0)).unwrap();
+            store.set(&Path::new(path), Some(value), expiry, Timestamp(0)).unwrap();
         }
         let text = String::from_utf8(store.freeze().to_json()).unwrap();
         // With spaces, each node is read field by field.

@@ -9,7 +9,7 @@ pub const TEXT_BYTES_MAX: u64 = 448 << 20;
 
 /// Whether requests are looked at before they are done. It is known without a look at the tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Guard {
+pub enum AuthMode {
     /// There have never been users or roles.
     Never,
     /// There are users and roles, or there were. They do not count.
@@ -20,16 +20,16 @@ pub enum Guard {
 
 /// The tree at one index, with what has to be known before it is read or written.
 #[derive(Clone, Debug)]
-pub struct Shown {
+pub struct PublishedTree {
     pub(super) tree: Tree,
     pub(super) numbering: Numbering,
     pub(super) is_used: bool,
     pub(super) has_deadlines: bool,
-    pub(super) guard: Guard,
+    pub(super) guard: AuthMode,
     pub(super) text_bytes: u64,
 }
 
-impl Shown {
+impl PublishedTree {
     /// The tree.
     pub fn tree(&self) -> &Tree {
         &self.tree
@@ -46,7 +46,7 @@ impl Shown {
     }
 
     /// Whether users and roles count.
-    pub fn guard(&self) -> Guard {
+    pub fn guard(&self) -> AuthMode {
         self.guard
     }
 

@@ -9,15 +9,15 @@ use super::event::{Action, Event, View};
 use super::history::History;
 use super::json;
 use super::path::Path;
-use super::shown::{Guard, Shown};
+use super::shown::{AuthMode, PublishedTree};
 use super::stats::{Stats, count};
-use super::time::{Deadline, Moment};
+use super::time::{Deadline, Timestamp};
 use super::tree::{Listing, Node, Tree};
 use super::value::Value;
 use super::watch::{Delivery, Watch, WatcherId, Watchers};
 
 /// The start of the year 2000. A set or a create ignores an earlier deadline.
-const DEADLINE_MIN: Moment = Moment(946_684_800_000_000_000);
+const DEADLINE_MIN: Timestamp = Timestamp(946_684_800_000_000_000);
 
 /// The effect of a write on the TTL of its node.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -58,7 +58,7 @@ impl Compare<'_> {
 
 /// The reply to a watch.
 #[derive(Clone, Debug)]
-pub enum Watching {
+pub enum WatchStart {
     /// The history had an event: the first that matches. No other follows, also for a stream.
     Past(Arc<Event>),
     /// Events come as [`Delivery`]s.
@@ -134,14 +134,14 @@ impl Store {
     }
 
     /// The current state for readers. It costs the same for any size of the tree.
-    pub fn shown(&self) -> Shown {
+    pub fn shown(&self) -> PublishedTree {
         let accounts = Accounts(&self.tree);
         let guard = match () {
-            () if !self.tree.may_have_accounts() || !accounts.have_directories() => Guard::Never,
-            () if accounts.are_enabled() => Guard::On,
-            () => Guard::Off,
+            () if !self.tree.may_have_accounts() || !accounts.have_directories() => AuthMode::Never,
+            () if accounts.are_enabled() => AuthMode::On,
+            () => AuthMode::Off,
         };
-        Shown {
+        PublishedTree {
             guard,
             tree: self.tree.clone(),
             numbering: self.numbering,
@@ -171,9 +171,9 @@ impl Store {
     /// Gives the tree another index, from which all members count on alike. They do so once, before the first write of a
     /// client.
     ///
-    /// Members whose state comes from a release without the v2 API have indexes of their own: [`Shown::is_counted`].
+    /// Members whose state comes from a release without the v2 API have indexes of their own: [`PublishedTree::is_counted`].
     ///
-    /// [`Shown::is_counted`]: super::Shown::is_counted
+    /// [`PublishedTree::is_counted`]: super::PublishedTree::is_counted
     pub fn renumber(&mut self, index: u64) {
         if self.numbering.has_begun {
             return;
@@ -190,7 +190,7 @@ impl Store {
     ///
     /// # Errors
     /// If there is no node at the path.
-    pub fn get(&mut self, path: &Path, recursive: bool, now: Moment) -> Result<Listing, Error> {
+    pub fn get(&mut self, path: &Path, recursive: bool, now: Timestamp) -> Result<Listing, Error> {
         let done = self.tree.get(path, recursive, now);
         count(done.is_ok(), &mut self.stats.gets_success, &mut self.stats.gets_fail);
         done
@@ -200,13 +200,13 @@ impl Store {
     ///
     /// # Errors
     /// If the history no longer has the index that the watch begins with.
-    pub fn watch(&mut self, mut watch: Watch) -> Result<Watching, Error> {
+    pub fn watch(&mut self, mut watch: Watch) -> Result<WatchStart, Error> {
         if watch.since == 0 {
             watch.since = self.tree.index + 1;
         }
         match self.history.find(&watch.path, watch.recursive, watch.since) {
-            Ok(Some(event)) => Ok(Watching::Past(event)),
-            Ok(None) => Ok(Watching::Live(self.watchers.add(watch))),
+            Ok(Some(event)) => Ok(WatchStart::Past(event)),
+            Ok(None) => Ok(WatchStart::Live(self.watchers.add(watch))),
             Err(first) => {
                 let cause =
                     format!("the requested history has been cleared [{first}/{}]", watch.since);
@@ -229,7 +229,7 @@ impl Store {
         path: &Path,
         value: Option<Value>,
         expiry: Expiry,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         let done = self.try_set(path, value, expiry, now);
         count(done.is_ok(), &mut self.stats.sets_success, &mut self.stats.sets_fail);
@@ -241,7 +241,7 @@ impl Store {
         path: &Path,
         mut value: Option<Value>,
         expiry: Expiry,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         if expiry.refresh {
             let old = self.tree.find(path)?;
@@ -267,7 +267,7 @@ impl Store {
         path: &Path,
         value: Option<Value>,
         deadline: Option<Deadline>,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         let exists = !path.is_read_only() && self.tree.node(path).is_some();
         let done = match exists {
@@ -290,7 +290,7 @@ impl Store {
         directory: &Path,
         value: Option<Value>,
         deadline: Option<Deadline>,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         let path = directory.join(&format!("{:020}", self.tree.index + 1));
         self.create(&path, value, deadline, now)
@@ -305,7 +305,7 @@ impl Store {
         path: &Path,
         value: Value,
         expiry: Expiry,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         let done = self.try_update(path, value, expiry, now);
         let is_done = is_counted_done(&done, &[Code::RootIsReadOnly, Code::NotAFile]);
@@ -318,7 +318,7 @@ impl Store {
         path: &Path,
         value: Value,
         expiry: Expiry,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         self.check_writable(path)?;
         if self.tree.find(path)?.is_dir() && !value.is_empty() {
@@ -337,7 +337,7 @@ impl Store {
         compare: Compare<'_>,
         value: Value,
         expiry: Expiry,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         let checked = self.check_writable(path).and_then(|()| self.compare(path, compare));
         let done = checked.map(|()| self.change(Action::CompareAndSwap, path, value, expiry, now));
@@ -355,7 +355,7 @@ impl Store {
         &mut self,
         path: &Path,
         compare: Compare<'_>,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         let checked = self.compare(path, compare);
         let done = checked.map(|()| self.remove(Action::CompareAndDelete, path, now));
@@ -374,7 +374,7 @@ impl Store {
         path: &Path,
         dir: bool,
         recursive: bool,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Arc<Event>, Error> {
         let checked = self.check_removable(path, dir || recursive, recursive);
         let done = checked.map(|()| self.remove(Action::Delete, path, now));
@@ -385,7 +385,7 @@ impl Store {
 
     /// Removes all nodes whose deadline is at or before `cutoff`, which is the leader's time. Each takes an index, in
     /// the order of their deadlines.
-    pub fn expire(&mut self, cutoff: Moment, now: Moment) {
+    pub fn expire(&mut self, cutoff: Timestamp, now: Timestamp) {
         while let Some((deadline, path)) = self.deadlines.first()
             && deadline.moment() <= cutoff
         {
@@ -433,7 +433,7 @@ impl Store {
         value: Option<Value>,
         deadline: Option<Deadline>,
         old: Option<View>,
-        now: Moment,
+        now: Timestamp,
     ) -> Result<Event, Error> {
         self.check_writable(path)?;
         let deadline = deadline.filter(|deadline| deadline.moment() >= DEADLINE_MIN);
@@ -458,7 +458,7 @@ impl Store {
         path: &Path,
         value: Value,
         expiry: Expiry,
-        now: Moment,
+        now: Timestamp,
     ) -> Arc<Event> {
         self.tree.index += 1;
         let index = self.tree.index;
@@ -480,7 +480,7 @@ impl Store {
     }
 
     /// Removes a node that is there, with everything below it.
-    fn remove(&mut self, action: Action, path: &Path, now: Moment) -> Arc<Event> {
+    fn remove(&mut self, action: Action, path: &Path, now: Timestamp) -> Arc<Event> {
         self.tree.index += 1;
         let node = self.tree.node(path).expect("the node was found before");
         let old = View::new(path, node, now);

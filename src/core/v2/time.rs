@@ -13,7 +13,7 @@ pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// A moment of the wall clock: nanoseconds since 1970 in UTC.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Moment(pub i64);
+pub struct Timestamp(pub i64);
 
 /// The moment at which a node expires.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -28,17 +28,17 @@ impl Deadline {
     /// The deadline that the member which takes a request proposes: `seconds` from `now`.
     ///
     /// It wraps around at 64 bits, as etcd's does.
-    pub fn after(now: Moment, seconds: u64) -> Option<Self> {
+    pub fn after(now: Timestamp, seconds: u64) -> Option<Self> {
         Self::new(now.0.wrapping_add((seconds as i64).wrapping_mul(SECOND)))
     }
 
     /// The moment itself.
-    pub fn moment(self) -> Moment {
-        Moment(self.0.get())
+    pub fn moment(self) -> Timestamp {
+        Timestamp(self.0.get())
     }
 
     /// The seconds from `now` to the deadline, rounded up before it and rounded towards 0 after it.
-    pub fn seconds_left(self, now: Moment) -> i64 {
+    pub fn seconds_left(self, now: Timestamp) -> i64 {
         let left = self.0.get().saturating_sub(now.0);
         left / SECOND + i64::from(left % SECOND > 0)
     }
@@ -47,14 +47,14 @@ impl Deadline {
     ///
     /// # Errors
     /// If the text is no time of RFC 3339.
-    pub(super) fn parse(text: &str) -> Result<Option<Self>, NotATime> {
-        if text == NEVER { Ok(None) } else { parse(text).map(Self::new).ok_or(NotATime) }
+    pub(super) fn parse(text: &str) -> Result<Option<Self>, ParseTimeError> {
+        if text == NEVER { Ok(None) } else { parse(text).map(Self::new).ok_or(ParseTimeError) }
     }
 }
 
 /// A text is no time of RFC 3339.
 #[derive(Debug)]
-pub(super) struct NotATime;
+pub(super) struct ParseTimeError;
 
 /// RFC 3339 in UTC, to the nanosecond, without zeros at the end.
 impl fmt::Display for Deadline {
@@ -101,7 +101,7 @@ mod tests {
         ];
         for (nanos, text) in cases {
             assert_eq!(Deadline::new(nanos).unwrap().to_string(), text);
-            assert_eq!(deadline(text).moment(), Moment(nanos));
+            assert_eq!(deadline(text).moment(), Timestamp(nanos));
         }
     }
 
@@ -110,7 +110,7 @@ mod tests {
         let utc = deadline("2026-11-20T15:33:39.5Z");
         assert_eq!(deadline("2026-11-20T16:33:39.5+01:00"), utc);
         assert_eq!(deadline("2026-11-20T10:03:39.5-05:30"), utc);
-        assert_eq!(deadline("9999-01-01T00:00:00Z").moment(), Moment(i64::MAX));
+        assert_eq!(deadline("9999-01-01T00:00:00Z").moment(), Timestamp(i64::MAX));
         assert!(matches!(Deadline::parse(&expire_time(None)), Ok(None)));
         for bad in [
             "",
@@ -137,11 +137,11 @@ mod tests {
             (12 * SECOND, -2),
         ];
         for (now, left) in cases {
-            assert_eq!(deadline.seconds_left(Moment(now)), left, "{now}");
+            assert_eq!(deadline.seconds_left(Timestamp(now)), left, "{now}");
         }
         // Beyond 64 bits: a second ago, and long ago.
-        let now = Moment(1_795_188_819 * SECOND);
+        let now = Timestamp(1_795_188_819 * SECOND);
         assert_eq!(Deadline::after(now, u64::MAX).unwrap().seconds_left(now), -1);
-        assert!(Deadline::after(now, 8_000_000_000).unwrap().moment() < Moment(0));
+        assert!(Deadline::after(now, 8_000_000_000).unwrap().moment() < Timestamp(0));
     }
 }

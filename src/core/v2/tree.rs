@@ -6,7 +6,7 @@ use super::error::{Code, Error};
 use super::event::{self, Fields, Names, View};
 use super::json;
 use super::path::{self, Path, end_of, parent};
-use super::time::{Deadline, Moment};
+use super::time::{Deadline, Timestamp};
 use super::value::Value;
 
 /// A file or a directory.
@@ -145,7 +145,7 @@ impl Tree {
     ///
     /// # Errors
     /// If there is no node at the path.
-    pub fn get(&self, path: &Path, recursive: bool, now: Moment) -> Result<Listing, Error> {
+    pub fn get(&self, path: &Path, recursive: bool, now: Timestamp) -> Result<Listing, Error> {
         let node = View::new(path, self.find(path)?, now);
         Ok(Listing { tree: self.clone(), node, recursive, now })
     }
@@ -217,7 +217,7 @@ pub struct File<'t> {
 
 impl File<'_> {
     /// Writes the body of the HTTP response. `now` is the time that the remaining TTL is counted from.
-    pub fn write_json(self, now: Moment, out: &mut Vec<u8>) {
+    pub fn write_json(self, now: Timestamp, out: &mut Vec<u8>) {
         // The names of the fields, the indexes and a time.
         const FRAME: usize = 150;
         let (parts, value) = (self.path.parts(), self.node.value.as_deref());
@@ -234,7 +234,7 @@ pub struct Listing {
     tree: Tree,
     node: View,
     recursive: bool,
-    now: Moment,
+    now: Timestamp,
 }
 
 impl Listing {
@@ -321,14 +321,14 @@ mod tests {
     fn set(store: &mut Store, name: usize, value: &str) {
         let path = Path::new(format!("/1/{name}"));
         let value = Some(Value::from(value.as_bytes()));
-        store.set(&path, value, Expiry::default(), Moment(0)).expect("it is a file");
+        store.set(&path, value, Expiry::default(), Timestamp(0)).expect("it is a file");
     }
 
     #[test]
     fn an_earlier_tree_stays_as_it_was() {
         // What a listing, a snapshot and a get of each node find.
         let seen = |tree: &Tree| {
-            let listing = tree.get(&Path::new("/1"), true, Moment(0)).unwrap().to_json();
+            let listing = tree.get(&Path::new("/1"), true, Timestamp(0)).unwrap().to_json();
             let nodes: Vec<_> = tree.nodes().map(|(_, node)| node.clone()).collect();
             let found: Vec<_> = tree.nodes().map(|(path, _)| tree.node(path).cloned()).collect();
             (listing, nodes, found)
@@ -340,7 +340,7 @@ mod tests {
             set(&mut store, name, &format!("{n}{}", "x".repeat(n % 9 * 40)));
             if n % 11 == 0 {
                 let path = Path::new(format!("/1/{name}"));
-                store.delete(&path, false, false, Moment(0)).expect("it is there");
+                store.delete(&path, false, false, Timestamp(0)).expect("it is there");
             }
             earlier.push((store.tree().clone(), seen(store.tree())));
         }

@@ -39,18 +39,18 @@ pub struct Delivery {
 
 /// The watchers of one path by the first index that counts, so that an event meets only the watchers that get it. The
 /// value says whether the watcher is a stream.
-type Waiting = BTreeMap<(u64, WatcherId), bool>;
+type WatchersByIndex = BTreeMap<(u64, WatcherId), bool>;
 
 #[derive(Default, Debug)]
-struct Here {
-    exact: Waiting,
-    recursive: Waiting,
+struct PathWatchers {
+    exact: WatchersByIndex,
+    recursive: WatchersByIndex,
 }
 
 /// All watchers of this member.
 #[derive(Default, Debug)]
 pub(super) struct Watchers {
-    by_path: BTreeMap<Path, Here>,
+    by_path: BTreeMap<Path, PathWatchers>,
     by_id: FxHashMap<WatcherId, Watch>,
     last_id: u64,
 }

@@ -147,12 +147,12 @@ impl Replay {
     ///
     /// # Errors
     /// If the log holds no metadata, or no record of the snapshot asked for.
-    pub fn finish(self) -> Result<Replayed, Damage> {
+    pub fn finish(self) -> Result<ReplayedState, Damage> {
         let metadata = self.metadata.ok_or(Damage::NoMetadata)?;
         if !self.start_seen {
             return Err(Damage::SnapshotMissing { index: self.start.0, term: self.start.1 });
         }
-        Ok(Replayed {
+        Ok(ReplayedState {
             metadata,
             hard_state: self.hard_state,
             entries: self.entries,
@@ -163,7 +163,7 @@ impl Replay {
 
 /// The state of a log after a snapshot.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Replayed {
+pub struct ReplayedState {
     /// The encoded `walpb.Metadata`, which is known to decode.
     pub metadata: Bytes,
     /// The last hard state that was written; all zero if there is none.

@@ -251,7 +251,11 @@ fn the_first_segment_is_the_last_that_begins_early_enough() {
     assert!(matches!(first_segment(&gap, 10), Err(SegmentsError::Gap { missing: 4, .. })));
 }
 
-fn replay(index: u64, term: u64, records: &[(RecordKind, Vec<u8>)]) -> Result<Replayed, Damage> {
+fn replay(
+    index: u64,
+    term: u64,
+    records: &[(RecordKind, Vec<u8>)],
+) -> Result<ReplayedState, Damage> {
     let mut replay = Replay::new(index, term);
     for (kind, data) in records {
         replay.take(*kind, data)?;
@@ -278,7 +282,7 @@ fn state(term: u64, commit: u64) -> (RecordKind, Vec<u8>) {
     (RecordKind::State, state.encode_to_vec())
 }
 
-fn positions(replayed: &Replayed) -> Vec<(u64, u64)> {
+fn positions(replayed: &ReplayedState) -> Vec<(u64, u64)> {
     replayed.entries.iter().map(|entry| (entry.term, entry.index)).collect()
 }
 

@@ -11,30 +11,30 @@ use std::sync::Arc;
 use super::index::Slot;
 use super::{StreamId, Watcher};
 
-/// A watcher in an audience. The watchers of a stream are neighbours, so that they can share a response.
-pub(super) type Listed = (StreamId, Slot);
+/// A watcher in a watcher group. The watchers of a stream are neighbours, so that they can share a response.
+pub(super) type WatcherRef = (StreamId, Slot);
 
 #[derive(Default, Debug)]
-pub(super) struct Audience {
-    all: BTreeSet<Listed>,
-    groups: OnceCell<Box<[Group]>>,
+pub(super) struct WatcherGroup {
+    all: BTreeSet<WatcherRef>,
+    groups: OnceCell<Box<[StreamGroup]>>,
 }
 
 /// Watchers of a stream that want the same changes in the same form.
 #[derive(Clone, Debug)]
-pub(super) struct Group {
+pub(super) struct StreamGroup {
     pub(super) first: Slot,
-    pub(super) others: Option<Arc<Others>>,
+    pub(super) others: Option<Arc<OtherWatchers>>,
 }
 
 /// The watchers of a group behind the first.
 #[derive(Debug)]
-pub(super) struct Others {
+pub(super) struct OtherWatchers {
     pub(super) slots: Vec<Slot>,
     pub(super) ids: Vec<i64>,
 }
 
-impl Group {
+impl StreamGroup {
     pub(super) fn slots(&self) -> impl Iterator<Item = Slot> {
         let others = self.others.iter().flat_map(|others| &others.slots);
         std::iter::once(self.first).chain(others.copied())
@@ -48,15 +48,15 @@ fn are_alike(a: &Watcher, b: &Watcher, main: i64) -> bool {
     wishes(a) == wishes(b) && a.next.max(main) == b.next.max(main) && !a.fragment && !b.fragment
 }
 
-impl Audience {
+impl WatcherGroup {
     /// Answers whether the watcher is new.
-    pub(super) fn insert(&mut self, watcher: Listed) -> bool {
+    pub(super) fn insert(&mut self, watcher: WatcherRef) -> bool {
         self.groups.take();
         self.all.insert(watcher)
     }
 
     /// Answers whether the watcher was there.
-    pub(super) fn remove(&mut self, watcher: &Listed) -> bool {
+    pub(super) fn remove(&mut self, watcher: &WatcherRef) -> bool {
         self.groups.take();
         self.all.remove(watcher)
     }
@@ -70,7 +70,7 @@ impl Audience {
     }
 
     /// The groups for revision `main`, which is never lower than in an earlier call. All watchers have to be synced.
-    pub(super) fn groups(&self, watchers: &[Option<Watcher>], main: i64) -> &[Group] {
+    pub(super) fn groups(&self, watchers: &[Option<Watcher>], main: i64) -> &[StreamGroup] {
         self.groups.get_or_init(|| {
             let of =
                 |slot: &Slot| watchers[*slot as usize].as_ref().expect("an indexed slot is in use");
@@ -78,8 +78,8 @@ impl Audience {
                 let (first, rest) = (slots[0], &slots[1..]);
                 let ids = rest.iter().map(|slot| of(slot).id).collect();
                 let others =
-                    (!rest.is_empty()).then(|| Arc::new(Others { slots: rest.into(), ids }));
-                Group { first, others }
+                    (!rest.is_empty()).then(|| Arc::new(OtherWatchers { slots: rest.into(), ids }));
+                StreamGroup { first, others }
             };
             let slots: Vec<Slot> = self.slots().collect();
             slots.chunk_by(|a, b| are_alike(of(a), of(b), main)).map(group).collect()

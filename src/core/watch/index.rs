@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use fastrand::Rng;
 
-use super::audience::{Audience, Listed};
+use super::audience::{WatcherGroup, WatcherRef};
 
 /// A watcher's place in the hub's table.
 pub(super) type Slot = u32;
@@ -39,9 +39,9 @@ impl End {
 
 /// SipHash that begins with a seed: clients choose the keys, so they must not know where one lands.
 #[derive(Clone, Debug)]
-struct Seeded(u64);
+struct SeededState(u64);
 
-impl BuildHasher for Seeded {
+impl BuildHasher for SeededState {
     type Hasher = DefaultHasher;
 
     fn build_hasher(&self) -> DefaultHasher {
@@ -54,19 +54,19 @@ impl BuildHasher for Seeded {
 /// Watchers by their keys and ranges.
 #[derive(Debug)]
 pub(super) struct Index {
-    keys: HashMap<Bytes, Audience, Seeded>,
+    keys: HashMap<Bytes, WatcherGroup, SeededState>,
     ranges: Ranges,
 }
 
 impl Index {
     pub(super) fn new(random: &mut Rng) -> Self {
         Index {
-            keys: HashMap::with_hasher(Seeded(random.u64(..))),
+            keys: HashMap::with_hasher(SeededState(random.u64(..))),
             ranges: Ranges::new(Rng::with_seed(random.u64(..))),
         }
     }
 
-    pub(super) fn insert(&mut self, keys: &Keys, watcher: Listed) {
+    pub(super) fn insert(&mut self, keys: &Keys, watcher: WatcherRef) {
         let new = match keys {
             Keys::One(key) => self.keys.entry(key.clone()).or_default().insert(watcher),
             Keys::Range(from, end) => self.ranges.insert(from, end, watcher),
@@ -74,7 +74,7 @@ impl Index {
         assert!(new, "a watcher is in an index once");
     }
 
-    pub(super) fn remove(&mut self, keys: &Keys, watcher: Listed) {
+    pub(super) fn remove(&mut self, keys: &Keys, watcher: WatcherRef) {
         let known = match keys {
             Keys::One(key) => match self.keys.entry(key.clone()) {
                 Entry::Occupied(mut watchers) => {
@@ -93,11 +93,11 @@ impl Index {
 
     /// Calls `visit` with every watcher that follows `key`, once.
     pub(super) fn matching(&self, key: &[u8], visit: &mut dyn FnMut(Slot)) {
-        self.audiences(key, &mut |audience| audience.slots().for_each(&mut *visit));
+        self.watcher_groups(key, &mut |watcher_group| watcher_group.slots().for_each(&mut *visit));
     }
 
     /// The same, with all watchers of a key or a range at once.
-    pub(super) fn audiences(&self, key: &[u8], visit: &mut dyn FnMut(&Audience)) {
+    pub(super) fn watcher_groups(&self, key: &[u8], visit: &mut dyn FnMut(&WatcherGroup)) {
         if let Some(watchers) = self.keys.get(key) {
             visit(watchers);
         }
@@ -128,7 +128,7 @@ struct Node {
     from: Bytes,
     end: End,
     /// Never empty for a node of the tree.
-    watchers: Audience,
+    watchers: WatcherGroup,
     /// The priority of a parent is at least that of its children, which keeps the tree balanced in expectation.
     priority: u64,
     left: u32,
@@ -175,7 +175,7 @@ impl Ranges {
     }
 
     /// Answers whether `watcher` is new in the range.
-    fn insert(&mut self, from: &Bytes, end: &End, watcher: Listed) -> bool {
+    fn insert(&mut self, from: &Bytes, end: &End, watcher: WatcherRef) -> bool {
         let at = self.find(from, end);
         if at != NIL {
             return self.node_mut(at).watchers.insert(watcher);
@@ -183,7 +183,7 @@ impl Ranges {
         let node = Node {
             from: from.clone(),
             end: end.clone(),
-            watchers: Audience::default(),
+            watchers: WatcherGroup::default(),
             priority: self.random.u64(..),
             left: NIL,
             right: NIL,
@@ -207,7 +207,7 @@ impl Ranges {
     }
 
     /// Answers whether `watcher` was in the range.
-    fn remove(&mut self, from: &Bytes, end: &End, watcher: Listed) -> bool {
+    fn remove(&mut self, from: &Bytes, end: &End, watcher: WatcherRef) -> bool {
         let at = self.find(from, end);
         if at == NIL || !self.node_mut(at).watchers.remove(&watcher) {
             return false;
@@ -284,7 +284,7 @@ impl Ranges {
         self.node_mut(at).furthest = furthest;
     }
 
-    fn matching(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(&Audience)) {
+    fn matching(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(&WatcherGroup)) {
         if at == NIL || !self.node(self.node(at).furthest).end.is_above(key) {
             return;
         }
@@ -308,7 +308,7 @@ mod tests {
         Bytes::from(format!("{n:02}"))
     }
 
-    fn listed(slot: Slot) -> Listed {
+    fn listed(slot: Slot) -> WatcherRef {
         (StreamId(u64::from(slot % 3)), slot)
     }
 

@@ -42,7 +42,7 @@ use fastrand::Rng;
 use quorate_proto::etcdserverpb::WatchResponse;
 use rustc_hash::FxHashMap;
 
-use self::audience::Group;
+use self::audience::StreamGroup;
 use self::index::{Index, Keys, Slot};
 use self::response::{Changes, compacted_response, fragments};
 pub use self::response::{EncodedEvents, Response};
@@ -75,7 +75,7 @@ pub struct HubOptions {
     /// split for a watcher that asked for fragments, and ends a catch-up batch for any.
     pub max_request_bytes: usize,
     /// Responses in flight per stream before its watchers become unsynced. At least 1.
-    pub stream_room: usize,
+    pub stream_capacity: usize,
     /// Bytes of events in flight per stream, above which the stream has no room either. This bounds the memory
     /// that a slow client can tie up. At least 1.
     pub stream_bytes: usize,
@@ -86,7 +86,7 @@ impl Default for HubOptions {
         HubOptions {
             progress_interval_ms: 10 * 60 * 1000,
             max_request_bytes: 1536 * 1024,
-            stream_room: 128,
+            stream_capacity: 128,
             stream_bytes: 16 * 1024 * 1024,
         }
     }
@@ -132,7 +132,7 @@ pub struct Hub {
     /// Responses that were not drained yet.
     out: Vec<(StreamId, Response)>,
     /// Watchers touched by the revision at hand; empty between calls.
-    touched: Vec<Group>,
+    touched: Vec<StreamGroup>,
     events_sent: u64,
     pending_events: u64,
 }
@@ -173,7 +173,7 @@ impl Stream {
     /// How many more responses may be sent.
     fn room(&self, options: &HubOptions) -> usize {
         match self.bytes_in_flight < options.stream_bytes {
-            true => options.stream_room.saturating_sub(self.in_flight.len()),
+            true => options.stream_capacity.saturating_sub(self.in_flight.len()),
             false => 0,
         }
     }
@@ -234,7 +234,7 @@ impl Hub {
     /// # Panics
     /// If the options leave a stream no room.
     pub fn new(options: HubOptions, revision: i64, seed: u64) -> Self {
-        assert!(options.stream_room > 0, "a stream has room for at least one response");
+        assert!(options.stream_capacity > 0, "a stream has room for at least one response");
         assert!(options.stream_bytes > 0, "a stream has room for at least one byte");
         let mut random = Rng::with_seed(seed);
         Hub {
@@ -300,7 +300,7 @@ impl Hub {
 
     /// Whether a stream has room for a response, so that its next request should be read. Answers to requests are sent
     /// even without room, so this check is what holds up a client that sends requests and reads no answers.
-    pub fn has_room(&self, stream: StreamId) -> bool {
+    pub fn has_capacity(&self, stream: StreamId) -> bool {
         self.streams.get(&stream).is_some_and(|s| s.room(&self.options) > 0)
     }
 
@@ -364,8 +364,8 @@ impl Hub {
         let mut touched = std::mem::take(&mut self.touched);
         for (at, event) in events.iter().enumerate() {
             let watchers = &mut self.watchers;
-            self.synced.audiences(&event.key, &mut |audience| {
-                for group in audience.groups(watchers, main) {
+            self.synced.watcher_groups(&event.key, &mut |watcher_group| {
+                for group in watcher_group.groups(watchers, main) {
                     let first =
                         watchers[group.first as usize].as_mut().expect("an indexed slot is in use");
                     if first.wants(event) {
@@ -396,7 +396,7 @@ impl Hub {
     }
 
     /// Adds the other watchers of a group to the response that its first watcher has just got.
-    fn tell_others(&mut self, group: &Group) {
+    fn tell_others(&mut self, group: &StreamGroup) {
         let Some(others) = &group.others else { return };
         let first = self.watchers[group.first as usize].as_ref().expect("told just now");
         let stream = self.streams.get_mut(&first.stream).expect("a watcher's stream is open");
@@ -425,7 +425,7 @@ impl Hub {
         let watcher = self.watchers[slot as usize].as_ref().expect("touched just now");
         let stream = watcher.stream;
         // Nothing is read and encoded for a stream without room.
-        if !changes.are_encoded(&watcher.matched, watcher.prev_kv) && !self.has_room(stream) {
+        if !changes.are_encoded(&watcher.matched, watcher.prev_kv) && !self.has_capacity(stream) {
             return Ok(false);
         }
         let watcher = self.watchers[slot as usize].as_mut().expect("touched just now");
@@ -433,11 +433,11 @@ impl Hub {
         if self.share(slot, events) {
             return Ok(true);
         }
-        let has_room = self.has_room(stream);
-        if has_room {
+        let has_capacity = self.has_capacity(stream);
+        if has_capacity {
             self.respond(slot, main, events);
         }
-        Ok(has_room)
+        Ok(has_capacity)
     }
 
     /// Adds a watcher to the last response of its stream, if this response can carry the events to the watcher too.

@@ -28,7 +28,7 @@ impl Hub {
             seen = Some(seen.map_or(here, |least| least.min(here)));
         }
         if let Some(revision) = seen
-            && self.has_room(stream)
+            && self.has_capacity(stream)
         {
             self.push(stream, progress_response(NO_WATCH, revision));
         }
@@ -60,7 +60,7 @@ impl Hub {
         }
         let quiet = std::mem::replace(&mut watcher.quiet, true);
         let watcher = self.watchers[slot as usize].as_ref().expect("just seen");
-        if quiet && self.may_notify(watcher) && self.has_room(stream) {
+        if quiet && self.may_notify(watcher) && self.has_capacity(stream) {
             let response = progress_response(watcher.id, self.seen(watcher));
             self.push(stream, response);
         }

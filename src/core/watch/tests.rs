@@ -248,7 +248,7 @@ struct Script {
 impl Script {
     fn new() -> Self {
         let options = HubOptions {
-            stream_room: 2,
+            stream_capacity: 2,
             stream_bytes: 1_000_000,
             max_request_bytes: 512,
             ..Default::default()
@@ -797,7 +797,7 @@ impl Model {
             progress_interval_ms: 1000,
             // With the overhead of 512 KiB, a response of two large values is split.
             max_request_bytes: 0,
-            stream_room: 1 + random.usize(..6),
+            stream_capacity: 1 + random.usize(..6),
             stream_bytes: 500 << 10,
         };
         let mut model = Model {

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::names;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::{Done, Object, Page, Reply, Unsupported, as_message, quoted};
+use crate::output::{Confirmation, Object, Page, Reply, Unsupported, as_message, quoted};
 use crate::values::{bytes, prefix_end};
 
 /// The end of a range without an end.
@@ -96,7 +96,7 @@ pub async fn run(command: RoleCommand, globals: &Globals) -> Result<(), Failure>
             let (session, printer) = globals.open_patient()?;
             let said = format!("Role {name} created");
             let reply = session.call(methods::ROLE_ADD, &pb::AuthRoleAddRequest { name }).await?;
-            printer.show(&Done::new(said, reply))
+            printer.show(&Confirmation::new(said, reply))
         }
         RoleCommand::Delete { name } => {
             let [role] = names(name, "role delete command requires role name as its argument")?;
@@ -104,7 +104,7 @@ pub async fn run(command: RoleCommand, globals: &Globals) -> Result<(), Failure>
             let said = format!("Role {role} deleted");
             let reply =
                 session.call(methods::ROLE_DELETE, &pb::AuthRoleDeleteRequest { role }).await?;
-            printer.show(&Done::new(said, reply))
+            printer.show(&Confirmation::new(said, reply))
         }
         RoleCommand::Get { name } => {
             let [name] = names(name, "role get command requires role name as its argument")?;
@@ -136,7 +136,7 @@ async fn grant(args: PermissionArgs, globals: &Globals) -> Result<(), Failure> {
     let perm = Some(Permission { perm_type, key, range_end });
     let request = pb::AuthRoleGrantPermissionRequest { name, perm };
     let reply = session.call(methods::ROLE_GRANT_PERMISSION, &request).await?;
-    printer.show(&Done::new(said, reply))
+    printer.show(&Confirmation::new(said, reply))
 }
 
 fn few_for_grant() -> Failure {
@@ -154,7 +154,7 @@ async fn revoke(args: PermissionArgs, globals: &Globals) -> Result<(), Failure> 
     let said = revoked(&role, &bytes(first), &range_end);
     let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
     let reply = session.call(methods::ROLE_REVOKE_PERMISSION, &request).await?;
-    printer.show(&Done::new(said, reply))
+    printer.show(&Confirmation::new(said, reply))
 }
 
 fn few_for_revoke() -> Failure {

@@ -11,7 +11,7 @@ use super::names;
 use super::role::Role;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::{self, Done, Page, Reply, as_message};
+use crate::output::{self, Confirmation, Page, Reply, as_message};
 use crate::password;
 
 #[derive(Subcommand, Debug)]
@@ -103,7 +103,7 @@ pub async fn run(command: UserCommand, globals: &Globals) -> Result<(), Failure>
             let request =
                 pb::AuthUserAddRequest { name, password, options, hashed_password: String::new() };
             let reply = session.call(methods::USER_ADD, &request).await?;
-            printer.show(&Done::new(said, reply))
+            printer.show(&Confirmation::new(said, reply))
         }
         UserCommand::Delete { name } => {
             let [name] = names(name, "user delete command requires user name as its argument")?;
@@ -111,7 +111,7 @@ pub async fn run(command: UserCommand, globals: &Globals) -> Result<(), Failure>
             let said = format!("User {name} deleted");
             let reply =
                 session.call(methods::USER_DELETE, &pb::AuthUserDeleteRequest { name }).await?;
-            printer.show(&Done::new(said, reply))
+            printer.show(&Confirmation::new(said, reply))
         }
         UserCommand::Get(args) => get(args, globals).await,
         UserCommand::GrantRole { names: args } => {
@@ -121,7 +121,7 @@ pub async fn run(command: UserCommand, globals: &Globals) -> Result<(), Failure>
             let said = format!("Role {role} is granted to user {user}");
             let request = pb::AuthUserGrantRoleRequest { user, role };
             let reply = session.call(methods::USER_GRANT_ROLE, &request).await?;
-            printer.show(&Done::new(said, reply))
+            printer.show(&Confirmation::new(said, reply))
         }
         UserCommand::List { args } => {
             let [] = names(args, "user list command requires no arguments")?;
@@ -140,7 +140,7 @@ pub async fn run(command: UserCommand, globals: &Globals) -> Result<(), Failure>
             };
             let reply = session.call(methods::USER_CHANGE_PASSWORD, &request).await?;
             let said = "Password updated".to_owned();
-            printer.show(&Done::new(said, reply))
+            printer.show(&Confirmation::new(said, reply))
         }
         UserCommand::RevokeRole { names: args } => {
             let wanted = "user revoke-role requires user name and role name as its argument";
@@ -149,7 +149,7 @@ pub async fn run(command: UserCommand, globals: &Globals) -> Result<(), Failure>
             let said = format!("Role {role} is revoked from user {name}");
             let request = pb::AuthUserRevokeRoleRequest { name, role };
             let reply = session.call(methods::USER_REVOKE_ROLE, &request).await?;
-            printer.show(&Done::new(said, reply))
+            printer.show(&Confirmation::new(said, reply))
         }
     }
 }

@@ -4,8 +4,8 @@ use http::Method;
 use indicatif::ProgressBar;
 use quorate_client::v2::{Client, Options, Request};
 
-use super::load::{Load, Turns, run as put};
-use super::{Site, report_errors};
+use super::load::{Load, PutSchedule, run as put};
+use super::{CheckContext, report_errors};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, tell};
 
@@ -23,7 +23,7 @@ fn resident(page: &str) -> Option<f64> {
 }
 
 /// The memory of the first server. Why it is unknown is said on standard error.
-async fn memory(site: &Site) -> Option<f64> {
+async fn memory(site: &CheckContext) -> Option<f64> {
     let security = site.access.options.security.clone();
     let options = Options { security, ..Options::default() };
     let endpoint = site.servers[0].endpoint.clone();
@@ -44,7 +44,7 @@ async fn memory(site: &Site) -> Option<f64> {
     resident(&page)
 }
 
-pub async fn run(site: &Site, index: usize) -> Result<(), Failure> {
+pub async fn run(site: &CheckContext, index: usize) -> Result<(), Failure> {
     let (pairs, clients) = LOADS[index];
     let unread = |when: &str| {
         output::line(format_args!("FAIL: Could not read {METRIC} {when} the put operations."))?;
@@ -59,7 +59,7 @@ pub async fn run(site: &Site, index: usize) -> Result<(), Failure> {
         clients,
         key_bytes: PAIR_BYTES / 2,
         value_bytes: PAIR_BYTES / 2,
-        turns: Turns::Count(pairs),
+        turns: PutSchedule::Count(pairs),
         bar: ProgressBar::new(pairs),
     };
     let work = async {

@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::Site;
+use super::CheckContext;
 use crate::failure::Failure;
 use crate::session::Wait;
 use crate::values::bytes;
@@ -22,14 +22,14 @@ pub struct Load {
     pub key_bytes: usize,
     pub value_bytes: usize,
     /// When the next put may begin.
-    pub turns: Turns,
+    pub turns: PutSchedule,
     /// Moves with each put.
     pub bar: ProgressBar,
 }
 
 /// The times at which puts begin.
 #[derive(Clone, Copy)]
-pub enum Turns {
+pub enum PutSchedule {
     /// So many puts, as fast as possible.
     Count(u64),
     /// So many puts per second, for a while. A late put does not hurry those behind it.
@@ -42,7 +42,7 @@ struct State {
     end: Instant,
 }
 
-impl Turns {
+impl PutSchedule {
     /// Waits for the next turn; false if there is none.
     async fn next(self, state: &Mutex<State>) -> bool {
         let at = {
@@ -50,8 +50,8 @@ impl Turns {
             let now = Instant::now();
             state.begun += 1;
             match self {
-                Turns::Count(count) => return state.begun <= count,
-                Turns::Pace { per_second, .. } => {
+                PutSchedule::Count(count) => return state.begun <= count,
+                PutSchedule::Pace { per_second, .. } => {
                     let at = state.next.max(now);
                     state.next = at + Duration::from_secs(1) / per_second;
                     Some(at).filter(|at| *at < state.end)
@@ -108,11 +108,11 @@ fn key(prefix: &Bytes, len: usize) -> Bytes {
 }
 
 /// Runs the clients until there is no turn left.
-pub async fn run(site: &Site, load: Load) -> Result<Tally, Failure> {
+pub async fn run(site: &CheckContext, load: Load) -> Result<Tally, Failure> {
     let started = Instant::now();
     let end = match load.turns {
-        Turns::Count(_) => started,
-        Turns::Pace { time, .. } => started + time,
+        PutSchedule::Count(_) => started,
+        PutSchedule::Pace { time, .. } => started + time,
     };
     let state = Arc::new(Mutex::new(State { begun: 0, next: started, end }));
     let prefix = bytes(&site.prefix);

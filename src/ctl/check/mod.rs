@@ -41,7 +41,7 @@ pub struct PerfArgs {
     #[arg(long, value_name = "string", default_value = "/etcdctl-check-perf/")]
     prefix: OsString,
     #[command(flatten)]
-    cleaning: Cleaning,
+    cleaning: CleanupArgs,
 }
 
 #[derive(Args, Debug)]
@@ -53,11 +53,11 @@ pub struct DatascaleArgs {
     #[arg(long, value_name = "string", default_value = "/etcdctl-check-datascale/")]
     prefix: OsString,
     #[command(flatten)]
-    cleaning: Cleaning,
+    cleaning: CleanupArgs,
 }
 
 #[derive(Args, Clone, Copy, Debug)]
-struct Cleaning {
+struct CleanupArgs {
     /// Compact the history afterwards
     #[arg(long)]
     auto_compact: bool,
@@ -77,21 +77,21 @@ fn load_index(name: &str) -> Result<usize, Failure> {
 }
 
 /// The place where a check works.
-struct Site {
+struct CheckContext {
     access: Access,
     servers: Vec<Server>,
     session: Session,
     prefix: OsString,
-    cleaning: Cleaning,
+    cleaning: CleanupArgs,
 }
 
-impl Site {
+impl CheckContext {
     /// # Errors
     /// If there are keys below the prefix: they would be deleted afterwards.
     async fn open(
         globals: &Globals,
         prefix: OsString,
-        cleaning: Cleaning,
+        cleaning: CleanupArgs,
     ) -> Result<Self, Failure> {
         globals.printer()?;
         let access = globals.access()?;
@@ -107,7 +107,7 @@ impl Site {
             );
             return Err(Failure::new(Exit::Input, message));
         }
-        Ok(Site { access, servers, session, prefix, cleaning })
+        Ok(CheckContext { access, servers, session, prefix, cleaning })
     }
 
     /// Does the work, and then deletes its keys, also if the work is interrupted. Answers the revision of the deletion
@@ -165,12 +165,12 @@ pub async fn run(command: CheckCommand, globals: &Globals) -> Result<(), Failure
     match command {
         CheckCommand::Perf(args) => {
             let index = load_index(&args.load)?;
-            let site = Site::open(globals, args.prefix, args.cleaning).await?;
+            let site = CheckContext::open(globals, args.prefix, args.cleaning).await?;
             perf::run(&site, index).await
         }
         CheckCommand::Datascale(args) => {
             let index = load_index(&args.load)?;
-            let site = Site::open(globals, args.prefix, args.cleaning).await?;
+            let site = CheckContext::open(globals, args.prefix, args.cleaning).await?;
             datascale::run(&site, index).await
         }
     }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::load::{Load, Tally, Turns, run as put};
-use super::{Site, report_errors};
+use super::load::{Load, PutSchedule, Tally, run as put};
+use super::{CheckContext, report_errors};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -39,7 +39,7 @@ fn judge(tally: &Tally, per_second: u32) -> (bool, [String; 3]) {
     (is_fast && slowest <= SLOWEST_MAX && deviation <= DEVIATION_MAX, lines)
 }
 
-pub async fn run(site: &Site, index: usize) -> Result<(), Failure> {
+pub async fn run(site: &CheckContext, index: usize) -> Result<(), Failure> {
     let (per_second, clients) = LOADS[index];
     let puts = u64::from(per_second) * TIME.as_secs();
     let style = ProgressStyle::with_template("{wide_bar} {elapsed} {per_sec}")
@@ -48,7 +48,7 @@ pub async fn run(site: &Site, index: usize) -> Result<(), Failure> {
         clients,
         key_bytes: 256,
         value_bytes: 1024,
-        turns: Turns::Pace { per_second, time: TIME },
+        turns: PutSchedule::Pace { per_second, time: TIME },
         bar: ProgressBar::new(puts).with_style(style),
     };
     let (tally, deleted) = site.cleaned(put(site, load)).await?;

@@ -76,18 +76,18 @@ pub trait Reply {
 }
 
 /// A reply without data. Its simple form is a sentence that confirms the command.
-pub struct Done<M> {
+pub struct Confirmation<M> {
     said: Vec<u8>,
     reply: M,
 }
 
-impl<M: Acknowledgement> Done<M> {
+impl<M: Acknowledgement> Confirmation<M> {
     pub fn new(said: impl Into<Vec<u8>>, reply: M) -> Self {
-        Done { said: said.into(), reply }
+        Confirmation { said: said.into(), reply }
     }
 }
 
-impl<M: Acknowledgement> Reply for Done<M> {
+impl<M: Acknowledgement> Reply for Confirmation<M> {
     fn simple(&self, page: &mut Page) {
         page.raw(&self.said);
         page.line("");

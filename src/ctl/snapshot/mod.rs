@@ -21,7 +21,7 @@ use crate::session::Wait;
 use crate::signal::interrupted;
 use crate::{Utl, values};
 use part::PartFile;
-use seal::Seal;
+use seal::DigestVerifier;
 
 #[derive(Subcommand, Debug)]
 pub enum SnapshotCommand {
@@ -126,9 +126,9 @@ async fn save(globals: &Globals, path: &Path) -> Result<String, Failure> {
     let (mut parts, mut part) = begin(globals, &access, &servers).await?;
     let version = std::mem::take(&mut part.version);
     let bar = bar(part.remaining_bytes + part.blob.len() as u64);
-    let mut seal = Seal::default();
+    let mut verifier = DigestVerifier::default();
     loop {
-        seal.add(&part.blob);
+        verifier.add(&part.blob);
         file.write(&part.blob)?;
         bar.inc(part.blob.len() as u64);
         part = match parts.message().await? {
@@ -137,7 +137,7 @@ async fn save(globals: &Globals, path: &Path) -> Result<String, Failure> {
         };
     }
     bar.finish_and_clear();
-    seal.check().map_err(incomplete)?;
+    verifier.check().map_err(incomplete)?;
     file.finish()?;
     Ok(version)
 }

@@ -3,19 +3,19 @@
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 /// Reads a snapshot in pieces, and tells whether it is whole.
-pub struct Seal {
+pub struct DigestVerifier {
     hash: Context,
     /// The last bytes, which may be the end.
     tail: Vec<u8>,
 }
 
-impl Default for Seal {
+impl Default for DigestVerifier {
     fn default() -> Self {
-        Seal { hash: Context::new(&SHA256), tail: Vec::new() }
+        DigestVerifier { hash: Context::new(&SHA256), tail: Vec::new() }
     }
 }
 
-impl Seal {
+impl DigestVerifier {
     pub fn add(&mut self, piece: &[u8]) {
         // All but the last 32 bytes of what has come is certainly not the end.
         let certain = (self.tail.len() + piece.len()).saturating_sub(SHA256_OUTPUT_LEN);
@@ -47,9 +47,9 @@ mod tests {
     use super::*;
 
     fn check(pieces: &[&[u8]]) -> Result<(), &'static str> {
-        let mut seal = Seal::default();
-        pieces.iter().for_each(|piece| seal.add(piece));
-        seal.check()
+        let mut verifier = DigestVerifier::default();
+        pieces.iter().for_each(|piece| verifier.add(piece));
+        verifier.check()
     }
 
     #[test]

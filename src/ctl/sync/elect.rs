@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
 
-use super::{Owner, queue};
+use super::{LeaseSession, queue};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::kv::prefix_range;
@@ -17,7 +17,7 @@ use crate::output::Printer;
 use crate::session::Session;
 use crate::signal::interrupted;
 use crate::values::bytes;
-use crate::watch::stream::{Heard, Watch};
+use crate::watch::stream::{Watch, WatchMessage};
 
 /// Seconds after which a leader that has died is replaced.
 const TTL: i64 = 60;
@@ -43,7 +43,7 @@ pub async fn run(args: ElectArgs, globals: &Globals) -> Result<(), Failure> {
         }
         ([name, proposal], false) => {
             let (session, printer) = globals.open_forever()?;
-            let mut owner = Owner::new(session, TTL).await?;
+            let mut owner = LeaseSession::new(session, TTL).await?;
             let done = campaign(&mut owner, &bytes(name), bytes(proposal), printer).await;
             let left = owner.leave().await;
             done.and(left)
@@ -57,7 +57,7 @@ pub async fn run(args: ElectArgs, globals: &Globals) -> Result<(), Failure> {
 }
 
 async fn campaign(
-    owner: &mut Owner,
+    owner: &mut LeaseSession,
     name: &[u8],
     proposal: bytes::Bytes,
     printer: Printer,
@@ -118,8 +118,8 @@ async fn observe(session: &Session, name: &[u8], printer: Printer) -> Result<(),
 
 async fn news(watch: &mut Watch) -> Result<pb::WatchResponse, Failure> {
     match watch.next().await? {
-        Heard::News(news) => Ok(news),
-        Heard::End(_, reason) => {
+        WatchMessage::News(news) => Ok(news),
+        WatchMessage::End(_, reason) => {
             Err(Failure::new(Exit::Error, "elect: observer lost").hint(reason))
         }
     }

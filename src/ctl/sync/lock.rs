@@ -8,7 +8,7 @@ use clap::Args;
 use quorate_client::methods;
 use quorate_proto::etcdserverpb as pb;
 
-use super::{Owner, queue};
+use super::{LeaseSession, queue};
 use crate::child;
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
@@ -34,7 +34,7 @@ pub async fn run(args: LockArgs, globals: &Globals) -> Result<(), Failure> {
         ));
     };
     let (session, printer) = globals.open_forever()?;
-    let mut owner = Owner::new(session, args.ttl).await?;
+    let mut owner = LeaseSession::new(session, args.ttl).await?;
     let done = hold(&mut owner, &bytes(name), command, printer).await;
     // The lock is given up before this process ends, also after a failure.
     let left = owner.leave().await;
@@ -42,7 +42,7 @@ pub async fn run(args: LockArgs, globals: &Globals) -> Result<(), Failure> {
 }
 
 async fn hold(
-    owner: &mut Owner,
+    owner: &mut LeaseSession,
     name: &[u8],
     command: &[OsString],
     printer: Printer,

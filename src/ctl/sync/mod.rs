@@ -21,13 +21,13 @@ use crate::session::Session;
 const LEAVING: Duration = Duration::from_secs(3);
 
 /// A lease that is renewed in the background. A key that is attached to it goes when this process goes.
-struct Owner {
+struct LeaseSession {
     session: Session,
     lease: i64,
     renewing: JoinHandle<()>,
 }
 
-impl Owner {
+impl LeaseSession {
     /// # Errors
     /// If no lease is granted.
     async fn new(session: Session, ttl: i64) -> Result<Self, Failure> {
@@ -35,7 +35,7 @@ impl Owner {
         let lease = session.call(methods::LEASE_GRANT, &request).await?.id;
         let mut renewal = Renewal::new(session.clone(), lease);
         let renewing = spawn(async move { while matches!(renewal.next().await, Ok(Some(_))) {} });
-        Ok(Owner { session, lease, renewing })
+        Ok(LeaseSession { session, lease, renewing })
     }
 
     /// The key of this owner in the queue `name`. Other clients of etcd make the same key.

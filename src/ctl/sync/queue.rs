@@ -6,11 +6,11 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::mvccpb::event::EventType;
 
-use super::Owner;
+use super::LeaseSession;
 use crate::failure::{Exit, Failure};
 use crate::kv::prefix_range;
 use crate::session::Session;
-use crate::watch::stream::{Heard, Watch};
+use crate::watch::stream::{Watch, WatchMessage};
 
 /// The end of a watch that a command relies on.
 const LOST: &str = "lost watcher waiting for delete";
@@ -41,12 +41,14 @@ async fn deleted(session: &Session, key: Bytes, revision: i64) -> Result<(), Fai
     let mut watch = Watch::new(session.clone(), request);
     loop {
         match watch.next().await? {
-            Heard::News(news) => {
+            WatchMessage::News(news) => {
                 if news.events.iter().any(|event| event.r#type == i32::from(EventType::Delete)) {
                     return Ok(());
                 }
             }
-            Heard::End(_, reason) => return Err(Failure::new(Exit::Error, reason).hint(LOST)),
+            WatchMessage::End(_, reason) => {
+                return Err(Failure::new(Exit::Error, reason).hint(LOST));
+            }
         }
     }
 }
@@ -54,7 +56,7 @@ async fn deleted(session: &Session, key: Bytes, revision: i64) -> Result<(), Fai
 /// Puts the owner's key into the queue `name`, and waits until it is the oldest. Answers the key, and the revision of
 /// the cluster. `expired` is the message for a lease that has ended meanwhile.
 pub async fn enter(
-    owner: &Owner,
+    owner: &LeaseSession,
     name: &[u8],
     value: Bytes,
     expired: &str,

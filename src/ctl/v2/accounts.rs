@@ -5,8 +5,8 @@ use quorate_client::v2::Request;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::ended::{BAD_ARGS, Ended};
-use super::flags::Parsed;
+use super::ended::{BAD_ARGS, CommandExit};
+use super::flags::ParsedArgs;
 use super::session::Session;
 use crate::output::line;
 use crate::password;
@@ -47,12 +47,12 @@ struct UserChange<'a> {
     revoke: &'a [&'a str],
 }
 
-fn refused(text: impl std::fmt::Display) -> Ended {
-    Ended::with(BAD_ARGS, text)
+fn refused(text: impl std::fmt::Display) -> CommandExit {
+    CommandExit::with(BAD_ARGS, text)
 }
 
 /// The only argument.
-pub fn single<'a>(args: &'a Parsed, what: &str) -> Result<&'a str, Ended> {
+pub fn single<'a>(args: &'a ParsedArgs, what: &str) -> Result<&'a str, CommandExit> {
     match &args.words[..] {
         [name] => Ok(name),
         _ => Err(refused(format_args!("Please provide a {what}"))),
@@ -60,17 +60,17 @@ pub fn single<'a>(args: &'a Parsed, what: &str) -> Result<&'a str, Ended> {
 }
 
 /// Refuses the arguments of a command that takes none.
-pub fn nothing(args: &Parsed) -> Result<(), Ended> {
+pub fn nothing(args: &ParsedArgs) -> Result<(), CommandExit> {
     if args.words.is_empty() { Ok(()) } else { Err(refused("No arguments accepted")) }
 }
 
 /// Sends a request, and takes any success.
-async fn ask(session: &Session, request: Request) -> Result<(), Ended> {
+async fn ask(session: &Session, request: Request) -> Result<(), CommandExit> {
     let asking = async { session.client.send(&request).await?.accepted() };
     session.manage(asking).await.map(|_| ())
 }
 
-pub async fn switch(session: &Session, is_on: bool) -> Result<(), Ended> {
+pub async fn switch(session: &Session, is_on: bool) -> Result<(), CommandExit> {
     let method = if is_on { Method::PUT } else { Method::DELETE };
     ask(session, Request::new(method, "/v2/auth/enable")).await?;
     line(if is_on { "Authentication Enabled" } else { "Authentication Disabled" })?;
@@ -78,7 +78,7 @@ pub async fn switch(session: &Session, is_on: bool) -> Result<(), Ended> {
 }
 
 /// The names of all users or roles. `field` is where an entry has its name.
-pub async fn list(session: &Session, path: &str, field: &str) -> Result<(), Ended> {
+pub async fn list(session: &Session, path: &str, field: &str) -> Result<(), CommandExit> {
     let request = Request::new(Method::GET, &format!("/v2/auth/{path}"));
     let listed: Value = session.manage(session.client.call(&request)).await?;
     for entry in listed[path].as_array().into_iter().flatten() {
@@ -87,20 +87,20 @@ pub async fn list(session: &Session, path: &str, field: &str) -> Result<(), Ende
     Ok(())
 }
 
-pub async fn remove(session: &Session, path: &str, name: &str) -> Result<(), Ended> {
+pub async fn remove(session: &Session, path: &str, name: &str) -> Result<(), CommandExit> {
     ask(session, Request::new(Method::DELETE, &format!("/v2/auth/{path}/{name}"))).await?;
     let what = if path == "users" { "User" } else { "Role" };
     line(format_args!("{what} {name} removed"))?;
     Ok(())
 }
 
-async fn change_user(session: &Session, change: UserChange<'_>) -> Result<(), Ended> {
+async fn change_user(session: &Session, change: UserChange<'_>) -> Result<(), CommandExit> {
     let path = format!("/v2/auth/users/{}", change.user);
     ask(session, Request::new(Method::PUT, &path).json(&change)).await
 }
 
 /// Adds a user; `user` may have the password behind a colon.
-pub async fn add_user(session: &Session, user: &str) -> Result<(), Ended> {
+pub async fn add_user(session: &Session, user: &str) -> Result<(), CommandExit> {
     let (user, password) = match user.split_once(':') {
         Some((user, password)) => (user, password.to_owned()),
         None => (user, new_password()?),
@@ -110,19 +110,19 @@ pub async fn add_user(session: &Session, user: &str) -> Result<(), Ended> {
     Ok(())
 }
 
-pub async fn set_password(session: &Session, user: &str) -> Result<(), Ended> {
+pub async fn set_password(session: &Session, user: &str) -> Result<(), CommandExit> {
     let password = new_password()?;
     change_user(session, UserChange { user, password: &password, ..UserChange::default() }).await?;
     line("Password updated")?;
     Ok(())
 }
 
-fn new_password() -> Result<String, Ended> {
+fn new_password() -> Result<String, CommandExit> {
     let asked = password::ask("New password: ");
     asked.map_err(|failure| refused(format_args!("Error reading password: {failure}")))
 }
 
-pub async fn user(session: &Session, name: &str) -> Result<(), Ended> {
+pub async fn user(session: &Session, name: &str) -> Result<(), CommandExit> {
     let request = Request::new(Method::GET, &format!("/v2/auth/users/{name}"));
     let user: Value = session.manage(session.client.call(&request)).await?;
     let roles: Vec<&str> = user["roles"]
@@ -137,7 +137,7 @@ pub async fn user(session: &Session, name: &str) -> Result<(), Ended> {
 }
 
 /// The roles of `--roles`, which may be given several times.
-pub fn roles(args: &Parsed) -> Result<Vec<&str>, Ended> {
+pub fn roles(args: &ParsedArgs) -> Result<Vec<&str>, CommandExit> {
     let roles: Vec<&str> = args.all("roles").collect();
     if roles.is_empty() {
         Err(refused("No roles specified; please use `--roles`"))
@@ -151,24 +151,24 @@ pub async fn change_roles(
     user: &str,
     roles: &[&str],
     grants: bool,
-) -> Result<(), Ended> {
+) -> Result<(), CommandExit> {
     let (grant, revoke) = if grants { (roles, &[][..]) } else { (&[][..], roles) };
     change_user(session, UserChange { user, grant, revoke, ..UserChange::default() }).await?;
     line(format_args!("User {user} updated"))?;
     Ok(())
 }
 
-async fn get_role(session: &Session, name: &str) -> Result<Role, Ended> {
+async fn get_role(session: &Session, name: &str) -> Result<Role, CommandExit> {
     let request = Request::new(Method::GET, &format!("/v2/auth/roles/{name}"));
     session.manage(session.client.call(&request)).await
 }
 
-async fn put_role(session: &Session, role: &Role) -> Result<Role, Ended> {
+async fn put_role(session: &Session, role: &Role) -> Result<Role, CommandExit> {
     let request = Request::new(Method::PUT, &format!("/v2/auth/roles/{}", role.role)).json(role);
     session.manage(session.client.call(&request)).await
 }
 
-pub async fn add_role(session: &Session, name: &str) -> Result<(), Ended> {
+pub async fn add_role(session: &Session, name: &str) -> Result<(), CommandExit> {
     if get_role(session, name).await.is_ok() {
         return Err(refused(format_args!("Role {name} already exists")));
     }
@@ -177,7 +177,7 @@ pub async fn add_role(session: &Session, name: &str) -> Result<(), Ended> {
     Ok(())
 }
 
-pub async fn role(session: &Session, name: &str) -> Result<(), Ended> {
+pub async fn role(session: &Session, name: &str) -> Result<(), CommandExit> {
     let Role { role, permissions: Permissions { kv }, .. } = get_role(session, name).await?;
     let listed = |paths: Option<Vec<String>>| -> String {
         paths.into_iter().flatten().map(|path| format!("\n\t{path}")).collect()
@@ -195,7 +195,7 @@ pub struct Access {
 
 impl Access {
     /// Reads `--path`, `--read`, `--write` and `--readwrite`.
-    pub fn of(args: &Parsed) -> Result<Self, Ended> {
+    pub fn of(args: &ParsedArgs) -> Result<Self, CommandExit> {
         let path = args.text("path").to_owned();
         if path.is_empty() {
             return Err(refused("No path specified; please use `--path`"));
@@ -242,7 +242,7 @@ pub async fn change_role(
     name: &str,
     access: &Access,
     grants: bool,
-) -> Result<(), Ended> {
+) -> Result<(), CommandExit> {
     let before = get_role(session, name).await?;
     let change = Some(access.permissions());
     let (grant, revoke) = if grants { (change, None) } else { (None, change) };

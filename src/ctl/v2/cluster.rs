@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::ended::{BAD_ARGS, Ended, SERVER_ERROR, UNHEALTHY};
-use super::flags::Parsed;
+use super::ended::{BAD_ARGS, CommandExit, SERVER_ERROR, UNHEALTHY};
+use super::flags::ParsedArgs;
 use super::session::{Member, Session};
 use crate::output::{line, tell};
 
@@ -22,11 +22,11 @@ struct Urls<'a> {
 }
 
 /// Prints an error's text alone.
-fn refused(text: impl std::fmt::Display) -> Ended {
-    Ended::with(BAD_ARGS, text)
+fn refused(text: impl std::fmt::Display) -> CommandExit {
+    CommandExit::with(BAD_ARGS, text)
 }
 
-pub async fn list(session: &Session) -> Result<(), Ended> {
+pub async fn list(session: &Session) -> Result<(), CommandExit> {
     let members = session.manage(session.list()).await?;
     let request = Request::new(Method::GET, "/v2/members/leader");
     let leader: Member = session.manage(session.client.call(&request)).await.map_err(|ended| {
@@ -46,7 +46,7 @@ pub async fn list(session: &Session) -> Result<(), Ended> {
     Ok(())
 }
 
-pub async fn add(session: &Session, name: &str, url: &str) -> Result<(), Ended> {
+pub async fn add(session: &Session, name: &str, url: &str) -> Result<(), CommandExit> {
     let request = Request::new(Method::POST, "/v2/members").json(&Urls { peer_urls: vec![url] });
     let added: Member = session.manage(session.client.call(&request)).await?;
     line(format_args!("Added member named {name} with ID {} to cluster", added.id))?;
@@ -62,7 +62,7 @@ pub async fn add(session: &Session, name: &str, url: &str) -> Result<(), Ended> 
     Ok(())
 }
 
-pub async fn remove(session: &Session, id: &str) -> Result<(), Ended> {
+pub async fn remove(session: &Session, id: &str) -> Result<(), CommandExit> {
     let members = session.manage(session.list()).await.map_err(|ended| {
         refused(format_args!(
             "Error while verifying ID against known members: {}",
@@ -96,7 +96,7 @@ pub async fn remove(session: &Session, id: &str) -> Result<(), Ended> {
     Ok(())
 }
 
-pub async fn update(session: &Session, id: &str, urls: &str) -> Result<(), Ended> {
+pub async fn update(session: &Session, id: &str, urls: &str) -> Result<(), CommandExit> {
     let body = Urls { peer_urls: quorate_flags::value::list(urls).collect() };
     let request = Request::new(Method::PUT, &format!("/v2/members/{id}")).json(&body);
     let updating = async { session.client.send(&request).await?.accepted() };
@@ -106,12 +106,12 @@ pub async fn update(session: &Session, id: &str, urls: &str) -> Result<(), Ended
 }
 
 /// Asks each member for its health, with `--forever` every 10 s.
-pub async fn health(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn health(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let members = match session.list().await {
         Ok(members) => members,
         Err(error) => {
             line("cluster may be unhealthy: failed to list members")?;
-            return Err(Ended::call(SERVER_ERROR, &error));
+            return Err(CommandExit::call(SERVER_ERROR, &error));
         }
     };
     loop {
@@ -127,7 +127,7 @@ pub async fn health(session: &Session, args: &Parsed) -> Result<(), Ended> {
         if !args.is("forever") {
             return match healthy == members.len() {
                 true => Ok(()),
-                false => Err(Ended { code: UNHEALTHY, said: String::new() }),
+                false => Err(CommandExit { code: UNHEALTHY, said: String::new() }),
             };
         }
         line("\nnext check after 10 second...\n")?;
@@ -136,7 +136,7 @@ pub async fn health(session: &Session, args: &Parsed) -> Result<(), Ended> {
 }
 
 /// Asks the first client URL that answers, and prints the health of the member.
-async fn is_healthy(session: &Session, member: &Member) -> Result<bool, Ended> {
+async fn is_healthy(session: &Session, member: &Member) -> Result<bool, CommandExit> {
     let Member { id, client_urls, .. } = member;
     if client_urls.is_empty() {
         line(format_args!("member {id} is unreachable: no available published client urls"))?;

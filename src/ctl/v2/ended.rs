@@ -10,25 +10,25 @@ pub const UNHEALTHY: u8 = 5;
 
 /// The end of a command: the exit code, and a text for standard error.
 #[derive(Debug)]
-pub struct Ended {
+pub struct CommandExit {
     pub code: u8,
     pub said: String,
 }
 
-impl Ended {
+impl CommandExit {
     /// `text` is a whole line.
     pub fn with(code: u8, text: impl std::fmt::Display) -> Self {
-        Ended { code, said: format!("{text}\n") }
+        CommandExit { code, said: format!("{text}\n") }
     }
 
     /// An error, with the word in front of it.
     pub fn error(code: u8, error: impl std::fmt::Display) -> Self {
-        Ended::with(code, format_args!("Error:  {error}"))
+        CommandExit::with(code, format_args!("Error:  {error}"))
     }
 
     /// The error of a call. The failures of all servers follow once more, a line each.
     pub fn call(code: u8, error: &Error) -> Self {
-        let mut ended = Ended::error(code, error);
+        let mut ended = CommandExit::error(code, error);
         if let Error::Unavailable(failures) = error {
             let numbered = failures.iter().enumerate();
             let lines = numbered.map(|(n, failure)| format!("error #{n}: {failure}\n"));
@@ -39,10 +39,10 @@ impl Ended {
 }
 
 /// Standard output cannot be written, or a password cannot be read.
-impl From<crate::failure::Failure> for Ended {
+impl From<crate::failure::Failure> for CommandExit {
     fn from(failure: crate::failure::Failure) -> Self {
         let said = if failure.message.is_empty() { String::new() } else { format!("{failure}\n") };
-        Ended { code: failure.code, said }
+        CommandExit { code: failure.code, said }
     }
 }
 

@@ -26,14 +26,14 @@ pub enum Value {
 
 /// The flags and the other arguments of a command.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Parsed {
+pub struct ParsedArgs {
     flags: Vec<(&'static str, String)>,
     pub words: Vec<String>,
     /// How many of the words stand before `--`, if it is there.
     pub separator: Option<usize>,
 }
 
-impl Parsed {
+impl ParsedArgs {
     /// All values of a flag.
     pub fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.flags.iter().filter(move |(flag, _)| *flag == name).map(|(_, value)| value.as_str())
@@ -58,8 +58,8 @@ impl Parsed {
 ///
 /// # Errors
 /// The fault of a flag, in Go's words.
-pub fn parse(flags: &[Flag], args: &[String]) -> Result<Parsed, String> {
-    let mut parsed = Parsed::default();
+pub fn parse(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
+    let mut parsed = ParsedArgs::default();
     let mut rest = args.iter();
     while let Some(arg) = rest.as_slice().first().filter(|arg| is_flag(arg)) {
         rest.next();
@@ -80,8 +80,8 @@ pub fn parse(flags: &[Flag], args: &[String]) -> Result<Parsed, String> {
 ///
 /// # Errors
 /// As [`parse`].
-pub fn parse_anywhere(flags: &[Flag], args: &[String]) -> Result<Parsed, String> {
-    let mut parsed = Parsed::default();
+pub fn parse_anywhere(flags: &[Flag], args: &[String]) -> Result<ParsedArgs, String> {
+    let mut parsed = ParsedArgs::default();
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         if arg == "--" {

@@ -5,38 +5,38 @@ use std::time::Duration;
 
 use quorate_client::v2::{Delete, Exists, Node, Response, Write};
 
-use super::ended::{BAD_ARGS, Ended};
-use super::flags::Parsed;
+use super::ended::{BAD_ARGS, CommandExit};
+use super::flags::ParsedArgs;
 use super::session::Session;
 use crate::output::{print, tell};
 
 /// The first argument.
-pub fn key(args: &Parsed) -> Result<&str, Ended> {
+pub fn key(args: &ParsedArgs) -> Result<&str, CommandExit> {
     match args.words.first() {
         Some(key) => Ok(key),
-        None => Err(Ended::error(BAD_ARGS, "key required")),
+        None => Err(CommandExit::error(BAD_ARGS, "key required")),
     }
 }
 
 /// The second argument, or all of standard input.
-fn value(args: &Parsed) -> Result<String, Ended> {
+fn value(args: &ParsedArgs) -> Result<String, CommandExit> {
     if let Some(value) = args.words.get(1) {
         return Ok(value.clone());
     }
     let mut text = String::new();
     match std::io::stdin().read_to_string(&mut text) {
         Ok(length) if length > 0 => Ok(text),
-        _ => Err(Ended::error(BAD_ARGS, "value required")),
+        _ => Err(CommandExit::error(BAD_ARGS, "value required")),
     }
 }
 
-fn ttl(args: &Parsed) -> Option<Duration> {
+fn ttl(args: &ParsedArgs) -> Option<Duration> {
     let seconds = u64::try_from(args.number("ttl")).ok()?;
     Some(Duration::from_secs(seconds)).filter(|ttl| !ttl.is_zero())
 }
 
 /// Prints a response in the format of `--output`.
-pub fn show(response: &Response, format: &str) -> Result<(), Ended> {
+pub fn show(response: &Response, format: &str) -> Result<(), CommandExit> {
     match rendered(response, format) {
         Some(text) => print(text.as_bytes())?,
         None => tell(format_args!("Unsupported output format: {format}")),
@@ -77,19 +77,19 @@ fn rendered(response: &Response, format: &str) -> Option<String> {
     })
 }
 
-pub async fn get(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn get(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let keys = session.keys();
     let call = keys.get_with(key(args)?, false, args.is("sort"), args.is("quorum"));
     let response = session.call(call).await?;
     match &response.node {
         Some(node) if node.dir => {
-            Err(Ended::with(BAD_ARGS, format_args!("{}: is a directory", node.key)))
+            Err(CommandExit::with(BAD_ARGS, format_args!("{}: is a directory", node.key)))
         }
         _ => show(&response, &session.format),
     }
 }
 
-pub async fn ls(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn ls(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let key = args.words.first().map_or("/", String::as_str);
     let keys = session.keys();
     let call = keys.get_with(key, args.is("recursive"), args.is("sort"), args.is("quorum"));
@@ -118,7 +118,7 @@ fn list(node: &Node, marks_directories: bool, text: &mut String) {
     }
 }
 
-pub async fn mk(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn mk(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let (key, value) = (key(args)?, value(args)?);
     if args.is("in-order") {
         let created = session.call(session.keys().create_in_order(key, &value, ttl(args))).await?;
@@ -129,7 +129,7 @@ pub async fn mk(session: &Session, args: &Parsed) -> Result<(), Ended> {
     show(&created, &session.format)
 }
 
-pub async fn set(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn set(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let key = key(args)?;
     let write = Write {
         value: value(args)?,
@@ -141,7 +141,7 @@ pub async fn set(session: &Session, args: &Parsed) -> Result<(), Ended> {
     show(&session.call(session.keys().write(key, &write)).await?, &session.format)
 }
 
-pub async fn update(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn update(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let key = key(args)?;
     let value = value(args)?;
     let write = Write { value, ttl: ttl(args), exists: Exists::Yes, ..Write::default() };
@@ -149,7 +149,11 @@ pub async fn update(session: &Session, args: &Parsed) -> Result<(), Ended> {
 }
 
 /// `mkdir`, `setdir` and `updatedir`.
-pub async fn directory(session: &Session, args: &Parsed, exists: Exists) -> Result<(), Ended> {
+pub async fn directory(
+    session: &Session,
+    args: &ParsedArgs,
+    exists: Exists,
+) -> Result<(), CommandExit> {
     let write = Write { dir: true, ttl: ttl(args), exists, ..Write::default() };
     let key = key(args)?;
     let response = session.call(session.keys().write(key, &write)).await?;
@@ -157,7 +161,11 @@ pub async fn directory(session: &Session, args: &Parsed, exists: Exists) -> Resu
 }
 
 /// `rm` and `rmdir`.
-pub async fn remove(session: &Session, args: &Parsed, is_rmdir: bool) -> Result<(), Ended> {
+pub async fn remove(
+    session: &Session,
+    args: &ParsedArgs,
+    is_rmdir: bool,
+) -> Result<(), CommandExit> {
     let delete = Delete {
         dir: is_rmdir || args.is("dir"),
         recursive: args.is("recursive"),

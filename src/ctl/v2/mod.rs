@@ -17,15 +17,15 @@ use quorate_client::v2::Exists;
 use crate::output::print;
 use accounts::{Access, nothing, single};
 use commands::{COMMANDS, Command, GLOBALS};
-use ended::{BAD_ARGS, Ended, NO_TOPIC};
-use flags::Parsed;
+use ended::{BAD_ARGS, CommandExit, NO_TOPIC};
+use flags::ParsedArgs;
 use session::Session;
 
 /// Runs the command that `args` name.
 pub fn run(args: &[OsString]) -> ExitCode {
     match start(args) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(Ended { code, said }) => {
+        Err(CommandExit { code, said }) => {
             // If this fails, there is no place left to report it.
             std::io::Write::write_all(&mut std::io::stderr(), said.as_bytes()).ok();
             ExitCode::from(code)
@@ -33,14 +33,14 @@ pub fn run(args: &[OsString]) -> ExitCode {
     }
 }
 
-fn start(args: &[OsString]) -> Result<(), Ended> {
+fn start(args: &[OsString]) -> Result<(), CommandExit> {
     let args: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
-    let explain = |text: String| Ok::<_, Ended>(print(text.as_bytes())?);
+    let explain = |text: String| Ok::<_, CommandExit>(print(text.as_bytes())?);
     let globals = match flags::parse(GLOBALS, &args) {
         Ok(globals) => globals,
         Err(why) => {
             explain(format!("Incorrect Usage. {why}\n\n{}", commands::overview()))?;
-            return Err(Ended::with(BAD_ARGS, why));
+            return Err(CommandExit::with(BAD_ARGS, why));
         }
     };
     if globals.is("version") {
@@ -60,7 +60,7 @@ fn start(args: &[OsString]) -> Result<(), Ended> {
             break;
         }
         let Some(command) = commands.iter().find(|command| command.name == name) else {
-            return Err(Ended::with(NO_TOPIC, format_args!("No help topic for '{name}'")));
+            return Err(CommandExit::with(NO_TOPIC, format_args!("No help topic for '{name}'")));
         };
         path = format!("{path} {name}").trim_start().to_owned();
         (found, rest) = (Some(command), behind);
@@ -76,13 +76,13 @@ fn start(args: &[OsString]) -> Result<(), Ended> {
         Err(why) => {
             let help = commands::explain(&path, command);
             explain(format!("Incorrect Usage: {why}\n\n{help}"))?;
-            return Err(Ended::with(BAD_ARGS, why));
+            return Err(CommandExit::with(BAD_ARGS, why));
         }
     };
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime =
-        runtime.map_err(|error| Ended::with(BAD_ARGS, format_args!("cannot start: {error}")))?;
+    let runtime = runtime
+        .map_err(|error| CommandExit::with(BAD_ARGS, format_args!("cannot start: {error}")))?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = dispatch(&path, &globals, &args) => done,
@@ -94,9 +94,9 @@ fn start(args: &[OsString]) -> Result<(), Ended> {
     done
 }
 
-async fn dispatch(path: &str, globals: &Parsed, args: &Parsed) -> Result<(), Ended> {
+async fn dispatch(path: &str, globals: &ParsedArgs, args: &ParsedArgs) -> Result<(), CommandExit> {
     let open = || Session::open(globals, true);
-    let refused = |text: &str| Err(Ended::with(BAD_ARGS, text));
+    let refused = |text: &str| Err(CommandExit::with(BAD_ARGS, text));
     match path {
         "backup" => refused(
             "not supported: backup, which copies the data directory of an etcd with the v2 API. Stop the member and copy its \
@@ -201,7 +201,7 @@ mod tests {
             below => below.iter().map(|it| format!("{} {}", command.name, it.name)).collect(),
         });
         for path in leaves {
-            let ended = runtime.block_on(dispatch(&path, &globals, &Parsed::default()));
+            let ended = runtime.block_on(dispatch(&path, &globals, &ParsedArgs::default()));
             assert_eq!(ended.unwrap_err().code, BAD_ARGS, "{path}");
         }
     }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_client::v2::{Client, Error, Keys, Options, Request, Sent};
+use quorate_client::v2::{Client, Error, Keys, Options, Request, SentRequest};
 use quorate_client::{Credentials, Endpoint, Security};
 use quorate_discovery::srv::{self, Domain};
 use quorate_flags::address;
 use serde::Deserialize;
 
-use super::ended::{BAD_ARGS, BAD_CONNECTION, Ended, SERVER_ERROR, is_of_connection};
-use super::flags::Parsed;
+use super::ended::{BAD_ARGS, BAD_CONNECTION, CommandExit, SERVER_ERROR, is_of_connection};
+use super::flags::ParsedArgs;
 use crate::output::tell;
 use crate::password;
 use crate::values::duration;
@@ -45,7 +45,7 @@ pub struct Session {
 }
 
 /// A flag, or the first variable that has a value.
-fn setting(globals: &Parsed, flag: &str, variables: &[&str]) -> String {
+fn setting(globals: &ParsedArgs, flag: &str, variables: &[&str]) -> String {
     let given = globals.text(flag);
     let named = || variables.iter().filter_map(|name| std::env::var(name).ok());
     match given {
@@ -54,22 +54,26 @@ fn setting(globals: &Parsed, flag: &str, variables: &[&str]) -> String {
     }
 }
 
-pub fn endpoint(text: &str) -> Result<Endpoint, Ended> {
+pub fn endpoint(text: &str) -> Result<Endpoint, CommandExit> {
     let text = text.trim();
     let (scheme, address) = address::target(text);
     let url = format!("{}://{address}", scheme.as_deref().unwrap_or("http"));
     let found = url.parse::<http::Uri>().ok().and_then(|url| Endpoint::of_url(&url).ok());
     found.ok_or_else(|| {
-        Ended::with(BAD_ARGS, format_args!("endpoint {text:?}: want http://host:port"))
+        CommandExit::with(BAD_ARGS, format_args!("endpoint {text:?}: want http://host:port"))
     })
 }
 
 /// The endpoints of the flags, or of the domain that they name.
-async fn endpoints(globals: &Parsed, domain: &str, insecure: bool) -> Result<Vec<Endpoint>, Ended> {
+async fn endpoints(
+    globals: &ParsedArgs,
+    domain: &str,
+    insecure: bool,
+) -> Result<Vec<Endpoint>, CommandExit> {
     let mut texts = Vec::new();
     if !domain.is_empty() {
         let suffix = std::env::var("ETCDCTL_DISCOVERY_SRV_NAME").unwrap_or_default();
-        let wrong = |error: &dyn std::fmt::Display| Ended::with(BAD_ARGS, error);
+        let wrong = |error: &dyn std::fmt::Display| CommandExit::with(BAD_ARGS, error);
         let found = srv::clients(Domain { name: domain, suffix: &suffix }).await;
         for server in found.map_err(|error| wrong(&error))? {
             if insecure || server.url.starts_with("https://") {
@@ -89,16 +93,16 @@ async fn endpoints(globals: &Parsed, domain: &str, insecure: bool) -> Result<Vec
         let given = given.into_iter().find(|given| !given.is_empty());
         texts.push(given.unwrap_or_else(|| DEFAULT.to_owned()));
     }
-    let warn = |error: Ended| tell(format_args!("ignoring {}", error.said.trim_end()));
+    let warn = |error: CommandExit| tell(format_args!("ignoring {}", error.said.trim_end()));
     let endpoints = address::endpoints(&texts, endpoint, warn)?;
     if endpoints.is_empty() {
-        return Err(Ended::with(BAD_ARGS, "no endpoints: name a server with --endpoints"));
+        return Err(CommandExit::with(BAD_ARGS, "no endpoints: name a server with --endpoints"));
     }
     Ok(endpoints)
 }
 
 /// Shows a request as a command that repeats it.
-fn show(sent: &Sent<'_>) {
+fn show(sent: &SentRequest<'_>) {
     let body = match sent.body {
         [] => String::new(),
         body => format!(" -d {:?}", String::from_utf8_lossy(body)),
@@ -107,7 +111,7 @@ fn show(sent: &Sent<'_>) {
 }
 
 /// A time limit; 0 stands for none.
-fn limit(globals: &Parsed, flag: &str, default: u64) -> Duration {
+fn limit(globals: &ParsedArgs, flag: &str, default: u64) -> Duration {
     let given = globals.text(flag);
     if given.is_empty() {
         Duration::from_secs(default)
@@ -122,7 +126,7 @@ impl Session {
     ///
     /// # Errors
     /// If a flag is wrong, or no server can be reached.
-    pub async fn open(globals: &Parsed, syncs: bool) -> Result<Self, Ended> {
+    pub async fn open(globals: &ParsedArgs, syncs: bool) -> Result<Self, CommandExit> {
         let insecure = globals.is("insecure-discovery")
             || std::env::var("ETCDCTL_INSECURE_DISCOVERY").is_ok_and(|value| !value.is_empty());
         let domain = setting(globals, "discovery-srv", &["ETCDCTL_DISCOVERY_SRV"]);
@@ -142,10 +146,10 @@ impl Session {
             dial_timeout: if total.is_zero() { Duration::from_secs(30) } else { total },
             call_timeout: Some(call_timeout).filter(|limit| !limit.is_zero()),
             proxy: None,
-            observer: globals.is("debug").then_some(show as fn(&Sent<'_>)),
+            observer: globals.is("debug").then_some(show as fn(&SentRequest<'_>)),
         };
         let client =
-            Client::new(&options, endpoints).map_err(|error| Ended::with(BAD_ARGS, error))?;
+            Client::new(&options, endpoints).map_err(|error| CommandExit::with(BAD_ARGS, error))?;
         let format = match globals.text("output") {
             "" => "simple".to_owned(),
             format => format.to_owned(),
@@ -161,7 +165,7 @@ impl Session {
     }
 
     /// Goes on with the servers that the members publish. If they cannot be asked, the endpoints stay.
-    async fn sync(&mut self, is_verbose: bool) -> Result<(), Ended> {
+    async fn sync(&mut self, is_verbose: bool) -> Result<(), CommandExit> {
         let urls = self.client.urls().join(",");
         if is_verbose {
             tell(format_args!("start to sync cluster using endpoints({urls})"));
@@ -169,14 +173,14 @@ impl Session {
         let members = match self.in_time(self.list()).await {
             Ok(Ok(members)) => members,
             Ok(Err(error)) if is_of_connection(&error) => {
-                return Err(Ended::call(BAD_CONNECTION, &error));
+                return Err(CommandExit::call(BAD_CONNECTION, &error));
             }
             Ok(Err(_)) | Err(_) => Vec::new(),
         };
         let published: Vec<&String> =
             members.iter().flat_map(|member| &member.client_urls).collect();
         if published.is_empty() && !members.is_empty() {
-            let mut ended = Ended::error(SERVER_ERROR, "client: no endpoints available");
+            let mut ended = CommandExit::error(SERVER_ERROR, "client: no endpoints available");
             ended.said.insert_str(
                 0,
                 &format!(
@@ -186,7 +190,7 @@ impl Session {
             );
             return Err(ended);
         }
-        let endpoints: Result<Vec<Endpoint>, Ended> =
+        let endpoints: Result<Vec<Endpoint>, CommandExit> =
             published.into_iter().map(|url| endpoint(url)).collect();
         if let Some(endpoints) = endpoints.ok().filter(|endpoints| !endpoints.is_empty()) {
             self.client = self.client.with_endpoints(endpoints);
@@ -208,20 +212,23 @@ impl Session {
     }
 
     /// The outcome of a call, if it comes within `--total-timeout`.
-    pub async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, Ended> {
+    pub async fn in_time<T>(&self, call: impl Future<Output = T>) -> Result<T, CommandExit> {
         if self.limit.is_zero() {
             return Ok(call.await);
         }
         let done = tokio::time::timeout(self.limit, call).await;
-        done.map_err(|_| Ended::error(SERVER_ERROR, DEADLINE))
+        done.map_err(|_| CommandExit::error(SERVER_ERROR, DEADLINE))
     }
 
     /// Makes a call about keys.
     ///
     /// # Errors
     /// With the exit code of a server's error, whatever the error is.
-    pub async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Ended> {
-        self.in_time(call).await?.map_err(|error| Ended::call(SERVER_ERROR, &error))
+    pub async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, CommandExit> {
+        self.in_time(call).await?.map_err(|error| CommandExit::call(SERVER_ERROR, &error))
     }
 
     /// Makes a call about members, users or roles.
@@ -231,15 +238,15 @@ impl Session {
     pub async fn manage<T>(
         &self,
         call: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Ended> {
+    ) -> Result<T, CommandExit> {
         match self.in_time(call).await {
-            Ok(done) => done.map_err(|error| Ended::with(BAD_ARGS, error)),
-            Err(_) => Err(Ended::with(BAD_ARGS, DEADLINE)),
+            Ok(done) => done.map_err(|error| CommandExit::with(BAD_ARGS, error)),
+            Err(_) => Err(CommandExit::with(BAD_ARGS, DEADLINE)),
         }
     }
 }
 
-fn credentials(user: &str) -> Result<Option<Credentials>, Ended> {
+fn credentials(user: &str) -> Result<Option<Credentials>, CommandExit> {
     Ok(match user.split_once(':') {
         _ if user.is_empty() => None,
         Some((name, password)) => Some(Credentials::new(name, password)),

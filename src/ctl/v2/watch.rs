@@ -6,21 +6,22 @@ use std::process::{Command, Stdio};
 
 use quorate_client::v2::{Response, Watcher};
 
-use super::ended::{BAD_ARGS, Ended, SERVER_ERROR};
-use super::flags::Parsed;
+use super::ended::{BAD_ARGS, CommandExit, SERVER_ERROR};
+use super::flags::ParsedArgs;
 use super::keys::{key, show};
 use super::session::Session;
 use crate::output::{line, tell};
 
-fn watcher(session: &Session, args: &Parsed, key: &str) -> Watcher {
+fn watcher(session: &Session, args: &ParsedArgs, key: &str) -> Watcher {
     let after = u64::try_from(args.number("after-index")).unwrap_or_default();
     session.keys().watch(key, args.is("recursive"), after)
 }
 
 /// The next change of a key; changes of directories are passed to `skip`.
-async fn next(watch: &mut Watcher, skip: fn(&str)) -> Result<Response, Ended> {
+async fn next(watch: &mut Watcher, skip: fn(&str)) -> Result<Response, CommandExit> {
     loop {
-        let response = watch.next().await.map_err(|error| Ended::call(SERVER_ERROR, &error))?;
+        let response =
+            watch.next().await.map_err(|error| CommandExit::call(SERVER_ERROR, &error))?;
         match response.node.as_ref().filter(|node| node.dir) {
             Some(directory) => skip(&directory.key),
             None => return Ok(response),
@@ -28,7 +29,7 @@ async fn next(watch: &mut Watcher, skip: fn(&str)) -> Result<Response, Ended> {
     }
 }
 
-pub async fn watch(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn watch(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let mut watch = watcher(session, args, key(args)?);
     loop {
         let response = next(&mut watch, |_| {}).await?;
@@ -45,7 +46,10 @@ pub async fn watch(session: &Session, args: &Parsed) -> Result<(), Ended> {
 
 /// The key of `exec-watch` stands first or last. Without `--` behind it, the place of the program decides. If both
 /// places name a program, or neither does, leading slashes do.
-fn key_and_command(args: &Parsed, is_program: fn(&str) -> bool) -> Option<(&String, &[String])> {
+fn key_and_command(
+    args: &ParsedArgs,
+    is_program: fn(&str) -> bool,
+) -> Option<(&String, &[String])> {
     let words = &args.words;
     let (first, second, last) = (words.first()?, words.get(1)?, words.last()?);
     let is_last = match (is_program(first), is_program(second)) {
@@ -71,9 +75,9 @@ fn is_program(name: &str) -> bool {
 }
 
 /// Runs a program for each change, without waiting for it.
-pub async fn exec(session: &Session, args: &Parsed) -> Result<(), Ended> {
+pub async fn exec(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit> {
     let Some((key, [program, arguments @ ..])) = key_and_command(args, is_program) else {
-        return Err(Ended::error(BAD_ARGS, "key and command to exec required"));
+        return Err(CommandExit::error(BAD_ARGS, "key and command to exec required"));
     };
     let mut watch = watcher(session, args, key);
     loop {
@@ -89,8 +93,9 @@ pub async fn exec(session: &Session, args: &Parsed) -> Result<(), Ended> {
             .env("ETCD_WATCH_KEY", node.key)
             .env("ETCD_WATCH_VALUE", node.value);
         let started = command.spawn();
-        let mut child = started
-            .map_err(|error| Ended::with(BAD_ARGS, format_args!("exec: {program:?}: {error}")))?;
+        let mut child = started.map_err(|error| {
+            CommandExit::with(BAD_ARGS, format_args!("exec: {program:?}: {error}"))
+        })?;
         // Somebody has to take the exit code, or the ended program stays in the list of processes.
         std::thread::spawn(move || child.wait());
     }

@@ -19,7 +19,7 @@ use crate::output::{self, Printer, quoted, tell};
 use crate::session::{Session, Wait};
 use crate::values::{argument, bytes};
 use reply::event_name;
-use stream::{Heard, Watch};
+use stream::{Watch, WatchMessage};
 
 const END_AND_PREFIX: &str = "`range_end` and `--prefix` are mutually exclusive";
 
@@ -133,13 +133,13 @@ pub async fn run(args: WatchArgs, globals: &Globals) -> Result<(), Failure> {
 
 /// Prints a response of a watch, and runs the command for each event. Answers whether the watch goes on.
 async fn print(
-    heard: Result<Heard, Failure>,
+    heard: Result<WatchMessage, Failure>,
     printer: Printer,
     command: &[OsString],
 ) -> Result<bool, Failure> {
     let (response, goes_on) = match heard {
-        Ok(Heard::News(response)) => (response, true),
-        Ok(Heard::End(response, reason)) => {
+        Ok(WatchMessage::News(response)) => (response, true),
+        Ok(WatchMessage::End(response, reason)) => {
             tell(format_args!("watch was canceled ({reason})"));
             (response, false)
         }

@@ -15,7 +15,7 @@ const PASSING: [u32; 2] = [13, 14];
 
 /// A message of a watch.
 #[derive(Debug)]
-pub enum Heard {
+pub enum WatchMessage {
     /// Events or a progress notification.
     News(pb::WatchResponse),
     /// The end, and its reason.
@@ -78,7 +78,7 @@ impl Watch {
     ///
     /// # Errors
     /// If the server refuses the stream.
-    pub async fn next(&mut self) -> Result<Heard, Failure> {
+    pub async fn next(&mut self) -> Result<WatchMessage, Failure> {
         loop {
             let Some(response) = self.receive().await? else { continue };
             let revision = response.header.map_or(0, |header| header.revision);
@@ -99,7 +99,7 @@ impl Watch {
                 // A notification promises all events up to its revision.
                 None => self.request.start_revision = self.request.start_revision.max(revision + 1),
             }
-            return Ok(Heard::News(response));
+            return Ok(WatchMessage::News(response));
         }
     }
 }
@@ -109,10 +109,13 @@ fn is_passing(error: &CallError) -> bool {
 }
 
 /// The last response of a watch, as etcd's client hands it on.
-fn ended(response: pb::WatchResponse) -> Heard {
+fn ended(response: pb::WatchResponse) -> WatchMessage {
     if response.compact_revision != 0 {
         let reason = "etcdserver: mvcc: required revision has been compacted".to_owned();
-        return Heard::End(pb::WatchResponse { cancel_reason: String::new(), ..response }, reason);
+        return WatchMessage::End(
+            pb::WatchResponse { cancel_reason: String::new(), ..response },
+            reason,
+        );
     }
     let reason = match &*response.cancel_reason {
         "" => "etcdserver: mvcc: required revision is a future revision".to_owned(),
@@ -124,5 +127,5 @@ fn ended(response: pb::WatchResponse) -> Heard {
         true => pb::WatchResponse { canceled: true, ..Default::default() },
         false => response,
     };
-    Heard::End(response, reason)
+    WatchMessage::End(response, reason)
 }

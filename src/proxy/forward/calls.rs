@@ -12,7 +12,7 @@ use rustc_hash::FxHashMap;
 use super::proxy::{BODY_MAX, Inner};
 use super::reads::{self, Verdict};
 use crate::grpc::{ROUTES, unknown};
-use crate::web::body::{Body, Passed};
+use crate::web::body::{Body, ForwardedBody};
 use crate::web::server::Origin;
 use crate::web::status::{Status, code};
 use crate::web::upload::Upload;
@@ -86,7 +86,7 @@ impl Inner {
             let Some(request) = upload.begin() else { break };
             let client = self.client(&url, true, origin.thread)?;
             let begun = match client.pass(route, headers).await {
-                Ok(passing) => Passed::begin(passing, request).await,
+                Ok(passing) => ForwardedBody::begin(passing, request).await,
                 Err(error) => Err(error.error),
             };
             match begun {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::web::body::Body;
 use crate::web::collect;
-use crate::web::plain::Plain;
+use crate::web::plain::Http1Client;
 
 /// Time that a member has to answer.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ struct Member {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct ClusterUrls {
     /// Of all members.
     pub(super) peer_urls: Vec<String>,
     /// Of all members but learners, which refuse most requests.
@@ -82,7 +82,7 @@ pub(super) fn write_file(path: &Path, peer_urls: &[String]) -> io::Result<()> {
 }
 
 /// Asks members for all members, until a member answers.
-pub(super) async fn ask(peers: &Plain, peer_urls: &[String]) -> Option<Found> {
+pub(super) async fn ask(peers: &Http1Client, peer_urls: &[String]) -> Option<ClusterUrls> {
     for url in peer_urls {
         match timeout(PATIENCE, ask_member(peers, url)).await {
             Ok(Ok(found)) => return Some(found),
@@ -93,7 +93,7 @@ pub(super) async fn ask(peers: &Plain, peer_urls: &[String]) -> Option<Found> {
     None
 }
 
-async fn ask_member(peers: &Plain, url: &str) -> Result<Found, String> {
+async fn ask_member(peers: &Http1Client, url: &str) -> Result<ClusterUrls, String> {
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = Uri::from_static("/members");
     let reply = peers.send(url, request).await.map_err(|error| error.to_string())?;
@@ -108,7 +108,7 @@ async fn ask_member(peers: &Plain, url: &str) -> Result<Found, String> {
     read_members(&list)
 }
 
-fn read_members(list: &[u8]) -> Result<Found, String> {
+fn read_members(list: &[u8]) -> Result<ClusterUrls, String> {
     let members: Vec<Member> = serde_json::from_slice(list).map_err(|error| error.to_string())?;
     let peer_urls: Vec<String> =
         members.iter().flat_map(|member| member.peer_urls.iter().cloned()).collect();
@@ -117,7 +117,7 @@ fn read_members(list: &[u8]) -> Result<Found, String> {
     }
     let voters = members.into_iter().filter(|member| !member.is_learner);
     let client_urls = voters.flat_map(|member| member.client_urls.unwrap_or_default());
-    Ok(Found { peer_urls, client_urls: client_urls.collect() })
+    Ok(ClusterUrls { peer_urls, client_urls: client_urls.collect() })
 }
 
 #[cfg(test)]

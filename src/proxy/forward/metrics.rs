@@ -13,7 +13,7 @@ const FIRST_BUCKET: f64 = 0.0005;
 
 /// Why a request has no reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Dropped {
+pub(super) enum DropReason {
     ZeroEndpoints,
     SendingFailed,
 }
@@ -25,7 +25,7 @@ pub(super) struct Metrics(Mutex<Counts>);
 struct Counts {
     requests: BTreeMap<&'static str, u64>,
     handled: BTreeMap<(&'static str, u16), u64>,
-    dropped: BTreeMap<(&'static str, Dropped), u64>,
+    dropped: BTreeMap<(&'static str, DropReason), u64>,
     times: BTreeMap<&'static str, Times>,
 }
 
@@ -70,7 +70,7 @@ impl Metrics {
         }
     }
 
-    pub(super) fn dropped(&self, method: &Method, why: Dropped) {
+    pub(super) fn dropped(&self, method: &Method, why: DropReason) {
         *self.0.lock().dropped.entry((name(method), why)).or_default() += 1;
     }
 
@@ -101,8 +101,8 @@ impl Metrics {
         head(&mut page, "etcd_proxy_dropped_total", "counter", help);
         for ((method, why), count) in &counts.dropped {
             let why = match why {
-                Dropped::ZeroEndpoints => "zero_endpoints",
-                Dropped::SendingFailed => "failed_sending_request",
+                DropReason::ZeroEndpoints => "zero_endpoints",
+                DropReason::SendingFailed => "failed_sending_request",
             };
             let labels = format!("method=\"{method}\",proxying_error=\"{why}\"");
             let _ = writeln!(page, "etcd_proxy_dropped_total{{{labels}}} {count}");

@@ -31,10 +31,10 @@ use tokio::time::sleep;
 
 use self::metrics::Metrics;
 use self::proxy::{Inner, Proxy};
-use crate::room::{Room, links};
+use crate::room::{ConnectionLimit, upstream_files};
 use crate::threads::{Threads, allow_many_files};
-use crate::web::plain::{self, IDLE_MAX, Plain};
-use crate::web::server::{Manners, serve};
+use crate::web::plain::{self, Http1Client, IDLE_MAX};
+use crate::web::server::{ServerOptions, serve};
 use crate::web::timed::Limits;
 
 pub use lookup::FileError;
@@ -83,7 +83,7 @@ pub struct Listener {
 }
 
 /// The proxy at work. It is boxed, so that the proxy is compiled here and not again in the crate that runs it.
-pub type Running = Pin<Box<dyn Future<Output = Result<Infallible, ForwardError>>>>;
+pub type ProxyFuture = Pin<Box<dyn Future<Output = Result<Infallible, ForwardError>>>>;
 
 /// Why there is no proxy.
 #[derive(thiserror::Error, Debug)]
@@ -103,7 +103,7 @@ impl Settings {
     ///
     /// # Errors
     /// If it cannot start.
-    pub fn run(self, ready: fn()) -> Running {
+    pub fn run(self, ready: fn()) -> ProxyFuture {
         Box::pin(self.work(ready))
     }
 
@@ -124,9 +124,9 @@ impl Settings {
         let files = allow_many_files();
         let proxy = self.proxy(threads.count())?;
         let dial_timeout = proxy.0.dialer.options().dial_timeout;
-        let mut follower = Follower {
+        let mut follower = EndpointRefresher {
             proxy: proxy.clone(),
-            peers: Plain::new(self.peer_tls, dial_timeout, Limits::default()),
+            peers: Http1Client::new(self.peer_tls, dial_timeout, Limits::default()),
             peer_urls,
             cluster_file: self.cluster_file,
             is_lost: false,
@@ -136,20 +136,27 @@ impl Settings {
         spawn(follower.follow(self.refresh_interval));
         spawn(probe::run(
             proxy.clone(),
-            Plain::new(plain::tls(&self.security)?, dial_timeout, Limits::default()),
+            Http1Client::new(plain::tls(&self.security)?, dial_timeout, Limits::default()),
         ));
         let members = proxy.0.endpoints.lock().available(Instant::now()).count();
         // A member that cannot answer keeps idle connections, while clients use others.
-        let reserve = links(threads.count(), members) + (threads.count() * IDLE_MAX) as u64;
+        let reserve =
+            upstream_files(threads.count(), members) + (threads.count() * IDLE_MAX) as u64;
         // Over HTTP/1.1, a client's request takes a connection to a member.
-        let room = Room::new(files, 2, reserve);
+        let connection_limit = ConnectionLimit::new(files, 2, reserve);
         let mut serving = Vec::new();
         for Listener { socket, tls } in self.listeners {
             socket.set_nonblocking(true)?;
             let listener = TcpListener::from_std(socket)?;
-            let manners = Manners { tls, ..Manners::default() };
-            let (threads, room) = (threads.clone(), room.clone());
-            serving.push(tokio::spawn(serve(listener, threads, manners, room, proxy.clone())));
+            let server_options = ServerOptions { tls, ..ServerOptions::default() };
+            let (threads, connection_limit) = (threads.clone(), connection_limit.clone());
+            serving.push(tokio::spawn(serve(
+                listener,
+                threads,
+                server_options,
+                connection_limit,
+                proxy.clone(),
+            )));
         }
         ready();
         // Each serves until it panics.
@@ -170,7 +177,7 @@ impl Settings {
             ..Default::default()
         };
         let dialer = Dialer::new(options)?;
-        let plain = |_| Plain::new(tls.clone(), dialer.options().dial_timeout, limits);
+        let plain = |_| Http1Client::new(tls.clone(), dialer.options().dial_timeout, limits);
         Ok(Proxy(Arc::new(Inner {
             endpoints: Mutex::default(),
             plain: (0..threads).map(plain).collect(),
@@ -185,16 +192,16 @@ impl Settings {
 }
 
 /// Keeps the endpoints up to date.
-struct Follower {
+struct EndpointRefresher {
     proxy: Proxy,
-    peers: Plain,
+    peers: Http1Client,
     peer_urls: Vec<String>,
     cluster_file: PathBuf,
     /// The last look-up has failed.
     is_lost: bool,
 }
 
-impl Follower {
+impl EndpointRefresher {
     async fn follow(mut self, interval: Duration) {
         loop {
             let has_endpoint =

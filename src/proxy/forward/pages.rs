@@ -11,11 +11,11 @@ use hyper::body::{Body as _, Incoming};
 use quorate_client::is_unread;
 use serde::Deserialize;
 
-use super::metrics::Dropped;
+use super::metrics::DropReason;
 use super::proxy::{BODY_MAX, Inner};
 use super::reads::{self, Verdict};
 use crate::web::body::Body;
-use crate::web::plain::{Plain, PlainError};
+use crate::web::plain::{Http1Client, Http1Error};
 use crate::web::server::Origin;
 use crate::web::upload::Upload;
 use crate::web::{collect, text};
@@ -146,7 +146,7 @@ impl Inner {
         }
         let order = self.order(origin.address.ip());
         if order.is_empty() {
-            self.metrics.dropped(&parts.method, Dropped::ZeroEndpoints);
+            self.metrics.dropped(&parts.method, DropReason::ZeroEndpoints);
             let text = "httpproxy: zero endpoints currently available";
             return Err(refusal(StatusCode::SERVICE_UNAVAILABLE, text));
         }
@@ -165,7 +165,7 @@ impl Inner {
                     tells_unread(refused.insert(response).body())
                 }
                 Err(error) => {
-                    self.metrics.dropped(&parts.method, Dropped::SendingFailed);
+                    self.metrics.dropped(&parts.method, DropReason::SendingFailed);
                     refused = None;
                     if content.is_broken() {
                         break;
@@ -223,10 +223,10 @@ impl Content {
 
 /// Asks a member, and takes a short reply whole.
 async fn ask(
-    plain: &Plain,
+    plain: &Http1Client,
     url: &str,
     request: Request<Body>,
-) -> Result<Response<Body>, PlainError> {
+) -> Result<Response<Body>, Http1Error> {
     let (mut parts, body) = plain.send(url, request).await?.into_parts();
     remove_hop_by_hop(&mut parts.headers);
     let is_short = body.size_hint().exact().is_some_and(|len| len <= SHORT_MAX);

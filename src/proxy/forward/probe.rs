@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::proxy::Proxy;
 use crate::web::body::Body;
-use crate::web::plain::Plain;
+use crate::web::plain::Http1Client;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTH: &str = "/health?exclude=NOSPACE&exclude=CORRUPT";
 
 /// Probes the suspects, for ever.
-pub(super) async fn run(Proxy(proxy): Proxy, plain: Plain) {
+pub(super) async fn run(Proxy(proxy): Proxy, plain: Http1Client) {
     loop {
         sleep(INTERVAL).await;
         let suspects = proxy.endpoints.lock().suspects();

@@ -17,7 +17,7 @@ use super::metrics::Metrics;
 use super::reads;
 use crate::web::body::Body;
 use crate::web::is_grpc;
-use crate::web::plain::Plain;
+use crate::web::plain::Http1Client;
 use crate::web::server::{Origin, Service};
 
 /// The longest body of a request that is kept whole.
@@ -33,7 +33,7 @@ pub(super) struct Proxy(pub(super) Arc<Inner>);
 pub(super) struct Inner {
     pub(super) endpoints: Mutex<Endpoints>,
     /// For HTTP/1.1, for each thread.
-    pub(super) plain: Vec<Plain>,
+    pub(super) plain: Vec<Http1Client>,
     pub(super) dialer: Dialer,
     /// For gRPC, for each thread.
     pub(super) clients: Vec<Mutex<Clients>>,
@@ -69,14 +69,14 @@ impl Inner {
         path: &str,
         answer: impl Future<Output = T>,
     ) -> T {
-        let mut waiting = Waiting { proxy: Some(self), url, path, since: Instant::now() };
+        let mut waiting = PendingRequest { proxy: Some(self), url, path, since: Instant::now() };
         let answer = answer.await;
         waiting.proxy = None;
         answer
     }
 }
 
-struct Waiting<'a> {
+struct PendingRequest<'a> {
     /// `None`: the member has answered.
     proxy: Option<&'a Inner>,
     url: &'a str,
@@ -84,7 +84,7 @@ struct Waiting<'a> {
     since: Instant,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         if let Some(proxy) = self.proxy
             && self.since.elapsed() >= SILENCE

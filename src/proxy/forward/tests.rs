@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::*;
-use crate::web::body::{Body, Broken};
+use crate::web::body::{Body, BoxError};
 use crate::web::server::{Origin, Service};
 use crate::web::status::{GRPC, Status, code};
 use crate::web::testing::{PATIENCE, client, start};
@@ -66,12 +66,12 @@ impl Part {
 
 impl HttpBody for Part {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let part = self.0.take();
         Poll::Ready(part.map(|part| part.map(Frame::data).map_err(Into::into)))
     }
@@ -136,7 +136,7 @@ struct Front {
     proxy: Proxy,
     url: String,
     grpc: Client,
-    plain: Plain,
+    plain: Http1Client,
 }
 
 /// The member's reason if it fails.
@@ -172,7 +172,7 @@ impl Front {
             proxy,
             url: format!("http://{address}"),
             grpc: client(&address),
-            plain: Plain::new(tls, PATIENCE, Limits::default()),
+            plain: Http1Client::new(tls, PATIENCE, Limits::default()),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::discovery::Record;
 const UNWEIGHTED_PERCENT: u32 = 1;
 
 /// The servers, and which of them can be reached.
-pub(super) struct Balance {
+pub(super) struct Balancer {
     servers: Vec<Server>,
     turn: usize,
 }
@@ -16,10 +16,10 @@ struct Server {
     active: bool,
 }
 
-impl Balance {
+impl Balancer {
     pub(super) fn new(records: Vec<Record>) -> Self {
         let servers = records.into_iter().map(|record| Server { record, active: true }).collect();
-        Balance { servers, turn: 0 }
+        Balancer { servers, turn: 0 }
     }
 
     pub(super) fn record(&self, server: usize) -> &Record {
@@ -70,7 +70,7 @@ mod tests {
     }
 
     /// How often each server is picked in 10,000 turns.
-    fn counts(balance: &mut Balance) -> Vec<u32> {
+    fn counts(balance: &mut Balancer) -> Vec<u32> {
         let mut random = fastrand::Rng::with_seed(7);
         let mut counts = vec![0; balance.servers.len()];
         for _ in 0..10_000 {
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn servers_without_weights_take_turns_and_failed_servers_are_left_out() {
-        let mut balance = Balance::new((1..=3).map(|port| record(port, 0, 0)).collect());
+        let mut balance = Balancer::new((1..=3).map(|port| record(port, 0, 0)).collect());
         assert_eq!(counts(&mut balance).iter().min(), Some(&3333));
         assert!(balance.set_active(1, false));
         assert!(!balance.set_active(1, false), "that is known");
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn the_lowest_priority_gets_all_and_weights_share_it() {
         let records = vec![record(1, 5, 1), record(2, 1, 30), record(3, 1, 10), record(4, 1, 0)];
-        let mut balance = Balance::new(records);
+        let mut balance = Balancer::new(records);
         let found = counts(&mut balance);
         assert_eq!(found[0], 0);
         assert!((7000..7900).contains(&found[1]) && (2200..2800).contains(&found[2]), "{found:?}");

@@ -16,10 +16,10 @@ use quorate_flags::value::{duration, or_default};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
-use self::balance::Balance;
+use self::balance::Balancer;
 use self::relay::relay;
 use crate::discovery::{self, Record, Srv, SrvError};
-use crate::room::Room;
+use crate::room::ConnectionLimit;
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
 
@@ -75,10 +75,10 @@ impl Options {
     pub async fn run(&self, ready: fn()) -> Result<Infallible, GatewayError> {
         let (listener, records) = self.prepare().await?;
         let threads = Threads::start()?;
-        let room = Room::new(allow_many_files(), 2, 0);
+        let connection_limit = ConnectionLimit::new(allow_many_files(), 2, 0);
         let gateway = Gateway::new(records, or_default(self.retry_delay, Duration::from_secs(300)));
         ready();
-        Ok(gateway.serve(listener, threads, room).await)
+        Ok(gateway.serve(listener, threads, connection_limit).await)
     }
 
     /// Finds the servers, and binds the address.
@@ -133,7 +133,7 @@ fn parse(text: &str) -> Result<Record, GatewayError> {
 /// Forwards connections; a handle that is cheap to clone.
 #[derive(Clone)]
 struct Gateway {
-    balance: Arc<Mutex<Balance>>,
+    balance: Arc<Mutex<Balancer>>,
     retry_delay: Duration,
 }
 
@@ -141,14 +141,19 @@ impl Gateway {
     fn new(records: Vec<Record>, retry_delay: Duration) -> Self {
         let endpoints: Vec<String> = records.iter().map(Record::to_string).collect();
         tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
-        Gateway { balance: Arc::new(Mutex::new(Balance::new(records))), retry_delay }
+        Gateway { balance: Arc::new(Mutex::new(Balancer::new(records))), retry_delay }
     }
 
     /// Accepts connections for ever.
-    async fn serve(self, listener: TcpListener, threads: Threads, room: Room) -> Infallible {
+    async fn serve(
+        self,
+        listener: TcpListener,
+        threads: Threads,
+        connection_limit: ConnectionLimit,
+    ) -> Infallible {
         spawn(self.clone().reactivate());
         loop {
-            let place = room.place().await;
+            let place = connection_limit.place().await;
             let client = sockets::accept(&listener).await;
             let gateway = self.clone();
             let (_, thread) = threads.next();

@@ -20,7 +20,7 @@ thread_local! {
 
 /// A direction of a connection.
 #[derive(Default)]
-struct Way {
+struct CopyBuffer {
     /// The bytes that were read. The bytes behind `taken` are still to be written.
     held: Box<[u8]>,
     taken: usize,
@@ -30,7 +30,7 @@ struct Way {
     closed: bool,
 }
 
-impl Way {
+impl CopyBuffer {
     /// Copies until the direction has ended.
     fn poll_copy(
         &mut self,
@@ -78,7 +78,7 @@ impl Way {
 /// # Errors
 /// If a side breaks its connection. The other side then sees a broken connection too, not an end.
 pub(super) async fn relay(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
-    let (mut up, mut down) = (Way::default(), Way::default());
+    let (mut up, mut down) = (CopyBuffer::default(), CopyBuffer::default());
     let done = std::future::poll_fn(|cx| {
         let up = up.poll_copy(cx, &mut client, &mut server)?;
         let down = down.poll_copy(cx, &mut server, &mut client)?;

@@ -28,7 +28,7 @@ const WRITES_MAX: usize = 1024;
 
 /// A question, as a client with these credentials asks it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Question {
+pub(crate) struct CacheKey {
     pub(crate) caller: Caller,
     /// The encoded request.
     pub(crate) request: Bytes,
@@ -43,26 +43,26 @@ pub(crate) struct Keys {
 
 /// The time of a question, in writes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked(u64);
+pub(crate) struct WriteEpoch(u64);
 
 #[derive(Default)]
 pub(crate) struct Cache {
-    kept: Mutex<Kept>,
+    kept: Mutex<CacheState>,
     count: AtomicUsize,
     /// Whether anybody has asked. Before the first question, writes need not be remembered.
     is_used: AtomicBool,
 }
 
 #[derive(Default)]
-struct Kept {
-    replies: FxHashMap<Question, Reply>,
+struct CacheState {
+    replies: FxHashMap<CacheKey, Reply>,
     /// Questions in the order of their replies, and the number of each.
-    order: VecDeque<(u64, Question)>,
+    order: VecDeque<(u64, CacheKey)>,
     next: u64,
     /// Questions for a single key.
-    keys: BTreeMap<Bytes, Vec<Question>>,
+    keys: BTreeMap<Bytes, Vec<CacheKey>>,
     /// Questions for ranges.
-    ranges: Vec<(Keys, Question)>,
+    ranges: Vec<(Keys, CacheKey)>,
     /// The last writes, and the number of writes before them.
     writes: VecDeque<Keys>,
     forgotten: u64,
@@ -97,7 +97,7 @@ impl Cache {
     }
 
     /// The reply to a question, or the time of the question: [`Cache::keep`] takes it with the member's reply.
-    pub(crate) fn ask(&self, question: &Question, now: Instant) -> Result<Bytes, Asked> {
+    pub(crate) fn ask(&self, question: &CacheKey, now: Instant) -> Result<Bytes, WriteEpoch> {
         self.is_used.store(true, Ordering::SeqCst);
         let mut kept = self.kept.lock();
         match kept.replies.get(question) {
@@ -109,17 +109,17 @@ impl Cache {
         }
         self.count.store(kept.replies.len(), Ordering::Release);
         // Events count from now on, also if this is the first reply.
-        Err(Asked(kept.forgotten + kept.writes.len() as u64))
+        Err(WriteEpoch(kept.forgotten + kept.writes.len() as u64))
     }
 
     /// Keeps a member's reply, unless a write has come between.
     pub(crate) fn keep(
         &self,
-        question: Question,
+        question: CacheKey,
         keys: Keys,
         revision: i64,
         frame: Bytes,
-        Asked(asked): Asked,
+        WriteEpoch(asked): WriteEpoch,
         now: Instant,
     ) {
         if frame.len() > REPLY_BYTES_MAX {
@@ -174,8 +174,8 @@ impl Cache {
     }
 }
 
-impl Kept {
-    fn insert(&mut self, question: Question, mut reply: Reply) {
+impl CacheState {
+    fn insert(&mut self, question: CacheKey, mut reply: Reply) {
         self.next += 1;
         reply.number = self.next;
         self.order.push_back((self.next, question.clone()));
@@ -186,7 +186,7 @@ impl Kept {
         self.replies.insert(question, reply);
     }
 
-    fn remove(&mut self, question: &Question) {
+    fn remove(&mut self, question: &CacheKey) {
         let Some(reply) = self.replies.remove(question) else { return };
         if reply.keys.end.is_empty() {
             if let Some(questions) = self.keys.get_mut(&reply.keys.key) {
@@ -221,7 +221,7 @@ impl Kept {
     }
 
     /// Questions whose reply may change by a write. A past revision never changes.
-    fn touched(&self, written: &Keys) -> Vec<Question> {
+    fn touched(&self, written: &Keys) -> Vec<CacheKey> {
         let to = match &written.end[..] {
             [] => Bound::Included(&written.key),
             [0] => Bound::Unbounded,
@@ -281,7 +281,7 @@ mod tests {
                     }
                     2..8 => {
                         let request = [&range.key[..], b"-", &range.end[..]].concat().into();
-                        let question = Question { caller: Caller::default(), request };
+                        let question = CacheKey { caller: Caller::default(), request };
                         match cache.ask(&question, now) {
                             Ok(reply) => {
                                 hits += 1;
@@ -310,7 +310,7 @@ mod tests {
     fn replies_that_are_too_old_take_no_memory() {
         let (cache, now) = (Cache::default(), Instant::now());
         for (request, at) in [("a", now), ("b", now), ("c", now + AGE_MAX)] {
-            let question = Question { caller: Caller::default(), request: request.into() };
+            let question = CacheKey { caller: Caller::default(), request: request.into() };
             let asked = cache.ask(&question, at).unwrap_err();
             cache.keep(question, keys(1, &[]), 0, Bytes::from("r"), asked, at);
         }
@@ -320,7 +320,7 @@ mod tests {
     #[test]
     fn replies_age_and_make_room() {
         let (cache, now) = (Cache::default(), Instant::now());
-        let question = |number: u32| Question {
+        let question = |number: u32| CacheKey {
             caller: Caller::default(),
             request: number.to_be_bytes().to_vec().into(),
         };

@@ -15,10 +15,10 @@ use quorate_client::{Route, methods};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 
-use super::cache::{Cache, Keys, Question};
+use super::cache::{Cache, CacheKey, Keys};
 use super::caller::Caller;
 use super::leasing::Leasing;
-use super::links::Links;
+use super::links::Upstreams;
 use super::metrics::Metrics;
 use super::namespace::Namespace;
 use crate::web::status::{Status, code};
@@ -28,7 +28,7 @@ type Answer = Result<Bytes, Status>;
 
 /// A call of a client.
 pub(crate) struct Call<'a> {
-    pub(crate) links: &'a Links,
+    pub(crate) upstreams: &'a Upstreams,
     pub(crate) headers: &'a HeaderMap,
     /// The frame of the request.
     pub(crate) frame: Bytes,
@@ -42,7 +42,7 @@ impl Call<'_> {
 
     /// Has a member answer another request for this client.
     pub(super) async fn ask(&self, route: impl Into<Route>, frame: Bytes) -> Answer {
-        let done = self.links.client().forward(route.into(), self.headers, frame).await;
+        let done = self.upstreams.client().forward(route.into(), self.headers, frame).await;
         done.map_err(|error| Status::from(&error))
     }
 
@@ -72,21 +72,21 @@ pub(crate) struct Calls {
 }
 
 /// Has the cache forget what a call may write, when the call has ended or was given up.
-struct Writes<'a> {
+struct InvalidateOnDrop<'a> {
     cache: &'a Cache,
     written: Vec<Keys>,
 }
 
-impl Drop for Writes<'_> {
+impl Drop for InvalidateOnDrop<'_> {
     fn drop(&mut self) {
         self.written.iter().for_each(|keys| self.cache.forget(&keys.key, &keys.end));
     }
 }
 
 /// Has the proxy forget all answers, when a call has ended or was given up that may have taken permissions away.
-struct Restriction<'a>(&'a Calls);
+struct ClearOnDrop<'a>(&'a Calls);
 
-impl Drop for Restriction<'_> {
+impl Drop for ClearOnDrop<'_> {
     fn drop(&mut self) {
         self.0.cache.forget_all();
         if let Some(leasing) = &self.0.leasing {
@@ -101,8 +101,8 @@ fn everything() -> Keys {
 }
 
 impl Calls {
-    fn writes(&self, written: Vec<Keys>) -> Writes<'_> {
-        Writes { cache: &self.cache, written }
+    fn writes(&self, written: Vec<Keys>) -> InvalidateOnDrop<'_> {
+        InvalidateOnDrop { cache: &self.cache, written }
     }
 
     /// Whether requests go to the members as they came.
@@ -141,7 +141,7 @@ impl Calls {
             true => call.frame.clone(),
             false => encoded(&request),
         };
-        let question = Question { caller: Caller::of(call.headers), request: frame.clone() };
+        let question = CacheKey { caller: Caller::of(call.headers), request: frame.clone() };
         match self.cache.ask(&question, Instant::now()) {
             Ok(reply) => {
                 self.metrics.cache_hits.add(1);
@@ -283,7 +283,7 @@ impl Calls {
 
     /// A change of users or roles. Members may then refuse what they have answered before.
     pub(crate) async fn restrict(&self, call: &Call<'_>, route: Route) -> Answer {
-        let _restriction = Restriction(self);
+        let _restriction = ClearOnDrop(self);
         call.forward(route).await
     }
 

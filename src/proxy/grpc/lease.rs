@@ -20,8 +20,8 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use super::caller::Caller;
-use super::links::Links;
-use crate::web::body::{Body, Broken};
+use super::links::Upstreams;
+use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{self, GRPC, Status, code};
 
@@ -70,7 +70,7 @@ impl Renewals {
         self: &Arc<Self>,
         caller: &Caller,
         lease: i64,
-        links: &Links,
+        upstreams: &Upstreams,
     ) -> oneshot::Receiver<Outcome> {
         let (sender, outcome) = oneshot::channel();
         let lock = (caller.clone(), lease);
@@ -81,10 +81,10 @@ impl Renewals {
         }
         under_way.insert(lock.clone(), vec![sender]);
         drop(under_way);
-        let (renewals, links) = (self.clone(), links.clone());
+        let (renewals, upstreams) = (self.clone(), upstreams.clone());
         // The client that began it may go, and others wait for it.
         spawn(async move {
-            let done = renew(&links.client(), &lock.0.headers(), lease).await;
+            let done = renew(&upstreams.client(), &lock.0.headers(), lease).await;
             let outcome = done.map_err(|error| match error.error {
                 // Clients ask again after this code.
                 CallError::Late(_) => Status::new(code::UNAVAILABLE, error.to_string()),
@@ -104,13 +104,13 @@ impl Renewals {
         self: &Arc<Self>,
         headers: &HeaderMap,
         requests: Incoming,
-        links: &Links,
+        upstreams: &Upstreams,
     ) -> Response<Body> {
         let stream = KeepAlives {
             requests: Requests::of(requests),
             has_ended: false,
             caller: Caller::of(headers),
-            links: links.clone(),
+            upstreams: upstreams.clone(),
             renewals: self.clone(),
             under_way: VecDeque::new(),
             is_over: false,
@@ -127,7 +127,7 @@ struct KeepAlives {
     /// The client has ended its side.
     has_ended: bool,
     caller: Caller,
-    links: Links,
+    upstreams: Upstreams,
     renewals: Arc<Renewals>,
     under_way: VecDeque<oneshot::Receiver<Outcome>>,
     is_over: bool,
@@ -142,7 +142,7 @@ impl KeepAlives {
                 Poll::Ready(Some(request)) => {
                     let request = LeaseKeepAliveRequest::decode(request?)
                         .map_err(|error| Status::new(code::INTERNAL, error.to_string()))?;
-                    let renewal = self.renewals.renew(&self.caller, request.id, &self.links);
+                    let renewal = self.renewals.renew(&self.caller, request.id, &self.upstreams);
                     self.under_way.push_back(renewal);
                 }
             }
@@ -165,12 +165,12 @@ impl KeepAlives {
 
 impl HttpBody for KeepAlives {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         if this.is_over {
             return Poll::Ready(None);

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 /// The clients of a thread; a handle that is cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Links(Arc<Pair>);
+pub(crate) struct Upstreams(Arc<Pair>);
 
 struct Pair {
     /// For calls whose replies the proxy takes at once.
@@ -19,11 +19,11 @@ struct Pair {
     bulk: ArcSwap<Client>,
 }
 
-impl Links {
+impl Upstreams {
     pub(crate) fn new(dialer: &Dialer, endpoints: &[Endpoint]) -> Self {
         let client = |dialer| ArcSwap::from_pointee(Client::new(dialer, endpoints.to_vec()));
         let (quick, bulk) = (client(dialer.clone()), client(dialer.for_slow_readers()));
-        Links(Arc::new(Pair { quick, bulk }))
+        Upstreams(Arc::new(Pair { quick, bulk }))
     }
 
     pub(crate) fn client(&self) -> Arc<Client> {
@@ -44,12 +44,12 @@ impl Links {
 
 /// Takes the endpoints from the members' own list, again and again.
 pub(crate) async fn follow(
-    links: Vec<Links>,
+    upstreams: Vec<Upstreams>,
     dialer: Dialer,
     mut endpoints: Vec<Endpoint>,
     every: Duration,
 ) {
-    let Some(first) = links.first() else { return };
+    let Some(first) = upstreams.first() else { return };
     loop {
         sleep(every).await;
         let members =
@@ -66,7 +66,7 @@ pub(crate) async fn follow(
         if !found.is_empty() && found != endpoints {
             let list: Vec<String> = found.iter().map(Endpoint::to_string).collect();
             tracing::info!(endpoints = list.join(","), "the members have other endpoints");
-            links.iter().for_each(|links| links.replace(&dialer, &found));
+            upstreams.iter().for_each(|upstreams| upstreams.replace(&dialer, &found));
             endpoints = found;
         }
     }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::calls::read;
 use super::lease::renew;
-use super::links::Links;
+use super::links::Upstreams;
 use super::namespace::Namespace;
 
 /// Pause between two attempts to register.
@@ -53,13 +53,13 @@ fn host_name() -> String {
 
 impl Proxies {
     /// The reply to `MemberList`; `None` if the members answer it.
-    pub(crate) async fn list(&self, links: &Links) -> Option<Bytes> {
+    pub(crate) async fn list(&self, upstreams: &Upstreams) -> Option<Bytes> {
         if self.advertised.is_empty() {
             return None;
         }
         let mut members = match self.prefix.is_empty() {
             true => Vec::new(),
-            false => self.registered(links).await.unwrap_or_else(|error| {
+            false => self.registered(upstreams).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, prefix = self.prefix, "cannot read the registered proxies");
                 Vec::new()
             }),
@@ -70,12 +70,12 @@ impl Proxies {
         Some(encoded(&pb::MemberListResponse { members, ..Default::default() }))
     }
 
-    async fn registered(&self, links: &Links) -> Result<Vec<pb::Member>, ClientError> {
+    async fn registered(&self, upstreams: &Upstreams) -> Result<Vec<pb::Member>, ClientError> {
         let first = Bytes::from(format!("{}/", self.prefix));
         let behind = Bytes::from(format!("{}0", self.prefix)); // `0` follows `/`
         let (key, range_end) = self.namespace.range(&first, &behind);
         let request = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
-        let reply = links.client().call(methods::RANGE, &request).await?;
+        let reply = upstreams.client().call(methods::RANGE, &request).await?;
         let entries = reply.kvs.iter().filter_map(|kv| {
             let entry: Entry = serde_json::from_slice(&kv.parse().ok()?.value).ok()?;
             let metadata = entry.metadata.as_str().and_then(|text| serde_json::from_str(text).ok());
@@ -86,9 +86,9 @@ impl Proxies {
     }
 
     /// Keeps this proxy's entry, for ever. `ttl` is in seconds.
-    pub(crate) async fn register(&self, links: &Links, ttl: i64) {
+    pub(crate) async fn register(&self, upstreams: &Upstreams, ttl: i64) {
         loop {
-            if let Err(error) = self.keep_entry(links, ttl).await {
+            if let Err(error) = self.keep_entry(upstreams, ttl).await {
                 tracing::warn!(%error, "failed to register this proxy");
             } else {
                 tracing::warn!("session expired; possible network partition or server restart");
@@ -98,8 +98,8 @@ impl Proxies {
     }
 
     /// Makes the entry, and renews its lease until the lease is lost.
-    async fn keep_entry(&self, links: &Links, ttl: i64) -> Result<(), ClientError> {
-        let client = links.client();
+    async fn keep_entry(&self, upstreams: &Upstreams, ttl: i64) -> Result<(), ClientError> {
+        let client = upstreams.client();
         let grant = pb::LeaseGrantRequest { ttl, id: 0 };
         let lease = client.call(methods::LEASE_GRANT, &grant).await?;
         let metadata = serde_json::json!({ "name": host_name() }).to_string().into();
@@ -117,7 +117,7 @@ impl Proxies {
         loop {
             sleep(pause).await;
             // A single failure leaves time for the next attempts.
-            match renew(&links.client(), &HeaderMap::new(), lease.id).await {
+            match renew(&upstreams.client(), &HeaderMap::new(), lease.id).await {
                 Ok(reply) => {
                     failures = 0;
                     let reply = read::<pb::LeaseKeepAliveResponse>(&reply);

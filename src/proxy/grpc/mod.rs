@@ -34,21 +34,21 @@ use quorate_flags::value::or_default;
 use self::cache::Cache;
 use self::calls::{Call, Calls};
 use self::lease::Renewals;
-use self::leasing::{Chores, Leasing, Names};
-use self::links::Links;
+use self::leasing::{Leasing, Names, SessionTask};
+use self::links::Upstreams;
 use self::members::Proxies;
 use self::metrics::Metrics;
 use self::namespace::Namespace;
 use self::pages::Pages;
-use self::routes::Way;
+use self::routes::Handler;
 use self::watch::Watches;
 use crate::discovery;
-use crate::room::{self, Room};
+use crate::room::{self, ConnectionLimit};
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
-use crate::web::body::{Body, Passed};
-use crate::web::plain::{self, Plain};
-use crate::web::server::{self, Manners, Origin, Service};
+use crate::web::body::{Body, ForwardedBody};
+use crate::web::plain::{self, Http1Client};
+use crate::web::server::{self, Origin, ServerOptions, Service};
 use crate::web::status::{Status, code};
 use crate::web::timed::Limits;
 use crate::web::upload::Upload;
@@ -91,7 +91,7 @@ impl Options {
         let (host, _) = split_address(&self.listen_addr)?;
         let identity = self.clients.identity(&self.data_dir, &host)?;
         let tls = identity.clone().map(|pair| self.clients.server(pair)).transpose()?;
-        let manners = Manners {
+        let server_options = ServerOptions {
             tls: tls.clone(),
             streams_max: or_default(self.max_concurrent_streams, u32::MAX),
             ping_interval: self.grpc_keepalive_interval,
@@ -104,26 +104,33 @@ impl Options {
             Some((scheme, address)) => {
                 let address = address.trim_end_matches('/');
                 let tls = tls.filter(|_| scheme == "https");
-                Some((bind(address).await?, Manners { tls, ..Manners::default() }))
+                Some((bind(address).await?, ServerOptions { tls, ..ServerOptions::default() }))
             }
         };
         let threads = Threads::start()?;
         let files = allow_many_files();
-        let links: Vec<Links> =
-            (0..threads.count()).map(|_| Links::new(&dialer, &endpoints)).collect();
-        // The chores have links too. A page may take a connection to a member.
-        let reserve = room::links(threads.count() + 1, endpoints.len()) + 2 * PAGES_MAX as u64;
-        let room = Room::new(files, 1, reserve);
-        let (proxy, leasing) = self.proxy(links.clone(), identity.as_ref())?;
-        self.start_chores(&proxy, leasing, links, dialer, endpoints)?;
-        if let Some((listener, manners)) = pages_listener {
-            let pages = PagesAlone(proxy.clone());
-            let room = Room::of(PAGES_MAX);
-            tokio::spawn(server::serve(listener, threads.clone(), manners, room, pages));
+        let upstreams: Vec<Upstreams> =
+            (0..threads.count()).map(|_| Upstreams::new(&dialer, &endpoints)).collect();
+        // The background tasks have upstream clients too. A page may take a connection to a member.
+        let reserve =
+            room::upstream_files(threads.count() + 1, endpoints.len()) + 2 * PAGES_MAX as u64;
+        let connection_limit = ConnectionLimit::new(files, 1, reserve);
+        let (proxy, leasing) = self.proxy(upstreams.clone(), identity.as_ref())?;
+        self.start_background_tasks(&proxy, leasing, upstreams, dialer, endpoints)?;
+        if let Some((listener, server_options)) = pages_listener {
+            let pages = MetricsService(proxy.clone());
+            let connection_limit = ConnectionLimit::of(PAGES_MAX);
+            tokio::spawn(server::serve(
+                listener,
+                threads.clone(),
+                server_options,
+                connection_limit,
+                pages,
+            ));
         }
         tracing::info!(address = self.listen_addr, "started gRPC proxy");
         ready();
-        Ok(server::serve(listener, threads, manners, room, proxy).await)
+        Ok(server::serve(listener, threads, server_options, connection_limit, proxy).await)
     }
 
     async fn endpoints(&self) -> Result<Vec<Endpoint>, GrpcProxyError> {
@@ -166,17 +173,18 @@ impl Options {
     /// The proxy, and what it has to do to own keys.
     fn proxy(
         &self,
-        links: Vec<Links>,
+        upstreams: Vec<Upstreams>,
         identity: Option<&quorate_tls::Pair>,
-    ) -> Result<(Proxy, Option<Chores>), OptionsError> {
+    ) -> Result<(Proxy, Option<SessionTask>), OptionsError> {
         let namespace = Namespace::new(&self.namespace);
         let (cache, metrics) = (Arc::<Cache>::default(), Arc::<Metrics>::default());
-        let (leasing, chores) = match &*self.experimental_leasing_prefix {
+        let (leasing, session_task) = match &*self.experimental_leasing_prefix {
             "" => (None, None),
             prefix => {
                 let names = Names::new(&self.namespace, prefix, &self.resolver_prefix);
-                let (leasing, chores) = Leasing::new(names, namespace.clone(), metrics.clone());
-                (Some(leasing), Some(chores))
+                let (leasing, session_task) =
+                    Leasing::new(names, namespace.clone(), metrics.clone());
+                (Some(leasing), Some(session_task))
             }
         };
         let own = match self.advertise_client_url.parse() {
@@ -190,7 +198,7 @@ impl Options {
         };
         let security = self.members.security()?;
         let proxy = Proxy(Arc::new(Inner {
-            links,
+            upstreams,
             watches: Watches::new(namespace.clone(), cache.clone(), metrics.clone()),
             renewals: Arc::default(),
             proxies: Proxies {
@@ -200,7 +208,7 @@ impl Options {
             },
             pages: Pages {
                 speaks_tls: security != quorate_client::Security::default(),
-                plain: Plain::new(plain::tls(&security)?, DIAL_TIMEOUT, Limits::default()),
+                plain: Http1Client::new(plain::tls(&security)?, DIAL_TIMEOUT, Limits::default()),
                 own,
                 namespace: namespace.clone(),
                 metrics: metrics.clone(),
@@ -217,25 +225,25 @@ impl Options {
             reply_max: or_default(self.max_recv_bytes, i32::MAX as usize),
             logs_calls: self.experimental_enable_grpc_logging,
         }));
-        Ok((proxy, chores))
+        Ok((proxy, session_task))
     }
 
     /// Starts what the proxy does without being asked.
-    fn start_chores(
+    fn start_background_tasks(
         &self,
         proxy: &Proxy,
-        leasing: Option<Chores>,
-        links: Vec<Links>,
+        leasing: Option<SessionTask>,
+        upstreams: Vec<Upstreams>,
         dialer: Dialer,
         endpoints: Vec<Endpoint>,
     ) -> Result<(), GrpcProxyError> {
         // These tasks run on the thread of `run`, so they have connections of their own.
-        let own = Links::new(&dialer, &endpoints);
+        let own = Upstreams::new(&dialer, &endpoints);
         if let Some(leasing) = leasing {
             leasing.start(own.clone()).map_err(GrpcProxyError::Signals)?;
         }
         if !self.endpoints_auto_sync_interval.is_zero() {
-            let all = std::iter::once(own.clone()).chain(links).collect();
+            let all = std::iter::once(own.clone()).chain(upstreams).collect();
             spawn(links::follow(all, dialer, endpoints, self.endpoints_auto_sync_interval));
         }
         if !self.resolver_prefix.is_empty() {
@@ -265,7 +273,7 @@ struct Proxy(Arc<Inner>);
 
 struct Inner {
     /// For each thread.
-    links: Vec<Links>,
+    upstreams: Vec<Upstreams>,
     watches: Arc<Watches>,
     renewals: Arc<Renewals>,
     proxies: Proxies,
@@ -281,20 +289,20 @@ impl Inner {
     async fn call(
         &self,
         request: Request<Incoming>,
-        links: &Links,
+        upstreams: &Upstreams,
     ) -> Result<Response<Body>, Status> {
         let (mut parts, body) = request.into_parts();
         let (headers, path) = (&parts.headers, parts.uri.path());
-        let &(route, way) = ROUTES.get(path).ok_or_else(|| unknown(path))?;
-        match way {
-            Way::Watch => return Ok(self.watches.watch(headers, body, links)),
-            Way::KeepAlive => return Ok(self.renewals.keep_alive(headers, body, links)),
-            Way::RangeStream if !self.calls.namespace.is_all() => {
+        let &(route, handler) = ROUTES.get(path).ok_or_else(|| unknown(path))?;
+        match handler {
+            Handler::Watch => return Ok(self.watches.watch(headers, body, upstreams)),
+            Handler::KeepAlive => return Ok(self.renewals.keep_alive(headers, body, upstreams)),
+            Handler::RangeStream if !self.calls.namespace.is_all() => {
                 let text = "RangeStream is not supported by the gRPC proxy in a namespace";
                 return Err(Status::new(code::UNIMPLEMENTED, text));
             }
-            Way::PassStream | Way::RangeStream => {
-                return Box::pin(pass_stream(route, headers, body, links)).await;
+            Handler::PassStream | Handler::RangeStream => {
+                return Box::pin(pass_stream(route, headers, body, upstreams)).await;
             }
             _ => {}
         }
@@ -303,17 +311,17 @@ impl Inner {
             // Otherwise, a member would compress its reply, which the proxy may have to read.
             parts.headers.remove(ENCODING);
         }
-        let call = Call { links, headers: &parts.headers, frame };
-        let frame = match way {
-            Way::Range => self.calls.range(&call).await,
-            Way::Put => self.calls.put(&call).await,
-            Way::Delete => self.calls.delete(&call).await,
-            Way::Txn => self.calls.txn(&call).await,
-            Way::Compact => self.calls.compact(&call).await,
-            Way::Restrict => self.calls.restrict(&call, route).await,
-            Way::Revoke => self.calls.revoke(&call).await,
-            Way::TimeToLive => self.calls.time_to_live(&call).await,
-            Way::Members => match Box::pin(self.proxies.list(links)).await {
+        let call = Call { upstreams, headers: &parts.headers, frame };
+        let frame = match handler {
+            Handler::Range => self.calls.range(&call).await,
+            Handler::Put => self.calls.put(&call).await,
+            Handler::Delete => self.calls.delete(&call).await,
+            Handler::Txn => self.calls.txn(&call).await,
+            Handler::Compact => self.calls.compact(&call).await,
+            Handler::Restrict => self.calls.restrict(&call, route).await,
+            Handler::Revoke => self.calls.revoke(&call).await,
+            Handler::TimeToLive => self.calls.time_to_live(&call).await,
+            Handler::Members => match Box::pin(self.proxies.list(upstreams)).await {
                 Some(list) => Ok(list),
                 None => call.forward(route).await,
             },
@@ -334,14 +342,14 @@ async fn pass_stream(
     route: Route,
     headers: &HeaderMap,
     body: Incoming,
-    links: &Links,
+    upstreams: &Upstreams,
 ) -> Result<Response<Body>, Status> {
-    let (client, upload) = (links.bulk_client(), Upload::new(body));
+    let (client, upload) = (upstreams.bulk_client(), Upload::new(body));
     let mut failed = Status::new(code::UNAVAILABLE, "no member can be reached");
     for _ in 0..client.endpoints().len() {
         let Some(request) = upload.begin() else { break };
         let passing = client.pass(route, headers).await;
-        match Passed::begin(passing.map_err(|error| Status::from(&error))?, request).await {
+        match ForwardedBody::begin(passing.map_err(|error| Status::from(&error))?, request).await {
             Ok(response) => {
                 upload.settle();
                 return Ok(response);
@@ -354,26 +362,26 @@ async fn pass_stream(
 
 impl Service for Proxy {
     async fn answer(&self, request: Request<Incoming>, origin: Origin) -> Response<Body> {
-        let links = &self.0.links[origin.thread];
+        let upstreams = &self.0.upstreams[origin.thread];
         if !is_grpc(&request) {
             // Boxed like other rare futures, because each call has a future with room for the largest.
-            return Box::pin(self.0.pages.answer(&request, links)).await;
+            return Box::pin(self.0.pages.answer(&request, upstreams)).await;
         }
         if self.0.logs_calls {
             tracing::info!(method = request.uri().path(), "remote-addr" = %origin.address, "gRPC call");
         }
-        self.0.call(request, links).await.unwrap_or_else(|status| status.response())
+        self.0.call(request, upstreams).await.unwrap_or_else(|status| status.response())
     }
 }
 
 /// The address for metrics and health alone.
 #[derive(Clone)]
-struct PagesAlone(Proxy);
+struct MetricsService(Proxy);
 
-impl Service for PagesAlone {
+impl Service for MetricsService {
     async fn answer(&self, request: Request<Incoming>, origin: Origin) -> Response<Body> {
-        let PagesAlone(Proxy(proxy)) = self;
-        proxy.pages.answer(&request, &proxy.links[origin.thread]).await
+        let MetricsService(Proxy(proxy)) = self;
+        proxy.pages.answer(&request, &proxy.upstreams[origin.thread]).await
     }
 }
 

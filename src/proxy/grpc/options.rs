@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_client::{KeepAlive, Security};
 use quorate_flags::value::{duration, or_default, size_limit};
 use quorate_tls::{
-    Allowed, AutoError, Pair, Policy, ServerSettings, Source, TlsError, common_name,
+    AllowedNames, AutoError, Pair, Policy, ServerSettings, Source, TlsError, common_name,
     own_certificate,
 };
 use rustls_pki_types::CertificateDer;
@@ -269,8 +269,8 @@ impl ClientTls {
         let (min, max) = (&self.tls_min_version, &self.tls_max_version);
         let settings = ServerSettings {
             identity,
-            authorities: source("--trusted-ca-file", &self.trusted_ca_file),
-            allowed: Allowed::Any,
+            ca_certs: source("--trusted-ca-file", &self.trusted_ca_file),
+            allowed: AllowedNames::Any,
             revoked: source("--client-crl-file", &self.client_crl_file),
             policy: Policy::new(min, max, &self.listen_cipher_suites)?,
             protocols: &["h2", "http/1.1"],

@@ -14,11 +14,11 @@ use quorate_proto::etcdserverpb::{
 use tokio::time::timeout;
 
 use super::cache::Cache;
-use super::links::Links;
+use super::links::Upstreams;
 use super::metrics::Metrics;
 use super::namespace::Namespace;
 use crate::web::body::Body;
-use crate::web::plain::{Plain, PlainError};
+use crate::web::plain::{Http1Client, Http1Error};
 use crate::web::status::AUTH_REFUSALS;
 use crate::web::text;
 
@@ -33,7 +33,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Pages {
     /// Whether members speak TLS whose endpoints have no scheme.
     pub(crate) speaks_tls: bool,
-    pub(crate) plain: Plain,
+    pub(crate) plain: Http1Client,
     /// Through the address that clients use; `None` if there is none.
     pub(crate) own: Option<Client>,
     pub(crate) namespace: Namespace,
@@ -42,9 +42,13 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    pub(crate) async fn answer<B>(&self, request: &Request<B>, links: &Links) -> Response<Body> {
+    pub(crate) async fn answer<B>(
+        &self,
+        request: &Request<B>,
+        upstreams: &Upstreams,
+    ) -> Response<Body> {
         match request.uri().path() {
-            "/metrics" => self.any_metrics(links).await,
+            "/metrics" => self.any_metrics(upstreams).await,
             "/proxy/metrics" => text(StatusCode::OK, METRICS, self.metrics.page(self.cache.len())),
             "/health" | "/proxy/health" if request.method() != Method::GET => {
                 let mut response =
@@ -52,17 +56,17 @@ impl Pages {
                 response.headers_mut().insert(header::ALLOW, http::HeaderValue::from_static("GET"));
                 response
             }
-            "/health" => {
-                health(read(&links.client(), &self.namespace.key(&Bytes::from("a"))).await.err())
-            }
+            "/health" => health(
+                read(&upstreams.client(), &self.namespace.key(&Bytes::from("a"))).await.err(),
+            ),
             "/proxy/health" => health(self.own_health().await.err()),
             _ => text(StatusCode::NOT_FOUND, PLAIN, "404 page not found\n"),
         }
     }
 
     /// The metrics of any member that answers.
-    async fn any_metrics(&self, links: &Links) -> Response<Body> {
-        let mut endpoints: Vec<Endpoint> = links.client().endpoints().cloned().collect();
+    async fn any_metrics(&self, upstreams: &Upstreams) -> Response<Body> {
+        let mut endpoints: Vec<Endpoint> = upstreams.client().endpoints().cloned().collect();
         fastrand::shuffle(&mut endpoints);
         for endpoint in endpoints {
             let error = match timeout(METRICS_TIMEOUT, self.member_metrics(&endpoint)).await {
@@ -75,7 +79,7 @@ impl Pages {
         text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN, "Internal server error\n")
     }
 
-    async fn member_metrics(&self, endpoint: &Endpoint) -> Result<Response<Body>, PlainError> {
+    async fn member_metrics(&self, endpoint: &Endpoint) -> Result<Response<Body>, Http1Error> {
         let member = match endpoint.to_string() {
             url if url.contains("://") => url,
             bare if self.speaks_tls => format!("https://{bare}"),

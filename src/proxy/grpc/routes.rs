@@ -9,7 +9,7 @@ use crate::web::status::{Status, code};
 
 /// How a method is answered.
 #[derive(Clone, Copy)]
-pub(crate) enum Way {
+pub(crate) enum Handler {
     /// By a member, as it came.
     Pass,
     /// By a member, with a stream of replies.
@@ -29,75 +29,79 @@ pub(crate) enum Way {
     Watch,
 }
 
-impl Way {
+impl Handler {
     /// Whether there is a stream of requests or replies.
     pub(crate) fn is_stream(self) -> bool {
-        matches!(self, Way::PassStream | Way::RangeStream | Way::KeepAlive | Way::Watch)
+        matches!(
+            self,
+            Handler::PassStream | Handler::RangeStream | Handler::KeepAlive | Handler::Watch
+        )
     }
 }
 
 /// All methods, by path.
-pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Way)>> = LazyLock::new(|| {
-    let passed: [Route; 31] = [
-        methods::LEASE_GRANT.into(),
-        methods::LEASE_LEASES.into(),
-        methods::MEMBER_ADD.into(),
-        methods::MEMBER_REMOVE.into(),
-        methods::MEMBER_UPDATE.into(),
-        methods::MEMBER_PROMOTE.into(),
-        methods::ALARM.into(),
-        methods::STATUS.into(),
-        methods::DEFRAGMENT.into(),
-        methods::HASH.into(),
-        methods::HASH_KV.into(),
-        methods::MOVE_LEADER.into(),
-        methods::DOWNGRADE.into(),
-        methods::AUTH_DISABLE.into(),
-        methods::AUTH_STATUS.into(),
-        methods::AUTHENTICATE.into(),
-        methods::USER_ADD.into(),
-        methods::USER_GET.into(),
-        methods::USER_LIST.into(),
-        methods::USER_GRANT_ROLE.into(),
-        methods::ROLE_ADD.into(),
-        methods::ROLE_GET.into(),
-        methods::ROLE_LIST.into(),
-        methods::LOCK.into(),
-        methods::UNLOCK.into(),
-        methods::CAMPAIGN.into(),
-        methods::PROCLAIM.into(),
-        methods::LEADER.into(),
-        methods::RESIGN.into(),
-        methods::HEALTH_CHECK.into(),
-        methods::HEALTH_LIST.into(),
-    ];
-    let others: [(Route, Way); 21] = [
-        (methods::SNAPSHOT.into(), Way::PassStream),
-        (methods::OBSERVE.into(), Way::PassStream),
-        (methods::HEALTH_WATCH.into(), Way::PassStream),
-        (methods::RANGE.into(), Way::Range),
-        (methods::RANGE_STREAM.into(), Way::RangeStream),
-        (methods::PUT.into(), Way::Put),
-        (methods::DELETE_RANGE.into(), Way::Delete),
-        (methods::TXN.into(), Way::Txn),
-        (methods::COMPACT.into(), Way::Compact),
-        (methods::AUTH_ENABLE.into(), Way::Restrict),
-        (methods::USER_DELETE.into(), Way::Restrict),
-        (methods::USER_CHANGE_PASSWORD.into(), Way::Restrict),
-        (methods::USER_REVOKE_ROLE.into(), Way::Restrict),
-        (methods::ROLE_DELETE.into(), Way::Restrict),
-        // A grant replaces the permission for the same range, so reading can end with it.
-        (methods::ROLE_GRANT_PERMISSION.into(), Way::Restrict),
-        (methods::ROLE_REVOKE_PERMISSION.into(), Way::Restrict),
-        (methods::LEASE_REVOKE.into(), Way::Revoke),
-        (methods::LEASE_TIME_TO_LIVE.into(), Way::TimeToLive),
-        (methods::LEASE_KEEP_ALIVE.into(), Way::KeepAlive),
-        (methods::MEMBER_LIST.into(), Way::Members),
-        (methods::WATCH.into(), Way::Watch),
-    ];
-    let passed = passed.into_iter().map(|route| (route, Way::Pass));
-    passed.chain(others).map(|(route, way)| (route.path, (route, way))).collect()
-});
+pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
+    LazyLock::new(|| {
+        let passed: [Route; 31] = [
+            methods::LEASE_GRANT.into(),
+            methods::LEASE_LEASES.into(),
+            methods::MEMBER_ADD.into(),
+            methods::MEMBER_REMOVE.into(),
+            methods::MEMBER_UPDATE.into(),
+            methods::MEMBER_PROMOTE.into(),
+            methods::ALARM.into(),
+            methods::STATUS.into(),
+            methods::DEFRAGMENT.into(),
+            methods::HASH.into(),
+            methods::HASH_KV.into(),
+            methods::MOVE_LEADER.into(),
+            methods::DOWNGRADE.into(),
+            methods::AUTH_DISABLE.into(),
+            methods::AUTH_STATUS.into(),
+            methods::AUTHENTICATE.into(),
+            methods::USER_ADD.into(),
+            methods::USER_GET.into(),
+            methods::USER_LIST.into(),
+            methods::USER_GRANT_ROLE.into(),
+            methods::ROLE_ADD.into(),
+            methods::ROLE_GET.into(),
+            methods::ROLE_LIST.into(),
+            methods::LOCK.into(),
+            methods::UNLOCK.into(),
+            methods::CAMPAIGN.into(),
+            methods::PROCLAIM.into(),
+            methods::LEADER.into(),
+            methods::RESIGN.into(),
+            methods::HEALTH_CHECK.into(),
+            methods::HEALTH_LIST.into(),
+        ];
+        let others: [(Route, Handler); 21] = [
+            (methods::SNAPSHOT.into(), Handler::PassStream),
+            (methods::OBSERVE.into(), Handler::PassStream),
+            (methods::HEALTH_WATCH.into(), Handler::PassStream),
+            (methods::RANGE.into(), Handler::Range),
+            (methods::RANGE_STREAM.into(), Handler::RangeStream),
+            (methods::PUT.into(), Handler::Put),
+            (methods::DELETE_RANGE.into(), Handler::Delete),
+            (methods::TXN.into(), Handler::Txn),
+            (methods::COMPACT.into(), Handler::Compact),
+            (methods::AUTH_ENABLE.into(), Handler::Restrict),
+            (methods::USER_DELETE.into(), Handler::Restrict),
+            (methods::USER_CHANGE_PASSWORD.into(), Handler::Restrict),
+            (methods::USER_REVOKE_ROLE.into(), Handler::Restrict),
+            (methods::ROLE_DELETE.into(), Handler::Restrict),
+            // A grant replaces the permission for the same range, so reading can end with it.
+            (methods::ROLE_GRANT_PERMISSION.into(), Handler::Restrict),
+            (methods::ROLE_REVOKE_PERMISSION.into(), Handler::Restrict),
+            (methods::LEASE_REVOKE.into(), Handler::Revoke),
+            (methods::LEASE_TIME_TO_LIVE.into(), Handler::TimeToLive),
+            (methods::LEASE_KEEP_ALIVE.into(), Handler::KeepAlive),
+            (methods::MEMBER_LIST.into(), Handler::Members),
+            (methods::WATCH.into(), Handler::Watch),
+        ];
+        let passed = passed.into_iter().map(|route| (route, Handler::Pass));
+        passed.chain(others).map(|(route, handler)| (route.path, (route, handler))).collect()
+    });
 
 /// What a server of gRPC says about a path that it does not know.
 pub(crate) fn unknown(path: &str) -> Status {
@@ -131,7 +135,8 @@ mod tests {
                 }
             }
         }
-        let served = ROUTES.iter().map(|(path, (_, way))| ((*path).to_owned(), way.is_stream()));
+        let served =
+            ROUTES.iter().map(|(path, (_, handler))| ((*path).to_owned(), handler.is_stream()));
         assert_eq!(served.collect::<BTreeMap<_, _>>(), wanted);
     }
 }

@@ -65,8 +65,8 @@ async fn proxied(
     };
     let endpoints = options.endpoints().await.unwrap();
     let dialer = options.dialer().unwrap();
-    let links = (0..threads.count()).map(|_| Links::new(&dialer, &endpoints)).collect();
-    let (proxy, _) = options.proxy(links, None).unwrap();
+    let upstreams = (0..threads.count()).map(|_| Upstreams::new(&dialer, &endpoints)).collect();
+    let (proxy, _) = options.proxy(upstreams, None).unwrap();
     let address = start(&threads, proxy.clone()).await;
     (proxy, client(&address), played)
 }
@@ -185,10 +185,10 @@ async fn metrics_are_those_of_the_members_of_now() {
     let (proxy, ..) = proxied(1, |_, _| panic!("nobody asks this member")).await;
     let address = start(&Threads::start().unwrap(), Named("new")).await;
     let dialer = Dialer::new(quorate_client::Options::default()).unwrap();
-    let links = &proxy.0.links[0];
-    links.replace(&dialer, &[address.parse().unwrap()]);
+    let upstreams = &proxy.0.upstreams[0];
+    upstreams.replace(&dialer, &[address.parse().unwrap()]);
     let request = Request::builder().uri("/metrics").body(()).unwrap();
-    let page = timeout(PATIENCE, proxy.0.pages.answer(&request, links)).await.unwrap();
+    let page = timeout(PATIENCE, proxy.0.pages.answer(&request, upstreams)).await.unwrap();
     assert_eq!(collect(page.into_body(), 100).await.unwrap(), "new");
 }
 
@@ -235,11 +235,16 @@ async fn a_member_that_hangs_gets_no_calls_until_it_answers_a_probe() {
         }
     };
     tokio::select! {
-        () = put(proxy.0.links[0].client()) => panic!("the first member does not answer"),
+        () = put(proxy.0.upstreams[0].client()) => panic!("the first member does not answer"),
         arrived = timeout(PATIENCE, arrived) => arrived.unwrap(),
     }
-    for links in &proxy.0.links {
-        for client in [links.client(), links.client(), links.bulk_client(), links.bulk_client()] {
+    for upstreams in &proxy.0.upstreams {
+        for client in [
+            upstreams.client(),
+            upstreams.client(),
+            upstreams.bulk_client(),
+            upstreams.bulk_client(),
+        ] {
             timeout(PATIENCE, put(client)).await.unwrap();
         }
     }
@@ -247,7 +252,7 @@ async fn a_member_that_hangs_gets_no_calls_until_it_answers_a_probe() {
     members[0].0.may_answer.add_permits(10);
     let is_used_again = async {
         while calls() == 1 {
-            put(proxy.0.links[0].client()).await;
+            put(proxy.0.upstreams[0].client()).await;
         }
     };
     timeout(PATIENCE, is_used_again).await.unwrap();
@@ -261,5 +266,8 @@ async fn the_proxy_is_healthy_with_authentication_and_a_member_that_hangs() {
     .await;
     members[1..].iter().for_each(|member| member.0.may_answer.add_permits(10));
     let request = Request::get("/health").body(()).unwrap();
-    assert_eq!(proxy.0.pages.answer(&request, &proxy.0.links[0]).await.status(), StatusCode::OK);
+    assert_eq!(
+        proxy.0.pages.answer(&request, &proxy.0.upstreams[0]).await.status(),
+        StatusCode::OK
+    );
 }

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use h2::{Reason, RecvStream, SendStream};
 use http::HeaderMap;
 use hyper::body::{Body as HttpBody, Frame, Incoming, SizeHint};
-use quorate_client::{CallError, Passing};
+use quorate_client::{CallError, RawCall};
 
 use super::status::{Status, code};
 use super::upload::Attempt;
 
 /// A failure that ends the connection, or the stream, of the client.
-pub(crate) type Broken = Box<dyn std::error::Error + Send + Sync>;
+pub(crate) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The next part of what comes over HTTP/2.
 fn poll_received(
@@ -38,13 +38,13 @@ pub(crate) enum Body {
         trailers: Option<HeaderMap>,
     },
     /// From a member, over HTTP/2.
-    Passed(Box<Passed>),
+    Passed(Box<ForwardedBody>),
     /// From a member, over HTTP/1.1.
     Plain(Incoming),
     /// From a client that goes on sending.
     Upload(Attempt),
     /// A stream that the proxy itself makes.
-    Own(Pin<Box<dyn HttpBody<Data = Bytes, Error = Broken> + Send>>),
+    Own(Pin<Box<dyn HttpBody<Data = Bytes, Error = BoxError> + Send>>),
 }
 
 impl Body {
@@ -61,12 +61,12 @@ impl From<Bytes> for Body {
 
 impl HttpBody for Body {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.get_mut() {
             Body::Whole { data, trailers } => {
                 let frame = data.take().map(Frame::data);
@@ -103,25 +103,25 @@ impl HttpBody for Body {
 }
 
 /// The reply of a member while it comes, and the request while it goes.
-pub(crate) struct Passed {
+pub(crate) struct ForwardedBody {
     reply: RecvStream,
     /// The request, until it is sent.
-    sending: Option<Sending>,
+    sending: Option<BodySender>,
     is_over: bool,
     _open: Option<Arc<()>>,
 }
 
-impl Passed {
+impl ForwardedBody {
     /// Sends the request, and answers when the member does.
     ///
     /// # Errors
     /// If another member is likely to do better.
     pub(crate) async fn begin(
-        passing: Passing,
+        passing: RawCall,
         request: Attempt,
     ) -> Result<http::Response<Body>, CallError> {
-        let Passing { send, mut response, open } = passing;
-        let mut sending = Some(Sending { body: request, send, chunk: Bytes::new() });
+        let RawCall { send, mut response, open } = passing;
+        let mut sending = Some(BodySender { body: request, send, chunk: Bytes::new() });
         let response = std::future::poll_fn(|cx| {
             poll_sending(&mut sending, cx);
             Pin::new(&mut response).poll(cx)
@@ -134,11 +134,11 @@ impl Passed {
             // The head is all, and clients expect that it ends the stream.
             return Ok(response.map(|_| Body::empty()));
         }
-        let passed = |reply| Passed { reply, sending, is_over: false, _open: open };
+        let passed = |reply| ForwardedBody { reply, sending, is_over: false, _open: open };
         Ok(response.map(|reply| Body::Passed(Box::new(passed(reply)))))
     }
 
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         if self.is_over {
             return Poll::Ready(None);
         }
@@ -155,7 +155,7 @@ impl Passed {
 }
 
 /// A request on its way to a member.
-struct Sending {
+struct BodySender {
     body: Attempt,
     send: SendStream<Bytes>,
     /// What the other side has not taken yet.
@@ -163,7 +163,7 @@ struct Sending {
 }
 
 /// Goes on with a request, which is dropped when it is sent.
-fn poll_sending(sending: &mut Option<Sending>, cx: &mut Context<'_>) {
+fn poll_sending(sending: &mut Option<BodySender>, cx: &mut Context<'_>) {
     if let Some(going) = sending
         && going.poll(cx).is_ready()
     {
@@ -171,7 +171,7 @@ fn poll_sending(sending: &mut Option<Sending>, cx: &mut Context<'_>) {
     }
 }
 
-impl Sending {
+impl BodySender {
     /// Ready when everything is sent, or when nothing more can be sent. If the body breaks off, the call is cancelled.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         loop {

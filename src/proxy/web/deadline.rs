@@ -11,7 +11,7 @@ use http::{HeaderMap, Response};
 use hyper::body::{Body as HttpBody, Frame};
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
-use super::body::{Body, Broken};
+use super::body::{Body, BoxError};
 use super::status::{Status, code};
 
 /// The deadline of a call that arrives now. A malformed header is left to the member, which refuses it.
@@ -43,7 +43,7 @@ pub(super) async fn enforce(
     let Ok(response) = timeout_at(deadline, call).await else { return exceeded().response() };
     response.map(|body| match body {
         Body::Whole { .. } => body,
-        _ => Body::Own(Box::pin(Expiring { body, timer: Box::pin(sleep_until(deadline)) })),
+        _ => Body::Own(Box::pin(DeadlineBody { body, timer: Box::pin(sleep_until(deadline)) })),
     })
 }
 
@@ -52,19 +52,19 @@ fn exceeded() -> Status {
 }
 
 /// A streamed response with a deadline. hyper polls no body after its trailers.
-struct Expiring {
+struct DeadlineBody {
     body: Body,
     timer: Pin<Box<Sleep>>,
 }
 
-impl HttpBody for Expiring {
+impl HttpBody for DeadlineBody {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BoxError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match self.timer.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Some(Ok(Frame::trailers(exceeded().trailers())))),
             Poll::Pending => Pin::new(&mut self.body).poll_frame(cx),

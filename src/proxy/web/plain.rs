@@ -11,14 +11,14 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use quorate_client::{Security, spawn};
 use quorate_tls::{
-    Allowed, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
+    AllowedNames, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
 };
 use rustc_hash::FxHashMap;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::body::Body;
-use super::timed::{Limits, Timed};
+use super::timed::{Limits, TimeoutIo};
 
 /// Connections to a server that are kept for later requests.
 pub(crate) const IDLE_MAX: usize = 128;
@@ -30,14 +30,14 @@ pub(crate) const IDLE_MAX: usize = 128;
 pub(crate) fn tls(security: &Security) -> Result<Client, TlsError> {
     let identity =
         Pair { flag: "--cert", certificate: security.cert.clone(), key: security.key.clone() };
-    let authorities = Source { flag: "--cacert", path: security.cacert.clone() };
+    let ca_certs = Source { flag: "--cacert", path: security.cacert.clone() };
     Client::new(ClientSettings {
         identity: (!security.cert.as_os_str().is_empty()).then_some(identity),
         trust: match security.insecure_skip_tls_verify {
             true => Trust::Everybody,
-            false => Trust::Authorities(authorities),
+            false => Trust::CaCerts(ca_certs),
         },
-        allowed: Allowed::Any,
+        allowed: AllowedNames::Any,
         policy: Policy::default(),
         protocols: &["http/1.1"],
         observer: Arc::new(()),
@@ -46,7 +46,7 @@ pub(crate) fn tls(security: &Security) -> Result<Client, TlsError> {
 
 /// Why there is no response.
 #[derive(thiserror::Error, Debug)]
-pub(crate) enum PlainError {
+pub(crate) enum Http1Error {
     #[error("{0:?} is no URL of a server")]
     Url(String),
     #[error("cannot connect: {0}")]
@@ -58,34 +58,34 @@ pub(crate) enum PlainError {
     Http(#[from] hyper::Error),
 }
 
-impl PlainError {
+impl Http1Error {
     /// Whether the server has certainly not executed the request.
     pub(crate) fn is_before_execution(&self) -> bool {
-        !matches!(self, PlainError::Http(_))
+        !matches!(self, Http1Error::Http(_))
     }
 }
 
-fn wrong(base: &str) -> PlainError {
-    PlainError::Url(base.to_owned())
+fn wrong(base: &str) -> Http1Error {
+    Http1Error::Url(base.to_owned())
 }
 
-fn url(base: &str) -> Result<Uri, PlainError> {
+fn url(base: &str) -> Result<Uri, Http1Error> {
     base.parse().ok().filter(|url: &Uri| url.authority().is_some()).ok_or_else(|| wrong(base))
 }
 
 /// Makes requests, and keeps connections. They are served by the thread that has made them, so each thread better has its
 /// own.
-pub(crate) struct Plain {
+pub(crate) struct Http1Client {
     tls: Client,
     dial_timeout: Duration,
     limits: Limits,
     idle: Mutex<FxHashMap<String, Vec<SendRequest<Body>>>>,
 }
 
-impl Plain {
+impl Http1Client {
     /// `tls` has to offer HTTP/1.1.
     pub(crate) fn new(tls: Client, dial_timeout: Duration, limits: Limits) -> Self {
-        Plain { tls, dial_timeout, limits, idle: Mutex::default() }
+        Http1Client { tls, dial_timeout, limits, idle: Mutex::default() }
     }
 
     /// Sends a request to the server of `base`, which is `http://host:port` or `https://host:port`.
@@ -96,7 +96,7 @@ impl Plain {
         &self,
         base: &str,
         mut request: Request<Body>,
-    ) -> Result<Response<Incoming>, PlainError> {
+    ) -> Result<Response<Incoming>, Http1Error> {
         if !request.headers().contains_key(header::HOST) {
             let url = url(base)?;
             let host = url.authority().and_then(|host| HeaderValue::try_from(host.as_str()).ok());
@@ -123,7 +123,7 @@ impl Plain {
             match failed.take_message() {
                 // The server has closed a kept connection just now, and has seen nothing.
                 Some(unsent) if is_kept => request = unsent,
-                Some(_) => return Err(PlainError::NotSent(failed.into_error())),
+                Some(_) => return Err(Http1Error::NotSent(failed.into_error())),
                 None => return Err(failed.into_error().into()),
             }
         }
@@ -138,19 +138,19 @@ impl Plain {
         }
     }
 
-    async fn connect(&self, base: &Uri) -> Result<SendRequest<Body>, PlainError> {
+    async fn connect(&self, base: &Uri) -> Result<SendRequest<Body>, Http1Error> {
         let late = |_| io::Error::from(io::ErrorKind::TimedOut);
         timeout(self.dial_timeout, self.dial(base)).await.map_err(late)?
     }
 
-    async fn dial(&self, base: &Uri) -> Result<SendRequest<Body>, PlainError> {
+    async fn dial(&self, base: &Uri) -> Result<SendRequest<Body>, Http1Error> {
         let is_tls = base.scheme_str() == Some("https");
         let host = base.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = base.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
         let stream = quorate_tls::hosts::connect(host, port).await?;
         crate::sockets::prepare_dialled(&stream);
-        let stream = Timed::new(stream, self.limits);
+        let stream = TimeoutIo::new(stream, self.limits);
         if !is_tls {
             return begin(stream).await;
         }
@@ -161,9 +161,9 @@ impl Plain {
 
 async fn begin(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> Result<SendRequest<Body>, PlainError> {
+) -> Result<SendRequest<Body>, Http1Error> {
     let begun = http1::handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = begun.map_err(PlainError::NotSent)?;
+    let (sender, connection) = begun.map_err(Http1Error::NotSent)?;
     // Its end reaches the request that is under way.
     spawn(async { drop(connection.await) });
     Ok(sender)

@@ -10,7 +10,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::gather::gather;
+use quorate_tls::gather::coalesce_writes;
 use quorate_tls::guard::{Guard, PingInterval, Rules};
 use quorate_tls::{Handshakes, http2_limits};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::body::Body;
 use super::{deadline, is_grpc, refuse_malformed};
-use crate::room::Room;
+use crate::room::ConnectionLimit;
 use crate::sockets;
 use crate::threads::Threads;
 
@@ -49,7 +49,7 @@ pub(crate) trait Service: Clone + Send + Sync + 'static {
 
 /// The rules of a listener for its clients.
 #[derive(Clone)]
-pub(crate) struct Manners {
+pub(crate) struct ServerOptions {
     pub(crate) tls: Option<quorate_tls::Server>,
     pub(crate) streams_max: u32,
     /// Time without a message after which a client is pinged; zero: never.
@@ -58,9 +58,9 @@ pub(crate) struct Manners {
     pub(crate) ping_timeout: Duration,
 }
 
-impl Default for Manners {
+impl Default for ServerOptions {
     fn default() -> Self {
-        Manners {
+        ServerOptions {
             tls: None,
             streams_max: u32::MAX,
             ping_interval: Duration::from_secs(2 * 3600),
@@ -69,7 +69,7 @@ impl Default for Manners {
     }
 }
 
-impl Manners {
+impl ServerOptions {
     /// `None`: clients are not pinged.
     fn pings(&self) -> Option<Duration> {
         let answers = !self.ping_timeout.is_zero();
@@ -81,29 +81,35 @@ impl Manners {
 pub(crate) async fn serve(
     listener: TcpListener,
     threads: Threads,
-    manners: Manners,
-    room: Room,
+    server_options: ServerOptions,
+    connection_limit: ConnectionLimit,
     service: impl Service,
 ) -> Infallible {
     let handshakes = Handshakes::default();
     loop {
         let client = sockets::accept(&listener).await;
         // Not before: a listener without clients would keep a place from the others.
-        let place = room.place().await;
+        let place = connection_limit.place().await;
         let (number, thread) = threads.next();
-        let (manners, service, handshakes) = (manners.clone(), service.clone(), handshakes.clone());
+        let (server_options, service, handshakes) =
+            (server_options.clone(), service.clone(), handshakes.clone());
         thread.spawn(async move {
             let _place = place;
             let Ok(client) = TcpStream::from_std(client) else { return };
             let Ok(address) = client.peer_addr() else { return };
-            let stream: Option<Box<dyn Io>> = match &manners.tls {
+            let stream: Option<Box<dyn Io>> = match &server_options.tls {
                 None => Some(Box::new(client)),
                 // Boxed, or the task would keep the memory of the handshake as long as the connection.
                 Some(tls) => Box::pin(accept_tls(client, address, tls, &handshakes)).await,
             };
             if let Some(stream) = stream {
-                serve_connection(stream, &manners, service, Origin { address, thread: number })
-                    .await;
+                serve_connection(
+                    stream,
+                    &server_options,
+                    service,
+                    Origin { address, thread: number },
+                )
+                .await;
             }
         });
     }
@@ -140,7 +146,7 @@ async fn accept_tls(
 /// Answers the requests of a connection until it ends.
 async fn serve_connection(
     stream: Box<dyn Io>,
-    manners: &Manners,
+    server_options: &ServerOptions,
     service: impl Service,
     origin: Origin,
 ) {
@@ -148,21 +154,24 @@ async fn serve_connection(
     // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
     builder.http1().title_case_headers(true);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
-    http2_limits::configure(&mut builder, manners.streams_max.min(http2_limits::STREAMS_MAX));
+    http2_limits::configure(
+        &mut builder,
+        server_options.streams_max.min(http2_limits::STREAMS_MAX),
+    );
     builder
         .http2()
         .timer(TokioTimer::new())
-        .keep_alive_interval(manners.pings())
-        .keep_alive_timeout(manners.ping_timeout)
+        .keep_alive_interval(server_options.pings())
+        .keep_alive_timeout(server_options.ping_timeout)
         // As in etcd, a gRPC response has no date.
         .auto_date_header(false);
-    let (stream, outlet) = gather(stream);
+    let (stream, flush_handle) = coalesce_writes(stream);
     let stream = TokioIo::new(Guard::new(stream, &RULES));
     let service = service_fn(move |request| handle(service.clone(), request, origin));
     // Without `dyn`, rustc cannot prove that the future of `sending` is `Send`.
     let connection: Pin<Box<dyn Future<Output = _> + Send>> =
         Box::pin(builder.serve_connection(stream, service));
-    if let Err(error) = outlet.sending(connection).await {
+    if let Err(error) = flush_handle.sending(connection).await {
         http2_limits::log_connection_error(Some(origin.address), &*error);
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate_client::{Client, Dialer};
 
-use super::server::{Manners, Service, serve};
-use crate::room::Room;
+use super::server::{ServerOptions, Service, serve};
+use crate::room::ConnectionLimit;
 use crate::threads::Threads;
 
 /// The time after which a test gives up.
@@ -15,7 +15,13 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 pub(crate) async fn start(threads: &Threads, service: impl Service) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(serve(listener, threads.clone(), Manners::default(), Room::of(1000), service));
+    tokio::spawn(serve(
+        listener,
+        threads.clone(),
+        ServerOptions::default(),
+        ConnectionLimit::of(1000),
+        service,
+    ));
     address
 }
 

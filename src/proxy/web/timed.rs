@@ -15,16 +15,16 @@ pub(crate) struct Limits {
     pub(crate) write: Duration,
 }
 
-pub(crate) struct Timed<IO> {
+pub(crate) struct TimeoutIo<IO> {
     io: IO,
     read: Wait,
     write: Wait,
 }
 
-impl<IO> Timed<IO> {
+impl<IO> TimeoutIo<IO> {
     pub(crate) fn new(io: IO, limits: Limits) -> Self {
         let wait = |limit| Wait { limit, since: None };
-        Timed { io, read: wait(limits.read), write: wait(limits.write) }
+        TimeoutIo { io, read: wait(limits.read), write: wait(limits.write) }
     }
 }
 
@@ -61,7 +61,7 @@ impl Wait {
     }
 }
 
-impl<IO: AsyncRead + Unpin> AsyncRead for Timed<IO> {
+impl<IO: AsyncRead + Unpin> AsyncRead for TimeoutIo<IO> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -73,7 +73,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Timed<IO> {
     }
 }
 
-impl<IO: AsyncWrite + Unpin> AsyncWrite for Timed<IO> {
+impl<IO: AsyncWrite + Unpin> AsyncWrite for TimeoutIo<IO> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -110,7 +110,7 @@ mod tests {
     async fn the_time_for_an_answer_begins_with_the_request() {
         let limit = Duration::from_secs(10);
         let (near, mut far) = duplex(8);
-        let mut near = Timed::new(near, Limits { read: limit, write: limit });
+        let mut near = TimeoutIo::new(near, Limits { read: limit, write: limit });
         // An idle connection waits for its end.
         timeout(limit * 2 / 3, near.read_u8()).await.unwrap_err();
         near.write_u8(1).await.unwrap();

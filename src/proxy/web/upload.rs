@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
 use parking_lot::Mutex;
 
-use super::body::Broken;
+use super::body::BoxError;
 
 /// Bytes that are kept. A request that sends more before a member answers cannot begin again.
 const KEPT_MAX: usize = 64 << 10;
@@ -103,12 +103,12 @@ impl Source {
 
 impl Body for Attempt {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let mut source = self.source.lock();
         if source.begun != self.number {
             return Poll::Ready(Some(Err("the request has gone to another member".into())));

@@ -13,22 +13,22 @@ use crate::core::types::MemberId;
 
 /// The counters since the start. The raft actor owns them, and has none unless the v2 API is served.
 #[derive(Clone, Default, Debug)]
-pub struct Appends {
-    pub received: Flow,
-    pub sent: Flow,
+pub struct AppendStats {
+    pub received: AppendRate,
+    pub sent: AppendRate,
     /// By ID.
     pub followers: BTreeMap<u64, Follower>,
 }
 
 /// The appends in one direction.
 #[derive(Clone, Default, Debug)]
-pub struct Flow {
+pub struct AppendRate {
     count: u64,
     /// The time and the bytes of the last ones.
     recent: VecDeque<(Instant, usize)>,
 }
 
-impl Flow {
+impl AppendRate {
     /// Rates are those of so many appends, as in etcd.
     const RECENT: usize = 200;
     /// After so long without an append, there are no rates.
@@ -96,7 +96,7 @@ impl Default for Follower {
     }
 }
 
-impl Appends {
+impl AppendStats {
     /// The counters for a client.
     pub fn read(&mut self) -> Self {
         self.received.note_silence();
@@ -191,7 +191,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn rates_are_those_of_the_last_appends_until_a_silence() {
-        let (mut flow, append) = (Flow::default(), Message { to: 2, ..Message::default() });
+        let (mut flow, append) = (AppendRate::default(), Message { to: 2, ..Message::default() });
         flow.add(&append);
         assert_eq!(flow.to_fields("send"), r#""sendAppendRequestCnt":1"#, "no time has passed");
         for _ in 0..3 {
@@ -214,7 +214,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_answer_is_to_the_oldest_append() {
-        let mut appends = Appends::default();
+        let mut appends = AppendStats::default();
         let append = [Message { r#type: MSG_APP, to: 2, ..Message::default() }];
         let answer = [Message { r#type: MSG_APP_RESP, from: 2, ..Message::default() }];
         appends.received(&answer);

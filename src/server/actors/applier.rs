@@ -43,21 +43,21 @@ use tokio::time::Instant;
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
 use crate::actors::exit::Exit;
-use crate::actors::inbox::{Answers, Waiter};
+use crate::actors::inbox::{ReplyBatch, Waiter};
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
 use crate::actors::peers::Members;
-use crate::actors::raft::{Abandon, Applied, ConfChanged, RaftActor};
-use crate::actors::request::{Answer, Answered, RequestError};
-use crate::actors::shared::{Published, Shared};
+use crate::actors::raft::{Applied, ConfChanged, DropWaiters, RaftActor};
+use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
+use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::snapshot::{Installed, TakeSnapshot};
 use crate::actors::v2::Waiters as V2Waiters;
 use crate::actors::watch::Events;
-use crate::core::apply::{Effects, Kind, Machine, Outcome, Reply, TokenChange};
-use crate::core::batching::Batching;
+use crate::core::apply::{Effects, Kind, Outcome, Reply, StateMachine, TokenChange};
+use crate::core::batching::DurabilityPolicy;
 use crate::core::membership::Membership;
-use crate::core::mvcc::Values;
+use crate::core::mvcc::ValueReader;
 use crate::core::mvcc::compact::Compaction;
-use crate::core::mvcc::saved::Basis;
+use crate::core::mvcc::saved::SavePoint;
 use crate::core::quota::Quota;
 use crate::core::types::{Index, Term};
 use crate::metrics::Metrics;
@@ -68,9 +68,9 @@ pub use compact::{CompactSlice, Slice};
 pub use saving::SaveIndex;
 
 use backlog::Backlog;
-use batches::{Cut, InFlight};
-use saving::Saving;
-use shown::Shown;
+use batches::{InFlightBatch, PendingBatch};
+use saving::IndexSaver;
+use shown::ApplierMetrics;
 
 /// Committed entries, and the callers that wait for these or for later entries.
 #[derive(Message)]
@@ -80,7 +80,7 @@ pub struct Apply {
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     /// The callers, each with the ID of its request.
-    pub waiters: Vec<(u64, Waiter<Answer>)>,
+    pub waiters: Vec<(u64, Waiter<ProposalResult>)>,
     /// Whether to confirm the entries with `Applied`, after all other messages about them. Otherwise raft reads the
     /// progress when it runs anyway, or asks for a message (`ApplyProgress`).
     pub confirm: bool,
@@ -113,17 +113,17 @@ pub struct Options {
     /// The index is saved when a start without it would read so many changes.
     pub index_changes: u64,
     /// The saved index that this start has used.
-    pub saved_index: Option<Basis>,
+    pub saved_index: Option<SavePoint>,
 }
 
 /// The time between the removal of this member and its stop.
 const REMOVED_STOPS_AFTER: Duration = Duration::from_secs(1);
 
 /// Callers by the IDs of their requests.
-type Waiters = HashMap<u64, Waiter<Answer>, BuildHasherDefault<FxHasher>>;
+type Waiters = HashMap<u64, Waiter<ProposalResult>, BuildHasherDefault<FxHasher>>;
 
 /// The parts that the applier is connected to.
-pub struct Links {
+pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub raft: Addr<RaftActor>,
     pub committer: Addr<BatchCommitter>,
@@ -144,13 +144,13 @@ pub struct Links {
 
 /// Owns the state machine.
 pub struct Applier {
-    pub(super) machine: Machine,
+    pub(super) machine: StateMachine,
     /// The watchers of the v2 API.
     pub(super) v2: V2Waiters,
-    links: Links,
+    deps: Dependencies,
     options: Options,
     metrics: &'static Metrics,
-    shown: Shown,
+    applier_metrics: ApplierMetrics,
     /// The callers on this member whose requests are not applied yet.
     waiters: Waiters,
     backlog: Backlog,
@@ -164,10 +164,10 @@ pub struct Applier {
     own_nospace: bool,
 
     /// The batches that the committer gets next. There are none while it is idle.
-    cuts: VecDeque<Cut>,
+    cuts: VecDeque<PendingBatch>,
     /// Whether a timer will cut the next batch.
     cut_due: bool,
-    batching: Batching,
+    batching: DurabilityPolicy,
     /// Whether the next batch must reach the disk.
     durable_wanted: bool,
     /// Whether a timer will check that buffered batches reach the disk.
@@ -176,7 +176,7 @@ pub struct Applier {
     checkpoints: Vec<oneshot::Sender<Index>>,
     /// The callers that wait until the engine has the next batch.
     flushes: Vec<oneshot::Sender<Index>>,
-    in_flight: InFlight,
+    in_flight: InFlightBatch,
     /// The index of the last snapshot.
     snapshot_index: Index,
     /// Whether the next durable batch leads to a snapshot.
@@ -185,21 +185,21 @@ pub struct Applier {
     snapshot_floor: Index,
     /// The bytes of the entries that were applied since a snapshot last became due.
     bytes_since_snapshot: usize,
-    saving: Saving,
+    saving: IndexSaver,
 }
 
 impl Applier {
     /// An applier that continues from the state of `machine`.
-    pub fn new(mut machine: Machine, links: Links, options: Options) -> Self {
-        let now = links.shared.now();
-        links.shared.note_v2(machine.applied(), machine.v2.freeze());
-        let index_file = links.installer.index_file();
+    pub fn new(mut machine: StateMachine, deps: Dependencies, options: Options) -> Self {
+        let now = deps.shared.now();
+        deps.shared.note_v2(machine.applied(), machine.v2.freeze());
+        let index_file = deps.installer.index_file();
         Applier {
-            saving: Saving::new(index_file, options.index_changes, options.saved_index),
-            shown: Shown::new(&machine.members, options.warning_apply),
+            saving: IndexSaver::new(index_file, options.index_changes, options.saved_index),
+            applier_metrics: ApplierMetrics::new(&machine.members, options.warning_apply),
             v2: V2Waiters::new(machine.v2.stats().expire_count),
             machine,
-            links,
+            deps,
             options,
             metrics: Metrics::global(),
             waiters: Waiters::default(),
@@ -210,12 +210,12 @@ impl Applier {
             compaction_floor: 0,
             cuts: VecDeque::new(),
             cut_due: false,
-            batching: Batching::new(now),
+            batching: DurabilityPolicy::new(now),
             durable_wanted: false,
             durable_due: false,
             checkpoints: Vec::new(),
             flushes: Vec::new(),
-            in_flight: InFlight::default(),
+            in_flight: InFlightBatch::default(),
             snapshot_index: options.snapshot_index,
             snapshot_wanted: false,
             snapshot_floor: Index(0),
@@ -229,10 +229,10 @@ impl Applier {
         let mut last = None;
         if let Some(snapshot) = &apply.snapshot {
             if let Err(error) = self.install(snapshot) {
-                return self.links.exit.fail("snapshot", &error);
+                return self.deps.exit.fail("snapshot", &error);
             }
             last = snapshot.metadata.as_ref().map(|metadata| Index(metadata.index));
-            let local = self.links.shared.member_id;
+            let local = self.deps.shared.member_id;
             if self.machine.members.removed().any(|id| id == local) {
                 self.stop_removed(ctx);
             }
@@ -240,9 +240,9 @@ impl Applier {
         last = apply.entries.last().map(|entry| Index(entry.index)).or(last);
         self.bytes_since_snapshot += apply.entries.iter().map(|e| e.data.len()).sum::<usize>();
         let Some(last) = last else { return };
-        let engine = self.links.shared.published.load().engine.clone();
-        let values = Values::new(&*engine);
-        let shared = self.links.shared.clone();
+        let engine = self.deps.shared.published.load().engine.clone();
+        let values = ValueReader::new(&*engine);
+        let shared = self.deps.shared.clone();
         let count = apply.entries.len();
         let mut effects = Effects { events: Vec::with_capacity(count), ..Effects::default() };
         let mut answers: Vec<(u64, Result<Reply, RequestError>, Term)> = Vec::with_capacity(count);
@@ -267,9 +267,9 @@ impl Applier {
             match outcome {
                 Ok(None) => {}
                 Ok(Some(outcome)) => {
-                    self.shown.entry(entry, &outcome, started.elapsed());
+                    self.applier_metrics.entry(entry, &outcome, started.elapsed());
                     if let Some(tracer) = &shared.tracer {
-                        tracer.ways.applied(outcome.id, Index(entry.index));
+                        tracer.entry_timings.applied(outcome.id, Index(entry.index));
                     }
                     if let Kind::Empty = outcome.kind {
                         begun = Some(Term(entry.term));
@@ -280,18 +280,18 @@ impl Applier {
                     // The member stops. No caller of this batch gets an answer, and the log still has all its entries.
                     // The state may have a part of this entry, so no message and no timer may use it any more.
                     ctx.stop();
-                    return self.links.exit.fail("applier", &error);
+                    return self.deps.exit.fail("applier", &error);
                 }
             }
         }
         drop(values);
         // Before the publication, so that a thread which finds the login applied also finds the token.
         for change in &effects.tokens {
-            self.links.tokens.changed(change);
+            self.deps.tokens.changed(change);
         }
         // Before the publication, so that the lease manager knows of each grant and revoke that a read or an event shows.
         if !effects.leases.is_empty() {
-            self.links.leases.do_send(LeaseChanges(std::mem::take(&mut effects.leases)));
+            self.deps.leases.do_send(LeaseChanges(std::mem::take(&mut effects.leases)));
         }
         // Before the publication, so that a client which finds the alarm lifted also finds room.
         if effects.alarms {
@@ -304,12 +304,12 @@ impl Applier {
         self.spread(effects);
         // After the changes of leases, because a new leader lets the leases run as these changes have left them.
         if let Some(term) = begun {
-            self.links.promoted.do_send(Promoted(term));
+            self.deps.promoted.do_send(Promoted(term));
         }
-        let mut leaving = Answers::default();
+        let mut leaving = ReplyBatch::default();
         for (id, result, term) in answers {
             let Some(waiter) = self.waiters.remove(&id) else { continue };
-            leaving.add(waiter, result.map(|reply| Answered { reply, term }));
+            leaving.add(waiter, result.map(|reply| AppliedReply { reply, term }));
         }
         leaving.send();
         // No caller waits while the parts of the index are freed that only the state before had.
@@ -319,8 +319,8 @@ impl Applier {
         for change in changes {
             self.conf_changed(change, ctx);
         }
-        if self.links.shared.raft.progress.advance(last) || apply.confirm {
-            self.links.raft.do_send(Applied(last));
+        if self.deps.shared.raft.progress.advance(last) || apply.confirm {
+            self.deps.raft.do_send(Applied(last));
         }
         self.metrics.proposals_applied.set(last.0 as f64);
         self.after_change(ctx);
@@ -338,7 +338,7 @@ impl Applier {
         match outcome.kind {
             Kind::ConfChange(change) => {
                 let result = outcome.result.map_err(RequestError::Apply);
-                let result = result.map(|reply| Answered { reply, term });
+                let result = result.map(|reply| AppliedReply { reply, term });
                 let waiter = self.waiters.remove(&outcome.id);
                 let answer = waiter.map(|waiter| (waiter, result));
                 return changes.push(ConfChanged { index: Index(entry.index), change, answer });
@@ -358,34 +358,34 @@ impl Applier {
     /// Informs raft of an applied conf change.
     fn conf_changed(&mut self, changed: ConfChanged, ctx: &mut Context<Self>) {
         if let Some(change) = &changed.change {
-            self.shown.conf_change(change, &self.machine.members);
+            self.applier_metrics.conf_change(change, &self.machine.members);
             let remove = change.r#type == raftpb::ConfChangeType::RemoveNode as i32;
-            if remove && change.node_id == self.links.shared.member_id.0 {
+            if remove && change.node_id == self.deps.shared.member_id.0 {
                 self.stop_removed(ctx);
             }
         }
-        self.links.raft.do_send(changed);
+        self.deps.raft.do_send(changed);
     }
 
     /// Stops this member, which was removed. Before it stops, other members learn of the removal, and callers get
     /// answers.
     fn stop_removed(&self, ctx: &mut Context<Self>) {
-        ctx.run_later(REMOVED_STOPS_AFTER, |this, _| this.links.exit.removed());
+        ctx.run_later(REMOVED_STOPS_AFTER, |this, _| this.deps.exit.removed());
     }
 
     /// Adds the gets of the v2 API that were answered without the applier to the statistics.
     pub(super) fn count_v2_gets(&mut self) {
-        let (done, failed) = self.links.shared.v2_gets.take();
+        let (done, failed) = self.deps.shared.v2_gets.take();
         self.machine.v2.count_gets(done, failed);
     }
 
     /// Publishes the state of the machine. `effects` are those of all entries since the last publication. Answers the state
     /// that was published before.
-    fn publish(&mut self, effects: &Effects) -> Arc<Published> {
-        let shared = &self.links.shared;
+    fn publish(&mut self, effects: &Effects) -> Arc<PublishedState> {
+        let shared = &self.deps.shared;
         let previous = shared.published.load_full();
         let engine = previous.engine.clone();
-        let published = Published::of(&self.machine, engine, Some((&*previous, effects)));
+        let published = PublishedState::of(&self.machine, engine, Some((&*previous, effects)));
         failpoint!("beforeWritebackBuf");
         shared.published.store(Arc::new(published));
         failpoint!("afterWritebackBuf");
@@ -398,9 +398,9 @@ impl Applier {
         if !effects.compactions.is_empty() || !effects.events.is_empty() {
             let put_bytes = self.machine.store.take_put_bytes();
             let store = self.machine.store.now();
-            self.shown.store(store, put_bytes);
-            if self.links.shared.has_streams() {
-                self.links.watch.do_send(self.links.shared.hub_backlog.pack(
+            self.applier_metrics.store(store, put_bytes);
+            if self.deps.shared.has_streams() {
+                self.deps.watch.do_send(self.deps.shared.hub_backlog.pack(
                     store.revision(),
                     effects.events,
                     effects.compactions.last().map(|scheduled| scheduled.at),
@@ -409,20 +409,20 @@ impl Applier {
         }
         for scheduled in effects.compactions {
             failpoint!("compactBeforeCommitScheduledCompact");
-            self.shown.compacted(scheduled.at);
-            self.links.compactor.do_send(Compacted(scheduled));
+            self.applier_metrics.compacted(scheduled.at);
+            self.deps.compactor.do_send(Compacted(scheduled));
         }
         if effects.members {
-            let members = self.links.shared.published.load().members.clone();
-            self.links.peers.do_send(Members(members));
+            let members = self.deps.shared.published.load().members.clone();
+            self.deps.peers.do_send(Members(members));
         }
         if effects.auth {
-            self.shown.auth(self.machine.auth.revision());
+            self.applier_metrics.auth(self.machine.auth.revision());
         }
         if effects.cluster_version
             && let Some(version) = self.machine.members.cluster_version
         {
-            self.shown.cluster_version_set(version);
+            self.applier_metrics.cluster_version_set(version);
         }
     }
 }
@@ -441,7 +441,7 @@ impl Actor for Applier {
             self.after_change(ctx);
         }
         if !self.nospace {
-            let shared = &self.links.shared;
+            let shared = &self.deps.shared;
             shared.set_lifted(self.options.quota.lifted_before(shared.sizes().live));
         }
     }
@@ -456,10 +456,10 @@ impl Handler<Apply> for Applier {
     }
 }
 
-impl Handler<Abandon> for Applier {
+impl Handler<DropWaiters> for Applier {
     type Result = ();
 
-    fn handle(&mut self, _: Abandon, _: &mut Self::Context) {
+    fn handle(&mut self, _: DropWaiters, _: &mut Self::Context) {
         self.waiters.clear();
         for apply in &mut self.backlog.held {
             apply.waiters.clear();

@@ -26,16 +26,16 @@ use crate::actors::request::Proposal;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
 use crate::core::autocompact::AutoCompaction;
-use crate::core::command::{Command, Logged};
-use crate::core::mvcc::compact::Scheduled;
+use crate::core::command::{Command, LoggedCommand};
+use crate::core::mvcc::compact::ScheduledCompaction;
 use crate::core::mvcc::hash::{KvHash, KvHasher};
-use crate::core::mvcc::{ReadError, Values};
+use crate::core::mvcc::{ReadError, ValueReader};
 use crate::metrics::{Metrics, RequestKind};
 
 /// A compaction has taken effect. The revisions that it superseded are to be dropped.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Compacted(pub Scheduled);
+pub struct Compacted(pub ScheduledCompaction);
 
 /// A snapshot of the leader has taken the place of the store. The new store is compacted at `compacted`. Its sender
 /// had not finished the compaction at `unfinished`.
@@ -67,15 +67,15 @@ pub struct Options {
 }
 
 /// Entries hashed at a time, in slices of a compaction: hashing only reads. With the usual slices and pauses it
-/// takes a fifth of a processor.
+/// takes a fifth of a CPU.
 const HASHED_PER_DROPPED: usize = 2;
 
 /// About the number of slices of a hash. The slices of a large store are longer, so that a compaction is done before
 /// the next compaction.
 const HASH_SLICES: usize = 10_000;
 
-/// A slice of a hash is done in so many parts, each with its part of the pause. On a machine with few processors,
-/// requests wait until the hashing thread gives its processor back.
+/// A slice of a hash is done in so many parts, each with its part of the pause. On a machine with few CPUs,
+/// requests wait until the hashing thread gives its CPU back.
 const SLICE_PARTS: u32 = 4;
 
 /// A compaction to do.
@@ -149,7 +149,7 @@ impl Compactor {
             );
             return self.slice(true, ctx);
         };
-        let scheduled = Scheduled { at, previous };
+        let scheduled = ScheduledCompaction { at, previous };
         let store = self.store;
         let hashing = hash_in_slices(self.shared.clone(), scheduled, self.options).into_actor(self);
         ctx.spawn(hashing.map(move |hashed, this, ctx| {
@@ -252,7 +252,7 @@ impl Compactor {
             tracing::info!(revision = at, "starting auto compaction");
             let id = self.shared.next_id();
             let request = pb::CompactionRequest { revision: at, physical: false };
-            let data = Logged::new(id, Command::Compaction(request)).encode();
+            let data = LoggedCommand::new(id, Command::Compaction(request)).encode();
             let (reply, done) = oneshot::channel();
             let proposals = vec![Proposal { id, data, reply: reply.into() }];
             self.raft.do_send(Requests { proposals, reads: Vec::new() });
@@ -288,7 +288,7 @@ impl Compactor {
 }
 
 /// A hash under way, and its engine.
-struct Begun {
+struct HashJob {
     engine: Arc<dyn Engine>,
     hasher: KvHasher,
 }
@@ -297,7 +297,7 @@ struct Begun {
 /// member is stopping.
 async fn hash_in_slices(
     shared: Arc<Shared>,
-    scheduled: Scheduled,
+    scheduled: ScheduledCompaction,
     options: Options,
 ) -> Result<Option<KvHash>, ReadError> {
     let keys = shared.published.load().store.live_keys();
@@ -306,11 +306,11 @@ async fn hash_in_slices(
     let mut begun = None;
     loop {
         let shared = shared.clone();
-        let slice = move || -> Result<Option<(Begun, Option<KvHash>)>, ReadError> {
+        let slice = move || -> Result<Option<(HashJob, Option<KvHash>)>, ReadError> {
             let _turn = ONE_AT_A_TIME.lock();
             let now = shared.published.load();
-            let Scheduled { at, previous } = scheduled;
-            let Begun { engine, mut hasher } = begun.unwrap_or_else(|| Begun {
+            let ScheduledCompaction { at, previous } = scheduled;
+            let HashJob { engine, mut hasher } = begun.unwrap_or_else(|| HashJob {
                 engine: now.engine.clone(),
                 hasher: KvHasher::of_compaction(at, previous),
             });
@@ -318,9 +318,9 @@ async fn hash_in_slices(
                 return Ok(None);
             }
             // The view is opened after the state was loaded, so it has all changes that the state no longer holds.
-            let values = Values::new(&*now.engine);
+            let values = ValueReader::new(&*now.engine);
             let done = hasher.slice(&now.store, values.view()?, entries)?;
-            Ok(Some((Begun { engine, hasher }, done)))
+            Ok(Some((HashJob { engine, hasher }, done)))
         };
         let Ok(sliced) = blocking(slice).await else { return Ok(None) };
         match sliced? {
@@ -347,7 +347,7 @@ impl Handler<Compacted> for Compactor {
 
     fn handle(&mut self, Compacted(scheduled): Compacted, ctx: &mut Self::Context) {
         failpoint!("compactAfterCommitScheduledCompact");
-        let Scheduled { at, previous } = scheduled;
+        let ScheduledCompaction { at, previous } = scheduled;
         self.queue.push_back(Job { at, previous: Some(previous) });
         self.start(ctx);
     }

@@ -18,13 +18,13 @@ use crate::actors::monitor::server_versions;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::actors::shared::Shared;
-use crate::core::command::{Command, Logged};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::downgrade::is_complete;
 use crate::core::membership::Version;
 
 /// The parts that the actor is connected to.
 #[derive(Clone)]
-pub struct Links {
+pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub raft: Addr<RaftActor>,
     pub peers: Arc<dyn Peers>,
@@ -41,39 +41,39 @@ pub struct Options {
 }
 
 /// Checks whether a downgrade is complete, while this member leads.
-pub struct DowngradeWatch {
-    links: Links,
+pub struct DowngradeMonitor {
+    deps: Dependencies,
     options: Options,
     /// Whether a check is under way.
     looking: bool,
 }
 
-impl DowngradeWatch {
+impl DowngradeMonitor {
     /// An actor with these settings.
-    pub fn new(links: Links, options: Options) -> Self {
-        DowngradeWatch { links, options, looking: false }
+    pub fn new(deps: Dependencies, options: Options) -> Self {
+        DowngradeMonitor { deps, options, looking: false }
     }
 
     fn look(&mut self, ctx: &mut Context<Self>) {
-        let shared = &self.links.shared;
+        let shared = &self.deps.shared;
         let target = shared.published.load().members.downgrade;
         let Some(target) = target.filter(|_| shared.is_leading() && !self.looking) else { return };
         self.looking = true;
-        let looked = look(self.links.clone(), self.options, target);
+        let looked = look(self.deps.clone(), self.options, target);
         ctx.spawn(looked.into_actor(self).map(|(), this, _| this.looking = false));
     }
 }
 
 /// Asks all members for their versions, and ends the downgrade if all run `target`.
-async fn look(links: Links, options: Options, target: Version) {
-    let Links { shared, raft, peers } = links;
+async fn look(deps: Dependencies, options: Options, target: Version) {
+    let Dependencies { shared, raft, peers } = deps;
     if !is_complete(target, &server_versions(&shared, &*peers, options.server).await) {
         return;
     }
     tracing::info!("cluster-version" = %target, "the cluster has been downgraded");
     let id = shared.next_id();
     let ended = DowngradeInfoSetRequest { enabled: false, ver: String::new() };
-    let data = Logged::new(id, Command::DowngradeInfoSet(ended)).encode();
+    let data = LoggedCommand::new(id, Command::DowngradeInfoSet(ended)).encode();
     let (reply, done) = oneshot::channel();
     let proposals = vec![Proposal { id, data, reply: reply.into() }];
     raft.do_send(Requests { proposals, reads: Vec::new() });
@@ -83,7 +83,7 @@ async fn look(links: Links, options: Options, target: Version) {
     }
 }
 
-impl Actor for DowngradeWatch {
+impl Actor for DowngradeMonitor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {

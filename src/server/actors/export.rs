@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use crate::actors::applier::{Applier, Flush};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
-use crate::storage::export::{ExportError, Exported, write_in};
+use crate::storage::export::{ExportError, ExportedSnapshot, write_in};
 
 /// Writes a snapshot to a file in `dir`. It has all entries that are applied at the time of this call, and maybe later
 /// entries.
@@ -22,7 +22,7 @@ pub async fn export(
     shared: &Arc<Shared>,
     applier: &Addr<Applier>,
     dir: &Path,
-) -> Result<Exported, ExportError> {
+) -> Result<ExportedSnapshot, ExportError> {
     let (reply, flushed) = oneshot::channel();
     applier.do_send(Flush(reply));
     flushed.await.map_err(|_| ExportError::Stopped)?;
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
     use crate::actors::rig::{LEADER, LOCAL, PATIENCE, Rig, TERM, compact, grant, put};
     use crate::core::bbolt::Reader;
-    use crate::core::bbolt::{For, write_tables};
+    use crate::core::bbolt::{ExportTarget, write_tables};
     use crate::core::cluster_version::CLUSTER_VERSION;
     use crate::core::command::Command;
     use crate::core::meta::CONSISTENT_INDEX;
@@ -143,7 +143,7 @@ mod tests {
             // refuse.
             let mut saved = Vec::new();
             let now = rig.shared.published.load_full();
-            write_tables(&*now.engine.view().unwrap(), For::Client, &mut saved).unwrap();
+            write_tables(&*now.engine.view().unwrap(), ExportTarget::Client, &mut saved).unwrap();
             let saved = Reader::open(&saved[..]).unwrap();
             let version = |table: Table, key| {
                 let bucket = saved.bucket(table.name().as_bytes()).unwrap().unwrap();

@@ -65,18 +65,18 @@ impl<T> Waiter<T> {
 }
 
 /// The answers for the callers of a thread.
-type OfThread<T> = (Inbox, Vec<(oneshot::Sender<T>, T)>);
+type ThreadReplies<T> = (Inbox, Vec<(oneshot::Sender<T>, T)>);
 
 /// Answers that leave together.
-pub struct Answers<T>(SmallVec<[OfThread<T>; 2]>);
+pub struct ReplyBatch<T>(SmallVec<[ThreadReplies<T>; 2]>);
 
-impl<T> Default for Answers<T> {
+impl<T> Default for ReplyBatch<T> {
     fn default() -> Self {
-        Answers(SmallVec::new())
+        ReplyBatch(SmallVec::new())
     }
 }
 
-impl<T: Send + 'static> Answers<T> {
+impl<T: Send + 'static> ReplyBatch<T> {
     /// Adds an answer. Without an inbox it leaves at once.
     pub fn add(&mut self, waiter: Waiter<T>, with: T) {
         let Some(inbox) = waiter.inbox else { return waiter.answer(with) };
@@ -125,7 +125,7 @@ mod tests {
     fn each_thread_hands_out_its_own_answers() {
         actix::System::new().block_on(async {
             let (first, second) = (Inbox::open(), Inbox::open());
-            let (mut answers, mut waiting) = (Answers::default(), Vec::new());
+            let (mut answers, mut waiting) = (ReplyBatch::default(), Vec::new());
             let all = waiters(&first, 3).into_iter().chain(waiters(&second, 1));
             for (number, (waiter, answer)) in (0..).zip(all) {
                 answers.add(waiter, number);
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn a_thread_gets_a_single_message_with_all_its_answers() {
         let (sender, mut deliveries) = mpsc::unbounded_channel();
-        let (inbox, mut answers) = (Inbox(sender), Answers::default());
+        let (inbox, mut answers) = (Inbox(sender), ReplyBatch::default());
         let (callers, mut waiting): (Vec<_>, Vec<_>) = waiters(&inbox, 3).into_iter().unzip();
         for caller in callers {
             answers.add(caller, 1);
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn callers_of_a_thread_that_has_ended_get_no_answer() {
         let inbox = actix::System::new().block_on(async { Inbox::open() });
-        let (mut answers, mut waiting) = (Answers::default(), Vec::new());
+        let (mut answers, mut waiting) = (ReplyBatch::default(), Vec::new());
         for (waiter, answer) in waiters(&inbox, 2) {
             answers.add(waiter, 1);
             waiting.push(answer);

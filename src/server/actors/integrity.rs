@@ -16,14 +16,14 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::sync::oneshot;
 
 use crate::actors::raft::Requests;
-use crate::actors::request::{Answer, Proposal};
+use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
 use crate::config::duration::GoDuration;
-use crate::core::command::{Command, Logged};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::integrity::{
-    self, AtStart, CompactionCheck, CompactionVerdict, Hashed, NoHash, PeerAnswer, PeriodicVerdict,
-    StartVerdict, Suspect, Suspicion,
+    self, CompactionCheck, CompactionVerdict, InitialCheckResult, MemberHash, Mismatch,
+    MismatchKind, NoHash, PeerAnswer, PeriodicVerdict, StartVerdict,
 };
 use crate::core::membership::{MemberRecord, Version};
 use crate::core::mvcc::hash::KvHash;
@@ -37,7 +37,7 @@ pub trait Peers: Send + Sync + 'static {
         &self,
         peer: &MemberRecord,
         revision: i64,
-    ) -> BoxFuture<'static, Result<Hashed, NoHash>>;
+    ) -> BoxFuture<'static, Result<MemberHash, NoHash>>;
 
     /// The version of the peer's server. `None` if the peer does not answer with a version.
     fn version(&self, peer: &MemberRecord) -> BoxFuture<'static, Option<Version>>;
@@ -55,15 +55,15 @@ pub struct Options {
 }
 
 /// Compares the members' data, and remembers on which compactions all members agreed.
-pub struct Integrity {
-    links: Links,
+pub struct CorruptionChecker {
+    deps: Dependencies,
     options: Options,
     check: CompactionCheck,
 }
 
 /// The parts of the member that the actor uses.
 #[derive(Clone)]
-pub struct Links {
+pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub raft: Recipient<Requests>,
     pub peers: Arc<dyn Peers>,
@@ -79,11 +79,11 @@ enum RoundError {
 }
 
 /// This member's hash at its newest revision, taken on a thread that may block.
-async fn own_hash(shared: &Arc<Shared>) -> Result<Hashed, RoundError> {
+async fn own_hash(shared: &Arc<Shared>) -> Result<MemberHash, RoundError> {
     let shared = shared.clone();
     let hashing = blocking(move || shared.hash_kv(0));
     match hashing.await {
-        Ok(Ok((hash, newest, _))) => Ok(Hashed { hash, newest }),
+        Ok(Ok((hash, newest, _))) => Ok(MemberHash { hash, newest }),
         Ok(Err(error)) => Err(RoundError::Hash(error.to_string())),
         Err(_) => Err(RoundError::Hash("member is stopping".to_string())),
     }
@@ -124,11 +124,15 @@ pub async fn check_at_start(
     for peer in answers {
         let Some(found) = integrity::at_start(&own, &peer) else { continue };
         let text = match found {
-            AtStart::Different => "found different hash values from remote peer",
-            AtStart::OtherCompaction => "found different compact revision values from remote peer",
-            AtStart::PeerBehind => "cannot fetch hash from slow remote peer",
-            AtStart::LocalBehind => "cannot fetch hash from remote peer; local member is behind",
-            AtStart::Silent => "failed to get hash from remote peer",
+            InitialCheckResult::Different => "found different hash values from remote peer",
+            InitialCheckResult::OtherCompaction => {
+                "found different compact revision values from remote peer"
+            }
+            InitialCheckResult::PeerBehind => "cannot fetch hash from slow remote peer",
+            InitialCheckResult::LocalBehind => {
+                "cannot fetch hash from remote peer; local member is behind"
+            }
+            InitialCheckResult::Silent => "failed to get hash from remote peer",
         };
         let theirs = peer.answer.ok();
         tracing::warn!(
@@ -171,29 +175,32 @@ pub async fn check_at_start(
 }
 
 /// A periodic comparison.
-async fn periodic(links: &Links, options: Options) -> Result<(PeriodicVerdict, usize), RoundError> {
-    let first = own_hash(&links.shared).await?;
-    let peers = ask_all(&links.shared, &*links.peers, first.newest).await;
+async fn periodic(
+    deps: &Dependencies,
+    options: Options,
+) -> Result<(PeriodicVerdict, usize), RoundError> {
+    let first = own_hash(&deps.shared).await?;
+    let peers = ask_all(&deps.shared, &*deps.peers, first.newest).await;
     // After this read index, this member has all data that a peer had when it answered.
     let (reply, known) = oneshot::channel();
-    links.raft.do_send(Requests { proposals: Vec::new(), reads: vec![reply] });
+    deps.raft.do_send(Requests { proposals: Vec::new(), reads: vec![reply] });
     let known = tokio::time::timeout(options.request_timeout, known).await;
     if !matches!(known, Ok(Ok(Ok(())))) {
         return Err(RoundError::ReadIndex);
     }
-    let second = own_hash(&links.shared).await?;
-    let verdict = integrity::periodic(links.shared.member_id, &first, &second, &peers);
+    let second = own_hash(&deps.shared).await?;
+    let verdict = integrity::periodic(deps.shared.member_id, &first, &second, &peers);
     Ok((verdict, peers.iter().filter(|peer| peer.answer.is_ok()).count()))
 }
 
-impl Integrity {
+impl CorruptionChecker {
     /// An actor that makes the comparisons that `options` ask for.
-    pub fn new(links: Links, options: Options) -> Self {
-        Integrity { links, options, check: CompactionCheck::default() }
+    pub fn new(deps: Dependencies, options: Options) -> Self {
+        CorruptionChecker { deps, options, check: CompactionCheck::default() }
     }
 
     fn leading(&self) -> bool {
-        self.links.shared.is_leading()
+        self.deps.shared.is_leading()
     }
 
     fn periodic_in(&mut self, interval: Duration, ctx: &mut Context<Self>) {
@@ -201,8 +208,8 @@ impl Integrity {
             if !this.leading() {
                 return this.periodic_in(interval, ctx);
             }
-            let (links, options) = (this.links.clone(), this.options);
-            let round = async move { periodic(&links, options).await }.into_actor(this);
+            let (deps, options) = (this.deps.clone(), this.options);
+            let round = async move { periodic(&deps, options).await }.into_actor(this);
             ctx.spawn(round.map(move |result, this, ctx| {
                 match result {
                     Ok((verdict, checked)) => {
@@ -220,16 +227,16 @@ impl Integrity {
     }
 
     fn act_on(&self, verdict: &PeriodicVerdict, ctx: &mut Context<Self>) {
-        for Suspect { id, why } in &verdict.suspects {
+        for Mismatch { id, why } in &verdict.suspects {
             let text = match why {
-                Suspicion::OwnHashChanged => "found hash mismatch",
-                Suspicion::RevisionAhead => {
+                MismatchKind::OwnHashChanged => "found hash mismatch",
+                MismatchKind::RevisionAhead => {
                     "revision from follower must be less than or equal to leader's"
                 }
-                Suspicion::CompactRevisionAhead => {
+                MismatchKind::CompactRevisionAhead => {
                     "compact revision from follower must be less than or equal to leader's"
                 }
-                Suspicion::HashDiffers => "same compact revision then hashes must match",
+                MismatchKind::HashDiffers => "same compact revision then hashes must match",
             };
             let suspected = verdict.alarm.contains(id).then(|| id.to_string());
             tracing::warn!("compared-member-id" = %id, "suspected-member-id" = suspected, "{text}");
@@ -245,7 +252,7 @@ impl Integrity {
     /// To be called when all members have equal data. A removal alone is no reason to lift an alarm: the damage may have
     /// spread with a snapshot, or a leader that counts no majority may have named a sound member.
     fn lift_alarms_of_removed(&self, ctx: &mut Context<Self>) {
-        let now = self.links.shared.published.load_full();
+        let now = self.deps.shared.published.load_full();
         for member in now.members.removed().filter(|id| now.alarms.has(*id, pb::AlarmType::Corrupt))
         {
             tracing::info!("member-id" = %member, "all hashes match, lifting CORRUPT alarm of a removed member");
@@ -259,11 +266,11 @@ impl Integrity {
                 return this.compactions_in(interval, ctx);
             }
             tracing::info!(
-                "local-member-id" = %this.links.shared.member_id,
+                "local-member-id" = %this.deps.shared.member_id,
                 timeout = %GoDuration::from(this.options.request_timeout),
                 "starting compact hash check"
             );
-            let hashes = this.links.shared.compaction_hashes.load_full();
+            let hashes = this.deps.shared.compaction_hashes.load_full();
             let open = this.check.open(hashes.newest_first());
             this.compare_next(open.into_iter(), None, interval, ctx);
         });
@@ -284,8 +291,8 @@ impl Integrity {
             tracing::info!("finished compaction hash check");
             return self.compactions_in(interval, ctx);
         };
-        let links = self.links.clone();
-        let asking = async move { ask_all(&links.shared, &*links.peers, own.revision).await };
+        let deps = self.deps.clone();
+        let asking = async move { ask_all(&deps.shared, &*deps.peers, own.revision).await };
         ctx.spawn(asking.into_actor(self).map(move |peers, this, ctx| {
             this.compare_next(open, Some((own, peers)), interval, ctx);
         }));
@@ -296,7 +303,7 @@ impl Integrity {
         if peers.is_empty() {
             return false;
         }
-        match self.check.compare(self.links.shared.member_id, own, peers) {
+        match self.check.compare(self.deps.shared.member_id, own, peers) {
             CompactionVerdict::Agreed => {
                 tracing::info!(
                     revision = own.revision,
@@ -304,7 +311,7 @@ impl Integrity {
                     "successfully checked hash on whole cluster"
                 );
                 // Only the check that raises alarms can tell that their cause is gone.
-                let newest = self.links.shared.published.load().store.compact_revision();
+                let newest = self.deps.shared.published.load().store.compact_revision();
                 if self.options.periodic.is_none() && own.revision == newest {
                     self.lift_alarms_of_removed(ctx);
                 }
@@ -338,7 +345,7 @@ impl Integrity {
 
     /// Raises the alarm for a member, 0 for the cluster, unless it is raised.
     fn alarm(&self, member: MemberId, ctx: &mut Context<Self>) {
-        let (now, kind) = (self.links.shared.published.load_full(), pb::AlarmType::Corrupt);
+        let (now, kind) = (self.deps.shared.published.load_full(), pb::AlarmType::Corrupt);
         // The majority that has named a member is gone whenever one of it restarts. That is no new damage.
         if now.alarms.has(member, kind) || member.0 == 0 && now.alarms.any(kind) {
             return;
@@ -353,16 +360,16 @@ impl Integrity {
     }
 
     fn propose(&self, action: AlarmAction, member: MemberId, ctx: &mut Context<Self>) {
-        let id = self.links.shared.next_id();
+        let id = self.deps.shared.next_id();
         let request = pb::AlarmRequest {
             action: action as i32,
             member_id: member.0,
             alarm: pb::AlarmType::Corrupt as i32,
         };
-        let data = Logged::new(id, Command::Alarm(request)).encode();
-        let (reply, raised) = oneshot::channel::<Answer>();
+        let data = LoggedCommand::new(id, Command::Alarm(request)).encode();
+        let (reply, raised) = oneshot::channel::<ProposalResult>();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
-        self.links.raft.do_send(Requests { proposals, reads: Vec::new() });
+        self.deps.raft.do_send(Requests { proposals, reads: Vec::new() });
         let raised = tokio::time::timeout(self.options.request_timeout, raised);
         ctx.spawn(raised.into_actor(self).map(move |raised, _, _| {
             // The next round finds the same and tries again.
@@ -374,13 +381,13 @@ impl Integrity {
     }
 }
 
-impl Actor for Integrity {
+impl Actor for CorruptionChecker {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         if let Some(interval) = self.options.periodic {
             tracing::info!(
-                "local-member-id" = %self.links.shared.member_id,
+                "local-member-id" = %self.deps.shared.member_id,
                 interval = %GoDuration::from(interval),
                 "enabled corruption checking"
             );
@@ -388,7 +395,7 @@ impl Actor for Integrity {
         }
         if let Some(interval) = self.options.compactions {
             tracing::info!(
-                "local-member-id" = %self.links.shared.member_id,
+                "local-member-id" = %self.deps.shared.member_id,
                 interval = %GoDuration::from(interval),
                 "enabled compaction hash checking"
             );
@@ -404,7 +411,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::actors::request::Answered;
+    use crate::actors::request::AppliedReply;
     use crate::actors::shared::tests::Bench;
     use crate::core::apply::Reply;
     use crate::core::membership::Membership;
@@ -413,7 +420,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(20);
     const INTERVAL: Duration = Duration::from_millis(5);
 
-    type Answers = HashMap<u64, Result<Hashed, NoHash>>;
+    type Answers = HashMap<u64, Result<MemberHash, NoHash>>;
 
     /// Peers whose answers a test sets.
     #[derive(Default)]
@@ -428,7 +435,7 @@ mod tests {
             &self,
             peer: &MemberRecord,
             revision: i64,
-        ) -> BoxFuture<'static, Result<Hashed, NoHash>> {
+        ) -> BoxFuture<'static, Result<MemberHash, NoHash>> {
             self.asked.lock().unwrap().push(revision);
             let answer = self.answers.lock().unwrap().get(&peer.id).cloned();
             let answer = answer.unwrap_or(Err(NoHash::Unreachable("no answer".to_string())));
@@ -455,12 +462,12 @@ mod tests {
 
         fn handle(&mut self, requests: Requests, _: &mut Self::Context) {
             for proposal in requests.proposals {
-                let logged = Logged::decode(proposal.data).unwrap();
+                let logged = LoggedCommand::decode(proposal.data).unwrap();
                 let Command::Alarm(alarm) = logged.command else { panic!("{logged:?}") };
                 assert_eq!(alarm.alarm, pb::AlarmType::Corrupt as i32);
                 assert_eq!(alarm.action, AlarmAction::Activate as i32);
                 self.alarms.lock().unwrap().push(alarm.member_id);
-                let answered = Answered { reply: Reply::Done, term: Default::default() };
+                let answered = AppliedReply { reply: Reply::Done, term: Default::default() };
                 proposal.reply.answer(Ok(answered));
             }
             for read in requests.reads {
@@ -496,14 +503,17 @@ mod tests {
         fn start(shared: &Arc<Shared>, fake: &Arc<Fake>, periodic: bool) -> Run {
             let (alarms, reads) = (Arc::default(), Arc::default());
             let probe = Probe { alarms: Arc::clone(&alarms), reads: Arc::clone(&reads) }.start();
-            let links =
-                Links { shared: shared.clone(), raft: probe.recipient(), peers: fake.clone() };
+            let deps = Dependencies {
+                shared: shared.clone(),
+                raft: probe.recipient(),
+                peers: fake.clone(),
+            };
             let options = Options {
                 periodic: periodic.then_some(INTERVAL),
                 compactions: (!periodic).then_some(INTERVAL),
                 request_timeout: PATIENCE,
             };
-            Integrity::new(links, options).start();
+            CorruptionChecker::new(deps, options).start();
             Run { fake: fake.clone(), alarms, reads }
         }
 
@@ -520,14 +530,14 @@ mod tests {
         }
     }
 
-    fn own(shared: &Shared) -> Hashed {
+    fn own(shared: &Shared) -> MemberHash {
         let (hash, newest, _) = shared.hash_kv(0).unwrap();
-        Hashed { hash, newest }
+        MemberHash { hash, newest }
     }
 
-    fn other(hashed: Hashed) -> Hashed {
+    fn other(hashed: MemberHash) -> MemberHash {
         let hash = KvHash { hash: !hashed.hash.hash, ..hashed.hash };
-        Hashed { hash, ..hashed }
+        MemberHash { hash, ..hashed }
     }
 
     #[test]
@@ -568,7 +578,7 @@ mod tests {
             for revision in [7, 8, 9] {
                 bench.shared.record_compaction_hash(at(revision));
             }
-            let hashed = |hash| Ok(Hashed { hash, newest: 20 });
+            let hashed = |hash| Ok(MemberHash { hash, newest: 20 });
             // The peers have no hash of the newest two compactions, and agree about the oldest.
             fake.answers.lock().unwrap().extend([(2, hashed(at(7))), (3, hashed(at(7)))]);
             let run = Run::start(&bench.shared, &fake, false);

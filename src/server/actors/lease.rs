@@ -1,8 +1,8 @@
 //! The lease manager: drives [`Lessor`] by the clock while this member leads.
 //!
 //! in:  `LeaseChanges`, `LeasesReplaced` and `Promoted` from actors/applier.rs, `LeaderChanged` from actors/raft.rs,
-//!      `Renewals`, `Remaining`, `ListLeases` from transport/member/
-//! out: `AsLeader` (revokes, checkpoints) to actors/raft.rs
+//!      `Renewals`, `GetTimeToLive`, `ListLeases` from transport/member/
+//! out: `LeaderProposals` (revokes, checkpoints) to actors/raft.rs
 //!
 //! A keep-alive never enters the log. The thread that receives it puts the deadline off by itself, see [`renew_now`].
 //! Only the keep-alives of unknown, expired and checkpointed leases come to this actor.
@@ -19,13 +19,13 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use crate::actors::answer;
-use crate::actors::raft::{AsLeader, RaftActor};
-use crate::actors::request::{Answer, Proposal};
+use crate::actors::raft::{LeaderProposals, RaftActor};
+use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::task;
 use crate::core::apply::LeaseChange;
 use crate::core::auth::access::Caller;
-use crate::core::command::{Command, Logged};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::lease::{
     CHECKPOINT_BATCH, EXPIRED_PER_TICK, EXPIRY_TICK_MS, LeaseTable, Lessor, LessorError,
     LessorOptions, Renewal,
@@ -59,11 +59,11 @@ pub struct LeaderChanged {
 /// The keep-alives of a single loop turn of a transport thread.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Renewals(pub Vec<(LeaseId, oneshot::Sender<Renewed>)>);
+pub struct Renewals(pub Vec<(LeaseId, oneshot::Sender<RenewResult>)>);
 
 /// The answer to a keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Renewed {
+pub enum RenewResult {
     /// The lease runs for its full TTL again, in seconds.
     Ttl(i64),
     /// The lease is gone: TTL 0.
@@ -75,7 +75,7 @@ pub enum Renewed {
 /// Seconds left of a lease.
 #[derive(Message)]
 #[rtype(result = "Result<i64, LessorError>")]
-pub struct Remaining(pub LeaseId);
+pub struct GetTimeToLive(pub LeaseId);
 
 /// Asks for all leases, in the order of their ends.
 #[derive(Message)]
@@ -83,9 +83,9 @@ pub struct Remaining(pub LeaseId);
 pub struct ListLeases;
 
 /// The deadlines of all leases. The lease manager sets them, and any thread may put them off.
-pub struct Deadlines(Mutex<Kept>);
+pub struct Deadlines(Mutex<LessorState>);
 
-struct Kept {
+struct LessorState {
     lessor: Lessor,
     /// The term in which this member last began to keep the deadlines.
     since: Term,
@@ -95,7 +95,7 @@ impl Default for Deadlines {
     /// No lease is known before there is a lease manager.
     fn default() -> Self {
         let lessor = Lessor::new(LessorOptions::default());
-        Deadlines(Mutex::new(Kept { lessor, since: Term::default() }))
+        Deadlines(Mutex::new(LessorState { lessor, since: Term::default() }))
     }
 }
 
@@ -137,7 +137,7 @@ pub struct LeaseManager {
     expired: std::collections::VecDeque<LeaseId>,
     revoking: usize,
     /// Keep-alives that wait until a revoke is applied or leadership is lost.
-    parked: FxHashMap<LeaseId, Vec<oneshot::Sender<Renewed>>>,
+    parked: FxHashMap<LeaseId, Vec<oneshot::Sender<RenewResult>>>,
     ticking: bool,
 }
 
@@ -272,18 +272,18 @@ impl LeaseManager {
         }
     }
 
-    fn propose(&self, caller: Caller, command: Command) -> oneshot::Receiver<Answer> {
+    fn propose(&self, caller: Caller, command: Command) -> oneshot::Receiver<ProposalResult> {
         let id = self.shared.next_id();
         let Caller { username, revision: auth_revision } = caller;
-        let data = Logged { id, username, auth_revision, command }.encode();
+        let data = LoggedCommand { id, username, auth_revision, command }.encode();
         let (reply, done) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         // A tick sends at most REVOKES_IN_FLIGHT revocations and one batch of checkpoints.
-        self.raft.do_send(AsLeader(proposals));
+        self.raft.do_send(LeaderProposals(proposals));
         done
     }
 
-    fn renew(&mut self, id: LeaseId, reply: oneshot::Sender<Renewed>, ctx: &mut Context<Self>) {
+    fn renew(&mut self, id: LeaseId, reply: oneshot::Sender<RenewResult>, ctx: &mut Context<Self>) {
         let renewal = self.lessor().renew(id, self.shared.now());
         let renewed = match renewal {
             Renewal::Renewed { ttl } => {
@@ -292,13 +292,13 @@ impl LeaseManager {
                 // hear of a longer life.
                 if self.shared.published.load().leases.contains(id) {
                     self.metrics.lease_renewed.increment(1);
-                    Renewed::Ttl(ttl)
+                    RenewResult::Ttl(ttl)
                 } else {
-                    Renewed::Gone
+                    RenewResult::Gone
                 }
             }
-            Renewal::Unknown => Renewed::Gone,
-            Renewal::NotPrimary => Renewed::NotPrimary,
+            Renewal::Unknown => RenewResult::Gone,
+            Renewal::NotPrimary => RenewResult::NotPrimary,
             Renewal::Expired => {
                 return self.parked.entry(id).or_default().push(reply);
             }
@@ -338,7 +338,7 @@ impl Handler<LeaseChanges> for LeaseManager {
                     self.lessor().revoked(id);
                     self.metrics.lease_revoked.increment(1);
                     for reply in self.parked.remove(&id).unwrap_or_default() {
-                        answer(reply, Renewed::Gone);
+                        answer(reply, RenewResult::Gone);
                     }
                 }
                 LeaseChange::Checkpointed { id, remaining } => {
@@ -361,7 +361,7 @@ impl Handler<LeasesReplaced> for LeaseManager {
         self.restore(&leases);
         self.expired.clear();
         for reply in self.parked.drain().flat_map(|(_, replies)| replies) {
-            answer(reply, Renewed::NotPrimary);
+            answer(reply, RenewResult::NotPrimary);
         }
     }
 }
@@ -390,7 +390,7 @@ impl Handler<LeaderChanged> for LeaseManager {
             self.expired.clear();
             for (_, replies) in self.parked.drain() {
                 for reply in replies {
-                    answer(reply, Renewed::NotPrimary);
+                    answer(reply, RenewResult::NotPrimary);
                 }
             }
         }
@@ -407,10 +407,10 @@ impl Handler<Renewals> for LeaseManager {
     }
 }
 
-impl Handler<Remaining> for LeaseManager {
+impl Handler<GetTimeToLive> for LeaseManager {
     type Result = Result<i64, LessorError>;
 
-    fn handle(&mut self, Remaining(id): Remaining, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, GetTimeToLive(id): GetTimeToLive, _: &mut Self::Context) -> Self::Result {
         self.lessor().remaining(id, self.shared.now())
     }
 }
@@ -431,7 +431,7 @@ mod tests {
     use super::*;
     use crate::actors::rig::{PATIENCE, Rig, checkpoint, grant};
     use crate::actors::shared::tests::Bench;
-    use crate::actors::spawn::Seat;
+    use crate::actors::spawn::Mailbox;
     use crate::core::types::MemberId;
 
     /// An applier that is behind comes by the beginnings of older terms.
@@ -440,12 +440,12 @@ mod tests {
         actix::System::new().block_on(async {
             let shared = Bench::new().shared;
             shared.raft.term.store(2, Ordering::Release);
-            let raft = Seat::<RaftActor>::new(16).addr();
+            let raft = Mailbox::<RaftActor>::new(16).addr();
             let (options, election) = (LessorOptions::default(), Duration::from_secs(1));
             let manager = LeaseManager::new(shared.clone(), raft, options, election).start();
             let id = LeaseId(1);
             manager.do_send(LeaseChanges(vec![LeaseChange::Granted { id, ttl: 60, remaining: 0 }]));
-            let keeps = async || manager.send(Remaining(id)).await.expect("it runs").is_ok();
+            let keeps = async || manager.send(GetTimeToLive(id)).await.expect("it runs").is_ok();
             for (leading, term, expected) in [(true, 1, false), (false, 2, false), (true, 2, true)]
             {
                 shared.set_leader(if leading { shared.member_id } else { MemberId(0) });
@@ -475,11 +475,11 @@ mod tests {
                 let renewed = tokio::time::timeout(PATIENCE, renewed).await;
                 match renewed.expect("an answer in time").expect("the manager runs") {
                     // The election is not over.
-                    Renewed::NotPrimary => tokio::time::sleep(Duration::from_millis(1)).await,
+                    RenewResult::NotPrimary => tokio::time::sleep(Duration::from_millis(1)).await,
                     renewed => break renewed,
                 }
             };
-            assert_eq!(renewed, Renewed::Ttl(100));
+            assert_eq!(renewed, RenewResult::Ttl(100));
             let remaining = rig.shared.published.load().leases.get(LeaseId(5)).unwrap().remaining;
             assert_eq!(remaining, 0);
             rig.stop().await;
@@ -493,7 +493,7 @@ mod tests {
             let shared = Bench::new().shared;
             shared.raft.term.store(1, Ordering::Release);
             shared.set_leader(shared.member_id);
-            let raft = Seat::<RaftActor>::new(1024);
+            let raft = Mailbox::<RaftActor>::new(1024);
             let options = LessorOptions { retry_ms: 50, ..LessorOptions::default() };
             let election = Duration::from_millis(1);
             let manager = LeaseManager::new(shared.clone(), raft.addr(), options, election).start();
@@ -520,7 +520,7 @@ mod tests {
     fn a_lease_that_was_granted_again_is_not_revoked_for_the_old_one() {
         actix::System::new().block_on(async {
             let shared = Bench::new().shared;
-            let raft = Seat::<RaftActor>::new(16).addr();
+            let raft = Mailbox::<RaftActor>::new(16).addr();
             let (options, election) = (LessorOptions::default(), Duration::from_secs(1));
             let mut manager = LeaseManager::new(shared.clone(), raft, options, election);
             let (now, ids) = (shared.now(), [1, 2, 3].map(LeaseId));
@@ -547,7 +547,7 @@ mod tests {
             shared.raft.term.store(1, Ordering::Release);
             shared.set_leader(shared.member_id);
             // No raft actor runs: proposals stay in the mailbox.
-            let raft = Seat::<RaftActor>::new(1024);
+            let raft = Mailbox::<RaftActor>::new(1024);
             let options = LessorOptions { retry_ms: 50, ..LessorOptions::default() };
             let election = Duration::from_millis(1);
             let manager = LeaseManager::new(shared.clone(), raft.addr(), options, election).start();

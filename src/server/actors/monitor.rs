@@ -21,10 +21,10 @@ use tokio::time::Instant;
 use crate::actors::integrity::Peers;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
-use crate::actors::shared::{Published, Shared};
+use crate::actors::shared::{PublishedState, Shared};
 use crate::core::alarm::Alarms;
 use crate::core::cluster_version;
-use crate::core::command::{Command, Logged};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::membership::{MemberRecord, Version};
 use crate::core::quota::{Quota, Recovery, Sizes};
 use crate::core::types::{Index, MemberId, Term};
@@ -94,7 +94,7 @@ pub async fn server_versions(
 }
 
 /// Whether this member's own NOSPACE alarm is in force.
-fn nospace(shared: &Shared, now: &Published) -> bool {
+fn nospace(shared: &Shared, now: &PublishedState) -> bool {
     now.alarms.has(shared.member_id, pb::AlarmType::Nospace)
 }
 
@@ -161,12 +161,12 @@ impl Monitor {
             return;
         }
         // A member that has not answered yet must have applied the entries that made these nodes.
-        if !self.shared.v2_words().refusing.is_empty() {
+        if !self.shared.v2_support().refusing.is_empty() {
             return;
         }
         let id = self.shared.next_id();
         let request = Command::V2(v2::expire(self.shared.moment()));
-        let data = Logged::new(id, request).encode();
+        let data = LoggedCommand::new(id, request).encode();
         let (reply, done) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         self.raft.do_send(Requests { proposals, reads: Vec::new() });
@@ -193,7 +193,7 @@ impl Monitor {
 
     /// Asks for the end of this member's NOSPACE alarm when its space is back. The leader does the same for former
     /// members, which cannot ask.
-    fn look_at_alarm(&mut self, now: &Published, sizes: Sizes, ctx: &mut Context<Self>) {
+    fn look_at_alarm(&mut self, now: &PublishedState, sizes: Sizes, ctx: &mut Context<Self>) {
         let in_force = nospace(&self.shared, now);
         let raised = self.shared.nospace_raised.swap(false, Ordering::AcqRel)
             || (in_force && now.applied <= self.alarm.log_end);
@@ -233,7 +233,7 @@ impl Monitor {
             member_id: member.0,
             alarm: pb::AlarmType::Nospace as i32,
         });
-        let data = Logged::new(id, command).encode();
+        let data = LoggedCommand::new(id, command).encode();
         let (reply, done) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         self.raft.do_send(Requests { proposals, reads: Vec::new() });
@@ -291,7 +291,7 @@ impl Monitor {
         }
         let id = self.shared.next_id();
         let set = ClusterVersionSetRequest { ver: version.to_string() };
-        let logged = Logged::new(id, Command::ClusterVersionSet(set));
+        let logged = LoggedCommand::new(id, Command::ClusterVersionSet(set));
         let v2 = cluster_version::needs_v2(decided, servers).then(|| logged.encode_v2()).flatten();
         let data = v2.unwrap_or_else(|| logged.encode());
         let (reply, done) = oneshot::channel();

@@ -42,7 +42,7 @@ pub struct Liveness {
 
 /// The answers of a cluster's members to the question whether they apply requests of the v2 API.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct V2Words {
+pub struct V2Support {
     /// They do not apply them, and would end at the first.
     pub refusing: Vec<MemberId>,
     /// They have said nothing since this member started.
@@ -77,14 +77,14 @@ impl Liveness {
     }
 
     /// The answers of `members`.
-    pub fn v2_words(&self, members: impl Iterator<Item = MemberId>) -> V2Words {
+    pub fn v2_support(&self, members: impl Iterator<Item = MemberId>) -> V2Support {
         let mut members = members.peekable();
         // Every request asks, and a member alone need not take the lock.
         if members.peek().is_none() {
-            return V2Words::default();
+            return V2Support::default();
         }
         let said = self.apply_v2.lock();
-        let mut words = V2Words::default();
+        let mut words = V2Support::default();
         for id in members {
             match said.get(&id) {
                 Some(true) => {}

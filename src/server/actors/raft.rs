@@ -1,7 +1,7 @@
 //! The raft actor: ticks and steps the raft node, and passes on its output.
 //!
-//! in:  `Requests`, `ChangeConf`, `TransferLeader`, `AwaitApplied` from transport, `AsLeader` from actors/lease.rs,
-//!      `Abandon`, `AdvanceTicks`, `EndQuarantine`, `SaveCommit` from the daemon,
+//! in:  `Requests`, `ChangeConf`, `TransferLeader`, `AwaitApplied` from transport, `LeaderProposals` from actors/lease.rs,
+//!      `DropWaiters`, `AdvanceTicks`, `EndQuarantine`, `SaveCommit` from the daemon,
 //!      `Step`, `Unreachable`, `SnapshotDone` from the peer network,
 //!      `Persisted` from actors/wal.rs, `Applied` and `ConfChanged` from actors/applier.rs; the requests of clients in
 //!      a `ProposalQueue`
@@ -38,32 +38,32 @@ use failpoint::failpoint;
 use quorate_proto::raftpb;
 use tokio::time::Instant;
 
-use crate::actors::appends::Appends;
+use crate::actors::appends::AppendStats;
 use crate::actors::applier::{Applier, Apply};
 use crate::actors::exit::Exit;
 use crate::actors::inbox::Waiter;
 use crate::actors::lease::LeaderChanged;
 use crate::actors::peers::Send;
-use crate::actors::request::{Answer, NoReadIndex, Proposal, ReadWaiter};
+use crate::actors::request::{NoReadIndex, Proposal, ProposalResult, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
 use crate::actors::wal::{APPENDS_IN_FLIGHT, Append, Persisted, SyncCommit, WalWriter};
 use crate::core::raft::{MSG_PROP, MSG_SNAP, Node, Output, StepError};
 use crate::core::types::{Index, MemberId};
 use crate::metrics::Metrics;
 
-use reads::Round;
+use reads::ReadIndexRound;
 
 pub use messages::{
-    Abandon, AdvanceTicks, Allowed, Applied, AsLeader, AwaitApplied, ChangeConf, ConfChanged,
-    EndQuarantine, GetAppends, GetStatus, Requests, SaveCommit, SnapshotDone, Step, TransferLeader,
-    Unreachable,
+    AdvanceTicks, Applied, AwaitApplied, ChangeConf, ConfChangeCheck, ConfChanged, DropWaiters,
+    EndQuarantine, GetAppends, GetStatus, LeaderProposals, Requests, SaveCommit, SnapshotDone,
+    Step, TransferLeader, Unreachable,
 };
 pub use queue::ProposalQueue;
 
 /// Comes when the mailbox is empty.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Drive;
+struct ProcessReady;
 
 /// The messages that the mailbox holds. A transport thread sends at most one for each turn of its loop, and tries again
 /// later if the mailbox is full.
@@ -107,14 +107,14 @@ pub struct RaftActor {
     /// This member led and was paused, so another member may lead by now. A read-index round with a higher context than
     /// this shows that this member still leads.
     doubted: Option<u64>,
-    /// Whether a `Drive` is on its way.
+    /// Whether a `ProcessReady` is on its way.
     drive_due: bool,
     /// The messages and proposals since the last drive.
     work: usize,
     /// The outputs of the node that are not on disk yet.
     appends: usize,
     /// The appends for the statistics of the v2 API. `None` unless this API is served.
-    counts: Option<Appends>,
+    counts: Option<AppendStats>,
     /// The `Apply` messages on their way: the last index of each, and whether the applier confirms it.
     applies: VecDeque<(Index, bool)>,
     /// The committed entries for the next `Apply` messages.
@@ -143,24 +143,24 @@ pub struct RaftActor {
     /// The callers whose requests were proposed since the last `Apply`. The next `Apply` takes them along, and they
     /// wait in `Applier::waiters` from then on. A message only for them would wake the applier's thread once more for
     /// each write.
-    waiters: Vec<(u64, Waiter<Answer>)>,
+    waiters: Vec<(u64, Waiter<ProposalResult>)>,
     /// The requests that wait for a leader. Each caller's own deadline ends the wait.
     parked: VecDeque<Proposal>,
     /// The conf changes that wait for a leader, or for the end of another change.
     parked_changes: VecDeque<ChangeConf>,
     /// The reads that wait for the next round.
     reads: Vec<ReadWaiter>,
-    round: Option<Round>,
+    round: Option<ReadIndexRound>,
     /// The callers that wait until an index is applied, in the order of the indexes.
     unapplied: VecDeque<(Index, Vec<ReadWaiter>)>,
-    /// Whether `Abandon` has come. Callers get no answer after it.
+    /// Whether `DropWaiters` has come. Callers get no answer after it.
     abandoned: bool,
     /// Since when the disk is stalled.
     stalled: Option<Instant>,
 }
 
 /// The parts that the actor is connected to.
-pub struct Links {
+pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub wal: Addr<WalWriter>,
     pub applier: Addr<Applier>,
@@ -171,15 +171,15 @@ pub struct Links {
 
 impl RaftActor {
     /// An actor around a restored node.
-    pub fn new(node: Node, links: Links, options: Options) -> Self {
+    pub fn new(node: Node, deps: Dependencies, options: Options) -> Self {
         RaftActor {
             node,
-            shared: links.shared,
-            wal: links.wal,
-            applier: links.applier,
-            leases: links.leases,
-            peers: links.peers,
-            exit: links.exit,
+            shared: deps.shared,
+            wal: deps.wal,
+            applier: deps.applier,
+            leases: deps.leases,
+            peers: deps.peers,
+            exit: deps.exit,
             options,
             metrics: Metrics::global(),
             ticked: Instant::now(),
@@ -187,7 +187,7 @@ impl RaftActor {
             drive_due: false,
             work: 0,
             appends: 0,
-            counts: options.count_appends.then(Appends::default),
+            counts: options.count_appends.then(AppendStats::default),
             applies: VecDeque::new(),
             committed: VecDeque::new(),
             install: None,
@@ -216,7 +216,7 @@ impl RaftActor {
             self.drive();
         } else if !self.drive_due {
             self.drive_due = true;
-            ctx.notify(Drive);
+            ctx.notify(ProcessReady);
         }
     }
 
@@ -385,7 +385,7 @@ impl RaftActor {
             self.shared.raft.appended.store(number, Ordering::Release);
         }
         if let (Some(tracer), Some(last)) = (&self.shared.tracer, entries.last()) {
-            tracer.ways.appended(number.unwrap_or_default(), Index(last.index));
+            tracer.entry_timings.appended(number.unwrap_or_default(), Index(last.index));
         }
         if !entries.is_empty() {
             self.entries_flow = true;
@@ -461,7 +461,7 @@ impl RaftActor {
         }
         self.applies.push_back((Index(last.unwrap_or_default()), confirm));
         if let (Some(tracer), Some(last)) = (&self.shared.tracer, last) {
-            tracer.ways.committed(Index(last));
+            tracer.entry_timings.committed(Index(last));
         }
         let waiters = std::mem::take(&mut self.waiters);
         let installs = snapshot.is_some();
@@ -560,10 +560,10 @@ impl Drop for RaftActor {
     }
 }
 
-impl Handler<Drive> for RaftActor {
+impl Handler<ProcessReady> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, _: Drive, _: &mut Self::Context) {
+    fn handle(&mut self, _: ProcessReady, _: &mut Self::Context) {
         self.drive_due = false;
         self.drive();
     }
@@ -601,10 +601,10 @@ impl Handler<Unreachable> for RaftActor {
 }
 
 impl Handler<GetAppends> for RaftActor {
-    type Result = Option<Appends>;
+    type Result = Option<AppendStats>;
 
     fn handle(&mut self, _: GetAppends, _: &mut Self::Context) -> Self::Result {
-        self.counts.as_mut().map(Appends::read)
+        self.counts.as_mut().map(AppendStats::read)
     }
 }
 
@@ -624,7 +624,7 @@ impl Handler<Persisted> for RaftActor {
         self.persisted = number;
         self.shared.raft.persisted.store(number, Ordering::Release);
         if let Some(tracer) = &self.shared.tracer {
-            tracer.ways.persisted(number);
+            tracer.entry_timings.persisted(number);
         }
         self.node.persisted(number);
         self.appends = self.node.in_flight();
@@ -705,10 +705,10 @@ impl Handler<SaveCommit> for RaftActor {
     }
 }
 
-impl Handler<Abandon> for RaftActor {
+impl Handler<DropWaiters> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, _: Abandon, _: &mut Self::Context) {
+    fn handle(&mut self, _: DropWaiters, _: &mut Self::Context) {
         self.abandoned = true;
         // Callers notice the end of their channels.
         self.shared.raft.proposals.close();
@@ -717,6 +717,6 @@ impl Handler<Abandon> for RaftActor {
         self.parked_changes.clear();
         self.waiters.clear();
         self.drop_reads();
-        self.applier.do_send(Abandon);
+        self.applier.do_send(DropWaiters);
     }
 }

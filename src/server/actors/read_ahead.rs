@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::actors::spawn::{blocking, task};
-use crate::storage::page_cache::Unread;
+use crate::storage::page_cache::ReadAheadQueue;
 
 /// About what a key costs a start without the saved index, on a quick disk. A longer wait would undo the index's gain.
 const WAIT_FOR_A_KEY: Duration = Duration::from_nanos(500);
@@ -32,7 +32,7 @@ fn patience(keys: usize) -> Duration {
 
 /// Reads the files once. It goes in steps, so that a member that stops does not wait for the end.
 async fn read(files: Vec<PathBuf>, bytes_max: u64) {
-    let (mut unread, mut bytes) = (Unread::new(files, bytes_max), 0);
+    let (mut unread, mut bytes) = (ReadAheadQueue::new(files, bytes_max), 0);
     while !unread.is_empty() {
         match blocking(move || unread.step().map(|read| (read, unread))).await {
             Ok(Ok((read, rest))) => (bytes, unread) = (bytes + read, rest),

@@ -2,14 +2,14 @@
 //!
 //! A revision never gets another value, so nothing here becomes wrong: a key that changes gets a new revision, and whoever
 //! reads a compacted revision is refused before. Only a snapshot of the leader replaces the store, and then
-//! [`Published`](super::shared::Published) begins with an empty memory.
+//! [`PublishedState`](super::shared::PublishedState) begins with an empty memory.
 //!
 //! No reader waits for another: if a group is in use, the value is read from the engine.
 
 use parking_lot::Mutex;
 use quorate_proto::KeyValueBytes;
 
-use crate::core::mvcc::Recall;
+use crate::core::mvcc::ReadCache;
 use crate::core::types::Revision;
 
 /// Groups of values. A revision belongs to a single group.
@@ -23,12 +23,12 @@ const BYTES_MAX: usize = 2 << 10;
 
 /// The values that were read last of some revisions, the newest first.
 #[derive(Default)]
-struct Group {
+struct CacheSet {
     revisions: [Revision; PLACES],
     values: [Option<KeyValueBytes>; PLACES],
 }
 
-impl Group {
+impl CacheSet {
     fn add(&mut self, revision: Revision, value: &KeyValueBytes) {
         self.revisions.rotate_right(1);
         self.values.rotate_right(1);
@@ -44,23 +44,23 @@ impl Group {
 }
 
 /// Remembers the values that were read last.
-pub struct Recent(Box<[Mutex<Group>]>);
+pub struct ValueCache(Box<[Mutex<CacheSet>]>);
 
-impl Default for Recent {
+impl Default for ValueCache {
     fn default() -> Self {
-        Recent((0..GROUPS).map(|_| Mutex::default()).collect())
+        ValueCache((0..GROUPS).map(|_| Mutex::default()).collect())
     }
 }
 
-impl Recent {
-    fn group(&self, revision: Revision) -> &Mutex<Group> {
+impl ValueCache {
+    fn group(&self, revision: Revision) -> &Mutex<CacheSet> {
         // Keys that were written one after the other are often read together, and get groups side by side.
         let number = revision.main as usize + revision.sub as usize * 31;
         &self.0[number % GROUPS]
     }
 }
 
-impl Recall for Recent {
+impl ReadCache for ValueCache {
     fn get(&self, revision: Revision) -> Option<KeyValueBytes> {
         let group = self.group(revision).try_lock()?;
         let place = group.revisions.iter().position(|of| *of == revision)?;
@@ -91,35 +91,38 @@ mod tests {
 
     #[test]
     fn a_revision_has_its_own_value_or_none() {
-        let recent = Recent::default();
+        let value_cache = ValueCache::default();
         let (first, second) = (same_group(0), same_group(1));
-        recent.keep(first, &value("first"));
-        assert_eq!(recent.get(first), Some(value("first")));
-        assert_eq!((recent.get(second), recent.get(Revision { main: 7, sub: 1 })), (None, None));
-        assert_eq!(recent.get(Revision::default()), None);
-        recent.keep(second, &value("second"));
-        assert_eq!(recent.get(first), Some(value("first")));
-        assert_eq!(recent.get(second), Some(value("second")));
-        let in_use = recent.group(second).lock();
-        assert_eq!(recent.get(second), None, "nobody waits");
+        value_cache.keep(first, &value("first"));
+        assert_eq!(value_cache.get(first), Some(value("first")));
+        assert_eq!(
+            (value_cache.get(second), value_cache.get(Revision { main: 7, sub: 1 })),
+            (None, None)
+        );
+        assert_eq!(value_cache.get(Revision::default()), None);
+        value_cache.keep(second, &value("second"));
+        assert_eq!(value_cache.get(first), Some(value("first")));
+        assert_eq!(value_cache.get(second), Some(value("second")));
+        let in_use = value_cache.group(second).lock();
+        assert_eq!(value_cache.get(second), None, "nobody waits");
         drop(in_use);
-        assert_eq!(recent.get(second), Some(value("second")));
+        assert_eq!(value_cache.get(second), Some(value("second")));
     }
 
     #[test]
     fn the_values_that_were_read_last_stay_while_there_is_room() {
-        let recent = Recent::default();
+        let value_cache = ValueCache::default();
         let kept = |count: usize| {
-            (0..count).filter(|n| recent.get(same_group(*n)).is_some()).collect::<Vec<_>>()
+            (0..count).filter(|n| value_cache.get(same_group(*n)).is_some()).collect::<Vec<_>>()
         };
-        (0..PLACES + 2).for_each(|n| recent.keep(same_group(n), &value("short")));
+        (0..PLACES + 2).for_each(|n| value_cache.keep(same_group(n), &value("short")));
         assert_eq!(kept(PLACES + 2), (2..PLACES + 2).collect::<Vec<_>>());
-        recent.keep(same_group(0), &value(&"x".repeat(BYTES_MAX / 2)));
-        recent.keep(same_group(1), &value(&"x".repeat(BYTES_MAX / 2)));
+        value_cache.keep(same_group(0), &value(&"x".repeat(BYTES_MAX / 2)));
+        value_cache.keep(same_group(1), &value(&"x".repeat(BYTES_MAX / 2)));
         assert_eq!(kept(PLACES + 2), [0, 1], "two values fill the group");
-        recent.keep(same_group(2), &value(&"x".repeat(BYTES_MAX + 1)));
+        value_cache.keep(same_group(2), &value(&"x".repeat(BYTES_MAX + 1)));
         assert_eq!(kept(PLACES + 2), [0, 1], "a longer value takes no place");
-        recent.keep(same_group(3), &value(&"x".repeat(BYTES_MAX)));
+        value_cache.keep(same_group(3), &value(&"x".repeat(BYTES_MAX)));
         assert_eq!(kept(PLACES + 2), [3]);
     }
 }

@@ -13,15 +13,15 @@ use crate::core::types::Term;
 pub struct Proposal {
     pub id: u64,
     pub data: Bytes,
-    pub reply: Waiter<Answer>,
+    pub reply: Waiter<ProposalResult>,
 }
 
 /// The result of a proposal, after this member has applied it.
-pub type Answer = Result<Answered, RequestError>;
+pub type ProposalResult = Result<AppliedReply, RequestError>;
 
 /// A reply with the term of the entry that made it.
 #[derive(Debug)]
-pub struct Answered {
+pub struct AppliedReply {
     pub reply: Reply,
     pub term: Term,
 }

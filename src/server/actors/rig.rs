@@ -18,19 +18,19 @@ use crate::actors::exit::{Exit, Reason};
 use crate::actors::lease::LeaseManager;
 use crate::actors::peers::{Members, Send};
 use crate::actors::raft::{self, RaftActor, Step};
-use crate::actors::shared::{Published, Shared};
+use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::snapshot::{self, Snapshotter};
-use crate::actors::spawn::Seat;
+use crate::actors::spawn::Mailbox;
 use crate::actors::wal::{Close, WalWriter};
 use crate::actors::watch::WatchHub;
-use crate::core::apply::{Machine, TokenChange};
+use crate::core::apply::{StateMachine, TokenChange};
 use crate::core::autocompact::{AutoCompaction, Retention};
-use crate::core::command::{Command, Logged};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::lease::LessorOptions;
 use crate::core::membership::{ChangeContext, MemberRecord, Membership};
 use crate::core::quota::Quota;
 use crate::core::raft::{
-    Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, Node, Restored,
+    Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, Node, RestoredState,
 };
 use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::watch::{Hub, HubOptions};
@@ -144,17 +144,17 @@ impl Rig {
 
         let blank = Membership::new(ClusterId(CLUSTER), MemberId(LOCAL), 1);
         let view = engine.view().expect("a view");
-        let machine = Machine::restore(&*view, blank, 1, version()).expect("a state").machine;
+        let machine = StateMachine::restore(&*view, blank, 1, version()).expect("a state").machine;
         drop(view);
-        let node = Node::new(&Config::new(MemberId(LOCAL), 1), Restored::default());
+        let node = Node::new(&Config::new(MemberId(LOCAL), 1), RestoredState::default());
         let node = node.expect("an empty log is one");
-        let published = Published::of(&machine, engine, None);
+        let published = PublishedState::of(&machine, engine, None);
         let shared = Arc::new(Shared::new(ClusterId(CLUSTER), MemberId(LOCAL), published));
         let (exit, exits) = Exit::new();
 
-        let raft_seat = Seat::<RaftActor>::new(raft::MAILBOX);
-        let applier_seat = Seat::<Applier>::new(64);
-        let (raft, applier) = (raft_seat.addr(), applier_seat.addr());
+        let raft_mailbox = Mailbox::<RaftActor>::new(raft::MAILBOX);
+        let applier_mailbox = Mailbox::<Applier>::new(64);
+        let (raft, applier) = (raft_mailbox.addr(), applier_mailbox.addr());
         let (sender, sent) = mpsc::unbounded_channel();
         let probe = Probe(sender).start();
         let wal =
@@ -188,7 +188,7 @@ impl Rig {
             Snapshotter::new(disk, received, state, wal.clone(), exit.clone(), options).start();
         let committer =
             BatchCommitter::new(applier.clone().recipient(), shared.clone(), exit.clone()).start();
-        let links = applier::Links {
+        let deps = applier::Dependencies {
             shared: shared.clone(),
             raft: raft.clone(),
             committer: committer.clone(),
@@ -217,8 +217,8 @@ impl Rig {
             saved_index: None,
         };
         let here = Arbiter::current();
-        applier_seat.start_in(&here, move || Applier::new(machine, links, options));
-        let links = raft::Links {
+        applier_mailbox.start_in(&here, move || Applier::new(machine, deps, options));
+        let deps = raft::Dependencies {
             shared: shared.clone(),
             wal: wal.clone(),
             applier: applier.clone(),
@@ -229,7 +229,7 @@ impl Rig {
         // No election comes up by itself.
         let options =
             raft::Options { tick: 10 * PATIENCE, catch_up_entries: 5000, count_appends: false };
-        raft_seat.start_in(&here, move || RaftActor::new(node, links, options));
+        raft_mailbox.start_in(&here, move || RaftActor::new(node, deps, options));
         let next = 1;
         Rig { shared, raft, wal, applier, committer, watch, leases, snapshots, sent, exits, next }
     }
@@ -302,7 +302,7 @@ impl Rig {
             (raftpb::EntryType::EntryConfChange as i32, change.encode_to_vec().into())
         };
         let set = membershippb::ClusterVersionSetRequest { ver: "3.7.0".into() };
-        let version = (0, Logged::new(1, Command::ClusterVersionSet(set)).encode());
+        let version = (0, LoggedCommand::new(1, Command::ClusterVersionSet(set)).encode());
         self.append_data(vec![add(LOCAL), add(LEADER), version]);
     }
 
@@ -324,7 +324,7 @@ impl Rig {
 
     /// Appends requests.
     pub fn requests(&mut self, commands: Vec<Command>) {
-        let entry = |command| (0, Logged::new(1, command).encode());
+        let entry = |command| (0, LoggedCommand::new(1, command).encode());
         let data = commands.into_iter().map(entry).collect();
         self.append_data(data);
     }

@@ -1,6 +1,6 @@
 //! The state that actors publish for all threads. A read uses no mailbox, and does not wait for an actor.
 //!
-//! [`Published`] is the replicated state, which the applier replaces after each batch of entries. `leader.rs` has the
+//! [`PublishedState`] is the replicated state, which the applier replaces after each batch of entries. `leader.rs` has the
 //! state of the raft node, `space.rs` the sizes of the engine, `clock.rs` the time, and `history.rs` the reads of the
 //! watch hub. "Shared state" in ARCHITECTURE.md says why each part is no message.
 
@@ -26,17 +26,17 @@ use crate::actors::peers::Liveness;
 use crate::actors::watch::Backlog;
 use crate::core::membership::Version;
 use crate::core::mvcc::hash::{CompactionHashes, KvHash};
-use crate::core::mvcc::{ReadError, Values};
-use crate::core::reconfig::{Contact, STABLE_AFTER};
+use crate::core::mvcc::{ReadError, ValueReader};
+use crate::core::reconfig::{Connectivity, STABLE_AFTER};
 use crate::core::types::{ClusterId, Index, MemberId, Revision, Term};
-use crate::core::v2::Frozen;
+use crate::core::v2::StoreSnapshot;
 use crate::metrics::{InFlight, Metrics};
 use crate::spans::Tracer;
 
 pub use clock::system_time;
 pub use history::SharedHistory;
 pub use leader::{ApplyProgress, RaftView, TICKS_MISSED_MAX};
-pub use published::Published;
+pub use published::PublishedState;
 pub use v2::V2Gets;
 
 /// A random number. Another start of a member is unlikely to get the same number.
@@ -50,7 +50,7 @@ pub struct Shared {
     pub cluster_id: ClusterId,
     pub member_id: MemberId,
     /// The replicated state after the last applied batch of entries.
-    pub published: ArcSwap<Published>,
+    pub published: ArcSwap<PublishedState>,
     pub raft: RaftView,
     /// The deadlines of leases. The lease manager sets them, and every thread may put them off.
     pub deadlines: Deadlines,
@@ -88,7 +88,7 @@ pub struct Shared {
     has_streams: AtomicBool,
     /// The state of the v2 API at the last two engine batches. The engine is always at the entry of one of these
     /// batches.
-    v2_batches: Mutex<[Option<(Index, Frozen)>; 2]>,
+    v2_batches: Mutex<[Option<(Index, StoreSnapshot)>; 2]>,
     pub v2_gets: V2Gets,
     /// Whether the member follows the system's clock. In a simulation it does not.
     has_system_clock: bool,
@@ -100,7 +100,7 @@ pub struct Shared {
 
 impl Shared {
     /// The state of a member that has just read its data directory.
-    pub fn new(cluster_id: ClusterId, member_id: MemberId, published: Published) -> Self {
+    pub fn new(cluster_id: ClusterId, member_id: MemberId, published: PublishedState) -> Self {
         let unix_ms = system_time().0 as u64 / 1_000_000;
         let shared = Shared::started_at(cluster_id, member_id, published, unix_ms, random());
         Shared { has_system_clock: true, ..shared }
@@ -110,7 +110,7 @@ impl Shared {
     pub fn started_at(
         cluster_id: ClusterId,
         member_id: MemberId,
-        published: Published,
+        published: PublishedState,
         unix_ms: u64,
         random: u64,
     ) -> Self {
@@ -181,11 +181,11 @@ impl Shared {
     }
 
     /// How well this member is connected to member `id`.
-    pub fn contact(&self, id: MemberId) -> Contact {
+    pub fn contact(&self, id: MemberId) -> Connectivity {
         match self.reachable.since(id) {
-            None => Contact::None,
-            Some(since) if since.elapsed() >= STABLE_AFTER => Contact::Stable,
-            Some(_) => Contact::Recent,
+            None => Connectivity::None,
+            Some(since) if since.elapsed() >= STABLE_AFTER => Connectivity::Stable,
+            Some(_) => Connectivity::Recent,
         }
     }
 
@@ -195,11 +195,11 @@ impl Shared {
     /// The errors of `read`. `Storage`, `Damaged` and `Superseded` mean that the engine has failed.
     pub fn read<T>(
         &self,
-        mut read: impl FnMut(&Published, &Values<'_>) -> Result<T, ReadError>,
+        mut read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         loop {
             let now = self.published.load();
-            match read(&now, &Values::new(&*now.engine).recalling(&*now.recent)) {
+            match read(&now, &ValueReader::new(&*now.engine).with_cache(&*now.value_cache)) {
                 // The published state was older than a compaction. The newer state has the answer, or the error
                 // `Compacted`.
                 Err(ReadError::Superseded(_))

@@ -7,7 +7,7 @@
 //! This order may never change: engine on disk, then `.snap` file on disk, then its WAL record, then release. A `.snap`
 //! file without a record is harmless. A record without its file is not.
 //!
-//! It also purges old files, at start and every 30 s. Segments of the log also go after each release, because long
+//! It also purges old files, at start and every 30 s. Segments of the log also go after each release, because large
 //! values fill gigabytes in 30 s.
 
 use std::error::Error;
@@ -26,10 +26,10 @@ use crate::actors::spawn::blocking;
 use crate::actors::wal::{Release, SaveSnapshot, WalWriter};
 use crate::core::membership::Membership;
 use crate::core::types::{Index, Term};
-use crate::core::v2::Frozen;
+use crate::core::v2::StoreSnapshot;
 use crate::metrics::Metrics;
 use crate::storage::disk::SharedDisk;
-use crate::storage::snap_dir::{Saved, SnapDir, SnapError};
+use crate::storage::snap_dir::{SavedSnapshot, SnapDir, SnapError};
 use crate::storage::wal_log;
 
 /// The engine has everything up to `index` on disk. `members` and `v2` are the members and the state of the v2 API at
@@ -40,7 +40,7 @@ pub struct TakeSnapshot {
     pub index: Index,
     pub term: Term,
     pub members: Arc<Membership>,
-    pub v2: Frozen,
+    pub v2: StoreSnapshot,
 }
 
 impl TakeSnapshot {
@@ -67,7 +67,7 @@ impl TakeSnapshot {
 #[rtype(result = "()")]
 pub struct Installed(pub Index);
 
-type Written = Result<walpb::Snapshot, SnapError>;
+type WriteResult = Result<walpb::Snapshot, SnapError>;
 
 /// A state of the v2 API with a longer text is written apart from this thread, which other actors share.
 const TEXT_HERE_MAX: u64 = 256 << 10;
@@ -183,7 +183,7 @@ impl Snapshotter {
 /// The errors of `save`.
 pub fn save(
     metrics: &Metrics,
-    save: impl FnOnce() -> Result<Saved, SnapError>,
+    save: impl FnOnce() -> Result<SavedSnapshot, SnapError>,
 ) -> Result<(), SnapError> {
     let started = std::time::Instant::now();
     let saved = save()?;
@@ -226,7 +226,7 @@ impl Handler<TakeSnapshot> for Snapshotter {
         }
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics);
         let write = move || snapshot.write(&snapshots, metrics);
-        let go_on = |this: &mut Self, written: Written, ctx: &mut Context<Self>| match written {
+        let go_on = |this: &mut Self, written: WriteResult, ctx: &mut Context<Self>| match written {
             Ok(record) => this.written(record, ctx),
             Err(error) => this.exit.fail("snapshot", &error),
         };
@@ -247,7 +247,7 @@ impl Handler<TakeSnapshot> for Snapshotter {
 mod tests {
     use super::*;
     use crate::actors::rig::{Rig, put};
-    use crate::core::v2::{Moment, Path, Store};
+    use crate::core::v2::{Path, Store, Timestamp};
     use crate::storage::disk::OsDisk;
 
     /// No start from a snapshot needs the first.
@@ -281,7 +281,9 @@ mod tests {
             let rig = rig_with_a_key(dir.path()).await;
             let (snapshotter, _) = start(&rig, dir.path().join("wal"), 0);
             let (mut store, value) = (Store::new(), vec![b'x'; TEXT_HERE_MAX as usize]);
-            store.create(&Path::of_client(b"k"), Some(value[..].into()), None, Moment(0)).unwrap();
+            store
+                .create(&Path::of_client(b"k"), Some(value[..].into()), None, Timestamp(0))
+                .unwrap();
             let (last, now) = (rig.last().0, rig.shared.published.load_full());
             rig.shared.snapshot_asked.store(last, Ordering::Release);
             for index in [last - 1, last].map(Index) {

@@ -3,7 +3,7 @@
 //! A member asks [`Threads`] for the threads of its actors. A process gives it arbiters, and a simulator gives it its
 //! own threads.
 //!
-//! Actors that send to each other need addresses before they exist. A [`Seat`] is an address without an actor, so no
+//! Actors that send to each other need addresses before they exist. A [`Mailbox`] is an address without an actor, so no
 //! actor needs a link that is set after its construction.
 
 use std::any::Any;
@@ -19,16 +19,16 @@ use tokio::task::{JoinError, JoinHandle};
 use engine_shared::priority;
 
 /// An actor's address before the actor runs. Messages to the actor wait in its mailbox.
-pub struct Seat<A: Actor> {
+pub struct Mailbox<A: Actor> {
     addr: Addr<A>,
     receiver: AddressReceiver<A>,
 }
 
-impl<A: Actor<Context = Context<A>>> Seat<A> {
-    /// A seat whose mailbox holds `mailbox` messages for senders that respect the bound.
-    pub fn new(mailbox: usize) -> Self {
-        let (sender, receiver) = channel(mailbox);
-        Seat { addr: Addr::new(sender), receiver }
+impl<A: Actor<Context = Context<A>>> Mailbox<A> {
+    /// A mailbox that holds `capacity` messages for senders that respect the bound.
+    pub fn new(capacity: usize) -> Self {
+        let (sender, receiver) = channel(capacity);
+        Mailbox { addr: Addr::new(sender), receiver }
     }
 
     /// The address.
@@ -38,7 +38,7 @@ impl<A: Actor<Context = Context<A>>> Seat<A> {
 
     /// Starts the actor on `thread`, built there: an actor need not be `Send`, only its parts.
     pub fn start_in(self, thread: &dyn Thread, build: impl FnOnce() -> A + Send + 'static) {
-        let Seat { addr, receiver } = self;
+        let Mailbox { addr, receiver } = self;
         thread.run(Box::new(move || {
             let actor = build();
             task(Context::with_receiver(receiver).into_future(actor));
@@ -88,7 +88,7 @@ impl Threads for Arbiters {
 thread_local! {
     static BLOCKS_HERE: Cell<bool> = const { Cell::new(false) };
     /// Initialised once for each thread that does such work.
-    static GIVES_WAY: () = priority::give_way(5);
+    static LOW_PRIORITY: () = priority::lower_priority(5);
 }
 
 /// From now on, [`blocking`] runs its work on this thread. Then nothing else runs at the same time, and a run can be
@@ -122,13 +122,13 @@ pub fn blocking<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
     done.map_ok(|result| *result.downcast().expect("a result keeps its type"))
 }
 
-type Done = Box<dyn Any + Send>;
+type AnyOutput = Box<dyn Any + Send>;
 
-fn blocking_boxed(work: Box<dyn FnOnce() -> Done + Send>) -> JoinHandle<Done> {
+fn blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOutput> {
     match BLOCKS_HERE.get() {
         true => tokio::task::spawn_local(async move { work() }),
         false => tokio::task::spawn_blocking(move || {
-            GIVES_WAY.with(|_| ());
+            LOW_PRIORITY.with(|_| ());
             work()
         }),
     }

@@ -1,7 +1,7 @@
 //! Watchers and statistics of the v2 API. They live with the state machine, so the applier answers for them.
 //!
 //! in:  `Watch`, `Unwatch`, `GetStats` from transport/http/v2
-//! out: events to the [`Live`] end of each watcher
+//! out: events to the [`WatchHandle`] end of each watcher
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,7 @@ const BACKLOG_BYTES_MAX: usize = 16 << 20;
 #[rtype(result = "()")]
 pub struct Watch {
     pub watch: v2::Watch,
-    pub reply: oneshot::Sender<Result<Watching, Error>>,
+    pub reply: oneshot::Sender<Result<StartedWatch, Error>>,
 }
 
 /// Ends a watcher.
@@ -37,7 +37,7 @@ pub struct Unwatch(WatcherId);
 pub struct GetStats(pub oneshot::Sender<Stats>);
 
 /// A watch that has begun.
-pub struct Watching {
+pub struct StartedWatch {
     /// The tree's index when it began.
     pub index: u64,
     pub events: Events,
@@ -47,18 +47,18 @@ pub struct Watching {
 pub enum Events {
     /// An event of the history, and nothing else.
     Past(Arc<Event>),
-    Live(Live),
+    Live(WatchHandle),
 }
 
 /// The client's end of a watcher. The watcher ends when this is dropped.
-pub struct Live {
+pub struct WatchHandle {
     id: WatcherId,
     events: mpsc::Receiver<Arc<Event>>,
     waiting: Arc<AtomicUsize>,
     applier: Addr<Applier>,
 }
 
-impl Live {
+impl WatchHandle {
     /// The next event; `None` if the watcher has ended.
     pub async fn next(&mut self) -> Option<Arc<Event>> {
         let event = self.events.recv().await?;
@@ -67,7 +67,7 @@ impl Live {
     }
 }
 
-impl Drop for Live {
+impl Drop for WatchHandle {
     fn drop(&mut self) {
         // The applier ends only a watcher whose channel is closed, because another watcher may have this number by now.
         self.events.close();
@@ -136,12 +136,12 @@ impl Waiters {
         self.show();
     }
 
-    fn add(&mut self, id: WatcherId, applier: Addr<Applier>) -> Live {
+    fn add(&mut self, id: WatcherId, applier: Addr<Applier>) -> WatchHandle {
         let (sender, events) = mpsc::channel(BACKLOG_MAX);
         let waiting = Arc::new(AtomicUsize::new(0));
         self.by_id.insert(id, Waiter { events: sender, waiting: waiting.clone() });
         self.show();
-        Live { id, events, waiting, applier }
+        WatchHandle { id, events, waiting, applier }
     }
 }
 
@@ -154,10 +154,10 @@ impl Handler<Watch> for Applier {
         let index = store.tree().index();
         let watching = store.watch(watch).map(|watching| {
             let events = match watching {
-                v2::Watching::Past(event) => Events::Past(event),
-                v2::Watching::Live(id) => Events::Live(self.v2.add(id, ctx.address())),
+                v2::WatchStart::Past(event) => Events::Past(event),
+                v2::WatchStart::Live(id) => Events::Live(self.v2.add(id, ctx.address())),
             };
-            Watching { index, events }
+            StartedWatch { index, events }
         });
         answer(reply, watching);
     }
@@ -201,14 +201,14 @@ mod tests {
         })
     }
 
-    async fn watch(rig: &Rig, path: &str, since: u64) -> Watching {
+    async fn watch(rig: &Rig, path: &str, since: u64) -> StartedWatch {
         let (reply, watching) = oneshot::channel();
         let watch = v2::Watch { path: Path::new(path), recursive: true, stream: true, since };
         rig.applier.do_send(Watch { watch, reply });
         watching.await.expect("the applier runs").expect("the history has it")
     }
 
-    async fn next(live: &mut Live) -> Option<u64> {
+    async fn next(live: &mut WatchHandle) -> Option<u64> {
         let next = tokio::time::timeout(PATIENCE, live.next()).await;
         next.expect("in time").map(|event| event.index())
     }

@@ -287,7 +287,7 @@ mod tests {
     use super::*;
     use crate::actors::exit::Reason;
     use crate::storage::disk::{Disk, Fault, MemDisk};
-    use crate::storage::wal_log::{self, Recovered, WalOptions};
+    use crate::storage::wal_log::{self, RecoveredWal, WalOptions};
 
     const WAL: &str = "/m/wal";
     const SNAP: &str = "/m/snap";
@@ -364,7 +364,7 @@ mod tests {
     }
 
     /// The log that a member finds on `disk`, and the snapshot records that the member may start from.
-    fn recovered(disk: &MemDisk) -> (Recovered, Vec<walpb::Snapshot>) {
+    fn recovered(disk: &MemDisk) -> (RecoveredWal, Vec<walpb::Snapshot>) {
         let mut valid = Vec::new();
         let log = wal_log::read(disk, Path::new(WAL), |found| {
             valid = found.to_vec();

@@ -1,6 +1,6 @@
 //! The actor of the watch hub: receives events, and sends responses to the streams that match.
 //!
-//! in:  `Events` from actors/applier.rs, while there are streams; `Open`, `Ask`, `Delivered`, `Close` from
+//! in:  `Events` from actors/applier.rs, while there are streams; `Open`, `StreamRequest`, `Delivered`, `Close` from
 //!      transport/member/watch.rs
 //! out: responses into each stream's own channel, whose depth the hub's credits bound
 
@@ -71,7 +71,7 @@ pub struct Open {
 /// A request of a stream. The stream's next request is to be read only after `room` is answered.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Ask {
+pub struct StreamRequest {
     pub stream: StreamId,
     pub request: WatchRequest,
     /// Whether the client may have the watcher that the request creates, if it creates a watcher.
@@ -167,8 +167,8 @@ impl WatchHub {
     }
 
     /// Lets a stream's next request be read if there is room for its response.
-    fn grant_room(&mut self, id: StreamId) {
-        if self.hub.has_room(id)
+    fn grant_capacity(&mut self, id: StreamId) {
+        if self.hub.has_capacity(id)
             && let Some(reader) = self.streams.get_mut(&id).and_then(|stream| stream.reader.take())
         {
             // This fails for a stream whose `Close` is on its way.
@@ -234,10 +234,10 @@ impl Handler<Open> for WatchHub {
     }
 }
 
-impl Handler<Ask> for WatchHub {
+impl Handler<StreamRequest> for WatchHub {
     type Result = ();
 
-    fn handle(&mut self, ask: Ask, ctx: &mut Self::Context) {
+    fn handle(&mut self, ask: StreamRequest, ctx: &mut Self::Context) {
         let stream = ask.stream;
         let Some(open) = self.streams.get_mut(&stream) else { return };
         open.reader = Some(ask.room);
@@ -245,7 +245,7 @@ impl Handler<Ask> for WatchHub {
         self.hub.request(stream, ask.request, ask.permission, &history, self.shared.now());
         drop(history);
         self.after(Ok(()), ctx);
-        self.grant_room(stream);
+        self.grant_capacity(stream);
     }
 }
 
@@ -256,7 +256,7 @@ impl Handler<Delivered> for WatchHub {
         if self.streams.contains_key(&delivered.stream) {
             self.hub.delivered(delivered.stream, delivered.count);
             self.after(Ok(()), ctx);
-            self.grant_room(delivered.stream);
+            self.grant_capacity(delivered.stream);
         }
     }
 }
@@ -319,16 +319,16 @@ mod tests {
         create: WatchCreateRequest,
     ) -> oneshot::Receiver<()> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let (room, has_room) = oneshot::channel();
-        hub.do_send(Ask { stream, request, permission: Ok(()), room });
-        has_room
+        let (room, has_capacity) = oneshot::channel();
+        hub.do_send(StreamRequest { stream, request, permission: Ok(()), room });
+        has_capacity
     }
 
     #[test]
     fn the_next_request_is_read_once_there_is_room_for_its_response() {
         actix::System::new().block_on(async {
             let bench = Bench::new();
-            let options = HubOptions { stream_room: 2, ..HubOptions::default() };
+            let options = HubOptions { stream_capacity: 2, ..HubOptions::default() };
             let hub = Hub::new(options, bench.revision(), 1);
             let hub = WatchHub::new(hub, bench.shared.clone(), Exit::new().0).start();
             let stream = StreamId(1);

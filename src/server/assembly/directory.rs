@@ -16,11 +16,11 @@ use quorate_proto::raftpb;
 use crate::actors::spawn::{hand_over, together};
 use crate::bootstrap::BootstrapError;
 use crate::config::{Config, Url};
-use crate::core::apply::{Machine, Restored, Stored};
+use crate::core::apply::{RestoredMachine, StateMachine, StoredState};
 use crate::core::lease::min_ttl;
 use crate::core::logged_members::{self, FromLogError, Votes};
 use crate::core::membership::{ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version};
-use crate::core::mvcc::saved::Basis;
+use crate::core::mvcc::saved::SavePoint;
 use crate::core::mvcc::{self, restore};
 use crate::core::raft::{self, Node, RaftError};
 use crate::core::storage_version::STORAGE_VERSION;
@@ -28,11 +28,11 @@ use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::{self, ReplayError};
 use crate::storage::disk::SharedDisk;
 use crate::storage::index_file::IndexFile;
-use crate::storage::initial_log::Birth;
+use crate::storage::initial_log::InitialLog;
 use crate::storage::install::{InstallError, Installer, OpenEngine};
 use crate::storage::snap_dir::{SnapDir, SnapError};
 use crate::storage::snap_fallback::lost_snapshot_remedy;
-use crate::storage::wal_log::{Recovered, WalError, WalLog, WalOptions};
+use crate::storage::wal_log::{RecoveredWal, WalError, WalLog, WalOptions};
 
 /// Why a data directory does not make a member.
 #[derive(thiserror::Error, Debug)]
@@ -90,28 +90,28 @@ impl DirectoryError {
 
 /// The parts of a data directory that a member starts from.
 #[derive(Clone)]
-pub struct Ground {
+pub struct MemberStorage {
     pub disk: SharedDisk,
     pub snapshots: SnapDir,
     /// Opens the engine, and puts others in its place.
     pub installer: Installer,
     pub wal: WalOptions,
     /// The time of the start, by this machine's clock.
-    pub now: v2::Moment,
+    pub now: v2::Timestamp,
 }
 
 /// The member that a data directory holds.
-pub struct Found {
+pub struct RecoveredMember {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     pub engine: Arc<dyn Engine>,
     pub log: WalLog,
-    pub recovered: Recovered,
-    pub machine: Machine,
+    pub recovered: RecoveredWal,
+    pub machine: StateMachine,
     /// The revision of a compaction that was not finished.
     pub unfinished: Option<i64>,
     /// The saved index that spared reading the whole engine.
-    pub saved_index: Option<Basis>,
+    pub saved_index: Option<SavePoint>,
     /// Members that joined before this one, while the log does not name them yet.
     pub remotes: Vec<(MemberId, Vec<Url>)>,
 }
@@ -133,50 +133,66 @@ pub fn installer(
     Ok(Installer::new(disk.clone(), snapshots.clone(), home, open, server_version()))
 }
 
-/// Reads the data directory. `birth` makes the log of a member that has none.
+/// Reads the data directory. `initial_log` makes the log of a member that has none.
 ///
 /// # Errors
 /// [`DirectoryError`]; the content of the directory is as it was.
 pub fn read_directory(
     config: &Config,
-    ground: &Ground,
-    birth: Option<&Birth>,
-) -> Result<Found, DirectoryError> {
-    ground.installer.clean()?;
-    if birth.is_none() {
-        log::check_engine_is_there(config, ground)?;
+    member_storage: &MemberStorage,
+    initial_log: Option<&InitialLog>,
+) -> Result<RecoveredMember, DirectoryError> {
+    member_storage.installer.clean()?;
+    if initial_log.is_none() {
+        log::check_engine_is_there(config, member_storage)?;
     }
-    let judged = Judged::open(config, &ground.installer)?;
+    let judged = CheckedEngine::open(config, &member_storage.installer)?;
     let applied = judged.applied;
-    if let Some(birth) = birth {
-        log::create(config, ground, birth, applied)?;
+    if let Some(initial_log) = initial_log {
+        log::create(config, member_storage, initial_log, applied)?;
     }
     // All three take long if there is much to read, and none needs another.
-    let index_file = ground.installer.index_file();
+    let index_file = member_storage.installer.index_file();
     let (blank, ttl_min) = (blank(config), min_ttl(config.raft.election_ms));
     let engine = &*judged.engine;
     let (read, (opened, ahead)) = together(
         || read_engine(engine, index_file.as_ref(), blank, ttl_min),
-        || together(|| log::open(config, ground, applied), || v2_state::read_ahead(ground)),
+        || {
+            together(
+                || log::open(config, member_storage, applied),
+                || v2_state::read_ahead(member_storage),
+            )
+        },
     );
     let mut state = State::new(judged, read?);
-    let log::Opened { log, recovered, mut snapshot, data } = opened?;
+    let log::OpenedWal { log, recovered, mut snapshot, data } = opened?;
     // Before the engine is replaced: the file may be damaged.
-    let v2 =
-        v2_state::read(config, ground, &snapshot, data.as_ref(), ahead, &state.machine.members)?;
+    let v2 = v2_state::read(
+        config,
+        member_storage,
+        &snapshot,
+        data.as_ref(),
+        ahead,
+        &state.machine.members,
+    )?;
     if data.is_some() || !snapshot.data.is_empty() {
         // From here on, only the members in the snapshot are needed.
         snapshot.data = v2.members_to_json().into();
     }
     if recovered.start.index() > state.applied().0 {
-        state = state.replaced(config, &ground.installer, &snapshot, recovered.start.index())?;
+        state = state.replaced(
+            config,
+            &member_storage.installer,
+            &snapshot,
+            recovered.start.index(),
+        )?;
     }
     // An engine on disk holds the content of the database that came with the snapshot it starts from.
-    let needed = recovered.start.index() + u64::from(ground.installer.is_persistent());
-    ground.snapshots.release_dbs(needed)?;
+    let needed = recovered.start.index() + u64::from(member_storage.installer.is_persistent());
+    member_storage.snapshots.release_dbs(needed)?;
     log::check_length(config, state.applied(), &recovered)?;
     if state.applied().0 > 0 {
-        state.mend_members(config, &snapshot, &recovered.entries)?;
+        state.repair_members(config, &snapshot, &recovered.entries)?;
     }
 
     let member_id = MemberId(recovered.metadata.node_id());
@@ -184,9 +200,9 @@ pub fn read_directory(
     let State { engine, mut machine, unfinished, saved_index, .. } = state;
     machine.members.local = member_id;
     machine.members.cluster_id = cluster_id;
-    machine.v2 = v2_state::replay(config, &machine, v2, &recovered.entries, ground.now)?;
-    let remotes = birth.map_or_else(Vec::new, |birth| birth.remotes.clone());
-    Ok(Found {
+    machine.v2 = v2_state::replay(config, &machine, v2, &recovered.entries, member_storage.now)?;
+    let remotes = initial_log.map_or_else(Vec::new, |initial_log| initial_log.remotes.clone());
+    Ok(RecoveredMember {
         member_id,
         cluster_id,
         engine,
@@ -200,14 +216,14 @@ pub fn read_directory(
 }
 
 /// An engine that this server may go on with.
-struct Judged {
+struct CheckedEngine {
     engine: Arc<dyn Engine>,
     applied: Index,
     /// Whether a release wrote it that stores its version: 3.6 or later.
     has_storage_version: bool,
 }
 
-impl Judged {
+impl CheckedEngine {
     /// Opens the engine, and reads only who wrote it and how far.
     fn open(config: &Config, installer: &Installer) -> Result<Self, DirectoryError> {
         let engine = installer.open()?;
@@ -216,10 +232,10 @@ impl Judged {
         if let Some(stored) = &storage_version {
             check_storage_version(config, &String::from_utf8_lossy(stored))?;
         }
-        let Stored { applied, members, .. } = Stored::read(&*view, blank(config))?;
+        let StoredState { applied, members, .. } = StoredState::read(&*view, blank(config))?;
         drop(view);
         check_cluster_version(config, &members)?;
-        Ok(Judged { engine, applied, has_storage_version: storage_version.is_some() })
+        Ok(CheckedEngine { engine, applied, has_storage_version: storage_version.is_some() })
     }
 }
 
@@ -231,18 +247,18 @@ fn blank(config: &Config) -> Membership {
 /// The engine, and the state machine that its content makes.
 struct State {
     engine: Arc<dyn Engine>,
-    machine: Machine,
+    machine: StateMachine,
     unfinished: Option<i64>,
     /// Whether a release wrote it that stores its version: 3.6 or later.
     has_storage_version: bool,
-    saved_index: Option<Basis>,
+    saved_index: Option<SavePoint>,
 }
 
 /// Reads the keys of an engine, beginning with the saved index if there is a good one.
 fn read_store(
     view: &dyn View,
     file: Option<&IndexFile>,
-) -> Result<(restore::Restored, Option<Basis>), EngineError> {
+) -> Result<(restore::RestoredStore, Option<SavePoint>), EngineError> {
     let unfit = |path: &Path, reason: &dyn std::error::Error| {
         tracing::info!(path = %path.display(), %reason, "read the whole engine instead of the saved index");
     };
@@ -253,7 +269,7 @@ fn read_store(
             let basis = saved.basis();
             match mvcc::Store::resume_by(view, saved, hand_over) {
                 Ok(restored) => return Ok((restored, Some(basis))),
-                Err(doubt) => unfit(file.path(), &doubt),
+                Err(resume_error) => unfit(file.path(), &resume_error),
             }
         }
         Err(error) => unfit(file.path(), &error),
@@ -267,24 +283,27 @@ fn read_engine(
     file: Option<&IndexFile>,
     blank: Membership,
     ttl_min: i64,
-) -> Result<(Restored, Option<Basis>), EngineError> {
+) -> Result<(RestoredMachine, Option<SavePoint>), EngineError> {
     let view = engine.view()?;
     let (store, saved_index) = read_store(&*view, file)?;
-    let restored = Machine::with_store(&*view, store, blank, ttl_min, server_version())?;
+    let restored = StateMachine::with_store(&*view, store, blank, ttl_min, server_version())?;
     Ok((restored, saved_index))
 }
 
 impl State {
     /// The state that was read from the engine.
-    fn new(judged: Judged, (restored, saved_index): (Restored, Option<Basis>)) -> Self {
+    fn new(
+        judged: CheckedEngine,
+        (restored, saved_index): (RestoredMachine, Option<SavePoint>),
+    ) -> Self {
         if restored.orphans > 0 {
             tracing::warn!(
                 keys = restored.orphans,
                 "keys name a lease that does not exist; they are kept and never expire"
             );
         }
-        let Judged { engine, has_storage_version, .. } = judged;
-        let Restored { machine, unfinished, .. } = restored;
+        let CheckedEngine { engine, has_storage_version, .. } = judged;
+        let RestoredMachine { machine, unfinished, .. } = restored;
         State { engine, machine, unfinished, has_storage_version, saved_index }
     }
 
@@ -340,7 +359,7 @@ impl State {
 
     /// Gives the engine the members that snapshot and log make of the cluster, if it has others: the votes of this
     /// member must follow the log.
-    fn mend_members(
+    fn repair_members(
         &mut self,
         config: &Config,
         snapshot: &raftpb::Snapshot,
@@ -348,16 +367,16 @@ impl State {
     ) -> Result<(), DirectoryError> {
         let applied = self.applied();
         let members = self.machine.members.clone();
-        let stored = Stored { applied, term: self.machine.term(), members };
-        let mending =
-            logged_members::mend(&stored, self.has_storage_version, snapshot, entries).map_err(
+        let stored = StoredState { applied, term: self.machine.term(), members };
+        let membership_repair =
+            logged_members::repair(&stored, self.has_storage_version, snapshot, entries).map_err(
                 |source| DirectoryError::Members { dir: config.member.data_dir.clone(), source },
             )?;
-        if !mending.batch.is_empty() {
-            self.engine.commit(&mending.batch, Durability::Durable)?;
+        if !membership_repair.batch.is_empty() {
+            self.engine.commit(&membership_repair.batch, Durability::Durable)?;
             self.reread()?;
         }
-        if let Some(members) = &mending.members {
+        if let Some(members) = &membership_repair.members {
             tracing::warn!(
                 "applied-index" = applied.0,
                 engine = %Votes::of(&stored.members),
@@ -403,14 +422,18 @@ fn check_cluster_version(config: &Config, members: &Membership) -> Result<(), Di
 ///
 /// # Errors
 /// `Raft`: the parts of the directory do not fit together.
-pub fn restore_node(config: &Config, found: &mut Found, seed: u64) -> Result<Node, DirectoryError> {
+pub fn restore_node(
+    config: &Config,
+    found: &mut RecoveredMember,
+    seed: u64,
+) -> Result<Node, DirectoryError> {
     let recovered = &mut found.recovered;
     let raft = raft::Config {
         election_ticks: config.raft.election_ticks() as usize,
         pre_vote: config.raft.pre_vote,
         ..raft::Config::new(found.member_id, seed)
     };
-    let restored = raft::Restored {
+    let restored = raft::RestoredState {
         hard_state: recovered.hard_state,
         conf_state: found.machine.members.conf_state(),
         snapshot: (Index(recovered.start.index()), Term(recovered.start.term())),
@@ -465,23 +488,23 @@ mod tests {
         (dir, config, snapshots, index)
     }
 
-    fn ground(config: &Config, snapshots: &SnapDir) -> Ground {
+    fn member_storage(config: &Config, snapshots: &SnapDir) -> MemberStorage {
         let disk: SharedDisk = Arc::new(OsDisk);
         let installer = installer(config, &disk, snapshots).unwrap();
-        Ground {
+        MemberStorage {
             disk,
             snapshots: snapshots.clone(),
             installer,
             wal: WalOptions::default(),
-            now: v2::Moment(0),
+            now: v2::Timestamp(0),
         }
     }
 
-    fn read(config: &Config, snapshots: &SnapDir) -> Result<Found, DirectoryError> {
-        read_directory(config, &ground(config, snapshots), None)
+    fn read(config: &Config, snapshots: &SnapDir) -> Result<RecoveredMember, DirectoryError> {
+        read_directory(config, &member_storage(config, snapshots), None)
     }
 
-    fn check(found: &mut Found, index: u64) {
+    fn check(found: &mut RecoveredMember, index: u64) {
         assert_eq!(found.machine.applied(), Index(index));
         assert_eq!(found.machine.store.now().live_keys(), 2);
         assert_eq!(found.machine.members.local, MemberId(LOCAL));
@@ -530,7 +553,7 @@ mod tests {
         assert_eq!(found.machine.members, right);
         // The engine knows it now.
         let blank = Membership::new(ClusterId(0), MemberId(0), 1);
-        let stored = Stored::read(&*found.engine.view().unwrap(), blank).unwrap();
+        let stored = StoredState::read(&*found.engine.view().unwrap(), blank).unwrap();
         assert_eq!(stored.members.conf_state(), right.conf_state());
     }
 
@@ -538,10 +561,10 @@ mod tests {
     fn old_segments_are_read_only_if_the_newest_snapshot_file_is_damaged() {
         let (_dir, config, snapshots, older) = received(engines::DEFAULT);
         let wal = WalOptions { segment_bytes: 4096, prepare_ahead: false, ..WalOptions::default() };
-        let ground = Ground { wal, ..ground(&config, &snapshots) };
+        let member_storage = MemberStorage { wal, ..member_storage(&config, &snapshots) };
         let newest = older + 30;
-        let open = |applied| log::open(&config, &ground, Index(applied)).unwrap();
-        let log::Opened { mut log, recovered, mut snapshot, .. } = open(older);
+        let open = |applied| log::open(&config, &member_storage, Index(applied)).unwrap();
+        let log::OpenedWal { mut log, recovered, mut snapshot, .. } = open(older);
         let term = recovered.start.term();
         for index in older + 2..=newest {
             let entry = raftpb::Entry { term, index, data: vec![1; 500].into(), r#type: 0 };
@@ -554,12 +577,12 @@ mod tests {
         log.save_snapshot(&walpb::Snapshot { index: Some(newest), ..recovered.start }).unwrap();
         log.close().unwrap();
 
-        let Recovered { start, snapshots: records, .. } = open(newest).recovered;
+        let RecoveredWal { start, snapshots: records, .. } = open(newest).recovered;
         assert_eq!((start.index(), records.len()), (newest, 1));
         let file = snapshots.dir().join(SnapName { term, index: newest }.to_string());
         std::fs::write(file, "damaged").unwrap();
         std::fs::remove_file(snapshots.dir().with_extension("copy")).unwrap();
-        let Recovered { start, entries, .. } = open(newest).recovered;
+        let RecoveredWal { start, entries, .. } = open(newest).recovered;
         assert_eq!((start.index(), entries.len()), (older, 30));
     }
 
@@ -601,7 +624,7 @@ mod tests {
         batch.put(Table::Key, revision, stored.encode_to_vec());
         engine.commit(&batch, Durability::Buffered).unwrap();
         let blank = Membership::new(ClusterId(0), MemberId(0), 1);
-        let restored = Machine::restore(&*engine.view().unwrap(), blank, 1, server_version());
+        let restored = StateMachine::restore(&*engine.view().unwrap(), blank, 1, server_version());
         let mut batch = engine_api::Batch::default();
         let index = restored.unwrap().machine.save_index(id, None, &mut batch).unwrap();
         engine.commit(&batch, Durability::Buffered).unwrap();

@@ -8,6 +8,8 @@ mod directory;
 mod publish;
 mod start;
 
-pub use directory::{DirectoryError, Found, Ground, installer, read_directory, restore_node};
+pub use directory::{
+    DirectoryError, MemberStorage, RecoveredMember, installer, read_directory, restore_node,
+};
 pub use publish::publish;
-pub use start::{Parts, PeerLinks, Started, start};
+pub use start::{Dependencies, PeerHandles, StartedMember, start};

@@ -12,7 +12,7 @@ use crate::actors::request::RequestError;
 use crate::config::Config;
 use crate::config::duration::GoDuration;
 use crate::core::cluster_version;
-use crate::core::command::{Command, Logged};
+use crate::core::command::{Command, LoggedCommand};
 use crate::transport::member::Member;
 
 /// The interval at which a joined member checks whether the log has reached the entry that added it.
@@ -71,7 +71,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
             Err(error) => Err(error),
             Ok(false) => member.propose_own(request.clone()).await,
             Ok(true) => {
-                let encode = |c: &Logged| c.encode_v2().unwrap_or_else(|| c.encode());
+                let encode = |c: &LoggedCommand| c.encode_v2().unwrap_or_else(|| c.encode());
                 member.propose_own_as(request.clone(), encode).await
             }
         };

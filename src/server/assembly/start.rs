@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 
-use super::{Found, Ground};
+use super::{MemberStorage, RecoveredMember};
 use crate::actors::applier::{self, Applier};
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
@@ -15,14 +15,14 @@ use crate::actors::peers;
 use crate::actors::raft::{self, RaftActor};
 use crate::actors::shared::Shared;
 use crate::actors::snapshot::{self, Snapshotter};
-use crate::actors::spawn::{Seat, Thread, Threads};
+use crate::actors::spawn::{Mailbox, Thread, Threads};
 use crate::actors::wal::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::config::{Config, Gate, Retention};
-use crate::core::apply::Machine;
+use crate::core::apply::StateMachine;
 use crate::core::autocompact::{self, AutoCompaction};
 use crate::core::lease::LessorOptions;
-use crate::core::mvcc::saved::Basis;
+use crate::core::mvcc::saved::SavePoint;
 use crate::core::raft::Node;
 use crate::core::types::Index;
 use crate::core::watch::{Hub, HubOptions};
@@ -43,7 +43,7 @@ use crate::transport::token::Tokens;
 const SNAPSHOT_BYTES: usize = 256 << 20;
 
 /// The members' network, as the rest of the member knows it.
-pub struct PeerLinks {
+pub struct PeerHandles {
     pub send: Recipient<peers::Send>,
     pub members: Recipient<peers::Members>,
     /// The thread that raft runs on. In a process it is the network's own thread. Otherwise each message between
@@ -52,17 +52,17 @@ pub struct PeerLinks {
 }
 
 /// The parts that a member needs besides its directory.
-pub struct Parts {
+pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub exit: Exit,
-    pub peers: PeerLinks,
+    pub peers: PeerHandles,
     pub dialer: Dialer,
     pub tokens: Arc<Tokens>,
     /// The index is saved when a start without it would read so many changes.
     pub index_changes: u64,
 }
 
-pub struct Started {
+pub struct StartedMember {
     /// The handle that services use.
     pub access: Arc<Access>,
     /// The addresses for parts that are wired to the member later.
@@ -73,64 +73,65 @@ pub struct Started {
 /// Starts the actors of a member.
 pub fn start(
     config: &Config,
-    ground: Ground,
-    found: Found,
+    member_storage: MemberStorage,
+    found: RecoveredMember,
     node: Node,
-    parts: Parts,
+    parts: Dependencies,
     threads: &mut dyn Threads,
-) -> Started {
-    let seats = Seats::new();
-    let to = seats.addresses();
+) -> StartedMember {
+    let mailboxes = Mailboxes::new();
+    let to = mailboxes.addresses();
     let member = member(config, &parts, &to);
     let access = Access::new(member, parts.tokens.clone(), config.auth.bcrypt_cost);
-    let started = Started { access, actors: to.actors(), wal: to.wal.clone() };
+    let started = StartedMember { access, actors: to.actors(), wal: to.wal.clone() };
 
-    let Ground { disk, snapshots, installer, .. } = ground;
-    let Found { log, recovered, machine, unfinished, saved_index, .. } = found;
-    let Parts { shared, exit, peers, tokens, index_changes, .. } = parts;
+    let MemberStorage { disk, snapshots, installer, .. } = member_storage;
+    let RecoveredMember { log, recovered, machine, unfinished, saved_index, .. } = found;
+    let Dependencies { shared, exit, peers, tokens, index_changes, .. } = parts;
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
-    let build = Build { config, shared, exit, to, start, persistent, saved_index, index_changes };
+    let build =
+        ActorFactory { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
-    seats.raft.start_in(&*peers.thread, build.raft(node, peers.send));
-    seats.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
-    seats.committer.start_in(&*threads.thread("committer"), build.committer());
+    mailboxes.raft.start_in(&*peers.thread, build.raft(node, peers.send));
+    mailboxes.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
+    mailboxes.committer.start_in(&*threads.thread("committer"), build.committer());
     let applier = build.applier(machine, installer, peers.members, tokens);
-    seats.applier.start_in(&*threads.thread("applier"), applier);
-    seats.watch.start_in(&*threads.thread("watch"), build.watch(revision));
+    mailboxes.applier.start_in(&*threads.thread("applier"), applier);
+    mailboxes.watch.start_in(&*threads.thread("watch"), build.watch(revision));
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");
-    seats.leases.start_in(&*cold, build.leases());
-    seats.compactor.start_in(&*cold, build.compactor(unfinished));
-    seats.snapshotter.start_in(&*cold, build.snapshotter(disk, snapshots));
+    mailboxes.leases.start_in(&*cold, build.leases());
+    mailboxes.compactor.start_in(&*cold, build.compactor(unfinished));
+    mailboxes.snapshotter.start_in(&*cold, build.snapshotter(disk, snapshots));
     started
 }
 
 /// The mailboxes of all actors. They exist before the first actor starts, so that each actor is built with the
 /// addresses that it needs.
-struct Seats {
-    raft: Seat<RaftActor>,
-    wal: Seat<WalWriter>,
-    applier: Seat<Applier>,
-    committer: Seat<BatchCommitter>,
-    leases: Seat<LeaseManager>,
-    watch: Seat<WatchHub>,
-    compactor: Seat<Compactor>,
-    snapshotter: Seat<Snapshotter>,
+struct Mailboxes {
+    raft: Mailbox<RaftActor>,
+    wal: Mailbox<WalWriter>,
+    applier: Mailbox<Applier>,
+    committer: Mailbox<BatchCommitter>,
+    leases: Mailbox<LeaseManager>,
+    watch: Mailbox<WatchHub>,
+    compactor: Mailbox<Compactor>,
+    snapshotter: Mailbox<Snapshotter>,
 }
 
-impl Seats {
+impl Mailboxes {
     fn new() -> Self {
-        Seats {
-            raft: Seat::new(raft::MAILBOX),
-            wal: Seat::new(wal::MAILBOX),
-            applier: Seat::new(64),
-            committer: Seat::new(4),
-            leases: Seat::new(1024),
-            watch: Seat::new(1024),
-            compactor: Seat::new(64),
-            snapshotter: Seat::new(16),
+        Mailboxes {
+            raft: Mailbox::new(raft::MAILBOX),
+            wal: Mailbox::new(wal::MAILBOX),
+            applier: Mailbox::new(64),
+            committer: Mailbox::new(4),
+            leases: Mailbox::new(1024),
+            watch: Mailbox::new(1024),
+            compactor: Mailbox::new(64),
+            snapshotter: Mailbox::new(16),
         }
     }
 
@@ -173,8 +174,8 @@ impl Addresses {
     }
 }
 
-fn member(config: &Config, parts: &Parts, to: &Addresses) -> Arc<Member> {
-    let links = member::Links {
+fn member(config: &Config, parts: &Dependencies, to: &Addresses) -> Arc<Member> {
+    let deps = member::Dependencies {
         shared: parts.shared.clone(),
         actors: to.actors(),
         leader: Box::new(LeaderClient::new(parts.shared.clone(), parts.dialer.clone())),
@@ -195,11 +196,11 @@ fn member(config: &Config, parts: &Parts, to: &Addresses) -> Arc<Member> {
         warning_unary: config.observe.warning_unary_request_duration,
         warning_apply: config.observe.warning_apply_duration,
     };
-    Member::new(links, limits)
+    Member::new(deps, limits)
 }
 
 /// Builds the actors. Each method answers a function that its actor's thread runs: an actor need not be `Send`.
-struct Build<'a> {
+struct ActorFactory<'a> {
     config: &'a Config,
     shared: Arc<Shared>,
     exit: Exit,
@@ -208,17 +209,17 @@ struct Build<'a> {
     start: Index,
     /// Whether the engine outlives the process.
     persistent: bool,
-    saved_index: Option<Basis>,
+    saved_index: Option<SavePoint>,
     index_changes: u64,
 }
 
-impl Build<'_> {
+impl ActorFactory<'_> {
     fn raft(
         &self,
         node: Node,
         peers: Recipient<peers::Send>,
     ) -> impl FnOnce() -> RaftActor + Send + use<> {
-        let links = raft::Links {
+        let deps = raft::Dependencies {
             shared: self.shared.clone(),
             wal: self.to.wal.clone(),
             applier: self.to.applier.clone(),
@@ -231,7 +232,7 @@ impl Build<'_> {
             catch_up_entries: self.config.raft.snapshot_catchup_entries,
             count_appends: self.config.listen.v2,
         };
-        move || RaftActor::new(node, links, options)
+        move || RaftActor::new(node, deps, options)
     }
 
     fn wal(&self, log: WalLog, received: SnapDir) -> impl FnOnce() -> WalWriter + Send + use<> {
@@ -248,13 +249,13 @@ impl Build<'_> {
 
     fn applier(
         &self,
-        machine: Machine,
+        machine: StateMachine,
         installer: Installer,
         peers: Recipient<peers::Members>,
         tokens: Arc<Tokens>,
     ) -> impl FnOnce() -> Applier + Send + use<> {
         let Addresses { raft, committer, leases, watch, compactor, snapshotter, .. } = &self.to;
-        let links = applier::Links {
+        let deps = applier::Dependencies {
             shared: self.shared.clone(),
             raft: raft.clone(),
             committer: committer.clone(),
@@ -284,7 +285,7 @@ impl Build<'_> {
             index_changes: self.index_changes,
             saved_index: self.saved_index,
         };
-        move || Applier::new(machine, links, options)
+        move || Applier::new(machine, deps, options)
     }
 
     fn watch(&self, revision: i64) -> impl FnOnce() -> WatchHub + Send + use<> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use quorate_client::{KeepAlive, Options, Security};
-use quorate_discovery::srv::{self, Domain, Own};
+use quorate_discovery::srv::{self, AdvertisedUrl, Domain};
 use quorate_discovery::{DiscoveryError, v2, v3};
 
 use super::BootstrapError;
@@ -46,9 +46,9 @@ async fn in_dns(config: &Config) -> Result<BTreeMap<String, Vec<Url>>, Bootstrap
     let failed = |error: &dyn std::fmt::Display| BootstrapError::Srv(error.to_string());
     let domain = Domain { name: &config.discovery.srv, suffix: &config.discovery.srv_name };
     let advertised = config.cluster.advertise_peer_urls.iter();
-    let own: Vec<Own> = advertised
+    let own: Vec<AdvertisedUrl> = advertised
         .filter(|url| !url.scheme().is_unix())
-        .map(|url| Own {
+        .map(|url| AdvertisedUrl {
             scheme: if url.scheme().is_tls() { "https" } else { "http" }.to_owned(),
             host: url.host_name().to_owned(),
             port: url.port(),
@@ -63,12 +63,12 @@ async fn in_dns(config: &Config) -> Result<BTreeMap<String, Vec<Url>>, Bootstrap
 }
 
 /// The name that certificates of other members must have, if it is not the host that they are dialled by: the domain,
-/// if DNS has found members with https and the system's authorities vouch for them.
+/// if DNS has found members with https and the system's CAs vouch for them.
 pub fn expected_name(config: &Config) -> Option<String> {
     let is_found = !config.discovery.srv.is_empty();
-    let has_authorities = !config.peer_tls.trusted_ca_file.as_os_str().is_empty();
+    let has_ca_certs = !config.peer_tls.trusted_ca_file.as_os_str().is_empty();
     let speaks_tls = config.cluster.initial.values().flatten().any(|url| url.scheme().is_tls());
-    (is_found && speaks_tls && !has_authorities).then(|| config.discovery.srv.clone())
+    (is_found && speaks_tls && !has_ca_certs).then(|| config.discovery.srv.clone())
 }
 
 /// Registers the member `id`, and waits until all members of the new cluster have registered. `None` if the configuration

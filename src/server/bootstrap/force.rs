@@ -6,7 +6,7 @@ use super::BootstrapError;
 use crate::core::membership::{ChangeContext, MemberRecord, Membership};
 use crate::core::raft::confchange;
 use crate::core::types::{Index, MemberId};
-use crate::storage::wal_log::{Recovered, WalLog};
+use crate::storage::wal_log::{RecoveredWal, WalLog};
 
 /// The peer URL of a member that its own log does not know.
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
@@ -64,7 +64,7 @@ fn drop_removals(
 /// # Errors
 /// `RemovedForGood`, `Learner`: no change can make this member a voter. `BadChange`.
 pub fn rewrite(
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredWal,
     membership: &Membership,
     applied: Index,
     own: MemberId,
@@ -127,7 +127,7 @@ pub fn rewrite(
 /// The errors of [`rewrite`] and of the log.
 pub fn force(
     log: &mut WalLog,
-    recovered: &mut Recovered,
+    recovered: &mut RecoveredWal,
     membership: &Membership,
     applied: Index,
 ) -> Result<(), BootstrapError> {
@@ -179,10 +179,10 @@ mod tests {
     }
 
     /// A log from `start` on with these entries of term 2, in term 3.
-    fn log(start: u64, commit: u64, entries: &[Option<Change>]) -> Recovered {
+    fn log(start: u64, commit: u64, entries: &[Option<Change>]) -> RecoveredWal {
         let entries: Vec<raftpb::Entry> =
             (start + 1..).zip(entries).map(|(index, data)| entry(2, index, *data)).collect();
-        Recovered {
+        RecoveredWal {
             metadata: walpb::Metadata { node_id: Some(1), cluster_id: Some(9) },
             hard_state: raftpb::HardState { term: 3, vote: 2, commit },
             last_index: start + entries.len() as u64,
@@ -209,7 +209,7 @@ mod tests {
     }
 
     fn forced(
-        recovered: &mut Recovered,
+        recovered: &mut RecoveredWal,
         membership: &Membership,
         applied: u64,
     ) -> Result<Vec<(u64, u64, Type, u64)>, String> {

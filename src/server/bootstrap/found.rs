@@ -6,7 +6,7 @@ use super::join::others;
 use super::{BootstrapError, discover, prior_run};
 use crate::config::Config;
 use crate::config::validate::initial_text;
-use crate::storage::initial_log::{Birth, birth, founders, own};
+use crate::storage::initial_log::{InitialLog, founders, initial_log, own};
 use crate::transport::peer::client::Dialer;
 
 /// Founds the cluster that `config` names. [`super::check_first_start`] has to pass first. The other members need not
@@ -16,12 +16,12 @@ use crate::transport::peer::client::Dialer;
 /// `MemberId`. `AlreadyBootstrapped` if another member knows that this member has run before: its data is
 /// lost, and with it votes and entries that it has confirmed. `Discovery` and `DiscoveredTwice` if the other members are
 /// to be found in a registry.
-pub async fn found(config: &Config, dialer: &Dialer) -> Result<Birth, BootstrapError> {
+pub async fn found(config: &Config, dialer: &Dialer) -> Result<InitialLog, BootstrapError> {
     let members = founders(&config.cluster.initial, &config.cluster.token)?;
     let own = own(&members, &config.member.name);
     prior_run::check(dialer, &others(&config.cluster.initial, &config.member.name), own).await?;
     match discover::registered(config, own).await? {
-        None => Ok(birth(&members, own)),
+        None => Ok(initial_log(&members, own)),
         Some(found) => {
             let members = founders(&found, &config.cluster.token)?;
             if !members.contains_key(&own) {
@@ -31,7 +31,7 @@ pub async fn found(config: &Config, dialer: &Dialer) -> Result<Birth, BootstrapE
             }
             // The registry accepts the member's own record of an earlier start.
             prior_run::check(dialer, &others(&found, &config.member.name), own).await?;
-            Ok(birth(&members, own))
+            Ok(initial_log(&members, own))
         }
     }
 }

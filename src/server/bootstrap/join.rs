@@ -14,7 +14,7 @@ use crate::config::duration::GoDuration;
 use crate::config::{Config, Url};
 use crate::core::membership::Version;
 use crate::core::types::MemberId;
-use crate::storage::initial_log::Birth;
+use crate::storage::initial_log::InitialLog;
 use crate::transport::peer::ask::{self, RemoteCluster, Versions};
 use crate::transport::peer::client::Dialer;
 
@@ -36,13 +36,13 @@ pub enum MatchError {
 }
 
 /// Name lookups, asked again until a deadline that they share.
-pub struct Names<'a> {
+pub struct RetryingResolver<'a> {
     pub lookup: &'a dyn Fn(&str) -> io::Result<IpAddr>,
     pub deadline: Instant,
     pub pause: Duration,
 }
 
-impl Names<'_> {
+impl RetryingResolver<'_> {
     /// `url` with an address in place of its host's name. `localhost` and files stay unchanged.
     fn resolve(&self, url: &Url) -> Result<Url, String> {
         if url.scheme().is_unix() || url.host_name() == "localhost" {
@@ -100,7 +100,7 @@ impl Names<'_> {
 pub fn adopt<'a>(
     initial: &'a BTreeMap<String, Vec<Url>>,
     existing: &RemoteCluster,
-    names: &Names<'_>,
+    names: &RetryingResolver<'_>,
 ) -> Result<BTreeMap<&'a str, MemberId>, MatchError> {
     if existing.members.len() != initial.len() {
         return Err(MatchError::Count);
@@ -200,16 +200,16 @@ pub async fn join(
     dialer: &Dialer,
     own_version: Version,
     lookup: &dyn Fn(&str) -> io::Result<IpAddr>,
-) -> Result<Birth, BootstrapError> {
+) -> Result<InitialLog, BootstrapError> {
     let initial = &config.cluster.initial;
     let own_name = config.member.name.as_str();
     let others = others(initial, own_name);
     let existing = ask::cluster(&dialer.within(MEMBERS_TIMEOUT), &others, true)
         .await
         .map_err(BootstrapError::NoCluster)?;
-    let names = Names {
+    let names = RetryingResolver {
         lookup,
-        deadline: Instant::now() + super::RESOLVE_PATIENCE,
+        deadline: Instant::now() + super::RESOLVE_TIMEOUT,
         pause: super::RESOLVE_PAUSE,
     };
     let adopted = adopt(initial, &existing, &names)
@@ -234,7 +234,7 @@ pub async fn join(
     }
     // The member that has answered may lag behind the others.
     prior_run::check(dialer, &others, own).await?;
-    Ok(Birth {
+    Ok(InitialLog {
         member_id: own,
         cluster_id: existing.id,
         entries: Vec::new(),
@@ -304,8 +304,11 @@ mod tests {
                 _ => Err(io::Error::other("no such host")),
             }
         };
-        let names =
-            Names { lookup: &lookup, deadline: Instant::now(), pause: Duration::from_millis(1) };
+        let names = RetryingResolver {
+            lookup: &lookup,
+            deadline: Instant::now(),
+            pause: Duration::from_millis(1),
+        };
         let ours = initial(ours);
         let result = adopt(&ours, &existing(theirs), &names)
             .map(|ids| ids.into_iter().map(|(name, id)| (name.to_owned(), id.0)).collect())

@@ -1,7 +1,7 @@
 //! Decides how a member begins: it founds a cluster, joins a cluster, or continues its log (docs/etcd/operations.md,
 //! "Bootstrap").
 //!
-//! A [`Plan`] follows from the configuration and from the presence of a log. The result of a plan is a [`Birth`]:
+//! A [`Plan`] follows from the configuration and from the presence of a log. The result of a plan is an [`InitialLog`]:
 //! identities and the first entries of the log. Only the functions that are named for it ask other members or write
 //! files. All other functions decide from values.
 
@@ -24,12 +24,12 @@ use crate::config::{ClusterState, Config, ConfigError};
 use crate::core::membership::Version;
 use crate::core::raft::confchange::ConfChangeError;
 use crate::core::types::{Index, MemberId};
-use crate::storage::initial_log::{Birth, MemberIdError};
+use crate::storage::initial_log::{InitialLog, MemberIdError};
 use crate::storage::wal_log::WalError;
 use crate::transport::peer::client::Dialer;
 
 /// How long, and how often, a host name of a first start is looked up.
-pub const RESOLVE_PATIENCE: Duration = Duration::from_secs(30);
+pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
 /// Why a member cannot begin. The operator corrects the configuration, or removes the obstacle.
@@ -93,7 +93,7 @@ pub enum Plan {
     /// There is a log. The member continues at its end, and ignores the settings for a first start.
     Restart,
     /// A new cluster, of the members that the configuration names.
-    Found,
+    NewCluster,
     /// A running cluster, to which the operator has added this member already.
     Join,
 }
@@ -103,7 +103,7 @@ impl Plan {
     pub fn of(config: &Config, has_log: bool) -> Self {
         match config.cluster.state {
             _ if has_log => Plan::Restart,
-            ClusterState::New => Plan::Found,
+            ClusterState::New => Plan::NewCluster,
             ClusterState::Existing => Plan::Join,
         }
     }
@@ -113,18 +113,18 @@ impl Plan {
 ///
 /// # Errors
 /// [`BootstrapError`].
-pub async fn birth(
+pub async fn initial_log(
     config: &Config,
     plan: Plan,
     dialer: &Dialer,
     own_version: Version,
-) -> Result<Option<Birth>, BootstrapError> {
+) -> Result<Option<InitialLog>, BootstrapError> {
     Ok(match plan {
         Plan::Restart => {
             log_ignored(config);
             None
         }
-        Plan::Found => Some(found::found(config, dialer).await?),
+        Plan::NewCluster => Some(found::found(config, dialer).await?),
         Plan::Join => Some(join::join(config, dialer, own_version, &resolve).await?),
     })
 }
@@ -168,7 +168,7 @@ pub fn check_first_start(
     loop {
         let checked = match plan {
             Plan::Restart => Ok(()),
-            Plan::Found => config.check_bootstrap(lookup),
+            Plan::NewCluster => config.check_bootstrap(lookup),
             Plan::Join => config.check_join(),
         };
         match checked {
@@ -215,7 +215,7 @@ mod tests {
             lookup(asked.get())
         };
         let checked =
-            check_first_start(config, Plan::Found, &count, patience, Duration::from_millis(1));
+            check_first_start(config, Plan::NewCluster, &count, patience, Duration::from_millis(1));
         (asked.get(), checked.map_err(|error| error.to_string()))
     }
 
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_retry_mends_fails_at_once() {
+    fn what_no_retry_repairs_fails_at_once() {
         let (asked, checked) =
             check(&named(), |_| Ok(IpAddr::from([10, 0, 0, 2])), Duration::from_secs(60));
         assert_eq!(asked, 1);

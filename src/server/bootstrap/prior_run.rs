@@ -21,10 +21,10 @@ use crate::core::raft::confchange;
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::seldom::Seldom;
 use crate::storage::initial_log::FOUNDING_TERM;
-use crate::storage::wal_log::Recovered;
+use crate::storage::wal_log::RecoveredWal;
 use crate::transport::peer::ask::{self, RemoteCluster};
 use crate::transport::peer::client::Dialer;
-use crate::transport::peer::net::Net;
+use crate::transport::peer::net::PeerContext;
 
 /// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub(super) async fn check(
 
 /// A member of a founded or restored cluster whose log shows no vote and no leader yet.
 #[derive(Clone, Debug)]
-pub struct Founder {
+pub struct InitialMember {
     cluster_id: ClusterId,
     own: MemberId,
     /// As the log names them, or a peer that has seen a leader.
@@ -68,9 +68,9 @@ pub struct Founder {
     revision: Option<i64>,
 }
 
-impl Founder {
+impl InitialMember {
     /// The founder that `log` belongs to, which was read from its beginning. `None` for any other member.
-    pub fn of(log: &Recovered) -> Option<Self> {
+    pub fn of(log: &RecoveredWal) -> Option<Self> {
         let added = |entry: &raftpb::Entry| {
             let change = confchange::decode(&entry.data).ok()?;
             Some(serde_json::from_slice::<ChangeContext>(&change.context).ok()?.member)
@@ -78,7 +78,7 @@ impl Founder {
         if log.hard_state.term != FOUNDING_TERM || log.entries.is_empty() {
             return None;
         }
-        Some(Founder {
+        Some(InitialMember {
             cluster_id: ClusterId(log.metadata.cluster_id()),
             own: MemberId(log.metadata.node_id()),
             members: log.entries.iter().map(added).collect::<Option<_>>()?,
@@ -91,7 +91,7 @@ impl Founder {
     /// The founder, whose store is at `revision`.
     #[must_use]
     pub fn with_revision(self, revision: i64) -> Self {
-        Founder { revision: Some(revision), ..self }
+        InitialMember { revision: Some(revision), ..self }
     }
 
     /// Asks the peers once. They need not answer.
@@ -134,7 +134,7 @@ impl Founder {
     /// `AlreadyBootstrapped`, `RestoredAlone`.
     pub async fn wait_for_dials(
         self,
-        net: &Net,
+        net: &PeerContext,
         heartbeat: Duration,
     ) -> Result<(), BootstrapError> {
         tokio::time::sleep(3 * heartbeat.max(REDIAL)).await;
@@ -219,9 +219,9 @@ mod tests {
 
     const FIVE: &[u64] = &[1, 2, 3, 4, 5];
 
-    fn founder() -> Founder {
+    fn initial_member() -> InitialMember {
         let RemoteCluster { id, members, .. } = cluster(FIVE, &[]);
-        Founder {
+        InitialMember {
             cluster_id: id,
             own: MemberId(1),
             members,
@@ -234,17 +234,17 @@ mod tests {
     fn only_a_quorum_of_the_own_cluster_lets_a_founder_in() {
         let new = || cluster(FIVE, &[]);
         let foreign = RemoteCluster { id: ClusterId(8), ..cluster(FIVE, FIVE) };
-        assert!(!founder().judge([]).unwrap());
-        assert!(!founder().judge([(2, new()), (3, foreign)]).unwrap());
-        assert!(founder().judge([(2, new()), (3, new())]).unwrap());
+        assert!(!initial_member().judge([]).unwrap());
+        assert!(!initial_member().judge([(2, new()), (3, foreign)]).unwrap());
+        assert!(initial_member().judge([(2, new()), (3, new())]).unwrap());
     }
 
     #[test]
     fn a_single_witness_outweighs_a_quorum() {
         let answers = [(2, cluster(FIVE, &[])), (3, cluster(FIVE, &[])), (4, cluster(FIVE, &[1]))];
-        let wiped = founder().judge(answers.clone());
+        let wiped = initial_member().judge(answers.clone());
         assert!(matches!(wiped, Err(BootstrapError::AlreadyBootstrapped(MemberId(1)))));
-        let restored = Founder { is_restored: true, ..founder() }.judge(answers);
+        let restored = InitialMember { is_restored: true, ..initial_member() }.judge(answers);
         assert!(matches!(restored, Err(BootstrapError::RestoredAlone { peer: MemberId(4), .. })));
     }
 
@@ -253,7 +253,7 @@ mod tests {
         let judge = |revision, have_run| {
             let peer =
                 RemoteCluster { founding_revision: Some(revision), ..cluster(FIVE, have_run) };
-            founder().judge([(2, peer), (3, cluster(FIVE, &[]))])
+            initial_member().judge([(2, peer), (3, cluster(FIVE, &[]))])
         };
         assert!(judge(50, &[]).unwrap());
         assert!(!judge(1, &[]).unwrap());
@@ -264,9 +264,9 @@ mod tests {
 
     #[test]
     fn a_late_founder_follows_changes_of_the_members() {
-        assert!(founder().judge([(2, cluster(&[1, 2, 6], &[2, 6]))]).unwrap());
+        assert!(initial_member().judge([(2, cluster(&[1, 2, 6], &[2, 6]))]).unwrap());
         // A peer that has not applied all founding entries yet.
-        assert!(!founder().judge([(2, cluster(&[1, 2], &[]))]).unwrap());
+        assert!(!initial_member().judge([(2, cluster(&[1, 2], &[]))]).unwrap());
     }
 
     #[test]

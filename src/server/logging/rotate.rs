@@ -16,7 +16,7 @@ use super::{Line, Sink};
 use crate::config::Rotation;
 
 /// The file that is written to, and the rules for the files before it.
-pub(super) struct Rotating {
+pub(super) struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
     state: Mutex<RotatingState>,
@@ -29,7 +29,7 @@ struct RotatingState {
     bytes: u64,
 }
 
-impl Rotating {
+impl RotatingFile {
     /// Opens the file, and sees to the old files beside it. Of a symlink, the target is rotated.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl Rotating {
     pub(super) fn open(path: &Path, rotation: &Rotation) -> io::Result<Self> {
         let path = follow_links(path)?;
         let (file, bytes) = Self::open_file(&path)?;
-        let rotating = Rotating {
+        let rotating = RotatingFile {
             path,
             rotation: rotation.clone(),
             state: Mutex::new(RotatingState { file, bytes }),
@@ -101,7 +101,7 @@ impl Rotating {
     }
 }
 
-impl Sink for Rotating {
+impl Sink for RotatingFile {
     fn write(&self, line: &Line<'_>) -> io::Result<()> {
         let bytes = line.text.len() as u64;
         let mut state = self.state.lock();
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(text, "old");
 
         let rotation = Rotation { maxsize: 1, ..Default::default() };
-        let rotating = Rotating::open(&path, &rotation).expect("the file can be made");
+        let rotating = RotatingFile::open(&path, &rotation).expect("the file can be made");
         let text = "x".repeat(700 * 1024) + "\n";
         let line = Line { text: &text, level: LogLevel::Info, file: "a/b.rs" };
         rotating.write(&line).expect("there is room");
@@ -266,7 +266,7 @@ mod tests {
         fs::write(&target, "old").unwrap();
         fs::set_permissions(&target, fs::Permissions::from_mode(0o640)).unwrap();
         symlink(&target, &link).unwrap();
-        let rotating = Rotating::open(&link, &Rotation::default()).unwrap();
+        let rotating = RotatingFile::open(&link, &Rotation::default()).unwrap();
         rotating.rotate(&mut rotating.state.lock(), SystemTime::now()).unwrap();
         let compressing = Rotation { compress: true, ..Default::default() };
         tidy_files(&target, &compressing, SystemTime::now()).unwrap();

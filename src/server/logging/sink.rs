@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::LogError;
 use super::journal::{self, Journal};
-use super::rotate::Rotating;
+use super::rotate::RotatingFile;
 use super::terminal::Terminal;
 use crate::config::{Log, LogLevel, LogOutput};
 
@@ -69,10 +69,10 @@ pub(super) fn open(config: &Log, terminals: Terminals<'_>) -> Result<Vec<Box<dyn
                 // A rotation would take a device or a FIFO away from its other users.
                 let is_special = path.metadata().is_ok_and(|found| !found.is_file());
                 match config.rotation.as_ref().filter(|_| !is_special) {
-                    Some(rotation) => Box::new(Rotating::open(path, rotation).map_err(fail)?),
+                    Some(rotation) => Box::new(RotatingFile::open(path, rotation).map_err(fail)?),
                     None => {
                         let file = OpenOptions::new().append(true).create(true).open(path);
-                        Box::new(Appended(file.map_err(fail)?))
+                        Box::new(AppendFile(file.map_err(fail)?))
                     }
                 }
             }
@@ -100,9 +100,9 @@ impl Sink for Stdout {
 }
 
 /// A file opened for appending, so that each line is written whole, even if several processes write.
-struct Appended(File);
+struct AppendFile(File);
 
-impl Sink for Appended {
+impl Sink for AppendFile {
     fn write(&self, line: &Line<'_>) -> io::Result<()> {
         (&self.0).write_all(line.text.as_bytes())
     }

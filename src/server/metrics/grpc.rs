@@ -224,11 +224,11 @@ pub struct GrpcCall<M: Deref<Target = Metrics> = &'static Metrics> {
     code: Code,
     /// False for a step of another call.
     counted: bool,
-    done: Option<Done>,
+    done: Option<OnDone>,
 }
 
 /// Takes the status at the end of a call.
-type Done = Box<dyn FnOnce(Code) + Send + Sync>;
+type OnDone = Box<dyn FnOnce(Code) + Send + Sync>;
 
 impl<M: Deref<Target = Metrics>> GrpcCall<M> {
     /// Counts a call as started.
@@ -270,11 +270,15 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
     }
 
     /// Counts messages from the client apart from the call itself, for a task that reads them.
-    pub fn receiver(&self) -> Received<M>
+    pub fn receiver(&self) -> ReceivedCounter<M>
     where
         M: Clone,
     {
-        Received { metrics: self.metrics.clone(), method: self.method, counted: self.counted }
+        ReceivedCounter {
+            metrics: self.metrics.clone(),
+            method: self.method,
+            counted: self.counted,
+        }
     }
 
     /// Counts a message to the client; `bytes` as in [`GrpcCall::received`].
@@ -292,7 +296,7 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
     }
 
     /// Calls `done` when the call ends, also if the client gives up.
-    pub fn when_done(&mut self, done: Done) {
+    pub fn when_done(&mut self, done: OnDone) {
         self.done = Some(done);
     }
 
@@ -318,13 +322,13 @@ impl<M: Deref<Target = Metrics>> Drop for GrpcCall<M> {
 }
 
 /// Counts the messages that a streaming call receives.
-pub struct Received<M: Deref<Target = Metrics> = &'static Metrics> {
+pub struct ReceivedCounter<M: Deref<Target = Metrics> = &'static Metrics> {
     metrics: M,
     method: Method,
     counted: bool,
 }
 
-impl<M: Deref<Target = Metrics>> Received<M> {
+impl<M: Deref<Target = Metrics>> ReceivedCounter<M> {
     /// Counts a message; `bytes` as in [`GrpcCall::received`].
     pub fn count(&self, bytes: usize) {
         if !self.counted {

@@ -8,7 +8,7 @@
 //! keeps the samples.
 //!
 //! Some metrics of etcd's page are left out, because they would be untrue here: `etcd_server_go_version` and `go_*`.
-//! There are no goroutines, no Go heap and no Go release. Only the two `go_*` metrics about threads and processors are
+//! There are no goroutines, no Go heap and no Go release. Only the two `go_*` metrics about threads and CPUs are
 //! kept. `etcd_debugging_store_{reads,writes}_failed_total` are not on etcd's page either.
 
 mod grpc;
@@ -24,7 +24,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
 use rustc_hash::FxHashMap;
 
-pub use grpc::{CODES, CallType, GrpcCall, Method, Received};
+pub use grpc::{CODES, CallType, GrpcCall, Method, ReceivedCounter};
 pub use process::{OpenFiles, anonymous_bytes, resident_bytes};
 pub use registry::{CounterVec, FloatCounter, GaugeVec, HistogramVec};
 pub use space::Space;
@@ -380,7 +380,7 @@ catalogue! {
     process_network_sent: FloatCounter = "process_network_transmit_bytes_total", [], NONE,
         "Bytes that the network namespace of the process sent over IP.";
     threads: Gauge = "go_threads", [], NONE, "Threads of the operating system.";
-    processors: Gauge = "go_sched_gomaxprocs_threads", [], NONE,
+    cpus: Gauge = "go_sched_gomaxprocs_threads", [], NONE,
         "Processors that the process may use.";
 
     // Ours.

@@ -52,8 +52,8 @@ impl Metrics {
             self.process_open_fds.set(files.used as f64);
             self.process_max_fds.set(files.limit as f64);
         }
-        if let Ok(processors) = std::thread::available_parallelism() {
-            self.processors.set(processors.get() as f64);
+        if let Ok(cpus) = std::thread::available_parallelism() {
+            self.cpus.set(cpus.get() as f64);
         }
         if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
             let us = (usage.user_time() + usage.system_time()).num_microseconds();

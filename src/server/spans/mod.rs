@@ -41,7 +41,7 @@ use tokio::time::Instant;
 pub use self::provider::{ExportError, Options};
 use self::trace::Scopes;
 pub use self::trace::{Request, Step, Trace};
-use self::ways::Ways;
+use self::ways::EntryTimings;
 
 /// Decides which calls are traced, and gathers their spans.
 pub struct Tracer {
@@ -50,7 +50,7 @@ pub struct Tracer {
     /// Whether any call without a caller's trace is sampled.
     samples_roots: bool,
     /// When the entries of traced calls passed the actors.
-    pub ways: Ways,
+    pub entry_timings: EntryTimings,
 }
 
 thread_local! {
@@ -97,7 +97,7 @@ impl Tracer {
             provider,
             scopes,
             samples_roots: options.per_million > 0,
-            ways: Ways::default(),
+            entry_timings: EntryTimings::default(),
         })
     }
 
@@ -115,10 +115,10 @@ impl Tracer {
     }
 
     /// Follows the proposal `id` on its way through the log, if the current call is traced.
-    pub fn follow(&self, id: u64) -> Option<Followed<'_>> {
+    pub fn follow(&self, id: u64) -> Option<TracedProposal<'_>> {
         let trace = current()?;
-        self.ways.follow(id);
-        Some(Followed { tracer: self, id, trace, began: Instant::now() })
+        self.entry_timings.follow(id);
+        Some(TracedProposal { tracer: self, id, trace, began: Instant::now() })
     }
 
     /// Ends tracing, and waits until all spans so far are sent, but no longer than `limit`.
@@ -144,24 +144,24 @@ impl Extractor for Headers<'_> {
 }
 
 /// A proposal of a traced call. It is forgotten when this is dropped.
-pub struct Followed<'t> {
+pub struct TracedProposal<'t> {
     tracer: &'t Tracer,
     id: u64,
     trace: Arc<Trace>,
     began: Instant,
 }
 
-impl Followed<'_> {
+impl TracedProposal<'_> {
     /// The answer is here: adds the spans of its way.
     pub fn arrived(self) {
-        let Some(way) = self.tracer.ways.of(self.id) else { return };
-        let index = || vec![KeyValue::new("raft.index", way.index.0 as i64)];
+        let Some(timing) = self.tracer.entry_timings.of(self.id) else { return };
+        let index = || vec![KeyValue::new("raft.index", timing.index.0 as i64)];
         let mut from = self.began;
         let steps = [
-            ("raft", way.appended),
-            ("log", way.persisted),
-            ("commit", way.committed),
-            ("apply", Some(way.applied)),
+            ("raft", timing.appended),
+            ("log", timing.persisted),
+            ("commit", timing.committed),
+            ("apply", Some(timing.applied)),
             ("reply", Some(Instant::now())),
         ];
         for (name, reached) in steps {
@@ -173,8 +173,8 @@ impl Followed<'_> {
     }
 }
 
-impl Drop for Followed<'_> {
+impl Drop for TracedProposal<'_> {
     fn drop(&mut self) {
-        self.tracer.ways.forget(self.id);
+        self.tracer.entry_timings.forget(self.id);
     }
 }

@@ -16,7 +16,7 @@ const BATCHES_MAX: usize = 1024;
 
 /// When an entry reached each part; `None` where that is not known.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Way {
+pub struct EntryTiming {
     pub index: Index,
     /// It was given to the log.
     pub appended: Option<Instant>,
@@ -39,23 +39,23 @@ struct Batch {
 #[derive(Default)]
 struct Inner {
     /// By the ID of the request.
-    followed: FxHashMap<u64, Option<Way>>,
+    followed: FxHashMap<u64, Option<EntryTiming>>,
     batches: VecDeque<Batch>,
     commits: VecDeque<(Index, Instant)>,
 }
 
 /// The ways of followed proposals.
 #[derive(Default)]
-pub struct Ways(Mutex<Inner>);
+pub struct EntryTimings(Mutex<Inner>);
 
-impl Ways {
+impl EntryTimings {
     /// Begins to follow request `id`, before it is proposed.
     pub(super) fn follow(&self, id: u64) {
         self.0.lock().followed.insert(id, None);
     }
 
     /// The way of a request that is applied.
-    pub(super) fn of(&self, id: u64) -> Option<Way> {
+    pub(super) fn of(&self, id: u64) -> Option<EntryTiming> {
         self.0.lock().followed.get(&id).copied().flatten()
     }
 
@@ -112,10 +112,10 @@ impl Ways {
     pub fn applied(&self, id: u64, index: Index) {
         self.note(|inner| {
             let Inner { followed, batches, commits } = inner;
-            let Some(way) = followed.get_mut(&id) else { return };
+            let Some(timing) = followed.get_mut(&id) else { return };
             let batch = batches.iter().find(|batch| batch.last >= index);
             let commit = commits.iter().find(|(last, _)| *last >= index);
-            *way = Some(Way {
+            *timing = Some(EntryTiming {
                 index,
                 appended: batch.map(|batch| batch.appended),
                 persisted: batch.and_then(|batch| batch.persisted),
@@ -134,54 +134,54 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_entry_has_the_times_of_the_batches_that_it_was_in() {
-        let ways = Ways::default();
+        let entry_timings = EntryTimings::default();
         let begin = Instant::now();
         let later = || tokio::time::advance(Duration::from_millis(1));
-        ways.follow(7);
-        ways.appended(1, Index(10));
+        entry_timings.follow(7);
+        entry_timings.appended(1, Index(10));
         later().await;
-        ways.appended(2, Index(12));
+        entry_timings.appended(2, Index(12));
         later().await;
-        ways.persisted(1);
+        entry_timings.persisted(1);
         later().await;
-        ways.persisted(2);
+        entry_timings.persisted(2);
         later().await;
-        ways.committed(Index(10));
+        entry_timings.committed(Index(10));
         later().await;
-        ways.committed(Index(13));
+        entry_timings.committed(Index(13));
         later().await;
-        ways.applied(6, Index(10));
-        ways.applied(7, Index(11));
+        entry_timings.applied(6, Index(10));
+        entry_timings.applied(7, Index(11));
         let at = |ms| begin + Duration::from_millis(ms);
-        let way = Way {
+        let timing = EntryTiming {
             index: Index(11),
             appended: Some(at(1)),
             persisted: Some(at(3)),
             committed: Some(at(5)),
             applied: at(6),
         };
-        assert_eq!((ways.of(7), ways.of(6)), (Some(way), None));
-        ways.forget(7);
-        assert_eq!(ways.of(7), None);
+        assert_eq!((entry_timings.of(7), entry_timings.of(6)), (Some(timing), None));
+        entry_timings.forget(7);
+        assert_eq!(entry_timings.of(7), None);
     }
 
     #[tokio::test]
     async fn nothing_is_kept_while_nobody_waits() {
-        let ways = Ways::default();
+        let entry_timings = EntryTimings::default();
         let kept = || {
-            let inner = ways.0.lock();
+            let inner = entry_timings.0.lock();
             (inner.batches.len(), inner.commits.len())
         };
-        ways.appended(1, Index(1));
-        ways.committed(Index(1));
+        entry_timings.appended(1, Index(1));
+        entry_timings.committed(Index(1));
         assert_eq!(kept(), (0, 0));
-        ways.follow(1);
+        entry_timings.follow(1);
         for index in 1..=3 * BATCHES_MAX as u64 {
-            ways.appended(index, Index(index));
-            ways.committed(Index(index));
+            entry_timings.appended(index, Index(index));
+            entry_timings.committed(Index(index));
         }
         assert_eq!(kept(), (BATCHES_MAX, BATCHES_MAX));
-        ways.forget(1);
+        entry_timings.forget(1);
         assert_eq!(kept(), (0, 0));
     }
 }

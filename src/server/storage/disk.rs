@@ -19,14 +19,14 @@ pub use uncached::BLOCK;
 
 /// How [`Disk::open`] treats an existing file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Open {
+pub enum OpenMode {
     /// An existing file, only to be read.
     Read,
     /// An existing file, to be read and written.
     Write,
     /// A file to be read and written, made with mode 0600 if it does not exist.
     WriteOrCreate,
-    /// As [`Open::WriteOrCreate`], and the file is emptied.
+    /// As [`OpenMode::WriteOrCreate`], and the file is emptied.
     Truncate,
 }
 
@@ -36,7 +36,7 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// The system's; `NotFound` for a missing file or directory.
-    fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>>;
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
     /// Makes a directory with mode 0700, and the missing directories above it. An existing directory is no error.
     ///
@@ -197,7 +197,7 @@ pub fn append_cached(
 /// # Errors
 /// The disk's.
 pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
-    let file = disk.open(path, Open::Read)?;
+    let file = disk.open(path, OpenMode::Read)?;
     let size = usize::try_from(file.size()?).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let mut bytes = vec![0; size];
     let read = file.read_at(&mut bytes, 0)?;

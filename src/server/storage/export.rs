@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use engine_api::{Engine, EngineError};
 use quorate_proto::raftpb;
 
-use crate::core::apply::Stored;
-use crate::core::bbolt::{For, WriteError, write_tables};
+use crate::core::apply::StoredState;
+use crate::core::bbolt::{ExportTarget, WriteError, write_tables};
 use crate::core::membership::Membership;
 use crate::core::types::Index;
-use crate::core::v2::Frozen;
+use crate::core::v2::StoreSnapshot;
 use crate::metrics::{InFlight, Metrics};
 
 /// Bytes gathered before they are written.
@@ -24,7 +24,7 @@ const VIEWS_MAX: usize = 100;
 
 /// A snapshot for another member.
 #[derive(Debug)]
-pub struct Exported {
+pub struct ExportedSnapshot {
     /// Position, configuration and, as JSON, the state of the v2 API with the members: all as of the file.
     pub snapshot: raftpb::Snapshot,
     /// The database, at its beginning. It has no name: it is gone when it is closed.
@@ -71,9 +71,9 @@ pub enum ExportError {
 pub fn write_in(
     engine: &dyn Engine,
     members: &Membership,
-    v2_at: &dyn Fn(Index) -> Option<Frozen>,
+    v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
     dir: &Path,
-) -> Result<Exported, ExportError> {
+) -> Result<ExportedSnapshot, ExportError> {
     let failed =
         |operation| move |source| ExportError::File { operation, dir: dir.to_path_buf(), source };
     let mut db = tempfile::tempfile_in(dir).map_err(failed("create"))?;
@@ -88,7 +88,7 @@ pub fn write_in(
     out.flush().map_err(failed("write"))?;
     drop(out);
     db.rewind().map_err(failed("rewind"))?;
-    Ok(Exported { snapshot, db, size, has_v2_keys: has_v2_keys.get() })
+    Ok(ExportedSnapshot { snapshot, db, size, has_v2_keys: has_v2_keys.get() })
 }
 
 /// Writes the content of `engine` as the database of a snapshot for another member. Returns the snapshot, and the
@@ -100,7 +100,7 @@ pub fn write_in(
 pub fn write_snapshot(
     engine: &dyn Engine,
     members: &Membership,
-    v2_at: &dyn Fn(Index) -> Option<Frozen>,
+    v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
     out: &mut dyn Write,
 ) -> Result<(raftpb::Snapshot, u64), ExportError> {
     let _reading = InFlight::new(Metrics::global().db_open_read_txns.clone());
@@ -108,7 +108,7 @@ pub fn write_snapshot(
     let mut tries = VIEWS_MAX;
     let (view, stored, v2) = loop {
         let view = engine.view()?;
-        let stored = Stored::read(&*view, Membership::new(cluster_id, local, learners_max))?;
+        let stored = StoredState::read(&*view, Membership::new(cluster_id, local, learners_max))?;
         if stored.applied == Index(0) {
             return Err(ExportError::Empty);
         }
@@ -122,7 +122,7 @@ pub fn write_snapshot(
     if v2.is_astray() {
         return Err(ExportError::Astray);
     }
-    let size = write_tables(&*view, For::Member, out)?;
+    let size = write_tables(&*view, ExportTarget::Member, out)?;
     let snapshot = raftpb::Snapshot {
         data: v2.to_json().into(),
         metadata: Some(raftpb::SnapshotMetadata {

@@ -6,8 +6,8 @@
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use super::disk::{DiskFile, Open, SharedDisk};
-use crate::core::mvcc::saved::{Saved, SavedError};
+use super::disk::{DiskFile, OpenMode, SharedDisk};
+use crate::core::mvcc::saved::{SavedIndex, SavedIndexError};
 
 /// The place of a saved index.
 #[derive(Clone, Debug)]
@@ -35,14 +35,14 @@ impl IndexFile {
     /// Reads the index; `None` if there is no file.
     ///
     /// # Errors
-    /// [`SavedError`]: the file is of no use.
-    pub fn read(&self) -> Result<Option<Saved>, SavedError> {
-        let file = match self.disk.open(&self.path, Open::Read) {
+    /// [`SavedIndexError`]: the file is of no use.
+    pub fn read(&self) -> Result<Option<SavedIndex>, SavedIndexError> {
+        let file = match self.disk.open(&self.path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             file => file?,
         };
         let mut input = BufReader::with_capacity(READ_BYTES, Reader { file, at: 0 });
-        Saved::read(&mut input).map(Some)
+        SavedIndex::read(&mut input).map(Some)
     }
 
     /// Begins a new file.
@@ -53,7 +53,7 @@ impl IndexFile {
         let mut path = self.path.clone().into_os_string();
         path.push(".new");
         let path = PathBuf::from(path);
-        let file = self.disk.open(&path, Open::Truncate)?;
+        let file = self.disk.open(&path, OpenMode::Truncate)?;
         Ok(NewFile { of: self.clone(), path, file, bytes: 0 })
     }
 }

@@ -29,7 +29,7 @@ pub enum MemberIdError {
 
 /// The state that a new member begins with.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Birth {
+pub struct InitialLog {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
     /// The first entries of the log. A member that joins has none, because the leader sends them.
@@ -40,7 +40,7 @@ pub struct Birth {
     pub remotes: Vec<(MemberId, Vec<Url>)>,
 }
 
-impl Birth {
+impl InitialLog {
     /// The member and the cluster that the log names.
     pub fn metadata(&self) -> walpb::Metadata {
         walpb::Metadata { node_id: Some(self.member_id.0), cluster_id: Some(self.cluster_id.0) }
@@ -89,7 +89,7 @@ pub fn founders(
 
 /// The log that the founder `own` of a cluster begins with: an addition for each member, in the order of their IDs,
 /// all committed in term 1.
-pub fn birth(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> Birth {
+pub fn initial_log(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> InitialLog {
     let entries: Vec<raftpb::Entry> = (1..)
         .zip(members)
         .map(|(index, (id, member))| {
@@ -108,7 +108,7 @@ pub fn birth(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> Birth
             }
         })
         .collect();
-    Birth {
+    InitialLog {
         member_id: own,
         cluster_id: cluster_id(members.keys().copied()),
         hard_state: raftpb::HardState {
@@ -158,7 +158,7 @@ mod tests {
             ids.map(|id| id.to_string()),
             ["8211f1d0f64f3269", "91bc3c398fb3c146", "fd422379fda50e48"]
         );
-        let births = ids.map(|id| birth(&members, id));
+        let births = ids.map(|id| initial_log(&members, id));
         for (id, born) in ids.iter().zip(&births) {
             assert_eq!(born.member_id, *id);
             assert_eq!(born.cluster_id.to_string(), "ef37ad9dc622a7c4");

@@ -26,7 +26,7 @@ use super::FileError;
 use super::fill::{fill, foreign_buckets};
 use super::index_file::IndexFile;
 use super::snap_dir::{SnapDir, SnapError};
-use crate::core::apply::Stored;
+use crate::core::apply::StoredState;
 use crate::core::bbolt::{BboltError, LONG_KEYS, Reader};
 use crate::core::logged_members::{self, FromLogError};
 use crate::core::membership::{Membership, Version};
@@ -36,7 +36,7 @@ use crate::core::types::{ClusterId, MemberId};
 use crate::core::v2::ReplayError;
 use crate::engines::Home;
 use crate::logging::list;
-use crate::storage::disk::{Open, SharedDisk};
+use crate::storage::disk::{OpenMode, SharedDisk};
 
 /// Opens the configured engine in a directory, which an engine without files ignores.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync>;
@@ -218,7 +218,7 @@ impl Installer {
     ) -> Result<(), InstallError> {
         let damaged =
             |source: BboltError| InstallError::Database { path: path.to_path_buf(), source };
-        let file = self.disk.open(path, Open::Read).map_err(FileError::at("open", path))?;
+        let file = self.disk.open(path, OpenMode::Read).map_err(FileError::at("open", path))?;
         let reader = Reader::open(file).map_err(damaged)?;
         self.check(&reader, path, index_of(snapshot))?;
         let foreign = foreign_buckets(&reader).map_err(damaged)?;
@@ -245,10 +245,11 @@ impl Installer {
             &mut |batch, durability| Ok(engine.commit(&batch, durability)?),
         )?;
         // The tables of an older release may lack the term, a promotion or a removal.
-        let stored = Stored::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
-        let mending = logged_members::mend(&stored, false, snapshot, &[])
+        let stored =
+            StoredState::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
+        let membership_repair = logged_members::repair(&stored, false, snapshot, &[])
             .map_err(|source| InstallError::Members { path: path.to_path_buf(), source })?;
-        engine.commit(&mending.batch, Durability::Durable)?;
+        engine.commit(&membership_repair.batch, Durability::Durable)?;
         Ok(())
     }
 

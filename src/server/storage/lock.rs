@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::FileError;
 use crate::core::wal::SegmentName;
-use crate::storage::disk::{Disk, DiskFile, LockKind, Open};
+use crate::storage::disk::{Disk, DiskFile, LockKind, OpenMode};
 
 /// Why a data directory cannot be used.
 #[derive(thiserror::Error, Clone, Debug)]
@@ -40,7 +40,8 @@ impl DataDirLock {
         let member = data_dir.join("member");
         disk.create_dir_all(&member).map_err(FileError::at("create", &member))?;
         let path = member.join("lock");
-        let own = disk.open(&path, Open::WriteOrCreate).map_err(FileError::at("open", &path))?;
+        let own =
+            disk.open(&path, OpenMode::WriteOrCreate).map_err(FileError::at("open", &path))?;
         if !own.try_lock(LockKind::Range).map_err(FileError::at("lock", &path))? {
             let dir = data_dir.to_path_buf();
             return Err(match holder(&*own) {
@@ -88,7 +89,7 @@ fn try_lock(
     path: &Path,
     kind: LockKind,
 ) -> Result<Option<Box<dyn DiskFile>>, FileError> {
-    let file = disk.open(path, Open::Write).map_err(FileError::at("open", path))?;
+    let file = disk.open(path, OpenMode::Write).map_err(FileError::at("open", path))?;
     let locked = file.try_lock(kind).map_err(FileError::at("lock", path))?;
     Ok(locked.then_some(file))
 }
@@ -144,8 +145,8 @@ mod tests {
         disk.create_dir_all(Path::new("/d/member/snap")).unwrap();
         let segment = wal.join("0000000000000000-0000000000000000.wal");
         let db = data.join("member/snap/db");
-        let segment_file = disk.open(&segment, Open::Truncate).unwrap();
-        let db_file = disk.open(&db, Open::Truncate).unwrap();
+        let segment_file = disk.open(&segment, OpenMode::Truncate).unwrap();
+        let db_file = disk.open(&db, OpenMode::Truncate).unwrap();
 
         assert!(segment_file.try_lock(LockKind::Range).unwrap());
         let error = DataDirLock::take(&disk, data, wal).unwrap_err();
@@ -157,11 +158,11 @@ mod tests {
         drop(db_file);
 
         let mut lock = DataDirLock::take(&disk, data, wal).unwrap();
-        let etcd = disk.open(&db, Open::Write).unwrap();
+        let etcd = disk.open(&db, OpenMode::Write).unwrap();
         assert!(!etcd.try_lock(LockKind::Whole).unwrap());
         lock.release_db();
         assert!(etcd.try_lock(LockKind::Whole).unwrap());
         // The segments are left to the log.
-        assert!(disk.open(&segment, Open::Write).unwrap().try_lock(LockKind::Range).unwrap());
+        assert!(disk.open(&segment, OpenMode::Write).unwrap().try_lock(LockKind::Range).unwrap());
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::storage::disk::{Disk, LockKind, Open};
+use crate::storage::disk::{Disk, LockKind, OpenMode};
 
 pub mod disk;
 pub mod export;
@@ -93,7 +93,7 @@ fn remove_until_locked(
 ) -> Result<Vec<PathBuf>, FileError> {
     let mut removed = Vec::new();
     for path in paths {
-        let file = match disk.open(&path, Open::Write) {
+        let file = match disk.open(&path, OpenMode::Write) {
             Ok(file) => file,
             // Another process has removed the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

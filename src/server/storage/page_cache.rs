@@ -34,7 +34,7 @@ const PIECE_BYTES: u64 = 512 << 10;
 const ADVICE_BYTES: u64 = 128 << 10;
 
 /// The rest of the files that are to be read.
-pub struct Unread {
+pub struct ReadAheadQueue {
     paths: VecDeque<PathBuf>,
     /// The rest of the first file, once it is begun. What the engine appends later is left out.
     begun: Option<Range<u64>>,
@@ -42,10 +42,10 @@ pub struct Unread {
     budget: u64,
 }
 
-impl Unread {
+impl ReadAheadQueue {
     /// These files and the files below these directories, up to `bytes_max` in all.
     pub fn new(paths: Vec<PathBuf>, bytes_max: u64) -> Self {
-        Unread { paths: paths.into(), begun: None, budget: bytes_max }
+        ReadAheadQueue { paths: paths.into(), begun: None, budget: bytes_max }
     }
 
     /// Whether all is read, or as much as is allowed.
@@ -147,7 +147,7 @@ mod tests {
     }
 
     /// The MiB of each step that has read any.
-    fn steps(mut unread: Unread) -> Vec<u64> {
+    fn steps(mut unread: ReadAheadQueue) -> Vec<u64> {
         let steps = std::iter::from_fn(|| (!unread.is_empty()).then(|| unread.step().unwrap()));
         steps.filter(|bytes| *bytes > 0).map(|bytes| bytes / MIB).collect()
     }
@@ -158,7 +158,7 @@ mod tests {
         let (path, places) = (dir.path().join("file"), (0..3).chain(40..55));
         let file = write(&path, places.clone());
         let ahead = counted("read_bytes: ", || {
-            assert_eq!(steps(Unread::new(vec![path], u64::MAX)), [16, 2])
+            assert_eq!(steps(ReadAheadQueue::new(vec![path], u64::MAX)), [16, 2])
         });
         if ahead == 0 {
             return needs::forbidden("this file system counts no reads");
@@ -223,7 +223,7 @@ mod tests {
         let path = dir.path().join("file");
         let file = write(&path, 0..16);
         file.set_len(20 * MIB).unwrap();
-        let mut unread = Unread::new(vec![path], u64::MAX);
+        let mut unread = ReadAheadQueue::new(vec![path], u64::MAX);
         assert_eq!(unread.step().unwrap(), STEP_BYTES);
         file.write_all_at(&[1], 30 * MIB).unwrap();
         assert_eq!(unread.step().unwrap(), 0);
@@ -239,7 +239,7 @@ mod tests {
         let limits: [(u64, &[u64]); 5] =
             [(0, &[]), (1, &[1]), (2, &[2]), (19, &[2, 16, 1]), (21, &[2, 16, 2])];
         for (mib, read) in limits {
-            assert_eq!(steps(Unread::new(paths.to_vec(), mib * MIB)), read, "{mib} MiB");
+            assert_eq!(steps(ReadAheadQueue::new(paths.to_vec(), mib * MIB)), read, "{mib} MiB");
         }
     }
 
@@ -253,7 +253,7 @@ mod tests {
         write(&path("last"), 0..1);
         write(&path("other"), 0..3);
         let paths = ["missing", "trees", "empty", "last"].map(path);
-        assert_eq!(steps(Unread::new(paths.into(), u64::MAX)), [2, 1]);
+        assert_eq!(steps(ReadAheadQueue::new(paths.into(), u64::MAX)), [2, 1]);
     }
 
     #[test]
@@ -262,7 +262,7 @@ mod tests {
         let paths = ["removed", "next"].map(|name| dir.path().join(name));
         write(&paths[0], 0..17);
         write(&paths[1], 0..2);
-        let mut unread = Unread::new(paths.to_vec(), u64::MAX);
+        let mut unread = ReadAheadQueue::new(paths.to_vec(), u64::MAX);
         assert_eq!(unread.step().unwrap(), STEP_BYTES);
         fs::remove_file(&paths[0]).unwrap();
         assert_eq!(steps(unread), [2]);

@@ -1,4 +1,4 @@
-//! SHA-256 by the library that TLS has anyway. It uses what the processor offers, also where that has no instructions for
+//! SHA-256 by the library that TLS has anyway. It uses what the CPU offers, also where that has no instructions for
 //! SHA-256 itself. A snapshot of some GB takes most of its time here.
 
 use aws_lc_rs::digest::{Context, SHA256};

@@ -20,7 +20,7 @@ use crate::core::snap::{
     SnapDamage, SnapName, db_name, decode, frame, outline, parse_db_name, place_of_data,
 };
 use crate::metrics::Metrics;
-use crate::storage::disk::{DiskFile, Open, SharedDisk, read_file};
+use crate::storage::disk::{DiskFile, OpenMode, SharedDisk, read_file};
 
 /// Longer data goes to the disk piece by piece, past the system's cache. Otherwise its sync would write all of it at once,
 /// and each sync of the log would wait for that.
@@ -49,7 +49,7 @@ pub struct SnapDir {
 
 /// A snapshot file that was written, and how long parts of that took.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Saved {
+pub struct SavedSnapshot {
     pub path: PathBuf,
     pub encoding: Duration,
     pub sync: Duration,
@@ -80,7 +80,7 @@ impl ReadAt for SavedData {
 
 /// The newest snapshot that can be used, and the damaged snapshots that were put aside before it.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub struct Loaded {
+pub struct LoadedSnapshot {
     pub snapshot: Option<raftpb::Snapshot>,
     /// Files that were not snapshots, under their old names, now ending in `.broken`.
     pub broken: Vec<(PathBuf, SnapDamage)>,
@@ -115,7 +115,7 @@ impl SnapDir {
     /// `Io`; nothing has changed then.
     /// # Panics
     /// If the snapshot has no metadata.
-    pub fn save(&self, snapshot: &raftpb::Snapshot) -> Result<Saved, SnapError> {
+    pub fn save(&self, snapshot: &raftpb::Snapshot) -> Result<SavedSnapshot, SnapError> {
         let metadata = snapshot.metadata.as_ref().expect("a snapshot has an index and a term");
         let data = &snapshot.data;
         self.save_data(metadata, data.len() as u64, &|add| data.chunks(PIECE).try_for_each(add))
@@ -130,12 +130,12 @@ impl SnapDir {
         metadata: &raftpb::SnapshotMetadata,
         length: u64,
         data: &Data<'_>,
-    ) -> Result<Saved, SnapError> {
+    ) -> Result<SavedSnapshot, SnapError> {
         let name = SnapName { term: metadata.term, index: metadata.index }.to_string();
         let aside = self.dir.join(format!("tmp.{name}"));
         let path = self.dir.join(name);
         let file =
-            self.disk.open(&aside, Open::Truncate).map_err(FileError::at("create", &aside))?;
+            self.disk.open(&aside, OpenMode::Truncate).map_err(FileError::at("create", &aside))?;
         let started = Instant::now();
         let outcome = write_all(&*file, metadata, length, data)
             .map_err(FileError::at("write", &aside))
@@ -155,7 +155,7 @@ impl SnapDir {
         };
         self.publish(&aside, &path)?;
         self.write_copy(&path, length);
-        Ok(Saved { path, encoding, sync })
+        Ok(SavedSnapshot { path, encoding, sync })
     }
 
     /// Copies the snapshot file at `path`, whose data has about `length` bytes. The copy needs no sync, and may fail:
@@ -166,7 +166,7 @@ impl SnapDir {
         }
         let copy = self.copy_path();
         let written = read_file(&*self.disk, path)
-            .and_then(|bytes| self.disk.open(&copy, Open::Truncate)?.write_at(&bytes, 0));
+            .and_then(|bytes| self.disk.open(&copy, OpenMode::Truncate)?.write_at(&bytes, 0));
         if let Err(error) = written {
             tracing::warn!(path = %copy.display(), %error, "cannot keep a copy of the newest snapshot file");
         }
@@ -234,7 +234,7 @@ impl SnapDir {
         if !self.disk.exists(&path).map_err(FileError::at("examine", &path))? {
             return Ok(None);
         }
-        let file = self.disk.open(&path, Open::Read).map_err(FileError::at("open", &path))?;
+        let file = self.disk.open(&path, OpenMode::Read).map_err(FileError::at("open", &path))?;
         let outlined = outline(&file).map_err(FileError::at("read", &path))?;
         let found = outlined.filter(|(snapshot, _)| is_of(snapshot, record));
         Ok(found.map(|(snapshot, place)| (snapshot, SavedData { name, file, place })))
@@ -255,7 +255,7 @@ impl SnapDir {
     pub fn open_newest_unchecked(&self) -> Result<Option<SavedData>, SnapError> {
         let Some(name) = self.newest_name()? else { return Ok(None) };
         let path = self.dir.join(name.to_string());
-        let file = self.disk.open(&path, Open::Read).map_err(FileError::at("open", &path))?;
+        let file = self.disk.open(&path, OpenMode::Read).map_err(FileError::at("open", &path))?;
         let place = place_of_data(&file).map_err(FileError::at("read", &path))?;
         Ok(place.map(|place| SavedData { name, file, place }))
     }
@@ -266,8 +266,8 @@ impl SnapDir {
     ///
     /// # Errors
     /// `Io`: a file that cannot be read does not count as damaged.
-    pub fn load_newest(&self, valid: &[walpb::Snapshot]) -> Result<Loaded, SnapError> {
-        let mut loaded = Loaded::default();
+    pub fn load_newest(&self, valid: &[walpb::Snapshot]) -> Result<LoadedSnapshot, SnapError> {
+        let mut loaded = LoadedSnapshot::default();
         for name in self.names(".snap")?.iter().rev() {
             let path = self.dir.join(name);
             let bytes = read_file(&*self.disk, &path).map_err(FileError::at("read", &path))?;
@@ -302,7 +302,7 @@ impl SnapDir {
         record: &walpb::Snapshot,
         valid: &[walpb::Snapshot],
     ) -> Result<raftpb::Snapshot, SnapError> {
-        let Loaded { snapshot, broken } = self.load_newest(valid)?;
+        let LoadedSnapshot { snapshot, broken } = self.load_newest(valid)?;
         for (path, damage) in broken {
             tracing::warn!(path = %path.display(), %damage, "put a broken snapshot file aside");
         }
@@ -324,7 +324,7 @@ impl SnapDir {
     pub fn receive_db(&self, index: u64) -> Result<DbReceiver, SnapError> {
         let aside = self.dir.join(format!("tmp.{}", db_name(index)));
         let file =
-            self.disk.open(&aside, Open::Truncate).map_err(FileError::at("create", &aside))?;
+            self.disk.open(&aside, OpenMode::Truncate).map_err(FileError::at("create", &aside))?;
         let (snaps, started) = (self.clone(), Instant::now());
         Ok(DbReceiver { snaps, index, aside, file, at: 0, started, finished: false })
     }
@@ -544,13 +544,13 @@ mod tests {
         let valid = [record(0, 0), record(1, 10), record(1, 20), record(2, 30)];
         assert_eq!(snaps.load_newest(&valid).unwrap().snapshot, Some(snapshot(2, 30)));
         let broken = Path::new("/s/0000000000000002-000000000000001e.snap");
-        mem.open(broken, Open::Write).unwrap().write_at(b"?", 4).unwrap();
+        mem.open(broken, OpenMode::Write).unwrap().write_at(b"?", 4).unwrap();
         let loaded = snaps.load_newest(&valid).unwrap();
         assert_eq!(loaded.snapshot, Some(snapshot(1, 20)));
         assert_eq!(loaded.broken.len(), 1);
         assert!(mem.exists(&broken.with_extension("snap.broken")).unwrap());
         assert_eq!(snaps.load_newest(&[record(1, 20)]).unwrap().broken, []);
-        assert_eq!(snaps.load_newest(&[record(0, 0)]).unwrap(), Loaded::default());
+        assert_eq!(snaps.load_newest(&[record(0, 0)]).unwrap(), LoadedSnapshot::default());
     }
 
     #[test]
@@ -559,10 +559,10 @@ mod tests {
         let users = ["backup.snap", "db.tmp.mine", "tmp", "tmp-backup.db", "tmp.db"];
         let members = ["db.tmp.123", "db.tmp.reclaim", "tmp.0000000000000007.snap.db", "tmp4711"];
         for name in users.iter().chain(&members) {
-            mem.open(&Path::new("/s").join(name), Open::Truncate).unwrap();
+            mem.open(&Path::new("/s").join(name), OpenMode::Truncate).unwrap();
         }
         let snaps = SnapDir::open(Arc::new(mem.clone()), Path::new("/s")).unwrap();
-        assert_eq!(snaps.load_newest(&[]).unwrap(), Loaded::default());
+        assert_eq!(snaps.load_newest(&[]).unwrap(), LoadedSnapshot::default());
         assert_eq!(mem.list(Path::new("/s")).unwrap(), users);
     }
 
@@ -602,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_is_written_past_the_cache_makes_the_same_file() {
+    fn data_that_is_written_with_direct_io_makes_the_same_file() {
         let dir = tempfile::tempdir().unwrap();
         let snaps = SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap();
         // With the last two lengths, the head is shorter and longer than expected. Then all is written again.

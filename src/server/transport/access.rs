@@ -1,7 +1,7 @@
 //! Access control: lets a client's request in, or refuses it.
 //!
 //! Reads are checked against the same published state that they are read from, so that no change of users or roles
-//! comes in between. Every member checks a command when it applies the command. The door only refuses a command without
+//! comes in between. Every member checks a command when it applies the command. The check at ingress only refuses a command without
 //! a credential, so that strangers cannot fill the log.
 
 mod checked;
@@ -20,32 +20,36 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
-pub use self::checked::{Checked, CheckedAt};
+pub use self::checked::{Authorize, AuthorizeAt};
 use self::passwords::Passwords;
-use self::refusals::{Refusal, Refusals};
-use super::identity::{Credentials, Who};
+use self::refusals::{Denial, DenialLog};
+use super::identity::{Credentials, Principal};
 use super::member::Member;
 use super::status;
 use super::token::{Bearer, Tokens};
-use crate::actors::shared::Published;
+use crate::actors::shared::PublishedState;
 use crate::core::auth::AuthError;
-use crate::core::auth::access::{Asked, Need, need};
-use crate::core::mvcc::{ReadError, Values};
+use crate::core::auth::access::{AccessRequest, RequiredPermission, need};
+use crate::core::mvcc::{ReadError, ValueReader};
 use crate::metrics::Method;
 
-/// The most long reads at a time, however many processors there are. Their results count as memory of a connection only
+/// The most long reads at a time, however many CPUs there are. Their results count as memory of a connection only
 /// when they are whole.
 const LONG_READS_MAX: usize = 8;
 
-/// Whether `who` has the permissions of `need` in the state `now`.
+/// Whether `principal` has the permissions of `need` in the state `now`.
 ///
 /// # Errors
 /// The [`AuthError`] of the check.
-pub fn check(now: &Published, who: &Who, need: &Need<'_>) -> Result<(), AuthError> {
+pub fn check(
+    now: &PublishedState,
+    principal: &Principal,
+    need: &RequiredPermission<'_>,
+) -> Result<(), AuthError> {
     if !now.auth.enabled() {
         return Ok(());
     }
-    now.auth.check(&who.at(&now.auth), need, &now.leases)
+    now.auth.check(&principal.at(&now.auth), need, &now.leases)
 }
 
 /// As [`check()`], for a read from `now`. A token may be of a later revision of users and roles than `now`: then this
@@ -53,26 +57,34 @@ pub fn check(now: &Published, who: &Who, need: &Need<'_>) -> Result<(), AuthErro
 ///
 /// # Errors
 /// Any of [`AuthError`] that a check answers.
-pub fn check_read(now: &Published, who: &Who, need: &Need<'_>) -> Result<(), AuthError> {
-    check(now, who, need)?;
-    match who.at(&now.auth).revision > now.auth.revision() {
+pub fn check_read(
+    now: &PublishedState,
+    principal: &Principal,
+    need: &RequiredPermission<'_>,
+) -> Result<(), AuthError> {
+    check(now, principal, need)?;
+    match principal.at(&now.auth).revision > now.auth.revision() {
         true => Err(AuthError::OldRevision),
         false => Ok(()),
     }
 }
 
-/// Checks that `who` may read all of `keys`, which are attached to a lease. Another member has sent them. Role root may
+/// Checks that `principal` may read all of `keys`, which are attached to a lease. Another member has sent them. Role root may
 /// read them with a token of any revision.
 ///
 /// # Errors
 /// Any of [`AuthError`] that a check answers.
-pub fn check_attached(now: &Published, who: &Who, keys: &[Bytes]) -> Result<(), AuthError> {
-    if check(now, who, &Need::Root).is_ok() {
+pub fn check_attached(
+    now: &PublishedState,
+    principal: &Principal,
+    keys: &[Bytes],
+) -> Result<(), AuthError> {
+    if check(now, principal, &RequiredPermission::Root).is_ok() {
         return Ok(());
     }
     keys.iter().try_for_each(|key| {
         let range = pb::RangeRequest { key: key.clone(), ..Default::default() };
-        check(now, who, &need(Asked::Range(&range)))
+        check(now, principal, &need(AccessRequest::Range(&range)))
     })
 }
 
@@ -82,7 +94,7 @@ fn unknown_token() -> Status {
     status::invalid_auth_token()
 }
 
-/// The door to a member: it identifies callers and checks their permissions.
+/// Access control for a member: it identifies callers and checks their permissions.
 pub struct Access {
     pub member: Arc<Member>,
     /// A permit for each long read that may run beside the transport threads.
@@ -92,86 +104,86 @@ pub struct Access {
     tokens: Arc<Tokens>,
     passwords: Passwords,
     /// Refusals that the log names.
-    refusals: Refusals,
+    denial_log: DenialLog,
 }
 
 impl Access {
-    /// The door to `member`. `bcrypt_cost` is the cost of the hashes that this member makes.
+    /// Access control for `member`. `bcrypt_cost` is the cost of the hashes that this member makes.
     pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
-        let (passwords, refusals) = (Passwords::new(bcrypt_cost), Refusals::default());
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let permits = || Arc::new(Semaphore::new(processors.min(LONG_READS_MAX)));
+        let (passwords, denial_log) = (Passwords::new(bcrypt_cost), DenialLog::default());
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let permits = || Arc::new(Semaphore::new(cpus.min(LONG_READS_MAX)));
         let (long_reads, long_chunks) = (permits(), permits());
-        Arc::new(Access { member, long_reads, long_chunks, tokens, passwords, refusals })
+        Arc::new(Access { member, long_reads, long_chunks, tokens, passwords, denial_log })
     }
 
     /// Lets a request in and answers who makes it, or refuses it.
     ///
     /// # Errors
-    /// As the client gets them: a fault in the request comes before a missing permission, see [`Checked::check`].
-    pub async fn let_in<Q: Checked>(
+    /// As the client gets them: a fault in the request comes before a missing permission, see [`Authorize::check`].
+    pub async fn let_in<Q: Authorize>(
         &self,
         credentials: Credentials<&str>,
         request: &Q,
-    ) -> Result<Who, Status> {
+    ) -> Result<Principal, Status> {
         let refusal = match self.judge(credentials, request).await {
-            Ok(who) => return Ok(who),
+            Ok(principal) => return Ok(principal),
             Err(refusal) => refusal,
         };
         request.check(self.member.limits().txn_ops_max)?;
         Err(refusal)
     }
 
-    async fn judge<Q: Checked>(
+    async fn judge<Q: Authorize>(
         &self,
         credentials: Credentials<&str>,
         request: &Q,
-    ) -> Result<Who, Status> {
+    ) -> Result<Principal, Status> {
         let place = request.checked_at();
-        if matches!(place, CheckedAt::Nowhere) {
-            return Ok(Who::NOBODY);
+        if matches!(place, AuthorizeAt::Nowhere) {
+            return Ok(Principal::NOBODY);
         }
-        let who = self.who(credentials).await?;
+        let principal = self.principal(credentials).await?;
         match place {
-            CheckedAt::Nowhere | CheckedAt::Token | CheckedAt::Read => {}
-            CheckedAt::Door(asked) => self.permit(&who, asked)?,
-            CheckedAt::Apply => self.permit_known(&who).await?,
+            AuthorizeAt::Nowhere | AuthorizeAt::Token | AuthorizeAt::Read => {}
+            AuthorizeAt::Ingress(asked) => self.permit(&principal, asked)?,
+            AuthorizeAt::Apply => self.permit_known(&principal).await?,
         }
-        Ok(who)
+        Ok(principal)
     }
 
     /// The caller that `credentials` name. While authentication is off, they are not checked.
     ///
     /// # Errors
     /// `InvalidAuthToken`, also for a client that shows a valid certificate beside a bad token.
-    pub async fn who(&self, credentials: Credentials<&str>) -> Result<Who, Status> {
-        let mut who = self.known(credentials);
-        if who.is_none()
+    pub async fn principal(&self, credentials: Credentials<&str>) -> Result<Principal, Status> {
+        let mut principal = self.known(credentials);
+        if principal.is_none()
             && let Some(token) = credentials.token()
             && self.login_applied(token).await
         {
-            who = self.known(credentials);
+            principal = self.known(credentials);
         }
-        who.ok_or_else(unknown_token)
+        principal.ok_or_else(unknown_token)
     }
 
     /// The caller that `credentials` name. `None` if this member does not know the token.
-    fn known(&self, credentials: Credentials<&str>) -> Option<Who> {
+    fn known(&self, credentials: Credentials<&str>) -> Option<Principal> {
         // As in etcd, the revision is read before the token is looked for. If the token ends at a later revision, the
         // caller's revision is too old for every state in which the token has ended.
         let revision = {
             let now = self.member.published();
             if !now.auth.enabled() {
-                return Some(Who::NOBODY);
+                return Some(Principal::NOBODY);
             }
             now.auth.revision()
         };
         let Some(token) = credentials.token() else {
-            let named = |name: &str| Who::of(Bearer { user: name.into(), revision: None });
-            return Some(credentials.name().map_or(Who::NOBODY, named));
+            let named = |name: &str| Principal::of(Bearer { user: name.into(), revision: None });
+            return Some(credentials.name().map_or(Principal::NOBODY, named));
         };
         let found = self.tokens.find(token)?;
-        Some(Who::of(Bearer { revision: found.revision.or(Some(revision)), ..found }))
+        Some(Principal::of(Bearer { revision: found.revision.or(Some(revision)), ..found }))
     }
 
     /// Waits until this member has applied the login that has given out `token`. Answers false if the token names no
@@ -192,10 +204,10 @@ impl Access {
     ///
     /// # Errors
     /// As the client gets them.
-    pub fn permit(&self, who: &Who, asked: Asked<'_>) -> Result<(), Status> {
+    pub fn permit(&self, principal: &Principal, asked: AccessRequest<'_>) -> Result<(), Status> {
         let now = self.member.published();
         if now.auth.enabled() {
-            check(&now, who, &need(asked)).map_err(status::of)?;
+            check(&now, principal, &need(asked)).map_err(status::of)?;
         }
         Ok(())
     }
@@ -204,19 +216,23 @@ impl Access {
     ///
     /// # Errors
     /// As the client gets them.
-    pub async fn permit_now(&self, who: &Who, asked: Asked<'_>) -> Result<(), Status> {
+    pub async fn permit_now(
+        &self,
+        principal: &Principal,
+        asked: AccessRequest<'_>,
+    ) -> Result<(), Status> {
         if self.member.published().auth.enabled() {
             self.member.read_index().await?;
-            self.permit(who, asked)?;
+            self.permit(principal, asked)?;
         }
         Ok(())
     }
 
     /// Refuses a caller that shows no credential, once it is certain that authentication is on: this member may not
     /// have applied yet that it is off.
-    async fn permit_known(&self, who: &Who) -> Result<(), Status> {
+    async fn permit_known(&self, principal: &Principal) -> Result<(), Status> {
         let enabled = || self.member.published().auth.enabled();
-        if who.is_nobody() && enabled() {
+        if principal.is_nobody() && enabled() {
             self.member.read_index().await?;
             if enabled() {
                 return Err(status::user_empty());
@@ -228,35 +244,35 @@ impl Access {
     /// Reads for a client from the newest published state, after a check of its permission against the same state.
     /// Reads again if a compaction has removed the data.
     ///
-    /// Users may have changed since `who` was let in, above all while a read waited for its index. Then `credentials`
+    /// Users may have changed since `principal` was let in, above all while a read waited for its index. Then `credentials`
     /// are looked at again: a token may have ended, and authentication may have begun.
     ///
     /// # Errors
     /// As the client gets them.
     pub fn read<'c, T>(
         &self,
-        who: &Who,
+        principal: &Principal,
         credentials: impl FnOnce() -> Credentials<&'c str>,
-        asked: Asked<'_>,
-        mut read: impl FnMut(&Published, &Values<'_>) -> Result<T, ReadError>,
+        asked: AccessRequest<'_>,
+        mut read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
     ) -> Result<T, Status> {
-        let mut result = self.read_as(who, asked, &mut read)?;
+        let mut result = self.read_as(principal, asked, &mut read)?;
         if matches!(result, Err(AuthError::OldRevision | AuthError::UserEmpty)) {
-            let who = self.known(credentials()).ok_or_else(unknown_token)?;
-            result = self.read_as(&who, asked, &mut read)?;
+            let principal = self.known(credentials()).ok_or_else(unknown_token)?;
+            result = self.read_as(&principal, asked, &mut read)?;
         }
         result.map_err(status::of)
     }
 
     fn read_as<T>(
         &self,
-        who: &Who,
-        asked: Asked<'_>,
-        read: &mut impl FnMut(&Published, &Values<'_>) -> Result<T, ReadError>,
+        principal: &Principal,
+        asked: AccessRequest<'_>,
+        read: &mut impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
     ) -> Result<Result<T, AuthError>, Status> {
         let result = self.member.read(|now, values| {
             if now.auth.enabled()
-                && let Err(refusal) = check_read(now, who, &need(asked))
+                && let Err(refusal) = check_read(now, principal, &need(asked))
             {
                 return Ok(Err(refusal));
             }
@@ -286,8 +302,8 @@ impl Access {
             (None, Some(name)) => (name.to_owned(), "certificate"),
             (None, None) => return,
         };
-        if let Some(left_out) = self.refusals.count(from, &user, Instant::now()) {
-            Refusal { user: &user, from, method, asked: &asked(), remote, left_out }.log();
+        if let Some(left_out) = self.denial_log.count(from, &user, Instant::now()) {
+            Denial { user: &user, from, method, asked: &asked(), remote, left_out }.log();
         }
     }
 }

@@ -51,16 +51,16 @@ const IDLE: Duration = Duration::from_secs(5);
 /// A connection within its share may start reads until the sum reaches this many times the limit.
 const SHARED_FACTOR: usize = 4;
 /// How long a call that may read much waits for room.
-pub const ROOM_PATIENCE: Duration = Duration::from_secs(5);
+pub const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A sum that the budget knows up to less than a grain.
 #[derive(Default)]
-struct Share {
+struct BatchedCounter {
     now: AtomicUsize,
     told: AtomicUsize,
 }
 
-impl Share {
+impl BatchedCounter {
     /// Adds and answers the new sum.
     fn add(&self, by: usize, grain: usize, total: &AtomicUsize) -> usize {
         let now = self.now.fetch_add(by, Ordering::Relaxed) + by;
@@ -99,7 +99,7 @@ impl Share {
 
 /// How a connection is to end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum End {
+pub enum CloseMode {
     /// The connection ends at once, because its memory is needed.
     Now,
     /// The connection ends after the client got GOAWAY and the open calls have ended.
@@ -119,8 +119,8 @@ pub struct Account {
     local: Option<SocketAddr>,
     /// Bytes that the connection may hold without being restricted, even above the limit.
     share: usize,
-    bytes: Share,
-    calls: Share,
+    bytes: BatchedCounter,
+    calls: BatchedCounter,
     /// Bytes released since `moved_at`.
     moved: AtomicUsize,
     /// Since when the connection holds bytes without progress, in milliseconds of the budget's clock.
@@ -165,7 +165,7 @@ impl Account {
     }
 
     /// Whether there is room for a call that may read much.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         let factor = if self.is_above_share() { 1 } else { SHARED_FACTOR };
         self.budget.bytes.load(Ordering::Relaxed) <= factor * self.budget.bytes_max
     }
@@ -174,23 +174,23 @@ impl Account {
     ///
     /// # Errors
     /// If the other connections do not make room in time.
-    pub fn room(&self) -> impl Future<Output = Result<(), Crowded>> {
-        self.room_within(ROOM_PATIENCE)
+    pub fn wait_for_capacity(&self) -> impl Future<Output = Result<(), BudgetExceeded>> {
+        self.capacity_within(CAPACITY_TIMEOUT)
     }
 
-    /// As [`Account::room`], for at most this time.
+    /// As [`Account::wait_for_capacity`], for at most this time.
     ///
     /// # Errors
     /// If the other connections do not make room in time.
-    pub async fn room_within(&self, patience: Duration) -> Result<(), Crowded> {
+    pub async fn capacity_within(&self, patience: Duration) -> Result<(), BudgetExceeded> {
         let deadline = tokio::time::Instant::now() + patience;
         loop {
-            if self.has_room() {
+            if self.has_capacity() {
                 return Ok(());
             }
-            self.budget.relieve();
+            self.budget.shed();
             if tokio::time::Instant::now() >= deadline {
-                return Err(Crowded);
+                return Err(BudgetExceeded);
             }
             tokio::time::sleep(RELIEF_INTERVAL).await;
         }
@@ -204,14 +204,14 @@ impl Account {
     }
 
     /// Opens a call. `None` if there are too many calls.
-    pub fn call(self: &Arc<Self>) -> Option<Call> {
+    pub fn call(self: &Arc<Self>) -> Option<CallGuard> {
         let budget = &self.budget;
-        if budget.calls.load(Ordering::Relaxed) >= budget.calls_max && !budget.relieve_calls() {
+        if budget.calls.load(Ordering::Relaxed) >= budget.calls_max && !budget.shed_calls() {
             return None;
         }
         self.calls.add(1, CALLS_GRAIN, &budget.calls);
         self.has_called.store(true, Ordering::Relaxed);
-        Some(Call(self.clone()))
+        Some(CallGuard(self.clone()))
     }
 
     fn add(&self, bytes: usize) {
@@ -219,8 +219,8 @@ impl Account {
         if now == bytes {
             self.restart_clock();
         }
-        if self.budget.is_crowded() {
-            self.budget.relieve();
+        if self.budget.is_exceeded() {
+            self.budget.shed();
         }
     }
 
@@ -237,12 +237,12 @@ impl Account {
     }
 
     /// Waits until this connection is asked to end.
-    pub async fn ended(&self) -> End {
+    pub async fn ended(&self) -> CloseMode {
         loop {
             match self.end.load(Ordering::Acquire) {
                 STAYS => self.ending.notified().await,
-                ENDS_NOW => return End::Now,
-                _ => return End::Gracefully,
+                ENDS_NOW => return CloseMode::Now,
+                _ => return CloseMode::Gracefully,
             }
         }
     }
@@ -261,10 +261,10 @@ impl Account {
         time.mul_f64(0.9 + part / 5.0)
     }
 
-    fn ask_to_end(&self, end: End) {
+    fn ask_to_end(&self, end: CloseMode) {
         let end = match end {
-            End::Now => ENDS_NOW,
-            End::Gracefully => ENDS_GRACEFULLY,
+            CloseMode::Now => ENDS_NOW,
+            CloseMode::Gracefully => ENDS_GRACEFULLY,
         };
         if self.end.fetch_max(end, Ordering::AcqRel) < end {
             self.ending.notify_one();
@@ -309,9 +309,9 @@ impl Drop for Charge {
 }
 
 /// A call that is open.
-pub struct Call(Arc<Account>);
+pub struct CallGuard(Arc<Account>);
 
-impl Drop for Call {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         let Account { calls, budget, used_at, .. } = &*self.0;
         if calls.sub(1, CALLS_GRAIN, &budget.calls) == 0 {
@@ -329,7 +329,7 @@ pub struct Budget {
     accounts: Mutex<BTreeMap<u64, Weak<Account>>>,
     next: AtomicU64,
     /// The time of the last look at all connections.
-    relieved_at: AtomicU64,
+    shed_at: AtomicU64,
     started: Instant,
     /// Whether the last look at the calls found a connection to close.
     blames: AtomicBool,
@@ -346,7 +346,7 @@ impl Budget {
             calls_max,
             accounts: Mutex::default(),
             next: AtomicU64::new(0),
-            relieved_at: AtomicU64::new(0),
+            shed_at: AtomicU64::new(0),
             started: Instant::now(),
             blames: AtomicBool::new(false),
             closed: metrics.connections_closed_for_room.clone(),
@@ -364,8 +364,8 @@ impl Budget {
             remote: addresses.map(|it| it.remote),
             local: addresses.map(|it| it.local),
             share,
-            bytes: Share::default(),
-            calls: Share::default(),
+            bytes: BatchedCounter::default(),
+            calls: BatchedCounter::default(),
             moved: AtomicUsize::new(0),
             moved_at: AtomicU64::new(now),
             used_at: AtomicU64::new(now),
@@ -383,7 +383,7 @@ impl Budget {
     }
 
     /// Whether the connections hold more than the limit.
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_exceeded(&self) -> bool {
         self.bytes.load(Ordering::Relaxed) > self.bytes_max
     }
 
@@ -398,18 +398,18 @@ impl Budget {
 
     /// Whether all connections are to be looked at again, by this thread.
     fn may_look(&self, now: u64) -> bool {
-        let last = self.relieved_at.load(Ordering::Relaxed);
+        let last = self.shed_at.load(Ordering::Relaxed);
         u128::from(now.saturating_sub(last)) >= RELIEF_INTERVAL.as_millis()
             && self
-                .relieved_at
+                .shed_at
                 .compare_exchange(last, now, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
     }
 
     /// Closes as many connections without progress as it takes.
-    pub fn relieve(&self) {
+    pub fn shed(&self) {
         let now = self.now();
-        if !self.is_crowded() || !self.may_look(now) {
+        if !self.is_exceeded() || !self.may_look(now) {
             return;
         }
         let mut excess = self.bytes.load(Ordering::Relaxed).saturating_sub(self.bytes_max / 4 * 3);
@@ -437,12 +437,12 @@ impl Budget {
                 "closed a connection whose client neither reads nor finishes what it sends, to make \
                  room for others"
             );
-            account.ask_to_end(End::Now);
+            account.ask_to_end(CloseMode::Now);
         }
     }
 
     /// Closes the connection with most open calls; answers whether a connection had too many.
-    fn relieve_calls(&self) -> bool {
+    fn shed_calls(&self) -> bool {
         if !self.may_look(self.now()) {
             return self.blames.load(Ordering::Relaxed);
         }
@@ -457,7 +457,7 @@ impl Budget {
             calls = most.calls.get(),
             "closed the connection with most open calls, to make room for others"
         );
-        most.ask_to_end(End::Now);
+        most.ask_to_end(CloseMode::Now);
         true
     }
 
@@ -476,14 +476,14 @@ impl Budget {
             .max_by_key(|(has_called, since, _)| (!has_called, *since));
         if let Some((has_called, _, account)) = longest {
             self.closed.increment(1);
-            account.ask_to_end(if has_called { End::Gracefully } else { End::Now });
+            account.ask_to_end(if has_called { CloseMode::Gracefully } else { CloseMode::Now });
         }
     }
 }
 
 /// There is no room for the result of a call.
 #[derive(Debug)]
-pub struct Crowded;
+pub struct BudgetExceeded;
 
 #[cfg(test)]
 mod tests {
@@ -535,12 +535,12 @@ mod tests {
         for (account, time) in [(&small, 9), (&large, 8), (&young, 0), (&moving, 0)] {
             account.moved_at.store(budget.now() - time * 1000, Ordering::Relaxed);
         }
-        budget.relieve();
+        budget.shed();
         assert!([&moving, &small, &large, &young].iter().all(|account| account.stays()));
         let more = moving.hold(20 << 20);
-        assert!(budget.is_crowded());
-        budget.relieved_at.store(0, Ordering::Relaxed);
-        budget.relieve();
+        assert!(budget.is_exceeded());
+        budget.shed_at.store(0, Ordering::Relaxed);
+        budget.shed();
         let ends = [&moving, &small, &large, &young].map(|account| end(account));
         // Closing the large connection does not free a quarter of the room, so the small connection, which has not
         // moved either, ends too.

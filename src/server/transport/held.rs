@@ -13,7 +13,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::runtime::Handle;
 use tokio::time::Sleep;
 
-use crate::transport::budget::{Account, Call, Charge};
+use crate::transport::budget::{Account, CallGuard, Charge};
 
 /// Responses up to this size are not charged: every call has as much in flight.
 const SMALL: usize = 1 << 10;
@@ -24,12 +24,12 @@ const FIELD_BYTES: usize = 100;
 /// Headers that count as part of [`CALL_BYTES`].
 const HEADERS_SMALL: usize = 4 << 10;
 /// Time between two looks whether there is room again.
-const ROOM_POLL: Duration = Duration::from_millis(20);
+const CAPACITY_POLL: Duration = Duration::from_millis(20);
 /// Length of the prefix of each gRPC message: whether it is compressed, and its length.
 pub const PREFIX: usize = 5;
 /// Most bytes that are read of a request after its service has dropped it, and how long the client may be silent.
 const REST_MAX: usize = 64 << 20;
-const REST_SILENCE: Duration = Duration::from_secs(1);
+const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The approximate bytes of a request's headers. `None` if there are only few.
 pub fn header_bytes(headers: &HeaderMap) -> Option<usize> {
@@ -41,7 +41,7 @@ pub fn header_bytes(headers: &HeaderMap) -> Option<usize> {
 
 /// Progress within a stream of gRPC messages.
 #[derive(Default)]
-struct Messages {
+struct MessageFraming {
     prefix: [u8; PREFIX],
     /// Bytes of the prefix that have come.
     filled: usize,
@@ -51,7 +51,7 @@ struct Messages {
     come: usize,
 }
 
-impl Messages {
+impl MessageFraming {
     fn feed(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.filled < PREFIX {
@@ -82,7 +82,7 @@ impl Messages {
 }
 
 /// The received part of an unfinished message, charged to its connection's account.
-pub struct Unfinished {
+pub struct PartialCharge {
     account: Arc<Account>,
     /// `None` between two messages.
     charge: Option<Charge>,
@@ -90,9 +90,9 @@ pub struct Unfinished {
     waiting: Option<Pin<Box<Sleep>>>,
 }
 
-impl Unfinished {
+impl PartialCharge {
     pub fn new(account: Arc<Account>) -> Self {
-        Unfinished { account, charge: None, waiting: None }
+        PartialCharge { account, charge: None, waiting: None }
     }
 
     /// Notes how many bytes of a message have come. `None` between two messages.
@@ -108,15 +108,15 @@ impl Unfinished {
 
     /// Ready if more of a message may be read. This waits while all connections hold too much and this connection holds
     /// more than its share.
-    pub fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.charge.is_none() {
             return Poll::Ready(());
         }
         let budget = self.account.budget();
-        while budget.is_crowded() && self.account.is_above_share() {
-            budget.relieve();
+        while budget.is_exceeded() && self.account.is_above_share() {
+            budget.shed();
             let waiting =
-                self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep(ROOM_POLL)));
+                self.waiting.get_or_insert_with(|| Box::pin(tokio::time::sleep(CAPACITY_POLL)));
             std::task::ready!(waiting.as_mut().poll(cx));
             self.waiting = None;
         }
@@ -128,16 +128,20 @@ impl Unfinished {
 ///
 /// If the call is refused unread, the body is drained. Otherwise h2 would reset the stream, and count a short DATA frame
 /// that crosses the reset against the connection for good.
-pub struct Request {
-    inner: ReadOut<Incoming>,
-    messages: Messages,
-    unfinished: Unfinished,
+pub struct MeteredRequest {
+    inner: DrainOnDrop<Incoming>,
+    messages: MessageFraming,
+    unfinished: PartialCharge,
 }
 
-impl Request {
+impl MeteredRequest {
     pub fn new(inner: Incoming, account: Arc<Account>) -> Self {
-        let inner = ReadOut::new(inner, false);
-        Request { inner, messages: Messages::default(), unfinished: Unfinished::new(account) }
+        let inner = DrainOnDrop::new(inner, false);
+        MeteredRequest {
+            inner,
+            messages: MessageFraming::default(),
+            unfinished: PartialCharge::new(account),
+        }
     }
 
     /// The account of the connection.
@@ -146,7 +150,7 @@ impl Request {
     }
 }
 
-impl Body for Request {
+impl Body for MeteredRequest {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -155,7 +159,7 @@ impl Body for Request {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let this = &mut *self;
-        std::task::ready!(this.unfinished.poll_room(cx));
+        std::task::ready!(this.unfinished.poll_capacity(cx));
         let polled = Pin::new(&mut this.inner).poll_frame(cx);
         // A call that was served resets its stream when it ends, as in etcd.
         this.inner.comes = false;
@@ -180,21 +184,21 @@ impl Body for Request {
 ///
 /// Otherwise hyper would end the connection, or the stream, right behind the answer. A client that still sends
 /// would report the lost connection, and not the reason for which it was refused.
-pub struct ReadOut<B: Body<Data = Bytes> + Send + Unpin + 'static> {
+pub struct DrainOnDrop<B: Body<Data = Bytes> + Send + Unpin + 'static> {
     /// `None` while this is dropped.
     inner: Option<B>,
     /// Whether a rest is expected, and is to be drained.
     comes: bool,
 }
 
-impl<B: Body<Data = Bytes> + Send + Unpin + 'static> ReadOut<B> {
+impl<B: Body<Data = Bytes> + Send + Unpin + 'static> DrainOnDrop<B> {
     /// `waits`: the client sends nothing before the body is read (`Expect: 100-continue`).
     pub fn new(inner: B, waits: bool) -> Self {
-        ReadOut { inner: Some(inner), comes: !waits }
+        DrainOnDrop { inner: Some(inner), comes: !waits }
     }
 }
 
-impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Body for ReadOut<B> {
+impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Body for DrainOnDrop<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -219,7 +223,7 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Body for ReadOut<B> {
     }
 }
 
-impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Drop for ReadOut<B> {
+impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Drop for DrainOnDrop<B> {
     fn drop(&mut self) {
         let rest = self.inner.take().filter(|inner| self.comes && !inner.is_end_stream());
         // A thread that ends has no runtime any more, and no connections.
@@ -233,27 +237,27 @@ impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Drop for ReadOut<B> {
 async fn read_out<B: Body<Data = Bytes> + Unpin>(mut rest: B) {
     let mut left = REST_MAX;
     while left > 0
-        && let Ok(Some(Ok(frame))) = tokio::time::timeout(REST_SILENCE, rest.frame()).await
+        && let Ok(Some(Ok(frame))) = tokio::time::timeout(DRAIN_IDLE_TIMEOUT, rest.frame()).await
     {
         left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
     }
 }
 
 /// A part of a response, held until the connection has sent it.
-pub struct Part {
+pub struct ChargedChunk {
     bytes: Bytes,
     charge: Option<Charge>,
 }
 
-impl Part {
+impl ChargedChunk {
     /// Charges `bytes` to the account of the connection that is to send them.
     pub fn new(bytes: Bytes, account: &Arc<Account>) -> Self {
         let charge = (bytes.len() > SMALL).then(|| account.hold(bytes.len()));
-        Part { bytes, charge }
+        ChargedChunk { bytes, charge }
     }
 }
 
-impl Buf for Part {
+impl Buf for ChargedChunk {
     fn remaining(&self) -> usize {
         self.bytes.len()
     }
@@ -270,50 +274,52 @@ impl Buf for Part {
     }
 }
 
-/// The charge for a response that is not encoded yet. It travels in the response's extensions to its [`Response`].
+/// The charge for a response that is not encoded yet. It travels in the response's extensions to its [`MeteredResponse`].
 #[derive(Clone)]
-pub struct Reply(#[allow(dead_code, reason = "held, not read")] Arc<Charge>);
+pub struct ResponseCharge(#[allow(dead_code, reason = "held, not read")] Arc<Charge>);
 
-impl Reply {
+impl ResponseCharge {
     pub fn new(account: &Arc<Account>, bytes: usize) -> Self {
-        Reply(Arc::new(account.hold(bytes)))
+        ResponseCharge(Arc::new(account.hold(bytes)))
     }
 }
 
 /// The body of a response.
-pub struct Response<B> {
+pub struct MeteredResponse<B> {
     inner: B,
     account: Arc<Account>,
     /// The charge for the response, until its first part is there.
-    reply: Option<Reply>,
+    reply: Option<ResponseCharge>,
     /// Ends with the body.
-    _call: Option<Call>,
+    _call: Option<CallGuard>,
 }
 
-impl<B> Response<B> {
+impl<B> MeteredResponse<B> {
     /// Takes over the charge that a service put into the response.
     pub fn of(
         response: http::Response<B>,
         account: Arc<Account>,
-        call: Option<Call>,
+        call: Option<CallGuard>,
     ) -> http::Response<Self> {
         let (mut head, inner) = response.into_parts();
         let reply = head.extensions.remove();
-        http::Response::from_parts(head, Response { inner, account, reply, _call: call })
+        http::Response::from_parts(head, MeteredResponse { inner, account, reply, _call: call })
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Response<B> {
-    type Data = Part;
+impl<B: Body<Data = Bytes> + Unpin> Body for MeteredResponse<B> {
+    type Data = ChargedChunk;
     type Error = B::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Part>, B::Error>>> {
+    ) -> Poll<Option<Result<Frame<ChargedChunk>, B::Error>>> {
         let frame = std::task::ready!(Pin::new(&mut self.inner).poll_frame(cx));
         self.reply = None;
-        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|bytes| Part::new(bytes, &self.account)))))
+        Poll::Ready(
+            frame.map(|frame| Ok(frame?.map_data(|bytes| ChargedChunk::new(bytes, &self.account)))),
+        )
     }
 
     fn is_end_stream(&self) -> bool {
@@ -337,12 +343,12 @@ mod tests {
     type Parts = mpsc::Sender<&'static str>;
 
     /// A request, and the client that sends it.
-    fn request(waits: bool) -> (Parts, ReadOut<axum::body::Body>) {
+    fn request(waits: bool) -> (Parts, DrainOnDrop<axum::body::Body>) {
         let (client, parts) = mpsc::channel(1);
         let parts = stream::unfold(parts, |mut parts: mpsc::Receiver<&'static str>| async move {
             parts.recv().await.map(|part| (Ok::<_, Infallible>(part), parts))
         });
-        (client, ReadOut::new(axum::body::Body::from_stream(parts), waits))
+        (client, DrainOnDrop::new(axum::body::Body::from_stream(parts), waits))
     }
 
     async fn send_more(client: &Parts) {
@@ -376,7 +382,7 @@ mod tests {
         stream.extend([7; 256]);
         let boundaries = [0, 8, 13, stream.len()];
         for size in 1..stream.len() {
-            let (mut messages, mut fed) = (Messages::default(), 0);
+            let (mut messages, mut fed) = (MessageFraming::default(), 0);
             for part in stream.chunks(size) {
                 messages.feed(part);
                 fed += part.len();

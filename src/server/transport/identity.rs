@@ -79,18 +79,18 @@ impl Credentials<String> {
 
 /// The caller of a request whose credentials were checked.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Who {
+pub struct Principal {
     /// `None` for a caller without a credential, and for all callers while authentication is off.
     bearer: Option<Bearer>,
 }
 
-impl Who {
+impl Principal {
     /// A caller without a credential, and every caller while authentication is off.
-    pub const NOBODY: Who = Who { bearer: None };
+    pub const NOBODY: Principal = Principal { bearer: None };
 
     /// The caller that a valid credential stands for.
-    pub fn of(bearer: Bearer) -> Who {
-        Who { bearer: Some(bearer) }
+    pub fn of(bearer: Bearer) -> Principal {
+        Principal { bearer: Some(bearer) }
     }
 
     /// Whether there is no credential.

@@ -1,7 +1,7 @@
 //! An accepted connection: its socket, with TLS over it if the listener has TLS.
 //!
 //! A listener may serve an http and an https URL with the same address. Then the first byte of a connection tells
-//! whether it speaks TLS. The HTTP library and the guard below it see a single type of stream.
+//! whether it speaks TLS. hyper and the guard below it see a single type of stream.
 
 use std::any::Any;
 use std::io;
@@ -25,7 +25,7 @@ use crate::transport::tls::{self, Handshakes};
 const TLS_FIRST_BYTE: u8 = 0x16;
 
 /// A socket between two threads: it is not registered with a runtime.
-pub enum Detached {
+pub enum DetachedSocket {
     Tcp(std::net::TcpStream, SocketAddr),
     Unix(std::os::unix::net::UnixStream),
 }
@@ -37,18 +37,18 @@ pub struct Addresses {
     pub remote: SocketAddr,
 }
 
-impl Detached {
+impl DetachedSocket {
     /// `None` for a unix socket.
     pub fn addresses(&self) -> Option<Addresses> {
-        let Detached::Tcp(stream, remote) = self else { return None };
+        let DetachedSocket::Tcp(stream, remote) = self else { return None };
         Some(Addresses { local: stream.local_addr().ok()?, remote: *remote })
     }
 
     /// The address that the connection comes from.
-    pub fn remote(&self) -> Remote {
+    pub fn remote(&self) -> RemoteAddr {
         match self {
-            Detached::Tcp(_, remote) => Remote(Some(*remote)),
-            Detached::Unix(_) => Remote(None),
+            DetachedSocket::Tcp(_, remote) => RemoteAddr(Some(*remote)),
+            DetachedSocket::Unix(_) => RemoteAddr(None),
         }
     }
 
@@ -56,11 +56,11 @@ impl Detached {
     ///
     /// # Errors
     /// Errors of the system.
-    pub fn attach(self) -> io::Result<(Socket, Remote)> {
+    pub fn attach(self) -> io::Result<(Socket, RemoteAddr)> {
         let remote = self.remote();
         let socket = match self {
-            Detached::Tcp(stream, _) => Socket::Tcp(TcpStream::from_std(stream)?),
-            Detached::Unix(stream) => Socket::Unix(UnixStream::from_std(stream)?),
+            DetachedSocket::Tcp(stream, _) => Socket::Tcp(TcpStream::from_std(stream)?),
+            DetachedSocket::Unix(stream) => Socket::Unix(UnixStream::from_std(stream)?),
         };
         Ok((socket, remote))
     }
@@ -68,9 +68,9 @@ impl Detached {
 
 /// The address that a connection comes from. `None` for a unix socket.
 #[derive(Clone, Copy, Debug)]
-pub struct Remote(pub Option<SocketAddr>);
+pub struct RemoteAddr(pub Option<SocketAddr>);
 
-impl std::fmt::Display for Remote {
+impl std::fmt::Display for RemoteAddr {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 {
             Some(address) => address.fmt(f),
@@ -79,7 +79,7 @@ impl std::fmt::Display for Remote {
     }
 }
 
-impl Remote {
+impl RemoteAddr {
     /// The address without the port. An IPv4 address that came over IPv6 is answered as an IPv4 address.
     fn ip(self) -> Option<IpAddr> {
         self.0.map(|address| address.ip().to_canonical())
@@ -93,15 +93,15 @@ pub enum Socket {
 }
 
 /// A socket whose first byte may have been read already.
-pub struct Peeked {
+pub struct PeekedSocket {
     first: Option<u8>,
     socket: Socket,
 }
 
 /// A connection in clear or over TLS.
 pub enum Stream {
-    Clear(Peeked),
-    Tls(Box<TlsStream<Peeked>>),
+    Clear(PeekedSocket),
+    Tls(Box<TlsStream<PeekedSocket>>),
 }
 
 /// Runs `$call` with the socket in `$self`, pinned, as `$io`.
@@ -171,7 +171,7 @@ delegate_write!(Socket, Socket::Tcp | Socket::Unix);
 delegate_read!(Stream, Stream::Clear | Stream::Tls);
 delegate_write!(Stream, Stream::Clear | Stream::Tls);
 
-impl AsyncRead for Peeked {
+impl AsyncRead for PeekedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -185,7 +185,7 @@ impl AsyncRead for Peeked {
     }
 }
 
-impl AsyncWrite for Peeked {
+impl AsyncWrite for PeekedSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -219,32 +219,32 @@ impl AsyncWrite for Peeked {
 #[derive(Clone)]
 pub enum Security {
     Clear,
-    Tls(Secured),
+    Tls(ListenerTls),
     /// The connection's first byte tells.
-    Either(Secured),
+    Either(ListenerTls),
 }
 
 /// TLS on a listener.
 #[derive(Clone)]
-pub struct Secured {
+pub struct ListenerTls {
     server: tls::Server,
     handshakes: Handshakes,
     endpoint: &'static str,
     checks_address: bool,
 }
 
-impl Secured {
+impl ListenerTls {
     /// Log lines call the listener `endpoint`. With `checks_address`, a client's certificate must name the address that
     /// the client comes from.
     pub fn new(server: tls::Server, endpoint: &'static str, checks_address: bool) -> Self {
-        Secured { server, handshakes: Handshakes::default(), endpoint, checks_address }
+        ListenerTls { server, handshakes: Handshakes::default(), endpoint, checks_address }
     }
 
-    async fn accept(&self, io: Peeked, remote: Remote) -> Option<Opened> {
+    async fn accept(&self, io: PeekedSocket, remote: RemoteAddr) -> Option<AcceptedConnection> {
         let handshake = self.handshakes.begin().run(self.handshake(io, remote));
         let (server_name, leaf, error) = match handshake.await {
             Ok(Ok(opened)) => return Some(opened),
-            Ok(Err(Failed::Handshake(refused))) if refused.is_eof() => {
+            Ok(Err(AcceptError::Handshake(refused))) if refused.is_eof() => {
                 tracing::debug!(
                     "remote-addr" = %remote,
                     "server-name" = refused.server_name,
@@ -253,11 +253,11 @@ impl Secured {
                 );
                 return None;
             }
-            Ok(Err(Failed::Handshake(refused))) => {
+            Ok(Err(AcceptError::Handshake(refused))) => {
                 let (reason, leaf) = (refused.reason(), refused.leaf().cloned());
                 (refused.server_name, leaf, reason)
             }
-            Ok(Err(Failed::Address { server_name, leaf, error })) => {
+            Ok(Err(AcceptError::Address { server_name, leaf, error })) => {
                 (server_name, Some(leaf), error.to_string())
             }
             Err(ended) => {
@@ -279,14 +279,18 @@ impl Secured {
         None
     }
 
-    async fn handshake(&self, io: Peeked, remote: Remote) -> Result<Opened, Failed> {
-        let accepted = self.server.accept(io).await.map_err(Failed::Handshake)?;
+    async fn handshake(
+        &self,
+        io: PeekedSocket,
+        remote: RemoteAddr,
+    ) -> Result<AcceptedConnection, AcceptError> {
+        let accepted = self.server.accept(io).await.map_err(AcceptError::Handshake)?;
         if self.checks_address
             && let (Some(leaf), Some(ip)) = (&accepted.leaf, remote.ip())
             && let Err(error) = san::check(leaf, ip).await
         {
             let (_, connection) = accepted.stream.get_ref();
-            return Err(Failed::Address {
+            return Err(AcceptError::Address {
                 server_name: connection.server_name().unwrap_or_default().to_owned(),
                 leaf: leaf.clone(),
                 error,
@@ -294,24 +298,24 @@ impl Secured {
         }
         let shown = accepted.leaf.filter(|_| self.server.names_users());
         let client = shown.map(|leaf| ClientCert { common_name: tls::common_name(&leaf) });
-        Ok(Opened { stream: Stream::Tls(accepted.stream), client })
+        Ok(AcceptedConnection { stream: Stream::Tls(accepted.stream), client })
     }
 }
 
 /// Why a connection is not served.
-enum Failed {
-    Handshake(tls::Refused),
+enum AcceptError {
+    Handshake(tls::HandshakeFailure),
     Address { server_name: String, leaf: CertificateDer<'static>, error: san::SanError },
 }
 
 /// A connection that is to be served.
-pub struct Opened {
+pub struct AcceptedConnection {
     pub stream: Stream,
     /// The client's certificate. `None` if certificates do not name users.
     pub client: Option<ClientCert>,
 }
 
-impl Opened {
+impl AcceptedConnection {
     /// Whether the connection uses TLS.
     pub fn is_tls(&self) -> bool {
         matches!(self.stream, Stream::Tls(_))
@@ -325,15 +329,20 @@ pub struct OverTls;
 /// A value in the extensions of an HTTP request. It must live as long as the request's connection, even after the
 /// connection has become a WebSocket.
 #[derive(Clone)]
-pub struct Kept(pub Arc<dyn Any + Send + Sync>);
+pub struct ConnectionScoped(pub Arc<dyn Any + Send + Sync>);
 
 impl Security {
     /// Prepares a connection, with a handshake if it uses TLS. `None` if the connection is refused, which is logged.
     /// If the first byte tells whether the client uses TLS, `silence` is the time limit for this byte.
-    pub async fn open(&self, socket: Socket, remote: Remote, silence: Duration) -> Option<Opened> {
-        let mut io = Peeked { first: None, socket };
+    pub async fn open(
+        &self,
+        socket: Socket,
+        remote: RemoteAddr,
+        silence: Duration,
+    ) -> Option<AcceptedConnection> {
+        let mut io = PeekedSocket { first: None, socket };
         match self {
-            Security::Clear => Some(Opened { stream: Stream::Clear(io), client: None }),
+            Security::Clear => Some(AcceptedConnection { stream: Stream::Clear(io), client: None }),
             Security::Tls(secured) => secured.accept(io, remote).await,
             Security::Either(secured) => {
                 let first = tokio::time::timeout(silence, io.socket.read_u8()).await;
@@ -344,7 +353,7 @@ impl Security {
                 if io.first == Some(TLS_FIRST_BYTE) {
                     secured.accept(io, remote).await
                 } else {
-                    Some(Opened { stream: Stream::Clear(io), client: None })
+                    Some(AcceptedConnection { stream: Stream::Clear(io), client: None })
                 }
             }
         }
@@ -370,7 +379,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(20);
 
     /// The TLS of a server that asks for certificates of `ca`.
-    fn secured(ca: &Authority, dir: &tempfile::TempDir, checks_address: bool) -> Secured {
+    fn secured(ca: &Authority, dir: &tempfile::TempDir, checks_address: bool) -> ListenerTls {
         let files = ca.issue(&Leaf::named("server")).write(dir.path(), "server");
         replace(&dir.path().join("ca.crt"), ca.pem.as_bytes());
         let mut config = Config::default();
@@ -380,7 +389,7 @@ mod tests {
         config.client_tls.client_cert_auth = true;
         let metrics = Box::leak(Box::new(Metrics::new()));
         let server = tls::Server::for_clients(&config, metrics).unwrap().unwrap();
-        Secured::new(server, "client", checks_address)
+        ListenerTls::new(server, "client", checks_address)
     }
 
     fn client(ca: &Authority, issued: &Issued) -> TlsConnector {
@@ -399,14 +408,14 @@ mod tests {
     }
 
     /// A connection over the loopback device, as it was dialled and as it was accepted.
-    async fn pair() -> (TcpStream, Socket, Remote) {
+    async fn pair() -> (TcpStream, Socket, RemoteAddr) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (accepted, remote) = listener.accept().await.unwrap();
-        (dialled, Socket::Tcp(accepted), Remote(Some(remote)))
+        (dialled, Socket::Tcp(accepted), RemoteAddr(Some(remote)))
     }
 
-    async fn open(security: &Security, connector: TlsConnector) -> Option<Opened> {
+    async fn open(security: &Security, connector: TlsConnector) -> Option<AcceptedConnection> {
         let (dialled, socket, remote) = pair().await;
         let name = ServerName::try_from("localhost").unwrap();
         let (opened, dialled) =

@@ -117,7 +117,7 @@ statuses! {
 }
 
 /// The answer to a call that finds no room, since clients tie up too much of this member already.
-pub fn crowded() -> Status {
+pub fn budget_exceeded() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
 }
 
@@ -128,7 +128,7 @@ pub fn cannot_defragment(engine: &str) -> Status {
     ))
 }
 
-/// An error of the gRPC library as etcd's library tells it. `None` if both tell it alike, and for all other errors.
+/// An error of tonic as etcd's library tells it. `None` if both tell it alike, and for all other errors.
 pub fn in_etcds_words(status: &Status) -> Option<Status> {
     let text = status.message();
     let between = |from: &str, to: &str| {
@@ -154,7 +154,7 @@ pub fn in_etcds_words(status: &Status) -> Option<Status> {
     }
 }
 
-/// A failure of this member that the client cannot mend. The member is stopping over it.
+/// A failure of this member that the client cannot fix. The member is stopping over it.
 fn internal(error: &dyn std::fmt::Display) -> Status {
     Status::unknown(error.to_string())
 }

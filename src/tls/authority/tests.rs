@@ -66,10 +66,10 @@ pub fn block(authority: &str, huffman: bool) -> Vec<u8> {
     block
 }
 
-fn mended(flags: u8, payload: &[u8]) -> Vec<u8> {
-    let mut mended = payload.to_vec();
-    mend(flags, &mut mended);
-    mended
+fn rewritten(flags: u8, payload: &[u8]) -> Vec<u8> {
+    let mut rewritten = payload.to_vec();
+    rewrite(flags, &mut rewritten);
+    rewritten
 }
 
 /// The text of the `:authority` in a payload, its place, and whether it was Huffman's.
@@ -80,15 +80,16 @@ fn authority(flags: u8, payload: &[u8]) -> (Vec<u8>, Range<usize>) {
 }
 
 /// Asserts that only the value changed, into an authority of the same length in both forms.
-fn assert_mended(flags: u8, payload: &[u8]) {
-    let mended = mended(flags, payload);
-    let ((old, old_range), (new, range)) = (authority(flags, payload), authority(flags, &mended));
+fn assert_rewritten(flags: u8, payload: &[u8]) {
+    let rewritten = rewritten(flags, payload);
+    let ((old, old_range), (new, range)) =
+        (authority(flags, payload), authority(flags, &rewritten));
     assert_eq!(old_range, range);
     assert_eq!(old.len(), new.len());
     assert!(Authority::try_from(&old[..]).is_err(), "{old:?}");
     assert!(Authority::try_from(&new[..]).is_ok(), "{new:?}");
-    assert_eq!(payload[..range.start], mended[..range.start]);
-    assert_eq!(payload[range.end..], mended[range.end..]);
+    assert_eq!(payload[..range.start], rewritten[..range.start]);
+    assert_eq!(payload[range.end..], rewritten[range.end..]);
 }
 
 #[test]
@@ -137,9 +138,9 @@ fn each_representation_is_read() {
             payload.extend([0x40, 0x01, b'n', 0x01, b'v']);
             assert_eq!(authority(0, &payload).0, value.as_bytes());
             if is_valid {
-                assert_eq!(mended(0, &payload), payload, "{value}");
+                assert_eq!(rewritten(0, &payload), payload, "{value}");
             } else {
-                assert_mended(0, &payload);
+                assert_rewritten(0, &payload);
             }
         }
     }
@@ -151,9 +152,9 @@ fn padding_and_priority_are_skipped() {
         let block = block(INVALID[0], huffman);
         // Padding and priority contain bytes that look like an authority.
         let (padding, priority) = ([0x41, 0x01, b'/'], [0x41, 0x02, b'/', b'/', 0]);
-        assert_mended(PRIORITY, &[&priority[..], &block].concat());
-        assert_mended(PADDED, &[&[3][..], &block, &padding].concat());
-        assert_mended(PADDED | PRIORITY | 5, &[&[3][..], &priority, &block, &padding].concat());
+        assert_rewritten(PRIORITY, &[&priority[..], &block].concat());
+        assert_rewritten(PADDED, &[&[3][..], &block, &padding].concat());
+        assert_rewritten(PADDED | PRIORITY | 5, &[&[3][..], &priority, &block, &padding].concat());
         for (flags, payload) in [
             (PADDED, &[][..]),
             (PADDED, &[1]),
@@ -161,7 +162,7 @@ fn padding_and_priority_are_skipped() {
             (PRIORITY, &[0x41, 0x01, b'/']),
             (PADDED | PRIORITY, &[0, 0, 0, 0]),
         ] {
-            assert_eq!(mended(flags, payload), payload);
+            assert_eq!(rewritten(flags, payload), payload);
         }
     }
 }
@@ -171,22 +172,22 @@ fn what_is_cut_off_or_too_long_is_left() {
     let mut whole = vec![0x83, 0x41];
     whole.extend(text(INVALID[1], true));
     for end in 0..whole.len() {
-        assert_eq!(mended(0, &whole[..end]), whole[..end]);
+        assert_eq!(rewritten(0, &whole[..end]), whole[..end]);
     }
-    assert_mended(0, &whole);
+    assert_rewritten(0, &whole);
     for lead in [&[0x41, 0x7f][..], &[0x41, 0xff], &[0x7f], &[0x0f], &[0x1f], &[0x3f], &[0xff]] {
         for length in 0..12 {
             for last in [0x00, 0x01, 0x7f] {
                 let mut payload = lead.to_vec();
                 payload.extend(vec![0xff; length]);
                 payload.push(last);
-                assert_eq!(mended(0, &payload), payload);
+                assert_eq!(rewritten(0, &payload), payload);
             }
         }
     }
     // An empty value has no room for another value.
-    assert_eq!(mended(0, &[0x41, 0x00]), [0x41, 0x00]);
-    assert_eq!(mended(0, &[0x41, 0x80]), [0x41, 0x80]);
+    assert_eq!(rewritten(0, &[0x41, 0x00]), [0x41, 0x00]);
+    assert_eq!(rewritten(0, &[0x41, 0x80]), [0x41, 0x80]);
 }
 
 #[test]
@@ -202,18 +203,18 @@ fn the_filler_fits_any_length() {
     }
     // The encoded text is longer than the plain text.
     let odd = [&[0x41][..], &text("##[[", true)].concat();
-    assert_eq!(mended(0, &odd), odd);
+    assert_eq!(rewritten(0, &odd), odd);
 }
 
-/// The library reads on in its tables as the client wrote them, and reads codes as they are here.
+/// hyper reads on in its tables as the client wrote them, and reads codes as they are here.
 #[test]
-fn the_library_stays_in_step() {
+fn hyper_stays_in_step() {
     let printable: String = (b' '..=b'~').filter(|&b| b != b'\\').map(char::from).collect();
     let printable = printable.trim_start();
     let frame = |stream: u8, payload: &[u8]| {
         let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
         frame.extend([1, 5, 0, 0, 0, stream]);
-        frame.extend(mended(5, payload));
+        frame.extend(rewritten(5, payload));
         frame
     };
     for (huffman, invalid) in [false, true].into_iter().flat_map(|h| INVALID.map(|i| (h, i))) {
@@ -261,25 +262,25 @@ proptest! {
         rest in prop::collection::vec(any::<u8>(), 0..60),
     ) {
         let payload = [&lead[..], &[name], &rest].concat();
-        let mended = mended(flags, &payload);
-        prop_assert_eq!(mended.len(), payload.len());
-        if mended != payload {
+        let rewritten = rewritten(flags, &payload);
+        prop_assert_eq!(rewritten.len(), payload.len());
+        if rewritten != payload {
             let range = find(flags, &payload).expect("an authority").range;
-            prop_assert_eq!(&mended[..range.start], &payload[..range.start]);
-            prop_assert_eq!(&mended[range.end..], &payload[range.end..]);
-            assert_mended(flags, &payload);
+            prop_assert_eq!(&rewritten[..range.start], &payload[..range.start]);
+            prop_assert_eq!(&rewritten[range.end..], &payload[range.end..]);
+            assert_rewritten(flags, &payload);
         }
     }
 
     #[test]
-    fn any_text_is_mended_if_it_must(value in "[ -\\[\\]-~]{1,80}", huffman in any::<bool>()) {
+    fn any_text_is_rewritten_if_it_must(value in "[ -\\[\\]-~]{1,80}", huffman in any::<bool>()) {
         let payload = block(&value, huffman);
         prop_assert_eq!(&authority(0, &payload).0[..], value.as_bytes());
         let is_long = huffman && self::huffman(&value).len() > value.len();
         if Authority::try_from(value.as_str()).is_ok() || is_long {
-            prop_assert_eq!(mended(0, &payload), payload);
+            prop_assert_eq!(rewritten(0, &payload), payload);
         } else {
-            assert_mended(0, &payload);
+            assert_rewritten(0, &payload);
         }
     }
 }

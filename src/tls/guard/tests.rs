@@ -73,11 +73,11 @@ fn an_answer_forgives_all_strikes() {
     assert!(pings.ping(now, interval));
 }
 
-fn observed() -> Observed {
+fn observed() -> ConnectionState {
     Guard::new(tokio::io::empty(), &RULES).observed
 }
 
-fn read(seen: &mut Observed, bytes: &[u8]) -> bool {
+fn read(seen: &mut ConnectionState, bytes: &[u8]) -> bool {
     seen.read(&mut bytes.to_vec(), RULES.ping_interval)
 }
 
@@ -191,31 +191,31 @@ async fn through(
 }
 
 #[test]
-fn authorities_are_mended_however_they_are_cut() {
+fn authorities_are_rewritten_however_they_are_cut() {
     let block = authority::tests::block("http://127.0.0.1:2379", true);
     let mut padded = vec![2, 0, 0, 0, 0, 9];
     padded.extend(authority::tests::block("#initially=[http://127.0.0.1:1]", false));
     padded.extend([0, 0]);
     let cut_off = block[..block.len() - 5].to_vec();
-    let mended = |flags: u8, payload: &[u8]| {
-        let mut mended = payload.to_vec();
-        authority::mend(flags, &mut mended);
-        assert_ne!(mended, payload);
-        mended
+    let rewritten = |flags: u8, payload: &[u8]| {
+        let mut rewritten = payload.to_vec();
+        authority::rewrite(flags, &mut rewritten);
+        assert_ne!(rewritten, payload);
+        rewritten
     };
-    let connection = |mend: &dyn Fn(u8, &[u8]) -> Vec<u8>| {
+    let connection = |rewrite: &dyn Fn(u8, &[u8]) -> Vec<u8>| {
         let mut bytes = PREFACE.to_vec();
         bytes.extend(frame(4, 0, 0, &[]));
-        bytes.extend(frame(HEADERS, END_HEADERS, 1, &mend(0, &block)));
+        bytes.extend(frame(HEADERS, END_HEADERS, 1, &rewrite(0, &block)));
         bytes.extend(frame(DATA, END_STREAM, 1, &block));
-        bytes.extend(frame(HEADERS, END_HEADERS | 40, 3, &mend(40, &padded)));
-        bytes.extend(frame(HEADERS, 0, 5, &mend(0, &cut_off)));
+        bytes.extend(frame(HEADERS, END_HEADERS | 40, 3, &rewrite(40, &padded)));
+        bytes.extend(frame(HEADERS, 0, 5, &rewrite(0, &cut_off)));
         bytes.extend(frame(CONTINUATION, END_HEADERS, 5, &block[block.len() - 5..]));
         bytes.extend(frame(HEADERS, END_HEADERS, 7, &[]));
         bytes.extend(frame(PING, 0, 0, &[0; 8]));
         bytes
     };
-    let (sent, expected) = (connection(&|_, payload| payload.to_vec()), connection(&mended));
+    let (sent, expected) = (connection(&|_, payload| payload.to_vec()), connection(&rewritten));
     block_on(async {
         let every: Vec<_> = (0..sent.len()).collect();
         let cuts = (0..sent.len()).map(|cut| vec![cut]);

@@ -29,7 +29,7 @@ use engine_built_in::Home;
 use quorate_core::bbolt::Reader;
 use quorate_core::mvcc::saved::MARKS;
 use quorate_server::storage::FileError;
-use quorate_server::storage::disk::{Disk, Open, OsDisk};
+use quorate_server::storage::disk::{Disk, OpenMode, OsDisk};
 use quorate_server::storage::fill::foreign_buckets;
 use quorate_server::storage::snap_dir::SnapDir;
 
@@ -281,7 +281,7 @@ fn left_out(home: &Home) -> Result<Vec<String>, OfflineError> {
         return Ok(Vec::new());
     }
     let path = home.path();
-    let file = OsDisk.open(&path, Open::Read).map_err(FileError::at("open", &path))?;
+    let file = OsDisk.open(&path, OpenMode::Read).map_err(FileError::at("open", &path))?;
     let foreign = Reader::open(file).and_then(|reader| foreign_buckets(&reader));
     foreign.map_err(|source| OfflineError::Database { path, source })
 }

@@ -6,7 +6,7 @@ use engine_api::{Batch, Table, View};
 use quorate_proto::{raftpb, walpb};
 
 use crate::offline_error::OfflineError;
-use quorate_core::apply::Stored;
+use quorate_core::apply::StoredState;
 use quorate_core::logged_members::{self, Votes};
 use quorate_core::membership::Membership;
 use quorate_core::snap::db_name;
@@ -50,7 +50,7 @@ pub fn check_consistency(
     let DataDir { dir, wal, engine } = *place;
     let failed = |source| OfflineError::Engine { engine, dir: dir.to_path_buf(), source };
     let blank = Membership::new(ClusterId(0), MemberId(0), 0);
-    let stored = Stored::read(view, blank).map_err(failed)?;
+    let stored = StoredState::read(view, blank).map_err(failed)?;
     let version = view.get(Table::Meta, STORAGE_VERSION).map_err(failed)?;
     let applied = stored.applied.0;
     let refused = |what: String| {
@@ -77,11 +77,13 @@ pub fn check_consistency(
         mended: None,
     };
     if applied > 0 && begin <= applied {
-        let mending = logged_members::mend(&stored, version.is_some(), &snapshot, &log.entries)
-            .map_err(|source| OfflineError::Members { dir: dir.to_path_buf(), source })?;
-        agreement.changes = mending.batch;
-        agreement.mended =
-            mending.members.map(|members| (Votes::of(&stored.members), Votes::of(&members)));
+        let membership_repair =
+            logged_members::repair(&stored, version.is_some(), &snapshot, &log.entries)
+                .map_err(|source| OfflineError::Members { dir: dir.to_path_buf(), source })?;
+        agreement.changes = membership_repair.batch;
+        agreement.mended = membership_repair
+            .members
+            .map(|members| (Votes::of(&stored.members), Votes::of(&members)));
     }
     Ok(agreement)
 }

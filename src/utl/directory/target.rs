@@ -11,7 +11,7 @@ use engine_shared::replace::follow_links;
 use serde_json::json;
 
 use quorate_server::storage::FileError;
-use quorate_server::storage::disk::{Disk, DiskFile, LockKind, Open, OsDisk};
+use quorate_server::storage::disk::{Disk, DiskFile, LockKind, OpenMode, OsDisk};
 
 use super::files::{create_dir, remove, sync_dir};
 use crate::job::Progress;
@@ -104,7 +104,8 @@ impl<'a> Target<'a> {
         let work = target.work();
         create_dir(&work)?;
         let path = work.join(LOCK);
-        let lock = OsDisk.open(&path, Open::WriteOrCreate).map_err(FileError::at("open", &path))?;
+        let lock =
+            OsDisk.open(&path, OpenMode::WriteOrCreate).map_err(FileError::at("open", &path))?;
         if !lock.try_lock(LockKind::Range).map_err(FileError::at("lock", &path))? {
             // The directory belongs to the other conversion, so it stays.
             target.finished = true;

@@ -7,7 +7,7 @@ use quorate_proto::{raftpb, walpb};
 
 use quorate_core::wal::RecordKind;
 use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal_log::{self, Torn, WalError};
+use quorate_server::storage::wal_log::{self, TornWrite, WalError};
 
 /// The content of a log, up to its end or to the first damage.
 #[derive(Default, Debug)]
@@ -17,7 +17,7 @@ pub struct Content {
     /// The entries that no later entry has replaced.
     pub entries: Vec<raftpb::Entry>,
     /// The last record, if a crash has cut it short.
-    pub torn: Option<Torn>,
+    pub torn: Option<TornWrite>,
     /// Why the log ends here.
     pub damage: Option<WalError>,
 }

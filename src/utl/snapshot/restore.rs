@@ -44,7 +44,7 @@ use quorate_core::wal::SegmentName;
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::{OsDisk, SharedDisk};
 use quorate_server::storage::fill::foreign_buckets;
-use quorate_server::storage::initial_log::{Birth, birth};
+use quorate_server::storage::initial_log::{InitialLog, initial_log};
 use quorate_server::storage::sha::FastSha;
 use quorate_server::storage::snap_dir::SnapDir;
 use quorate_server::storage::wal_log::{self, WalLog, WalOptions};
@@ -101,7 +101,7 @@ impl fmt::Display for Restored {
 /// [`OfflineError`]; the new directory is removed.
 pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
     let members = &plan.members;
-    let mut born = birth(members, plan.member);
+    let mut born = initial_log(members, plan.member);
     // As etcdutl writes it: the first member's vote.
     born.hard_state.vote = members.keys().next().map_or(0, |id| id.0);
     if plan.engine.home_in(Path::new("")).is_none() {
@@ -204,7 +204,7 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
 }
 
 /// Refuses the WAL directory of a member. Answers the path without links.
-fn check_wal_dir(wal: &Path, born: &Birth, is_resumed: bool) -> Result<PathBuf, OfflineError> {
+fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<PathBuf, OfflineError> {
     let (dir, _) = place(wal)?;
     if wal_log::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
         // Begins with etcdutl's words: scripts match them.
@@ -217,7 +217,7 @@ fn check_wal_dir(wal: &Path, born: &Birth, is_resumed: bool) -> Result<PathBuf, 
 }
 
 /// Whether the log at `wal` is the one that this restore writes. A restore that was killed can leave it.
-fn is_left(wal: &Path, born: &Birth) -> bool {
+fn is_left(wal: &Path, born: &InitialLog) -> bool {
     wal_log::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
         log.metadata == born.metadata()
             && log.entries == born.entries
@@ -414,7 +414,7 @@ impl From<EngineError> for RewriteError {
 /// The changes that turn the rows into those of the new cluster's member, and the new revision.
 fn changes(
     plan: &Plan,
-    born: &Birth,
+    born: &InitialLog,
     members: &BTreeMap<MemberId, MemberRecord>,
     view: &dyn View,
 ) -> Result<(Batch, i64), RewriteError> {
@@ -467,7 +467,7 @@ fn conf_state(members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::ConfState {
 }
 
 /// The snapshot that the member's log begins with.
-fn snapshot_of(born: &Birth, members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::Snapshot {
+fn snapshot_of(born: &InitialLog, members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::Snapshot {
     let listed = members.values().map(|member| V2Member {
         id: member.id,
         peer_urls: member.peer_urls.clone(),
@@ -488,7 +488,7 @@ fn snapshot_of(born: &Birth, members: &BTreeMap<MemberId, MemberRecord>) -> raft
 fn write_log(
     disk: &SharedDisk,
     dir: &Path,
-    born: &Birth,
+    born: &InitialLog,
     snapshot: &raftpb::Snapshot,
 ) -> Result<(), OfflineError> {
     let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use engine_api::{Durability, Engine, View};
 use engine_memory::Memory;
-use quorate::core::apply::{Effects, LeaseChange, Machine};
-use quorate::core::command::{Command, Logged};
+use quorate::core::apply::{Effects, LeaseChange, StateMachine};
+use quorate::core::command::{Command, LoggedCommand};
 use quorate::core::lease::{CHECKPOINT_BATCH, EXPIRED_PER_TICK, Lessor, LessorOptions};
 use quorate::core::membership::{Membership, Version};
-use quorate::core::mvcc::Values;
+use quorate::core::mvcc::ValueReader;
 use quorate::core::quota::{Quota, Sizes};
 use quorate::core::types::{ClusterId, MemberId, Uptime};
 use quorate_proto::raftpb::{Entry, EntryType};
@@ -28,7 +28,7 @@ pub fn apply(data: &[u8]) {
     bounded(data, 4096, || {
         let mut input = Input(data);
         let engine = Memory::new();
-        let mut machine = Machine::new(membership(), TTL_MIN, SERVER);
+        let mut machine = StateMachine::new(membership(), TTL_MIN, SERVER);
         let options = LessorOptions { checkpoint_interval_ms: Some(1000), ..<_>::default() };
         let mut lessor = Lessor::new(options);
         let mut now = Uptime(0);
@@ -46,7 +46,7 @@ pub fn apply(data: &[u8]) {
             let kind = if is_change { EntryType::EntryConfChange } else { EntryType::EntryNormal };
             let entry = Entry { r#type: kind as i32, term: 1, index, data };
             let mut effects = Effects::default();
-            let values = Values::new(&engine);
+            let values = ValueReader::new(&engine);
             let answered = |_| choice & 2 == 0;
             let sizes = Sizes::default;
             let quota = Quota::OFF;
@@ -82,8 +82,8 @@ pub fn apply(data: &[u8]) {
 /// Whether the entry can be applied many times a second. An entry with a password in clear text cannot, because hashing
 /// is slow.
 fn bearable(data: &Bytes) -> bool {
-    let Ok(logged) = Logged::decode(data.clone()) else { return true };
-    let again = Logged::decode(logged.encode()).expect("it was just written");
+    let Ok(logged) = LoggedCommand::decode(data.clone()) else { return true };
+    let again = LoggedCommand::decode(logged.encode()).expect("it was just written");
     assert_eq!(again, logged);
     let clear = match &logged.command {
         Command::AuthUserAdd(add) => &add.password,
@@ -93,26 +93,28 @@ fn bearable(data: &Bytes) -> bool {
     clear.is_empty()
 }
 
-fn commit(machine: &mut Machine, engine: &Memory) {
+fn commit(machine: &mut StateMachine, engine: &Memory) {
     let (batch, _) = machine.cut();
     engine.commit(&batch, Durability::Buffered).expect("a batch that any engine can take");
     machine.store.committed();
 }
 
-fn same_again(machine: &Machine, view: &dyn View) {
-    let again = Machine::restore(view, membership(), TTL_MIN, SERVER).expect("it was just written");
+fn same_again(machine: &StateMachine, view: &dyn View) {
+    let again =
+        StateMachine::restore(view, membership(), TTL_MIN, SERVER).expect("it was just written");
     let again = again.machine;
     assert_eq!((again.applied(), again.term()), (machine.applied(), machine.term()));
     assert_eq!(again.alarms, machine.alarms);
     assert_eq!(again.auth, machine.auth);
     assert_eq!(again.members, machine.members);
-    let state = |machine: &Machine| {
+    let state = |machine: &StateMachine| {
         let now = machine.store.now();
         let leases: Vec<_> =
             machine.leases.iter().map(|(id, lease)| (id, lease.ttl, lease.key_count())).collect();
         (now.revision(), now.compact_revision(), now.live_keys(), leases)
     };
     assert_eq!(state(&again), state(machine));
-    let hash = |machine: &Machine| machine.store.now().hash_kv(view, 0).expect("it can be read");
+    let hash =
+        |machine: &StateMachine| machine.store.now().hash_kv(view, 0).expect("it can be read");
     assert_eq!(hash(&again), hash(machine));
 }

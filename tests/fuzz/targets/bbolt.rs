@@ -12,7 +12,7 @@ use engine_api::{Batch, Durability, Engine, Options, Table, View};
 use engine_bbolt::format::{HEADER_BYTES, META_BYTES, PAGE_SHIFTS, fnv64, u32_at};
 use engine_bbolt::{ABOUT, Bbolt, DATA};
 use engine_memory::Memory;
-use quorate::core::apply::Machine;
+use quorate::core::apply::StateMachine;
 use quorate::core::bbolt::{
     BboltError, BucketSource, Pairs, ReadAt, Reader, verify_digest, write_compact,
 };
@@ -191,7 +191,7 @@ pub fn install(data: &[u8]) {
     bounded(data, 1024, || {
         let Ok(engine) = installer.install(&snapshot) else { return };
         let view = engine.view().unwrap();
-        if let Ok(restored) = Machine::restore(&*view, membership(), TTL_MIN, SERVER) {
+        if let Ok(restored) = StateMachine::restore(&*view, membership(), TTL_MIN, SERVER) {
             assert_eq!(Some(restored.machine.members.conf_state()), conf_state);
         }
     });

@@ -1,7 +1,7 @@
 //! Certificates, which every client may show, and revocation lists.
 
 use quorate::transport::san::Sans;
-use quorate_tls::crl::Revoked;
+use quorate_tls::crl::RevocationLists;
 use quorate_tls::{common_name, read_certificate};
 use rustls::pki_types::CertificateDer;
 
@@ -12,13 +12,13 @@ pub fn certificate(data: &[u8]) {
     let shown = CertificateDer::from(data);
     let names = bounded(data, 64, || (common_name(&shown), Sans::of(data).is_ok()));
     bounded(data, 64, || read_certificate(data)).ok();
-    let nobody = Revoked::default();
+    let nobody = RevocationLists::default();
     assert!(!nobody.holds(&shown), "nobody has revoked it");
     // An unreadable certificate has no names either, and is refused if there is a revocation list.
     if nobody.check([&shown]).is_err() {
         assert_eq!(names, (None, false));
     }
-    if let Ok(revoked) = bounded(data, 64, || Revoked::parse(data)) {
+    if let Ok(revoked) = bounded(data, 64, || RevocationLists::parse(data)) {
         assert!(!revoked.holds(&shown), "a list is no certificate");
     }
 }

@@ -11,7 +11,7 @@ use prost::Message;
 use quorate::bench::fuzzing as bench;
 use quorate::proxy::grpc::fuzzing::Response;
 use quorate::transport::grpc::deadline;
-use quorate::transport::grpc::requests::Requests;
+use quorate::transport::grpc::requests::RequestStream;
 use quorate_client::frame;
 use quorate_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use tonic::metadata::MetadataMap;
@@ -27,7 +27,7 @@ pub fn grpc_frames(data: &[u8]) {
     let parts: Vec<Result<Bytes, Infallible>> =
         input.0.chunks(step).map(Bytes::copy_from_slice).map(Ok).collect();
     let mut server =
-        Requests::<_, WatchRequest>::new(Body::from_stream(stream::iter(parts)), 1 << 30);
+        RequestStream::<_, WatchRequest>::new(Body::from_stream(stream::iter(parts)), 1 << 30);
     bounded(data, 64, || {
         let mut rest = input.0;
         while let Ok(Some(length)) = frame::split(rest) {

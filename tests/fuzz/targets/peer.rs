@@ -9,7 +9,7 @@ use futures_util::stream;
 use quorate::core::types::MemberId;
 use quorate::transport::peer::codec::{CodecError, Decoder, Encoder, StreamKind};
 use quorate::transport::peer::snapshot::Incoming;
-use quorate::transport::peer::stream::{Chunked, Head};
+use quorate::transport::peer::stream::{ChunkedDecoder, Head};
 use quorate_proto::raftpb::Message;
 
 use super::heap::bounded;
@@ -87,7 +87,8 @@ pub fn peer_response(data: &[u8]) {
 }
 
 fn unchunked(body: &[u8], step: usize) -> Vec<u8> {
-    let (mut chunked, mut input, mut data) = (Chunked::default(), BytesMut::new(), Vec::new());
+    let (mut chunked, mut input, mut data) =
+        (ChunkedDecoder::default(), BytesMut::new(), Vec::new());
     for part in body.chunks(step) {
         input.extend_from_slice(part);
         loop {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate::core::raft::{Config, Node, ProposeError, Restored, StepError, confchange};
+use quorate::core::raft::{Config, Node, ProposeError, RestoredState, StepError, confchange};
 use quorate::core::types::{Index, MemberId, Term};
 use quorate::transport::peer::codec::decode_message;
 use quorate_proto::raftpb::{
@@ -58,7 +58,7 @@ impl Member {
         let entries: Vec<Entry> = (1..=count).map(entry).collect();
         let term = entries.last().map_or(0, |last| last.term);
         let conf_state = ConfState { voters: vec![1, 2, 3], learners: vec![4], ..<_>::default() };
-        let restored = Restored {
+        let restored = RestoredState {
             hard_state: HardState { term, vote: 0, commit: count / 2 },
             conf_state,
             snapshot: (Index(0), Term(0)),

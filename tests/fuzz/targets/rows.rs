@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use engine_api::{Batch, Durability, Engine, Table};
 use engine_memory::Memory;
-use quorate::core::apply::Machine;
-use quorate::core::mvcc::Values;
+use quorate::core::apply::StateMachine;
+use quorate::core::mvcc::ValueReader;
 use quorate_proto::etcdserverpb::RangeRequest;
 
 use super::apply::{SERVER, TTL_MIN, membership};
@@ -26,9 +26,11 @@ pub fn rows(data: &[u8]) {
         let engine = Memory::new();
         engine.commit(&batch, Durability::Buffered).expect("no key is empty");
         let view = engine.view().unwrap();
-        let Ok(restored) = Machine::restore(&*view, membership(), TTL_MIN, SERVER) else { return };
+        let Ok(restored) = StateMachine::restore(&*view, membership(), TTL_MIN, SERVER) else {
+            return;
+        };
         let now = restored.machine.store.now();
-        let values = Values::new(&engine);
+        let values = ValueReader::new(&engine);
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..<_>::default() };
         // A value that is damaged behind its key is an error for its readers.
         if let Ok(ranged) = now.range(&values, &all) {

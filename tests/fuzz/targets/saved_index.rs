@@ -2,8 +2,8 @@
 
 use engine_api::{Batch, Durability, Engine};
 use engine_memory::Memory;
-use quorate::core::mvcc::saved::Saved;
-use quorate::core::mvcc::{Store, Values};
+use quorate::core::mvcc::saved::SavedIndex;
+use quorate::core::mvcc::{Store, ValueReader};
 use quorate_proto::etcdserverpb::RangeRequest;
 
 use super::heap::bounded;
@@ -20,7 +20,7 @@ pub fn saved_index(data: &[u8]) {
         valid.extend(record);
     }
     for file in [[HEADER, data].concat(), valid] {
-        let Ok(saved) = bounded(data, 256, || Saved::read(&mut &file[..])) else { continue };
+        let Ok(saved) = bounded(data, 256, || SavedIndex::read(&mut &file[..])) else { continue };
         let (engine, mut batch) = (Memory::new(), Batch::default());
         saved.basis().mark.put(None, &mut batch);
         engine.commit(&batch, Durability::Buffered).unwrap();
@@ -32,7 +32,7 @@ pub fn saved_index(data: &[u8]) {
             count_only: true,
             ..<_>::default()
         };
-        if let Ok(ranged) = now.range(&Values::new(&engine), &all) {
+        if let Ok(ranged) = now.range(&ValueReader::new(&engine), &all) {
             assert!(ranged.count as usize <= file.len());
         }
     }

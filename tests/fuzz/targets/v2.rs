@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::http::Method;
-use quorate::core::v2::{Moment, Path};
+use quorate::core::v2::{Path, Timestamp};
 use quorate::transport::http::v2::fuzzing::{Call, Form};
 
 use super::heap::bounded;
@@ -19,7 +19,7 @@ pub fn v2_request(data: &[u8]) {
             assert_eq!(form.first(&name).map(String::from_utf8_lossy), Some(value));
         }
     }
-    let now = Moment(1 << 60);
+    let now = Timestamp(1 << 60);
     for method in [Method::GET, Method::PUT, Method::POST, Method::DELETE] {
         let parse = || Call::parse(&method, key, &form, now);
         if let Ok(call) = bounded(data, 128, parse) {

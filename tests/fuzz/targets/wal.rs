@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate::core::raft::{Config, Node, Restored};
+use quorate::core::raft::{Config, Node, RestoredState};
 use quorate::core::types::{Index, MemberId, Term};
 use quorate::core::wal::SegmentName;
-use quorate::storage::disk::{Disk, MemDisk, Open, SharedDisk};
-use quorate::storage::wal_log::{self, Inspected, Recovered, WalLog, WalOptions};
+use quorate::storage::disk::{Disk, MemDisk, OpenMode, SharedDisk};
+use quorate::storage::wal_log::{self, InspectedWal, RecoveredWal, WalLog, WalOptions};
 use quorate_proto::{raftpb, walpb};
 
 use super::heap::bounded;
@@ -83,7 +83,7 @@ pub fn wal_crash(data: &[u8]) {
     }
     let crashed = disk.crash(crash);
     drop(log);
-    let (log, found) = Inspected::read(Arc::new(crashed), dir, 0, newest)
+    let (log, found) = InspectedWal::read(Arc::new(crashed), dir, 0, newest)
         .and_then(|log| log.open(OPTIONS))
         .expect("a crash is no damage");
     assert!(found.entries.len() >= synced, "{} of {synced} synced entries", found.entries.len());
@@ -101,12 +101,13 @@ fn open(segments: &[(SegmentName, Vec<u8>)]) {
     let dir = Path::new(DIR);
     disk.create_dir_all(dir).unwrap();
     for (name, bytes) in segments {
-        let file = disk.open(&dir.join(name.to_string()), Open::Truncate).unwrap();
+        let file = disk.open(&dir.join(name.to_string()), OpenMode::Truncate).unwrap();
         file.write_at(bytes, 0).unwrap();
     }
     let read = wal_log::read(&disk, dir, newest);
     let shared: SharedDisk = Arc::new(disk.clone());
-    let opened = Inspected::read(shared.clone(), dir, 0, newest).and_then(|log| log.open(OPTIONS));
+    let opened =
+        InspectedWal::read(shared.clone(), dir, 0, newest).and_then(|log| log.open(OPTIONS));
     let (mut log, found) = match (opened, read) {
         (Ok(opened), Ok(read)) => {
             assert_eq!(sum(&opened.1), sum(&read), "who only reads sees the same");
@@ -132,15 +133,15 @@ fn open(segments: &[(SegmentName, Vec<u8>)]) {
 }
 
 fn sum(
-    found: &Recovered,
+    found: &RecoveredWal,
 ) -> (&walpb::Metadata, &raftpb::HardState, &[raftpb::Entry], &[walpb::Snapshot], u64, bool) {
-    let Recovered { metadata, hard_state, entries, snapshots, last_index, torn, .. } = found;
+    let RecoveredWal { metadata, hard_state, entries, snapshots, last_index, torn, .. } = found;
     (metadata, hard_state, entries, snapshots, *last_index, torn.is_some())
 }
 
 /// A member takes up the log, or says why it cannot.
-fn go_on_with_raft(found: &Recovered) {
-    let restored = Restored {
+fn go_on_with_raft(found: &RecoveredWal) {
+    let restored = RestoredState {
         hard_state: found.hard_state,
         conf_state: found.start.conf_state.clone().unwrap_or_default(),
         snapshot: (Index(found.start.index()), Term(found.start.term())),

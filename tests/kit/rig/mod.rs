@@ -61,7 +61,7 @@ impl Looks {
     fn look(&mut self) -> Duration {
         let since = self.last.elapsed();
         self.last = Instant::now();
-        // Less is an ordinary wait for a processor.
+        // Less is an ordinary wait for a CPU.
         if since > Duration::from_millis(100) {
             self.paused += since;
         }

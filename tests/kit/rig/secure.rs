@@ -23,7 +23,7 @@ pub struct Secure {
     pub peers: bool,
 }
 
-/// Connects as a client, with the current authorities and certificate.
+/// Connects as a client, with the current CAs and certificate.
 #[derive(Clone)]
 pub struct Connector {
     config: Arc<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,

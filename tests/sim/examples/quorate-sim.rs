@@ -60,14 +60,14 @@ fn main() -> ExitCode {
         life: Duration::from_secs(arguments.life),
         power_lost_at: arguments.crash_points.then_some(seed),
     };
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(arguments.from);
     let end = arguments.from + arguments.seeds;
     let began = Instant::now();
     let (total, found) =
         (Mutex::new((Counts::default(), Duration::ZERO, 0u64)), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
-        for _ in 0..arguments.jobs.unwrap_or(processors) {
+        for _ in 0..arguments.jobs.unwrap_or(cpus) {
             scope.spawn(|| {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);

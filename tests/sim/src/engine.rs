@@ -13,7 +13,7 @@ use engine_api::{
 };
 use engine_memory::Memory;
 use parking_lot::Mutex;
-use quorate::storage::disk::{MemDisk, Open, SharedDisk, read_file};
+use quorate::storage::disk::{MemDisk, OpenMode, SharedDisk, read_file};
 
 /// The promises of the engine, which are those of the default engine.
 pub const ABOUT: About = About {
@@ -109,7 +109,7 @@ impl Shelf {
         }
         let id = shelf.last_key_value().map_or(1, |(last, _)| last + 1);
         disk.create_dir_all(dir).map_err(failed)?;
-        let file = disk.open(&name, Open::Truncate).map_err(failed)?;
+        let file = disk.open(&name, OpenMode::Truncate).map_err(failed)?;
         file.write_at(&id.to_le_bytes(), 0).map_err(failed)?;
         file.sync_all().map_err(failed)?;
         for dir in dir.ancestors().filter(|dir| dir.parent().is_some()) {

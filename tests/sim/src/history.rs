@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use bytes::Bytes;
-use quorate::actors::shared::{Published, Shared, SharedHistory};
+use quorate::actors::shared::{PublishedState, Shared, SharedHistory};
 use quorate::core::event::{EventKind, History as _};
 use quorate::core::storage_version::FIRST_NAMED;
 use quorate::core::types::LeaseId;
@@ -102,7 +102,12 @@ impl History {
     ///
     /// # Errors
     /// What is wrong with it.
-    pub fn look(&mut self, shared: &Shared, now: &Published, seen: Seen) -> Result<Seen, String> {
+    pub fn look(
+        &mut self,
+        shared: &Shared,
+        now: &PublishedState,
+        seen: Seen,
+    ) -> Result<Seen, String> {
         let (revision, applied) = (now.store.revision(), now.applied.0);
         if revision < seen.revision || applied < seen.applied {
             return Err(format!(
@@ -132,7 +137,7 @@ impl History {
     fn compare_changes(
         &mut self,
         shared: &Shared,
-        now: &Published,
+        now: &PublishedState,
         seen: i64,
     ) -> Result<(), String> {
         let revision = now.store.revision();
@@ -179,7 +184,7 @@ impl History {
         Ok(())
     }
 
-    fn compare_state(&mut self, shared: &Shared, now: &Published) -> Result<(), String> {
+    fn compare_state(&mut self, shared: &Shared, now: &PublishedState) -> Result<(), String> {
         let hash = shared.hash_kv(0).map_err(|error| format!("cannot hash: {error}"))?.0;
         let leases: Vec<_> = now
             .leases
@@ -224,7 +229,7 @@ impl History {
     ///
     /// # Errors
     /// What differs.
-    pub fn compare_whole(&mut self, shared: &Shared, now: &Published) -> Result<(), String> {
+    pub fn compare_whole(&mut self, shared: &Shared, now: &PublishedState) -> Result<(), String> {
         self.compare_state(shared, now)?;
         let revision = now.store.revision();
         let Some(expected) = self.at(b"\0", b"\0", revision) else { return Ok(()) };
@@ -264,7 +269,7 @@ impl History {
 
     /// A change of the members may not make a majority of voters that have never run. Only a member alone may let in a
     /// second one.
-    fn look_at_members(&mut self, now: &Published) -> Result<(), String> {
+    fn look_at_members(&mut self, now: &PublishedState) -> Result<(), String> {
         let members = || now.members.members();
         self.learners.extend(members().filter(|member| member.is_learner).map(|member| member.id));
         let voters: Vec<u64> = now.members.conf_state().voters;
@@ -287,7 +292,7 @@ impl History {
     }
 
     /// A lease may end only when its time is up or someone has revoked it.
-    fn look_at_leases(&mut self, now: &Published) -> Result<(), String> {
+    fn look_at_leases(&mut self, now: &PublishedState) -> Result<(), String> {
         let at = Instant::now();
         let gone: Vec<i64> = self
             .leases

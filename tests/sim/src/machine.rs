@@ -16,32 +16,32 @@ use std::time::Duration;
 
 use engine_api::EngineError;
 use futures_util::task::AtomicWaker;
-use quorate::actors::downgrade::{self, DowngradeWatch};
+use quorate::actors::downgrade::{self, DowngradeMonitor};
 use quorate::actors::exit::{Exit, Reason};
-use quorate::actors::integrity::{self, Integrity, Peers};
+use quorate::actors::integrity::{self, CorruptionChecker, Peers};
 use quorate::actors::monitor::{AlarmOptions, Monitor};
 use quorate::actors::peers::MAILBOX;
-use quorate::actors::shared::{Published, Shared};
-use quorate::actors::spawn::{Seat, Thread, Threads};
-use quorate::assembly::{self, Ground, Parts, PeerLinks, Started};
+use quorate::actors::shared::{PublishedState, Shared};
+use quorate::actors::spawn::{Mailbox, Thread, Threads};
+use quorate::assembly::{self, Dependencies, MemberStorage, PeerHandles, StartedMember};
 use quorate::bootstrap::join;
 use quorate::config::{AuthToken, ClusterState, Config, Gate, Url};
 use quorate::core::membership::server_version;
 use quorate::core::types::{Index, MemberId, Uptime};
-use quorate::core::v2::Moment;
+use quorate::core::v2::Timestamp;
 use quorate::engines::Home;
 use quorate::logging::with_causes;
 use quorate::metrics::Metrics;
 use quorate::storage::disk::MemDisk;
-use quorate::storage::initial_log::{Birth, birth, founders, own};
+use quorate::storage::initial_log::{InitialLog, founders, initial_log, own};
 use quorate::storage::install::{Installer, OpenEngine};
 use quorate::storage::snap_dir::SnapDir;
 use quorate::storage::wal_log::{self, WalOptions};
 use quorate::transport::access::Access;
 use quorate::transport::member::{Actors, Member};
 use quorate::transport::peer::client::Dialer;
-use quorate::transport::peer::hashkv::Asker;
-use quorate::transport::peer::net::{self, Net, RaftLink};
+use quorate::transport::peer::hashkv::HashClient;
+use quorate::transport::peer::net::{self, PeerContext, RaftHandle};
 use quorate::transport::peer::snapshot::{FromEngine, Snapshots};
 use quorate::transport::token::{Clock, Tokens};
 use tokio::sync::mpsc;
@@ -175,7 +175,7 @@ pub struct Process {
     pub actors: Actors,
     exits: RefCell<mpsc::UnboundedReceiver<Reason>>,
     /// The state that was looked at last.
-    pub looked_at: RefCell<Option<Arc<Published>>>,
+    pub looked_at: RefCell<Option<Arc<PublishedState>>>,
     pub seen: Cell<Seen>,
     /// Whether its start has used a saved index.
     pub has_resumed: bool,
@@ -295,7 +295,7 @@ impl Machine {
         peer_url(&self.name).as_str().to_owned()
     }
 
-    fn ground(&self) -> Result<Ground, StartError> {
+    fn member_storage(&self) -> Result<MemberStorage, StartError> {
         let disk = shared(&self.disk);
         let snapshots = SnapDir::open(disk.clone(), &self.config.member.snap_dir())
             .map_err(|error| StartError::of(&error))?;
@@ -310,14 +310,18 @@ impl Machine {
             prepare_ahead: false,
             cached: false,
         };
-        let now = Moment(self.calendar.unix_ms() as i64 * 1_000_000);
-        Ok(Ground { disk, snapshots, installer, wal, now })
+        let now = Timestamp(self.calendar.unix_ms() as i64 * 1_000_000);
+        Ok(MemberStorage { disk, snapshots, installer, wal, now })
     }
 
     /// The members that the log would begin with; `None` if there is a log.
-    async fn birth(&self, ground: &Ground, dialer: &Dialer) -> Result<Option<Birth>, StartError> {
+    async fn initial_log(
+        &self,
+        member_storage: &MemberStorage,
+        dialer: &Dialer,
+    ) -> Result<Option<InitialLog>, StartError> {
         let failed = |error: quorate::bootstrap::BootstrapError| StartError::of(&error);
-        let has_log = wal_log::has_log(&*ground.disk, &self.config.member.wal_dir());
+        let has_log = wal_log::has_log(&*member_storage.disk, &self.config.member.wal_dir());
         if has_log.map_err(|error| StartError::of(&error))? {
             return Ok(None);
         }
@@ -329,7 +333,7 @@ impl Machine {
         let members = founders(&self.config.cluster.initial, &self.config.cluster.token);
         let members = members.map_err(|error| StartError::of(&error))?;
         let own = own(&members, &self.config.member.name);
-        Ok(Some(birth(&members, own)))
+        Ok(Some(initial_log(&members, own)))
     }
 
     /// Starts the member on the files of the disk.
@@ -341,12 +345,13 @@ impl Machine {
         if self.forgets_date {
             self.set_clock(0);
         }
-        let ground = self.ground()?;
+        let member_storage = self.member_storage()?;
         let timeout = Duration::from_secs(1);
         let nobody = Dialer::through(network.pipes(MemberId(0)), timeout);
-        let birth = self.birth(&ground, &nobody).await?;
-        let mut found = assembly::read_directory(&self.config, &ground, birth.as_ref())
-            .map_err(|error| StartError::of(&error))?;
+        let initial_log = self.initial_log(&member_storage, &nobody).await?;
+        let mut found =
+            assembly::read_directory(&self.config, &member_storage, initial_log.as_ref())
+                .map_err(|error| StartError::of(&error))?;
         if found.machine.members.removed().any(|id| id == found.member_id) {
             self.removed = true;
             return Ok(());
@@ -354,7 +359,7 @@ impl Machine {
         let node = assembly::restore_node(&self.config, &mut found, seed)
             .map_err(|error| StartError::of(&error))?;
         let dialer = Dialer::through(network.pipes(found.member_id), timeout);
-        let published = Published::of(&found.machine, found.engine.clone(), None);
+        let published = PublishedState::of(&found.machine, found.engine.clone(), None);
         let (cluster_id, member_id) = (found.cluster_id, found.member_id);
         let unix_ms = self.calendar.unix_ms();
         let shared = Shared::started_at(cluster_id, member_id, published, unix_ms, seed);
@@ -367,13 +372,13 @@ impl Machine {
         let tokens = Arc::new(tokens.map_err(|error| StartError::of(&error))?);
         let mut loops = Loops::default();
         let transport = loops.start("transport");
-        let wire = Seat::<Wire>::new(MAILBOX);
-        let peers = PeerLinks {
+        let wire = Mailbox::<Wire>::new(MAILBOX);
+        let peers = PeerHandles {
             send: wire.addr().recipient(),
             members: wire.addr().recipient(),
             thread: loops.thread("raft"),
         };
-        let parts = Parts {
+        let parts = Dependencies {
             shared: shared.clone(),
             exit: exit.clone(),
             peers,
@@ -383,16 +388,16 @@ impl Machine {
         };
         let has_resumed = found.saved_index.is_some();
         let log_end = Index(found.recovered.last_index);
-        let snapshots = ground.snapshots.clone();
-        let Started { access, actors, .. } =
-            assembly::start(&self.config, ground, found, node, parts, &mut loops);
+        let snapshots = member_storage.snapshots.clone();
+        let StartedMember { access, actors, .. } =
+            assembly::start(&self.config, member_storage, found, node, parts, &mut loops);
         let (raft, applier) = (actors.raft.clone(), actors.applier.clone());
         let (wires, state) = (network.clone(), shared.clone());
         let net = self.net(&shared, &actors, exit, snapshots.clone());
-        let door = net.clone();
+        let peer_handler = net.clone();
         wire.start_in(&*loops.thread("peers"), move || Wire {
             network: wires,
-            net: door,
+            net: peer_handler,
             shared: state,
             raft,
             applier,
@@ -423,19 +428,19 @@ impl Machine {
         actors: &Actors,
         exit: Exit,
         snapshots: SnapDir,
-    ) -> Arc<Net> {
+    ) -> Arc<PeerContext> {
         let from_engine = FromEngine {
             shared: shared.clone(),
             applier: actors.applier.clone(),
             snapshots: snapshots.clone(),
         };
-        let links = net::Links {
+        let links = net::Dependencies {
             cluster_id: shared.cluster_id,
             local: shared.member_id,
             own_urls: self.config.cluster.advertise_peer_urls.clone(),
             // It never dials: the simulated network carries all messages.
             dialer: Dialer::clear(Duration::from_secs(1)),
-            raft: RaftLink {
+            raft: RaftHandle {
                 step: actors.raft.clone().recipient(),
                 unreachable: actors.raft.clone().recipient(),
                 snapshot_done: actors.raft.clone().recipient(),
@@ -446,7 +451,7 @@ impl Machine {
             snapshots: Snapshots::new(Box::new(from_engine), snapshots),
             members: shared.published.load().members.clone(),
         };
-        Net::new(links, net::Options { read_timeout: Duration::from_secs(5) })
+        PeerContext::new(links, net::Options { read_timeout: Duration::from_secs(5) })
     }
 
     /// Starts the tasks that the daemon starts when it serves.
@@ -461,7 +466,7 @@ impl Machine {
     ) {
         let shared = shared.clone();
         let peers: Arc<dyn Peers> =
-            Arc::new(Asker { cluster_id: shared.cluster_id, dialer: dialer.clone() });
+            Arc::new(HashClient { cluster_id: shared.cluster_id, dialer: dialer.clone() });
         let (raft, timeout) = (actors.raft.clone(), self.config.raft.request_timeout());
         let alarm = AlarmOptions { auto_disarm: true, quota: member.limits().quota, log_end };
         let (member, config) = (member.clone(), self.config.clone());
@@ -475,13 +480,13 @@ impl Machine {
                 compactions: Some(Duration::from_secs(3)),
                 request_timeout: timeout,
             };
-            let links = integrity::Links {
+            let links = integrity::Dependencies {
                 shared: shared.clone(),
                 raft: raft.clone().recipient(),
                 peers: peers.clone(),
             };
-            Integrity::new(links, options).start();
-            let links = downgrade::Links {
+            CorruptionChecker::new(links, options).start();
+            let links = downgrade::Dependencies {
                 shared: shared.clone(),
                 raft: raft.clone(),
                 peers: peers.clone(),
@@ -491,7 +496,7 @@ impl Machine {
                 request_timeout: timeout,
                 server: server_version(),
             };
-            DowngradeWatch::new(links, options).start();
+            DowngradeMonitor::new(links, options).start();
             Monitor::new(shared, raft, peers, server_version(), timeout, alarm).start();
         });
     }

@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::cluster_server::Cluster as _;
 use tokio::time::Instant;
 
 use crate::machine::Machine;
-use crate::scenario::mend;
+use crate::scenario::heal;
 use crate::users::User;
 use crate::world::{Failure, World};
 
@@ -143,7 +143,7 @@ async fn leave_alone(world: &World, at: usize, random: &mut fastrand::Rng) {
     let stays = |other: &usize| *other != at && !world.changing.borrow().contains(other);
     let last = (0..size).find(stays).expect("two of three members are left");
     world.calm.set(true);
-    mend(world).await;
+    heal(world).await;
     tokio::time::sleep(CALM).await;
     let url = world.machines.borrow()[at].peer_url();
     remove(world, at, &url, None).await;
@@ -155,7 +155,7 @@ async fn leave_alone(world: &World, at: usize, random: &mut fastrand::Rng) {
     }
     let leads = async {
         loop {
-            mend(world).await;
+            heal(world).await;
             if list(world, at).await.is_some() {
                 return;
             }

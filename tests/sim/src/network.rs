@@ -25,7 +25,7 @@ use quorate::storage::export::write_snapshot;
 use quorate::storage::snap_dir::SnapDir;
 use quorate::transport::access::Access;
 use quorate::transport::peer::client::{Connection, Network as Pipes};
-use quorate::transport::peer::net::Net;
+use quorate::transport::peer::net::PeerContext;
 use quorate::transport::peer::pipeline::PostError;
 use quorate::transport::peer::questions;
 use quorate::transport::peer::server::refuse_message;
@@ -98,7 +98,7 @@ struct Port {
     /// Connections to its handlers, to be served on its own thread.
     accepted: mpsc::UnboundedSender<DuplexStream>,
     host: String,
-    net: Arc<Net>,
+    net: Arc<PeerContext>,
 }
 
 struct State {
@@ -151,7 +151,7 @@ impl Network {
     }
 
     /// Everyone reaches everyone.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.state.lock().cut.clear();
         self.refresh();
     }
@@ -193,7 +193,7 @@ impl Network {
         snapshots: SnapDir,
         host: String,
         accepted: mpsc::UnboundedSender<DuplexStream>,
-        net: Arc<Net>,
+        net: Arc<PeerContext>,
     ) {
         let id = shared.member_id;
         let port = Port { raft, snapshots, shared, accepted, host, net };
@@ -419,7 +419,7 @@ fn deliver(flight: Flight, ports: &BTreeMap<u64, Port>, cut: &BTreeSet<(u64, u64
 /// Where a member's messages leave it.
 pub struct Wire {
     pub network: Arc<Network>,
-    pub net: Arc<Net>,
+    pub net: Arc<PeerContext>,
     pub shared: Arc<Shared>,
     pub raft: Addr<RaftActor>,
     pub applier: Addr<Applier>,

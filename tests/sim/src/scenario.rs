@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate::actors::raft::TransferLeader;
-use quorate::actors::shared::Published;
+use quorate::actors::shared::PublishedState;
 use quorate::core::types::MemberId;
 use quorate::storage::disk::Fault;
 use quorate::transport::grpc::maintenance::Maintenance;
@@ -180,7 +180,7 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
         keeper.abort();
     }
     // What is under way has to come to an end, for which the cluster has to be well.
-    mend(&world).await;
+    heal(&world).await;
     if let Some(changes) = changes {
         // A disk that failed a moment ago may still end a member, without which there may be no quorum.
         let keeper = tokio::task::spawn_local(restart(world.clone()));
@@ -238,7 +238,7 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
     if !peace && random.u32(0..8) == 0 {
         world.count("fault: power lost at the end");
         (0..size).for_each(|at| world.crash(at, true));
-        mend(&world).await;
+        heal(&world).await;
         recover(&world, &until, SUPERVISOR + 1).await;
     }
 }
@@ -263,9 +263,9 @@ async fn states(world: &World) -> String {
 }
 
 /// Ends all faults.
-pub async fn mend(world: &World) {
+pub async fn heal(world: &World) {
     world.network.set_weather(Weather::FAIR);
-    world.network.mend();
+    world.network.heal();
     let size = world.machines.borrow().len();
     for at in 0..size {
         world.machines.borrow()[at].disk.heal();
@@ -305,7 +305,7 @@ async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
             let members: Vec<_> = (0..size).filter_map(|at| world.process(at)).collect();
             let states: Vec<_> =
                 members.iter().map(|process| process.access.member.now()).collect();
-            let at = |state: &Published| (state.applied, state.store.revision());
+            let at = |state: &PublishedState| (state.applied, state.store.revision());
             if states.len() == size && states.iter().all(|state| at(state) == at(&states[0])) {
                 for (process, state) in members.iter().zip(&states) {
                     let same = world.history.borrow_mut().compare_whole(&process.shared, state);
@@ -358,7 +358,7 @@ async fn faults(world: &Rc<World>, random: &mut fastrand::Rng, end: Instant) {
     tokio::time::sleep(Duration::from_millis(random.u64(0..3000))).await;
     while Instant::now() < end {
         if world.calm.get() {
-            mend(world).await;
+            heal(world).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         }
@@ -383,7 +383,7 @@ async fn faults(world: &Rc<World>, random: &mut fastrand::Rng, end: Instant) {
             52..60 if size > 1 => partition(world, random),
             60..68 => {
                 world.count("network mended");
-                world.network.mend();
+                world.network.heal();
                 world.network.set_weather(Weather::FAIR);
             }
             68..74 => {

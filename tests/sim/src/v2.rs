@@ -13,7 +13,7 @@ use quorate::actors::request::RequestError;
 use quorate::actors::v2::Events;
 use quorate::core::apply::ApplyError;
 use quorate::core::command::V2Request;
-use quorate::core::v2::{Deadline, Event, HISTORY_EVENTS, Moment, Path, Reply, View, Watch};
+use quorate::core::v2::{Deadline, Event, HISTORY_EVENTS, Path, Reply, Timestamp, View, Watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::record::Record;
@@ -123,7 +123,7 @@ impl Client<'_> {
             Ok(access.member.now().v2.tree().clone())
         });
         let tree = read.await?;
-        let node = tree.get(&path, false, Moment(0)).ok().map(|found| found.node().clone());
+        let node = tree.get(&path, false, Timestamp(0)).ok().map(|found| found.node().clone());
         self.check(|record| match tree.index() {
             index if index < seen => Err(format!("a get after {seen} is answered at {index}")),
             index => record.found(&path, node.as_ref(), index),
@@ -195,11 +195,11 @@ pub fn is_right(world: &World, known: &Known) -> Result<(), String> {
     let machines = world.machines.borrow().len();
     let processes: Vec<_> = (0..machines).filter_map(|at| world.process(at)).collect();
     let clocks = processes.iter().map(|process| process.access.member.moment());
-    let earliest = clocks.min().unwrap_or(Moment(0));
+    let earliest = clocks.min().unwrap_or(Timestamp(0));
     for process in processes {
         let now = process.access.member.now();
         let value = |path: &str| {
-            let found = now.v2.tree().get(&Path::new(path), true, Moment(0)).ok()?;
+            let found = now.v2.tree().get(&Path::new(path), true, Timestamp(0)).ok()?;
             Some(String::from_utf8_lossy(found.node().value.as_deref()?).into_owned())
         };
         for (key, expected) in known {
@@ -208,7 +208,7 @@ pub fn is_right(world: &World, known: &Known) -> Result<(), String> {
                 return Err(format!("{key} is {found:?}, and {expected:?} was acknowledged"));
             }
         }
-        let short = now.v2.tree().get(&Path::new("/1/short"), true, Moment(0));
+        let short = now.v2.tree().get(&Path::new("/1/short"), true, Timestamp(0));
         let is_due = |node: &View| node.deadline.is_some_and(|at| at.moment() <= earliest);
         if let Some(node) = short.ok().and_then(|short| short.nodes().find(is_due)) {
             return Err(format!("{:?} is still there at {earliest:?}", node.path));

@@ -87,12 +87,12 @@ fn number(name: &str, default: u64) -> u64 {
     asked(name).unwrap_or(default)
 }
 
-/// Runs many seeds, on all processors, and answers what happened in them.
+/// Runs many seeds, on all CPUs, and answers what happened in them.
 fn run_all(seeds: &[u64], options: impl Fn(u64) -> Options + Sync) -> Counts {
     let (next, total) = (AtomicUsize::new(0), Mutex::new(Counts::default()));
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
-        for _ in 0..processors {
+        for _ in 0..cpus {
             scope.spawn(|| {
                 while let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let options = options(seed);

@@ -1,5 +1,5 @@
 //! Users of a cluster with TLS everywhere: requests that followers pass on for them, and their view while certificates
-//! and the authority are replaced.
+//! and the CA are replaced.
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
@@ -219,7 +219,7 @@ fn watches_of_a_user_stand_while_certificates_are_replaced() {
         let old_config = client_config(&both, Some(&old_alice));
         pki::replace(&deck.ca, both.as_bytes());
         all_ports(&cluster, "members to trust both", &new_config, |seen| seen.is_ok()).await;
-        // Of another authority and with another key, but of the same name.
+        // Of another CA and with another key, but of the same name.
         puts_are_seen(&cluster, &renewed, &mut watches, "both are trusted").await;
 
         let member = new_signer.issue(&Leaf::named("member"));

@@ -19,7 +19,7 @@ use super::{Bounds, EVERYTHING, Root, Tree, child_bounds};
 use crate::format::{
     BRANCH, BUCKET_BYTES, Builder, ELEMENT_BYTES, HEADER_BYTES, IS_BUCKET, LEAF, Page, PageDamage,
 };
-use crate::space::Space;
+use crate::space::PageAllocator;
 
 /// A change of a key.
 #[derive(Clone, Copy, Debug)]
@@ -31,12 +31,12 @@ pub(crate) struct Change<'a> {
 
 /// Pages that are not yet in the file.
 #[derive(Default, Debug)]
-pub(crate) struct Unwritten {
+pub(crate) struct DirtyPages {
     pub(crate) pages: BTreeMap<u64, Page<Bytes>>,
     pub(crate) bytes: usize,
 }
 
-impl Unwritten {
+impl DirtyPages {
     pub(crate) fn remove(&mut self, id: u64) -> bool {
         let removed = self.pages.remove(&id);
         self.bytes -= removed.as_ref().map_or(0, |page| page.bytes().len());
@@ -58,8 +58,8 @@ pub(crate) enum Kind {
 /// Changes the trees of one version.
 pub(crate) struct Editor<'a> {
     pub(crate) tree: Tree<'a>,
-    pub(crate) space: &'a mut Space,
-    pub(crate) unwritten: &'a mut Unwritten,
+    pub(crate) space: &'a mut PageAllocator,
+    pub(crate) unwritten: &'a mut DirtyPages,
     pub(crate) version: u64,
     pub(crate) kind: Kind,
 }

@@ -71,7 +71,7 @@ pub fn only_the_owner_may_use_the_files<E: Engine>(open: impl Fn(&Path) -> E) {
 
 /// Not part of [`suite!`](crate::suite): an engine need not name its [`row_files`](Engine::row_files).
 ///
-/// The files have short and long values, also after a reclaim has replaced them. No lock file is among them.
+/// The files have small and large values, also after a reclaim has replaced them. No lock file is among them.
 pub fn the_row_files_have_the_rows<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());

@@ -8,10 +8,10 @@ use libc::{c_int, c_long, pid_t};
 
 use super::{HERE, Mapping, Tracer, identity, of_fd, untraceable};
 use crate::log::{Event, Name, Node, ROOT, Scope};
-use crate::sys::{self, Stop};
+use crate::sys::{self, SyscallFilter};
 
 /// The system calls that change files, and the calls that could change files unseen.
-pub(super) fn stops() -> Vec<Stop> {
+pub(super) fn stops() -> Vec<SyscallFilter> {
     let always = [
         libc::SYS_openat2,
         libc::SYS_write,
@@ -41,11 +41,15 @@ pub(super) fn stops() -> Vec<Stop> {
         libc::SYS_io_submit,
         libc::SYS_ioctl,
     ];
-    let mut stops: Vec<Stop> = always.map(|number| Stop { number, bits: None }).into();
+    let mut stops: Vec<SyscallFilter> =
+        always.map(|number| SyscallFilter { number, bits: None }).into();
     let create = (libc::O_CREAT | libc::O_TRUNC | (libc::O_TMPFILE & !libc::O_DIRECTORY)) as u32;
-    stops.push(Stop { number: libc::SYS_openat, bits: Some((2, create)) });
-    stops.push(Stop { number: libc::SYS_mmap, bits: Some((3, libc::MAP_SHARED as u32)) });
-    stops.push(Stop { number: libc::SYS_mprotect, bits: Some((2, libc::PROT_WRITE as u32)) });
+    stops.push(SyscallFilter { number: libc::SYS_openat, bits: Some((2, create)) });
+    stops.push(SyscallFilter { number: libc::SYS_mmap, bits: Some((3, libc::MAP_SHARED as u32)) });
+    stops.push(SyscallFilter {
+        number: libc::SYS_mprotect,
+        bits: Some((2, libc::PROT_WRITE as u32)),
+    });
     #[cfg(target_arch = "x86_64")]
     {
         let old = [
@@ -58,8 +62,8 @@ pub(super) fn stops() -> Vec<Stop> {
             libc::SYS_mknod,
             libc::SYS_symlink,
         ];
-        stops.extend(old.map(|number| Stop { number, bits: None }));
-        stops.push(Stop { number: libc::SYS_open, bits: Some((1, create)) });
+        stops.extend(old.map(|number| SyscallFilter { number, bits: None }));
+        stops.push(SyscallFilter { number: libc::SYS_open, bits: Some((1, create)) });
     }
     stops
 }

@@ -38,7 +38,7 @@ fn format(dir: &Path) -> u64 {
 }
 
 #[test]
-fn a_file_of_the_first_format_keeps_it_until_it_gets_a_long_value() {
+fn a_file_of_the_first_format_keeps_it_until_it_gets_a_large_value() {
     // The first fills its page.
     let rows = [(&b"a"[..], vec![vec![1; (32 << 10) - 13]]), (b"b", vec![vec![2; 70_000]])];
     let dir = earlier(1, &rows);

@@ -1,4 +1,4 @@
-//! Keeps long values in a file beside redb's. Their rows have pointers.
+//! Keeps large values in a file beside redb's. Their rows have pointers.
 //!
 //! redb would clear a page for each such value, copy the value into it, hold it in its cache, write it alone, and read it
 //! again to delete it. Here, values go to their file in long runs, from the memory of the batch.
@@ -25,38 +25,38 @@ use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTra
 pub(crate) use self::file::{ValueFile, any_filled, path, paths};
 use self::pointer::sectors;
 pub(crate) use self::pointer::{Pointer, SECTOR};
-use self::space::Space;
-use crate::store::Place;
+use self::space::FreeList;
+use crate::store::DbPath;
 
 /// Offset and length of each value. With this table, opening finds the free space without a walk of all rows.
 const PLACES: TableDefinition<'static, u64, u64> = TableDefinition::new("quorate.values");
 
-/// Bytes after which values are written, while their checksums have left them in the processor's cache.
+/// Bytes after which values are written, while their checksums have left them in the CPU cache.
 const RUN: u64 = 1 << 20;
 
 /// Keeps the values that are there now from being overwritten. A view takes it before it begins.
 #[derive(Clone, Default)]
-pub(crate) struct Hold(Arc<()>);
+pub(crate) struct ReadPin(Arc<()>);
 
-/// The long values of a redb file.
+/// The large values of a redb file.
 pub(crate) struct Values {
     pub(crate) number: u64,
     pub(crate) file: ValueFile,
     /// For the views since the last removal.
-    hold: Mutex<Hold>,
-    room: Mutex<Room>,
+    hold: Mutex<ReadPin>,
+    allocator: Mutex<Allocator>,
 }
 
 /// The space that is free, or will be.
-struct Room {
-    space: Space,
+struct Allocator {
+    space: FreeList,
     /// For each commit that has removed values, oldest first: the hold of the views before it, and the space.
-    removals: VecDeque<(Hold, Vec<Range<u64>>)>,
+    removals: VecDeque<(ReadPin, Vec<Range<u64>>)>,
     /// How many of them are durable.
     durable: usize,
 }
 
-impl Room {
+impl Allocator {
     /// Frees space in the order of its removal, because a view may also read all that was removed later.
     fn free_unused(&mut self) {
         while self.durable > 0
@@ -75,25 +75,25 @@ impl Values {
         data: &Path,
         number: u64,
         read: &ReadTransaction,
-        place: &Place,
+        place: &DbPath,
     ) -> Result<Self, EngineError> {
         let space = read_space(read, place)?;
         let file = ValueFile::open(data, number, space.end())?;
-        let room = Mutex::new(Room { space, removals: VecDeque::new(), durable: 0 });
-        Ok(Values { number, file, hold: Mutex::default(), room })
+        let allocator = Mutex::new(Allocator { space, removals: VecDeque::new(), durable: 0 });
+        Ok(Values { number, file, hold: Mutex::default(), allocator })
     }
 
-    pub(crate) fn hold(&self) -> Hold {
+    pub(crate) fn hold(&self) -> ReadPin {
         self.hold.lock().clone()
     }
 
     /// Begins the changes of a commit.
     pub(crate) fn edit(&self) -> Edit<'_> {
-        let mut room = self.room.lock();
-        room.free_unused();
+        let mut allocator = self.allocator.lock();
+        allocator.free_unused();
         Edit {
             values: self,
-            room,
+            allocator,
             run: Vec::new(),
             at: 0..0,
             added: Vec::new(),
@@ -102,8 +102,8 @@ impl Values {
     }
 }
 
-fn read_space(read: &ReadTransaction, place: &Place) -> Result<Space, EngineError> {
-    let mut space = Space::default();
+fn read_space(read: &ReadTransaction, place: &DbPath) -> Result<FreeList, EngineError> {
+    let mut space = FreeList::default();
     let places = match read.open_table(PLACES) {
         Ok(places) => places,
         Err(TableError::TableDoesNotExist(_)) => return Ok(space),
@@ -119,14 +119,14 @@ fn read_space(read: &ReadTransaction, place: &Place) -> Result<Space, EngineErro
     Ok(space)
 }
 
-fn misplaced(offset: u64, length: u64, place: &Place) -> EngineError {
+fn misplaced(offset: u64, length: u64, place: &DbPath) -> EngineError {
     place.corrupt(format!("a long value of {length} bytes cannot lie at {offset}"))
 }
 
 /// The values that a commit adds and removes. If the commit fails, their space stays taken until the next opening.
 pub(crate) struct Edit<'e> {
     values: &'e Values,
-    room: MutexGuard<'e, Room>,
+    allocator: MutexGuard<'e, Allocator>,
     /// Values and their padding that are still to be written, and where.
     run: Vec<&'e [u8]>,
     at: Range<u64>,
@@ -141,7 +141,7 @@ impl<'e> Edit<'e> {
             return Ok(value.into());
         }
         let padded = (value.len() as u64).next_multiple_of(SECTOR);
-        let offset = self.room.space.take(padded);
+        let offset = self.allocator.space.take(padded);
         if offset != self.at.end || self.at.end - self.at.start >= RUN {
             self.write_run()?;
             self.at.start = offset;
@@ -176,7 +176,7 @@ impl<'e> Edit<'e> {
     pub(crate) fn complete(
         &mut self,
         write: &WriteTransaction,
-        place: &Place,
+        place: &DbPath,
     ) -> Result<(), EngineError> {
         if self.added.is_empty() && self.removed.is_empty() {
             return Ok(());
@@ -200,10 +200,10 @@ impl<'e> Edit<'e> {
         if !self.removed.is_empty() {
             let bytes = self.removed.iter().filter_map(|gone| sectors(gone.offset, gone.length));
             let hold = std::mem::take(&mut *self.values.hold.lock());
-            self.room.removals.push_back((hold, bytes.collect()));
+            self.allocator.removals.push_back((hold, bytes.collect()));
         }
         if durability == Durability::Durable {
-            self.room.durable = self.room.removals.len();
+            self.allocator.durable = self.allocator.removals.len();
         }
     }
 }

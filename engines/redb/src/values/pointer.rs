@@ -1,4 +1,4 @@
-//! What a row has in the place of a long value.
+//! What a row has in the place of a large value.
 
 use std::ops::Range;
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 /// The gaps between values, and the end of the last value. No gap adjoins another, or the end.
 #[derive(Default, Debug)]
-pub(super) struct Space {
+pub(super) struct FreeList {
     /// Start and length.
     gaps: BTreeMap<u64, u64>,
     /// Length and start.
@@ -13,7 +13,7 @@ pub(super) struct Space {
     end: u64,
 }
 
-impl Space {
+impl FreeList {
     /// Where the last value ends.
     pub(super) fn end(&self) -> u64 {
         self.end
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn values_never_overlap_and_gaps_stay_few_and_exact() {
-        let (mut rng, mut space, mut taken) = (Rng::new(1), Space::default(), Vec::new());
+        let (mut rng, mut space, mut taken) = (Rng::new(1), FreeList::default(), Vec::new());
         for _ in 0..300 {
             while taken.len() < 200 {
                 let length = 1 + rng.below(100);
@@ -90,7 +90,7 @@ mod tests {
                 space.free(taken.swap_remove(rng.below(taken.len() as u64) as usize));
             }
             taken.sort_by_key(|bytes| bytes.start);
-            let mut rebuilt = Space::default();
+            let mut rebuilt = FreeList::default();
             taken.iter().for_each(|bytes| rebuilt.take_behind(bytes.clone()));
             assert_eq!(format!("{space:?}"), format!("{rebuilt:?}"));
         }

@@ -53,12 +53,12 @@ impl Copied {
         }
     }
 
-    fn committed(&self) -> Result<Committed<'_>, EngineError> {
-        Ok(Committed { view: self.source.view()?, changed: self.changes.borrow_mut().take() })
+    fn committed(&self) -> Result<CommittedView<'_>, EngineError> {
+        Ok(CommittedView { view: self.source.view()?, changed: self.changes.borrow_mut().take() })
     }
 
     /// No commit is under way.
-    fn newer(&self) -> Result<Option<Committed<'_>>, EngineError> {
+    fn newer(&self) -> Result<Option<CommittedView<'_>>, EngineError> {
         self.committed().map(Some)
     }
 
@@ -88,7 +88,7 @@ impl Copied {
     }
 }
 
-fn copier(turn: &Turn) -> Copier<'_> {
+fn copier(turn: &ReclaimLock) -> Copier<'_> {
     Copier::new(turn, Path::new("/the/file").to_path_buf(), 1 << 20, u64::MAX)
 }
 
@@ -110,7 +110,7 @@ fn a_copy_is_equal_whatever_is_committed_meanwhile() {
             if commits { Ok(None) } else { next().map(Some) }
         };
         let mut write = |batch: &Batch, durability| copied.write(batch, durability);
-        let turn = Turn::default();
+        let turn = ReclaimLock::default();
         let mut copier = copier(&turn);
         let mut first = next;
         copier.copy_all(&mut first, &mut newer, &mut write).unwrap();
@@ -137,7 +137,7 @@ fn a_copy_is_equal_whatever_is_committed_meanwhile() {
 
 #[test]
 fn commits_that_are_faster_than_the_copy_end_it() {
-    let turn = Turn::default();
+    let turn = ReclaimLock::default();
     let expect_outrun = |result: Result<(), EngineError>| {
         let error = result.unwrap_err().to_string();
         assert!(error.starts_with("reclaim space in /the/file: commits are faster"), "{error}");
@@ -166,7 +166,7 @@ fn commits_that_are_faster_than_the_copy_end_it() {
 /// A commit can take as long as a sync, and clients wait for the copy.
 #[test]
 fn a_copy_does_not_wait_for_commits() {
-    let turn = Turn::default();
+    let turn = ReclaimLock::default();
     let copied = Copied::new(1);
     let mut batch = Batch::default();
     (0..9).for_each(|n| batch.put(Table::Key, vec![n], vec![n; SLICE_BYTES as usize]));
@@ -179,7 +179,7 @@ fn a_copy_does_not_wait_for_commits() {
         copied.committed()
     };
     let mut copier = copier(&turn);
-    let mut busy = || -> Result<Option<Committed<'_>>, EngineError> {
+    let mut busy = || -> Result<Option<CommittedView<'_>>, EngineError> {
         copied.commit_some(1);
         Ok(None)
     };
@@ -192,7 +192,7 @@ fn a_copy_does_not_wait_for_commits() {
 /// Commits go on meanwhile, and one that finds no space stops the member.
 #[test]
 fn a_copy_leaves_space_for_commits() {
-    let turn = Turn::default();
+    let turn = ReclaimLock::default();
     let copied = Copied::new(1);
     let mut batch = Batch::default();
     (0..40).for_each(|n| batch.put(Table::Key, vec![n], vec![n; 1 << 20]));
@@ -225,14 +225,14 @@ fn a_copy_leaves_space_for_commits() {
 /// An operator who has stopped the member of a full disk gives its free pages back to the disk.
 #[test]
 fn a_copy_without_commits_may_take_the_last_space() {
-    let turn = Turn::default();
+    let turn = ReclaimLock::default();
     let looks = |rate| (Copier::new(&turn, "/".into(), 1, rate).free)().is_some();
     assert!(looks(0) && !looks(ALONE));
 }
 
 #[test]
 fn a_cancelled_copy_ends_and_the_next_one_does_not() {
-    let turn = Turn::default();
+    let turn = ReclaimLock::default();
     let copied = Copied::new(1);
     let mut batch = Batch::default();
     (0..3).for_each(|n| batch.put(Table::Key, vec![n], vec![n; SLICE_BYTES as usize]));
@@ -269,7 +269,7 @@ fn the_rate_holds_until_commits_are_faster_and_is_lower_while_they_come() {
     let started = Instant::now();
     let after = |ms| started + Duration::from_millis(ms);
     let mib = |n: u64, met_commits| Slice { bytes: n << 20, met_commits, at_end: false };
-    let mut pace = Pace::new(2 << 20, 5 << 20, started);
+    let mut pace = CopyThrottle::new(2 << 20, 5 << 20, started);
     assert_eq!(pace.next(&mib(1, false), after(0)), after(500));
     // a late slice delays all later slices
     assert_eq!(pace.next(&mib(1, false), after(600)), after(1100));
@@ -287,7 +287,7 @@ fn without_a_rate_a_copy_is_done_before_its_client_gives_up() {
     let started = Instant::now();
     let after = |ms| started + Duration::from_millis(ms);
     let mib = |n: u64, met_commits| Slice { bytes: n << 20, met_commits, at_end: false };
-    let mut pace = Pace::new(0, 100 << 20, started);
+    let mut pace = CopyThrottle::new(0, 100 << 20, started);
     assert_eq!(pace.next(&mib(20, false), after(1)), after(1), "nobody is disturbed");
     assert_eq!(pace.next(&mib(20, true), after(2)), after(600));
     // the delay is made up for
@@ -295,7 +295,7 @@ fn without_a_rate_a_copy_is_done_before_its_client_gives_up() {
     assert_eq!(pace.next(&mib(40, true), after(1701)), after(1500));
     assert_eq!(pace.next(&mib(40, true), after(2500)), after(1500), "commits are fast");
     assert_eq!(pace.next(&mib(1, false), after(3501)), after(3501));
-    let mut large = Pace::new(0, 1280 << 20, started);
+    let mut large = CopyThrottle::new(0, 1280 << 20, started);
     assert_eq!(large.next(&mib(128, true), after(0)), after(500));
     assert_eq!(large.next(&mib(512, true), after(500)), after(2000), "the rest at full speed");
 }

@@ -16,7 +16,7 @@ pub(super) struct Meter {
     /// Bytes of keys and values that were written.
     pub(super) bytes: u64,
     cpu_before: Duration,
-    /// Processor time of the benchmark's own work between the calls.
+    /// CPU time of the benchmark's own work between the calls.
     cpu_own: Duration,
     disk_before: Option<u64>,
 }

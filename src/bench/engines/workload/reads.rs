@@ -135,7 +135,7 @@ impl Bench<'_> {
                 result.and(read)
             })?;
             self.random = random;
-            // The processor time is the sum of both threads, so neither figure can show it.
+            // The CPU time is the sum of both threads, so neither figure can show it.
             let (reader, writer) =
                 (without_cpu(reader.rate(unit)), without_cpu(writer.rate("rows")));
             self.measured(read_name, read_title, Group::Mixed, None, Some(Cache::Warm), reader);

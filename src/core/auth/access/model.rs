@@ -238,23 +238,23 @@ enum Question {
 }
 
 impl Question {
-    fn asked(&self) -> Asked<'_> {
+    fn asked(&self) -> AccessRequest<'_> {
         match self {
-            Question::Range(range) => Asked::Range(range),
-            Question::Put(put) => Asked::Put(put),
-            Question::Delete(delete) => Asked::DeleteRange(delete),
-            Question::Txn(txn) => Asked::Txn(txn),
-            Question::Watch(watch) => Asked::WatchCreate(watch),
-            Question::Revoke(id) => Asked::LeaseRevoke(LeaseId(*id)),
-            Question::KeepAlive(id) => Asked::LeaseKeepAlive(LeaseId(*id)),
+            Question::Range(range) => AccessRequest::Range(range),
+            Question::Put(put) => AccessRequest::Put(put),
+            Question::Delete(delete) => AccessRequest::DeleteRange(delete),
+            Question::Txn(txn) => AccessRequest::Txn(txn),
+            Question::Watch(watch) => AccessRequest::WatchCreate(watch),
+            Question::Revoke(id) => AccessRequest::LeaseRevoke(LeaseId(*id)),
+            Question::KeepAlive(id) => AccessRequest::LeaseKeepAlive(LeaseId(*id)),
             Question::TimeToLive(id, keys) => {
-                Asked::LeaseTimeToLive { id: LeaseId(*id), keys: *keys }
+                AccessRequest::LeaseTimeToLive { id: LeaseId(*id), keys: *keys }
             }
-            Question::Leases => Asked::LeaseLeases,
-            Question::UserGet(get) => Asked::UserGet(get),
-            Question::RoleGet(get) => Asked::RoleGet(get),
-            Question::MemberList => Asked::MemberList,
-            Question::Compact => Asked::Compact,
+            Question::Leases => AccessRequest::LeaseLeases,
+            Question::UserGet(get) => AccessRequest::UserGet(get),
+            Question::RoleGet(get) => AccessRequest::RoleGet(get),
+            Question::MemberList => AccessRequest::MemberList,
+            Question::Compact => AccessRequest::Compact,
         }
     }
 

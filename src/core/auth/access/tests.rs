@@ -65,7 +65,7 @@ fn leases() -> LeaseTable {
 
 /// Who may do something: `n`obody in particular, an `u`nknown user with a credential, someone with no
 /// `p`ermission, someone who may `r`ead, `w`rite or do `b`oth with the keys that begin with m, and `R`oot.
-fn who_may(need: &Need<'_>) -> String {
+fn who_may(need: &RequiredPermission<'_>) -> String {
     let m = |kind| [(kind, "m", "n")];
     let store = store(&[("p", &[]), ("r", &m(Read)), ("w", &m(Write)), ("b", &m(Readwrite))]);
     let leases = leases();
@@ -164,83 +164,83 @@ fn each_call_needs_what_the_table_says() {
     let nobody = pb::AuthUserGetRequest { name: String::new() };
     let role = pb::AuthRoleGetRequest { role: "w".into() };
     let no_role = pb::AuthRoleGetRequest { role: "missing".into() };
-    let ttl = |id, keys| Asked::LeaseTimeToLive { id: LeaseId(id), keys };
+    let ttl = |id, keys| AccessRequest::LeaseTimeToLive { id: LeaseId(id), keys };
     for (asked, expected) in [
-        (Asked::Range(&one), "rbR"),
-        (Asked::Range(&many), "rbR"),
-        (Asked::Range(&outside), "R"),
-        (Asked::Put(&put("m")), "wbR"),
-        (Asked::Put(&put("n")), "R"),
-        (Asked::Put(&put("")), "R"),
-        (Asked::Put(&prev), "bR"),
-        (Asked::Put(&leased[0]), "R"),
-        (Asked::Put(&leased[1]), "wbR"),
-        (Asked::Put(&leased[2]), "wbR"),
-        (Asked::Put(&leased[3]), "wbR"),
-        (Asked::DeleteRange(&remove), "wbR"),
-        (Asked::DeleteRange(&remove_prev), "bR"),
-        (Asked::Txn(&compares), "rbR"),
-        (Asked::Txn(&txn_get), "rbR"),
-        (Asked::Txn(&txn_put), "wbR"),
-        (Asked::Txn(&txn_prev), "bR"),
-        (Asked::Txn(&txn_remove), "wbR"),
-        (Asked::Txn(&txn_remove_prev), "bR"),
-        (Asked::Txn(&either), "bR"),
-        (Asked::Txn(&empty), "nuprwbR"),
-        (Asked::Txn(&keyless), ""),
-        (Asked::Compact, "R"),
-        (Asked::WatchCreate(&watch), "rbR"),
-        (Asked::WatchCreate(&first), "R"),
-        (Asked::WatchCreate(&all), "R"),
-        (Asked::LeaseGrant, "uprwbR"),
-        (Asked::LeaseRevoke(LeaseId(1)), "R"),
-        (Asked::LeaseRevoke(LeaseId(2)), "wbR"),
-        (Asked::LeaseRevoke(LeaseId(3)), "uprwbR"),
-        (Asked::LeaseRevoke(LeaseId(4)), "uprwbR"),
-        (Asked::LeaseKeepAlive(LeaseId(1)), "R"),
-        (Asked::LeaseKeepAlive(LeaseId(2)), "wbR"),
-        (Asked::LeaseKeepAlive(LeaseId(3)), "uprwbR"),
+        (AccessRequest::Range(&one), "rbR"),
+        (AccessRequest::Range(&many), "rbR"),
+        (AccessRequest::Range(&outside), "R"),
+        (AccessRequest::Put(&put("m")), "wbR"),
+        (AccessRequest::Put(&put("n")), "R"),
+        (AccessRequest::Put(&put("")), "R"),
+        (AccessRequest::Put(&prev), "bR"),
+        (AccessRequest::Put(&leased[0]), "R"),
+        (AccessRequest::Put(&leased[1]), "wbR"),
+        (AccessRequest::Put(&leased[2]), "wbR"),
+        (AccessRequest::Put(&leased[3]), "wbR"),
+        (AccessRequest::DeleteRange(&remove), "wbR"),
+        (AccessRequest::DeleteRange(&remove_prev), "bR"),
+        (AccessRequest::Txn(&compares), "rbR"),
+        (AccessRequest::Txn(&txn_get), "rbR"),
+        (AccessRequest::Txn(&txn_put), "wbR"),
+        (AccessRequest::Txn(&txn_prev), "bR"),
+        (AccessRequest::Txn(&txn_remove), "wbR"),
+        (AccessRequest::Txn(&txn_remove_prev), "bR"),
+        (AccessRequest::Txn(&either), "bR"),
+        (AccessRequest::Txn(&empty), "nuprwbR"),
+        (AccessRequest::Txn(&keyless), ""),
+        (AccessRequest::Compact, "R"),
+        (AccessRequest::WatchCreate(&watch), "rbR"),
+        (AccessRequest::WatchCreate(&first), "R"),
+        (AccessRequest::WatchCreate(&all), "R"),
+        (AccessRequest::LeaseGrant, "uprwbR"),
+        (AccessRequest::LeaseRevoke(LeaseId(1)), "R"),
+        (AccessRequest::LeaseRevoke(LeaseId(2)), "wbR"),
+        (AccessRequest::LeaseRevoke(LeaseId(3)), "uprwbR"),
+        (AccessRequest::LeaseRevoke(LeaseId(4)), "uprwbR"),
+        (AccessRequest::LeaseKeepAlive(LeaseId(1)), "R"),
+        (AccessRequest::LeaseKeepAlive(LeaseId(2)), "wbR"),
+        (AccessRequest::LeaseKeepAlive(LeaseId(3)), "uprwbR"),
         (ttl(1, true), "R"),
         (ttl(2, true), "rbR"),
         (ttl(3, true), "uprwbR"),
         (ttl(1, false), "uprwbR"),
-        (Asked::LeaseLeases, "R"),
-        (Asked::MemberAdd, "R"),
-        (Asked::MemberRemove, "R"),
-        (Asked::MemberUpdate, "R"),
-        (Asked::MemberPromote, "R"),
-        (Asked::MemberList, "uprwbR"),
-        (Asked::Status, "uprwbR"),
-        (Asked::Alarm(&get), "uprwbR"),
-        (Asked::Alarm(&activate), "R"),
-        (Asked::Alarm(&deactivate), "R"),
-        (Asked::Alarm(&strange), "R"),
-        (Asked::Defragment, "R"),
-        (Asked::Hash, "R"),
-        (Asked::HashKv, "R"),
-        (Asked::Snapshot, "R"),
-        (Asked::MoveLeader, "R"),
-        (Asked::Downgrade, "R"),
-        (Asked::AuthStatus, "nuprwbR"),
-        (Asked::Authenticate, "nuprwbR"),
-        (Asked::Health, "nuprwbR"),
-        (Asked::UserGet(&user), "rR"),
-        (Asked::UserGet(&nobody), "R"),
-        (Asked::RoleGet(&role), "wR"),
-        (Asked::RoleGet(&no_role), "R"),
-        (Asked::AuthEnable, "R"),
-        (Asked::AuthDisable, "R"),
-        (Asked::UserAdd, "R"),
-        (Asked::UserList, "R"),
-        (Asked::UserDelete, "R"),
-        (Asked::UserChangePassword, "R"),
-        (Asked::UserGrantRole, "R"),
-        (Asked::UserRevokeRole, "R"),
-        (Asked::RoleAdd, "R"),
-        (Asked::RoleList, "R"),
-        (Asked::RoleDelete, "R"),
-        (Asked::RoleGrantPermission, "R"),
-        (Asked::RoleRevokePermission, "R"),
+        (AccessRequest::LeaseLeases, "R"),
+        (AccessRequest::MemberAdd, "R"),
+        (AccessRequest::MemberRemove, "R"),
+        (AccessRequest::MemberUpdate, "R"),
+        (AccessRequest::MemberPromote, "R"),
+        (AccessRequest::MemberList, "uprwbR"),
+        (AccessRequest::Status, "uprwbR"),
+        (AccessRequest::Alarm(&get), "uprwbR"),
+        (AccessRequest::Alarm(&activate), "R"),
+        (AccessRequest::Alarm(&deactivate), "R"),
+        (AccessRequest::Alarm(&strange), "R"),
+        (AccessRequest::Defragment, "R"),
+        (AccessRequest::Hash, "R"),
+        (AccessRequest::HashKv, "R"),
+        (AccessRequest::Snapshot, "R"),
+        (AccessRequest::MoveLeader, "R"),
+        (AccessRequest::Downgrade, "R"),
+        (AccessRequest::AuthStatus, "nuprwbR"),
+        (AccessRequest::Authenticate, "nuprwbR"),
+        (AccessRequest::Health, "nuprwbR"),
+        (AccessRequest::UserGet(&user), "rR"),
+        (AccessRequest::UserGet(&nobody), "R"),
+        (AccessRequest::RoleGet(&role), "wR"),
+        (AccessRequest::RoleGet(&no_role), "R"),
+        (AccessRequest::AuthEnable, "R"),
+        (AccessRequest::AuthDisable, "R"),
+        (AccessRequest::UserAdd, "R"),
+        (AccessRequest::UserList, "R"),
+        (AccessRequest::UserDelete, "R"),
+        (AccessRequest::UserChangePassword, "R"),
+        (AccessRequest::UserGrantRole, "R"),
+        (AccessRequest::UserRevokeRole, "R"),
+        (AccessRequest::RoleAdd, "R"),
+        (AccessRequest::RoleList, "R"),
+        (AccessRequest::RoleDelete, "R"),
+        (AccessRequest::RoleGrantPermission, "R"),
+        (AccessRequest::RoleRevokePermission, "R"),
     ] {
         assert_eq!(who_may(&need(asked)), expected, "{asked:?}");
     }
@@ -250,7 +250,7 @@ fn each_call_needs_what_the_table_says() {
 fn leases_are_told_to_who_may_read_all_their_keys() {
     let store = store(&[("all", &[(Read, "a", ""), (Read, "m", "n")]), ("m", &[(Read, "m", "n")])]);
     let mut leases = leases();
-    let need = need(Asked::LeaseLeases);
+    let need = need(AccessRequest::LeaseLeases);
     assert_eq!(store.check(&caller(&store, "all"), &need, &leases), Ok(()));
     let refused = Err(AuthError::PermissionDenied);
     assert_eq!(store.check(&caller(&store, "m"), &need, &leases), refused);
@@ -270,7 +270,7 @@ fn a_lease_of_many_keys_is_judged_by_all_of_them() {
     ]);
     let mut leases = LeaseTable::new(1);
     leases.grant(LeaseId(1), 60).unwrap();
-    let asked = need(Asked::LeaseRevoke(LeaseId(1)));
+    let asked = need(AccessRequest::LeaseRevoke(LeaseId(1)));
     let refused = Err(AuthError::PermissionDenied);
     // Few keys are kept in another form than many.
     for count in [3, 200] {
@@ -390,8 +390,8 @@ fn what_is_hidden_in_a_nested_transaction_is_found() {
     }
 }
 
-fn needed_by(txn: &pb::TxnRequest) -> Need<'_> {
-    need(Asked::Txn(txn))
+fn needed_by(txn: &pb::TxnRequest) -> RequiredPermission<'_> {
+    need(AccessRequest::Txn(txn))
 }
 
 #[test]
@@ -407,7 +407,9 @@ fn a_watch_gets_the_keys_that_were_asked_for_and_no_later_ones() {
             range_end: range_end.to_string().into(),
             ..Default::default()
         };
-        store.check(&caller(&store, user), &need(Asked::WatchCreate(&watch)), &leases()).is_ok()
+        store
+            .check(&caller(&store, user), &need(AccessRequest::WatchCreate(&watch)), &leases())
+            .is_ok()
     };
     for (key, range_end, one, rest) in [
         ("m", "", true, true),
@@ -438,46 +440,46 @@ fn errors_come_in_the_order_of_etcd() {
     let role_get = pb::AuthRoleGetRequest { role: "u".into() };
     use AuthError::{OldRevision, PermissionDenied, UserEmpty, UserNotFound};
     for (asked, username, revision, expected) in [
-        (Asked::Put(&own), "", 0, Err(UserEmpty)),
-        (Asked::Put(&own), "u", 0, Err(UserEmpty)),
-        (Asked::Put(&own), "ghost", now - 1, Err(OldRevision)),
-        (Asked::Put(&own), "ghost", now, Err(PermissionDenied)),
-        (Asked::Put(&own), "", now, Err(PermissionDenied)),
-        (Asked::Put(&own), "u", now - 1, Err(OldRevision)),
-        (Asked::Put(&foreign), "u", now - 1, Err(OldRevision)),
-        (Asked::Put(&foreign), "u", now, Err(PermissionDenied)),
-        (Asked::Put(&own), "u", now, Ok(())),
-        (Asked::Put(&own), "u", now + 1, Ok(())),
-        (Asked::Put(&foreign), ROOT, now - 1, Err(OldRevision)),
-        (Asked::Put(&foreign), ROOT, now, Ok(())),
-        (Asked::Compact, "", 0, Err(UserEmpty)),
-        (Asked::Compact, "ghost", now, Err(UserNotFound)),
-        (Asked::Compact, "u", now, Err(PermissionDenied)),
+        (AccessRequest::Put(&own), "", 0, Err(UserEmpty)),
+        (AccessRequest::Put(&own), "u", 0, Err(UserEmpty)),
+        (AccessRequest::Put(&own), "ghost", now - 1, Err(OldRevision)),
+        (AccessRequest::Put(&own), "ghost", now, Err(PermissionDenied)),
+        (AccessRequest::Put(&own), "", now, Err(PermissionDenied)),
+        (AccessRequest::Put(&own), "u", now - 1, Err(OldRevision)),
+        (AccessRequest::Put(&foreign), "u", now - 1, Err(OldRevision)),
+        (AccessRequest::Put(&foreign), "u", now, Err(PermissionDenied)),
+        (AccessRequest::Put(&own), "u", now, Ok(())),
+        (AccessRequest::Put(&own), "u", now + 1, Ok(())),
+        (AccessRequest::Put(&foreign), ROOT, now - 1, Err(OldRevision)),
+        (AccessRequest::Put(&foreign), ROOT, now, Ok(())),
+        (AccessRequest::Compact, "", 0, Err(UserEmpty)),
+        (AccessRequest::Compact, "ghost", now, Err(UserNotFound)),
+        (AccessRequest::Compact, "u", now, Err(PermissionDenied)),
         // Being root is not a matter of the revision.
-        (Asked::Compact, ROOT, 1, Ok(())),
-        (Asked::LeaseGrant, "", 0, Err(UserEmpty)),
-        (Asked::LeaseGrant, "u", 1, Ok(())),
-        (Asked::LeaseKeepAlive(LeaseId(1)), "", 0, Err(UserEmpty)),
-        (Asked::LeaseKeepAlive(LeaseId(1)), "u", 1, Err(OldRevision)),
-        (Asked::LeaseKeepAlive(LeaseId(1)), "u", now, Err(PermissionDenied)),
-        (Asked::LeaseKeepAlive(LeaseId(1)), ROOT, 1, Ok(())),
-        (Asked::LeaseKeepAlive(LeaseId(3)), "u", 1, Ok(())),
+        (AccessRequest::Compact, ROOT, 1, Ok(())),
+        (AccessRequest::LeaseGrant, "", 0, Err(UserEmpty)),
+        (AccessRequest::LeaseGrant, "u", 1, Ok(())),
+        (AccessRequest::LeaseKeepAlive(LeaseId(1)), "", 0, Err(UserEmpty)),
+        (AccessRequest::LeaseKeepAlive(LeaseId(1)), "u", 1, Err(OldRevision)),
+        (AccessRequest::LeaseKeepAlive(LeaseId(1)), "u", now, Err(PermissionDenied)),
+        (AccessRequest::LeaseKeepAlive(LeaseId(1)), ROOT, 1, Ok(())),
+        (AccessRequest::LeaseKeepAlive(LeaseId(3)), "u", 1, Ok(())),
         // A certificate without a name.
-        (Asked::Compact, "", now, Err(UserEmpty)),
-        (Asked::MemberList, "", now, Ok(())),
-        (Asked::LeaseGrant, "", now, Ok(())),
-        (Asked::LeaseRevoke(LeaseId(1)), "", now, Err(PermissionDenied)),
-        (Asked::LeaseRevoke(LeaseId(3)), "", now, Ok(())),
-        (Asked::LeaseKeepAlive(LeaseId(1)), "", now, Err(PermissionDenied)),
-        (Asked::LeaseKeepAlive(LeaseId(3)), "", now, Ok(())),
-        (Asked::UserGet(&user_get), "u", 1, Ok(())),
-        (Asked::UserGet(&user_get), "", 0, Err(UserEmpty)),
-        (Asked::UserGet(&ghost_get), "u", now, Err(PermissionDenied)),
-        (Asked::UserGet(&ghost_get), "ghost", now, Err(UserNotFound)),
-        (Asked::UserGet(&nobody_get), "", 0, Err(UserNotFound)),
-        (Asked::RoleGet(&role_get), "u", 1, Ok(())),
-        (Asked::RoleGet(&role_get), "ghost", now, Err(UserNotFound)),
-        (Asked::RoleGet(&role_get), "", 0, Err(UserEmpty)),
+        (AccessRequest::Compact, "", now, Err(UserEmpty)),
+        (AccessRequest::MemberList, "", now, Ok(())),
+        (AccessRequest::LeaseGrant, "", now, Ok(())),
+        (AccessRequest::LeaseRevoke(LeaseId(1)), "", now, Err(PermissionDenied)),
+        (AccessRequest::LeaseRevoke(LeaseId(3)), "", now, Ok(())),
+        (AccessRequest::LeaseKeepAlive(LeaseId(1)), "", now, Err(PermissionDenied)),
+        (AccessRequest::LeaseKeepAlive(LeaseId(3)), "", now, Ok(())),
+        (AccessRequest::UserGet(&user_get), "u", 1, Ok(())),
+        (AccessRequest::UserGet(&user_get), "", 0, Err(UserEmpty)),
+        (AccessRequest::UserGet(&ghost_get), "u", now, Err(PermissionDenied)),
+        (AccessRequest::UserGet(&ghost_get), "ghost", now, Err(UserNotFound)),
+        (AccessRequest::UserGet(&nobody_get), "", 0, Err(UserNotFound)),
+        (AccessRequest::RoleGet(&role_get), "u", 1, Ok(())),
+        (AccessRequest::RoleGet(&role_get), "ghost", now, Err(UserNotFound)),
+        (AccessRequest::RoleGet(&role_get), "", 0, Err(UserEmpty)),
     ] {
         let caller = Caller { username: username.into(), revision };
         let found = store.check(&caller, &need(asked), &leases);
@@ -491,7 +493,8 @@ fn nothing_is_asked_for_while_authentication_is_off() {
     assert_eq!(Caller::root(&store), caller(&store, ROOT));
     store.disable(&mut Batch::default());
     assert_eq!(Caller::root(&store), Caller::NOBODY);
-    for asked in [Asked::Compact, Asked::Put(&put("x")), Asked::LeaseLeases] {
+    for asked in [AccessRequest::Compact, AccessRequest::Put(&put("x")), AccessRequest::LeaseLeases]
+    {
         assert_eq!(store.check(&Caller::NOBODY, &need(asked), &leases()), Ok(()));
     }
 }
@@ -514,7 +517,7 @@ fn permissions_join_where_they_touch() {
     ]);
     let check = |user: &str, key: &str, range_end: &str| {
         let range = range(key, range_end);
-        store.check(&caller(&store, user), &need(Asked::Range(&range)), &leases()).is_ok()
+        store.check(&caller(&store, user), &need(AccessRequest::Range(&range)), &leases()).is_ok()
     };
     for (user, key, range_end, expected) in [
         ("u", "a", "e", true),
@@ -573,7 +576,8 @@ fn a_permission_that_makes_no_sense_permits_nothing() {
     store.restore_state(true, 5);
     for (key, range_end) in [("", ""), ("a", ""), ("c", ""), ("m", ""), ("a", "z"), ("\0", "\0")] {
         let range = range(key, range_end);
-        let found = store.check(&caller(&store, "u"), &need(Asked::Range(&range)), &leases());
+        let found =
+            store.check(&caller(&store, "u"), &need(AccessRequest::Range(&range)), &leases());
         assert_eq!(found, Err(AuthError::PermissionDenied), "{key:?} {range_end:?}");
     }
 
@@ -588,8 +592,11 @@ fn a_permission_that_makes_no_sense_permits_nothing() {
     leases.grant(LeaseId(1), 60).unwrap();
     for key in ["k1", "k2", "m"] {
         leases.attach(key.as_bytes(), LeaseId(1)).unwrap();
-        let found =
-            store.check(&caller(&store, "v"), &need(Asked::LeaseRevoke(LeaseId(1))), &leases);
+        let found = store.check(
+            &caller(&store, "v"),
+            &need(AccessRequest::LeaseRevoke(LeaseId(1))),
+            &leases,
+        );
         assert_eq!(found, Ok(()), "{key}");
     }
 }

@@ -1,7 +1,7 @@
 //! Histories that stand in for entries of a leaf, until the leaf is copied.
 //!
 //! To change a record takes a copy of the leaf, and of each branch above it, because readers share them. In a large index
-//! none of these is in the processor's cache. So the writer notes the key's longer history beside the leaf, and a single copy
+//! none of these is in the CPU cache. So the writer notes the key's longer history beside the leaf, and a single copy
 //! takes in several such notes. Readers of older clones see the notes too. This does no harm: a longer history gives the same
 //! answers about their revisions.
 
@@ -10,17 +10,17 @@ use std::sync::{Arc, OnceLock};
 use crate::mvcc::key_index::KeyIndex;
 
 /// A leaf has room for so many. Each search in the leaf reads them all.
-pub(super) const AMENDMENTS: usize = 8;
+pub(super) const DELTAS_MAX: usize = 8;
 
 /// The place of an entry in its leaf, and the history that counts for it.
-pub(super) type Amendment = (usize, Arc<KeyIndex>);
+pub(super) type LeafDelta = (usize, Arc<KeyIndex>);
 
 #[derive(Default, Debug)]
-pub(super) struct Amendments(OnceLock<Box<[OnceLock<Amendment>; AMENDMENTS]>>);
+pub(super) struct LeafDeltas(OnceLock<Box<[OnceLock<LeafDelta>; DELTAS_MAX]>>);
 
-impl Amendments {
+impl LeafDeltas {
     /// All of them, the oldest first.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Amendment> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &LeafDelta> {
         self.0.get().map_or(&[][..], |all| &all[..]).iter().map_while(OnceLock::get)
     }
 
@@ -33,13 +33,13 @@ impl Amendments {
         self.iter().filter(|(place, _)| *place == at).last().map(|(_, history)| &**history)
     }
 
-    /// The amendments that count, in the order of their entries.
-    pub(super) fn newest(&self) -> smallvec::SmallVec<[&Amendment; AMENDMENTS]> {
-        let mut newest = smallvec::SmallVec::<[&Amendment; AMENDMENTS]>::new();
-        for amendment in self.iter() {
-            match newest.binary_search_by_key(&amendment.0, |(at, _)| *at) {
-                Ok(older) => newest[older] = amendment,
-                Err(place) => newest.insert(place, amendment),
+    /// The deltas that count, in the order of their entries.
+    pub(super) fn newest(&self) -> smallvec::SmallVec<[&LeafDelta; DELTAS_MAX]> {
+        let mut newest = smallvec::SmallVec::<[&LeafDelta; DELTAS_MAX]>::new();
+        for delta in self.iter() {
+            match newest.binary_search_by_key(&delta.0, |(at, _)| *at) {
+                Ok(older) => newest[older] = delta,
+                Err(place) => newest.insert(place, delta),
             }
         }
         newest

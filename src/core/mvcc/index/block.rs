@@ -165,7 +165,7 @@ impl Writer {
         self.bytes.extend(&from.entries[start..stop]);
         let last = self.bytes.len() - self.entries;
         assert!(u32::try_from(last).is_ok(), "a block is below 4 GiB");
-        // The last end is the greatest, so no other needs a check. The processor then moves several at a time.
+        // The last end is the greatest, so no other needs a check. The CPU then moves several at a time.
         let moved = (place as u32).wrapping_sub(start as u32);
         let ends = 6 + 4 * self.written..6 + 4 * (self.written + range.len());
         let (ends, _) = self.bytes[ends].as_chunks_mut::<4>();
@@ -200,7 +200,7 @@ impl Block {
         &self.0
     }
 
-    /// Brings the block into the processor's cache. The processor waits here for all its lines together, and a search would
+    /// Brings the block into the CPU cache. The CPU waits here for all its lines together, and a search would
     /// wait for one after the other.
     pub(super) fn fetch(&self) {
         // Only long keys make a longer block, and a search reads little of them.

@@ -7,25 +7,25 @@
 //! 2 │ main │ sub │ main of the creation │ version         an older key
 //! ```
 //!
-//! The numbers of the last two are varints. An amendment (`amendments.rs`) counts instead of the record of its entry.
+//! The numbers of the last two are varints. A delta (`amendments.rs`) counts instead of the record of its entry.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::amendments::{AMENDMENTS, Amendments};
+use super::amendments::{DELTAS_MAX, LeafDeltas};
 use super::block::{Block, Parts};
-use super::{Becomes, History, Was, fetch_counters};
-use crate::mvcc::key_index::{Born, KeyIndex, Only};
+use super::{History, NewState, OldState, fetch_counters};
+use crate::mvcc::key_index::{KeyIndex, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
 /// A history counts as so many bytes of its leaf. A reader's copy of a leaf costs an atomic operation for each, so a
 /// leaf has few.
 const HISTORY_BYTES: usize = 64;
 
-/// A history with more changes gets no amendment, because the leaf would keep the memory of both. It rarely needs more room.
-const AMENDED_CHANGES: usize = 16;
+/// A history with more changes gets no delta, because the leaf would keep the memory of both. It rarely needs more room.
+const DELTA_CHANGES_MAX: usize = 16;
 
 /// A visit fetches so many histories at once.
 const AHEAD: usize = 8;
@@ -34,24 +34,28 @@ const AHEAD: usize = 8;
 type Record = smallvec::SmallVec<[u8; 48]>;
 
 /// The content of a record.
-enum Recorded {
-    Only(Only),
+enum RecordContent {
+    Single(SingleRevision),
     /// A history at this place of the list.
     Listed(usize),
 }
 
-impl Recorded {
+impl RecordContent {
     fn read(record: &[u8]) -> Option<Self> {
         match record.split_first()? {
             (0, place) => {
-                Some(Recorded::Listed(usize::from(u16::from_le_bytes(place.try_into().ok()?))))
+                Some(RecordContent::Listed(usize::from(u16::from_le_bytes(place.try_into().ok()?))))
             }
             (kind @ (1 | 2), mut numbers) => {
                 let mut next = || decode_varint(&mut numbers).ok().map(|number| number as i64);
                 let modified = Revision { main: next()?, sub: next()? };
                 let (created, version) =
                     if *kind == 1 { (modified.main, 1) } else { (next()?, next()?) };
-                numbers.is_empty().then_some(Recorded::Only(Only { modified, created, version }))
+                numbers.is_empty().then_some(RecordContent::Single(SingleRevision {
+                    modified,
+                    created,
+                    version,
+                }))
             }
             _ => None,
         }
@@ -64,12 +68,12 @@ impl Recorded {
     fn write(&self) -> Record {
         let mut record = Record::new();
         match *self {
-            Recorded::Listed(place) => {
+            RecordContent::Listed(place) => {
                 let place = u16::try_from(place).expect("a leaf has few histories");
                 record.push(0);
                 record.extend_from_slice(&place.to_le_bytes());
             }
-            Recorded::Only(Only { modified, created, version }) => {
+            RecordContent::Single(SingleRevision { modified, created, version }) => {
                 let is_first = created == modified.main && version == 1;
                 let numbers = [modified.main, modified.sub, created, version];
                 record.push(if is_first { 1 } else { 2 });
@@ -90,22 +94,22 @@ impl Recorded {
 pub(super) struct Leaf {
     block: Block,
     histories: Vec<Arc<KeyIndex>>,
-    amendments: Amendments,
+    deltas: LeafDeltas,
 }
 
-/// A copy has the amendments in its block and its list, and none beside them.
+/// A copy has the deltas in its block and its list, and none beside them.
 impl Clone for Leaf {
     fn clone(&self) -> Self {
         fetch_counters(&self.histories);
-        let (amendments, parts) = (self.amendments.newest(), self.block.parts());
-        let mut histories = Vec::with_capacity(self.histories.len() + amendments.len());
+        let (deltas, parts) = (self.deltas.newest(), self.block.parts());
+        let mut histories = Vec::with_capacity(self.histories.len() + deltas.len());
         histories.extend_from_slice(&self.histories);
-        let mut records = smallvec::SmallVec::<[_; AMENDMENTS]>::new();
-        for (at, history) in amendments {
-            match Recorded::of(parts.entry(*at).1) {
-                Recorded::Listed(place) => histories[place] = history.clone(),
-                Recorded::Only(_) => {
-                    records.push((*at, Recorded::Listed(histories.len()).write()));
+        let mut records = smallvec::SmallVec::<[_; DELTAS_MAX]>::new();
+        for (at, history) in deltas {
+            match RecordContent::of(parts.entry(*at).1) {
+                RecordContent::Listed(place) => histories[place] = history.clone(),
+                RecordContent::Single(_) => {
+                    records.push((*at, RecordContent::Listed(histories.len()).write()));
                     histories.push(history.clone());
                 }
             }
@@ -120,7 +124,7 @@ impl Clone for Leaf {
 
 impl Leaf {
     fn new(block: Block, histories: Vec<Arc<KeyIndex>>) -> Self {
-        Leaf { block, histories, amendments: Amendments::default() }
+        Leaf { block, histories, deltas: LeafDeltas::default() }
     }
 
     /// Takes a leaf from outside; `None` if it is damaged.
@@ -129,7 +133,7 @@ impl Leaf {
         let parts = block.parts();
         let mut listed = vec![false; histories.len()];
         for at in 0..parts.len() {
-            if let Recorded::Listed(place) = Recorded::read(parts.entry(at).1)?
+            if let RecordContent::Listed(place) = RecordContent::read(parts.entry(at).1)?
                 && std::mem::replace(listed.get_mut(place)?, true)
             {
                 return None;
@@ -139,8 +143,8 @@ impl Leaf {
     }
 
     /// Whether the block and the list lack something. Those of a copy lack nothing.
-    pub(super) fn is_amended(&self) -> bool {
-        !self.amendments.is_empty()
+    pub(super) fn has_deltas(&self) -> bool {
+        !self.deltas.is_empty()
     }
 
     pub(super) fn block(&self) -> &Block {
@@ -161,19 +165,19 @@ impl Leaf {
 
     /// The history of entry `at`, which has this record.
     fn history(&self, at: usize, record: &[u8]) -> History<'_> {
-        self.amendments.of(at).map_or_else(|| self.recorded(record), History::Long)
+        self.deltas.of(at).map_or_else(|| self.recorded(record), History::Long)
     }
 
     fn recorded(&self, record: &[u8]) -> History<'_> {
-        match Recorded::of(record) {
-            Recorded::Only(only) => History::Only(only),
-            Recorded::Listed(place) => History::Long(&self.histories[place]),
+        match RecordContent::of(record) {
+            RecordContent::Single(only) => History::Single(only),
+            RecordContent::Listed(place) => History::Long(&self.histories[place]),
         }
     }
 
-    /// As [`Block::fetch`], with the amendments.
+    /// As [`Block::fetch`], with the deltas.
     pub(super) fn fetch_entries(&self) {
-        std::hint::black_box(self.is_amended());
+        std::hint::black_box(self.has_deltas());
         self.block.fetch();
     }
 
@@ -190,11 +194,11 @@ impl Leaf {
         key: &[u8],
         revision: Revision,
         tombstone: bool,
-    ) -> Option<Option<Born>> {
+    ) -> Option<Option<KeyVersion>> {
         let parts = self.block.parts();
         let at = parts.search(key).ok()?;
-        let amend = |history: &dyn Fn() -> KeyIndex| {
-            self.amendments.add(at, || {
+        let add_delta = |history: &dyn Fn() -> KeyIndex| {
+            self.deltas.add(at, || {
                 let mut longer = history();
                 longer.push(revision, tombstone);
                 longer
@@ -204,13 +208,14 @@ impl Leaf {
             History::Long(history) => {
                 let before = history.newest_put();
                 let is_added = history.append(revision, tombstone)
-                    || history.changes().len() <= AMENDED_CHANGES && amend(&|| history.clone());
+                    || history.changes().len() <= DELTA_CHANGES_MAX
+                        && add_delta(&|| history.clone());
                 is_added.then_some(before)
             }
             // A history gives a row without a version the version 1, and older readers would see that.
-            History::Only(only @ Only { created, version, .. }) => {
-                (version > 0 && amend(&|| only.into())).then_some(Some(Born { created, version }))
-            }
+            History::Single(only @ SingleRevision { created, version, .. }) => (version > 0
+                && add_delta(&|| only.into()))
+            .then_some(Some(KeyVersion { created, version })),
         }
     }
 
@@ -240,8 +245,8 @@ impl Leaf {
         true
     }
 
-    /// Brings the newest changes of a few entries into the processor's cache. Histories lie scattered in memory. The
-    /// processor waits here for all of them together, and a visit would wait for one after the other.
+    /// Brings the newest changes of a few entries into the CPU cache. Histories lie scattered in memory. The
+    /// CPU waits here for all of them together, and a visit would wait for one after the other.
     fn fetch(&self, parts: Parts<'_>, range: Range<usize>) {
         if self.histories.is_empty() || range.len() < 2 {
             return;
@@ -261,7 +266,7 @@ impl Leaf {
             // A key with a single revision exists, so most entries need not be read.
             let dead = self.histories.iter().filter(|history| history.get(at).is_none());
             let mut live = self.len() - dead.count();
-            for (place, history) in self.amendments.newest() {
+            for (place, history) in self.deltas.newest() {
                 live += usize::from(history.get(at).is_some());
                 live -= usize::from(self.recorded(parts.entry(*place).1).get(at).is_some());
             }
@@ -271,38 +276,39 @@ impl Leaf {
     }
 
     /// Lets `change` decide what becomes of `key`.
-    pub(super) fn edit(&mut self, key: &[u8], change: impl FnOnce(Was<'_>) -> Becomes) {
-        if self.is_amended() {
+    pub(super) fn edit(&mut self, key: &[u8], change: impl FnOnce(OldState<'_>) -> NewState) {
+        if self.has_deltas() {
             *self = self.clone();
         }
         let parts = self.block.parts();
         match parts.search(key) {
             Err(at) => {
-                if let Some(record) = self.record(change(Was::Nothing)) {
+                if let Some(record) = self.record(change(OldState::Nothing)) {
                     self.block = self.block.with(at, key, &record);
                 }
             }
-            Ok(at) => match Recorded::of(parts.entry(at).1) {
-                Recorded::Only(only) => match change(Was::Only(only)) {
-                    Becomes::Same => {}
-                    Becomes::Nothing => self.block = self.block.without(at),
+            Ok(at) => match RecordContent::of(parts.entry(at).1) {
+                RecordContent::Single(only) => match change(OldState::Single(only)) {
+                    NewState::Same => {}
+                    NewState::Nothing => self.block = self.block.without(at),
                     becomes => {
                         let record = self.record(becomes).expect("it becomes something");
                         self.block = self.block.replaced(&[(at, record)]);
                     }
                 },
-                Recorded::Listed(place) => {
+                RecordContent::Listed(place) => {
                     let history = Arc::make_mut(&mut self.histories[place]);
-                    match change(Was::Long(history)) {
-                        Becomes::Same => {}
-                        Becomes::Nothing => {
+                    match change(OldState::Long(history)) {
+                        NewState::Same => {}
+                        NewState::Nothing => {
                             self.unlist(place);
                             self.block = self.block.without(at);
                         }
-                        Becomes::Long(new) => *history = new,
-                        Becomes::Only(only) => {
+                        NewState::Long(new) => *history = new,
+                        NewState::Single(only) => {
                             self.unlist(place);
-                            self.block = self.block.replaced(&[(at, Recorded::Only(only).write())]);
+                            self.block =
+                                self.block.replaced(&[(at, RecordContent::Single(only).write())]);
                         }
                     }
                 }
@@ -311,13 +317,13 @@ impl Leaf {
     }
 
     /// The record of something new, which is put into the list if it is long; `None` for nothing.
-    fn record(&mut self, becomes: Becomes) -> Option<Record> {
+    fn record(&mut self, becomes: NewState) -> Option<Record> {
         let recorded = match becomes {
-            Becomes::Same | Becomes::Nothing => return None,
-            Becomes::Only(only) => Recorded::Only(only),
-            Becomes::Long(history) => {
+            NewState::Same | NewState::Nothing => return None,
+            NewState::Single(only) => RecordContent::Single(only),
+            NewState::Long(history) => {
                 self.histories.push(Arc::new(history));
-                Recorded::Listed(self.histories.len() - 1)
+                RecordContent::Listed(self.histories.len() - 1)
             }
         };
         Some(recorded.write())
@@ -326,18 +332,18 @@ impl Leaf {
     /// Takes a history out of the list. The last history gets its place.
     fn unlist(&mut self, place: usize) {
         self.histories.swap_remove(place);
-        let moved = Recorded::Listed(self.histories.len()).write();
+        let moved = RecordContent::Listed(self.histories.len()).write();
         if place < self.histories.len() {
             let parts = self.block.parts();
             let at = (0..parts.len()).find(|at| parts.entry(*at).1 == &moved[..]);
             let at = at.expect("each history of the list has its key");
-            self.block.overwrite(at, &Recorded::Listed(place).write());
+            self.block.overwrite(at, &RecordContent::Listed(place).write());
         }
     }
 
-    /// A leaf of entries of other leaves, in this order. These have no amendments.
+    /// A leaf of entries of other leaves, in this order. These have no deltas.
     pub(super) fn joined(from: &[(&Leaf, Range<usize>)]) -> Leaf {
-        assert!(from.iter().all(|(leaf, _)| !leaf.is_amended()), "amendments would be lost");
+        assert!(from.iter().all(|(leaf, _)| !leaf.has_deltas()), "amendments would be lost");
         let parts: smallvec::SmallVec<[(Parts<'_>, Range<usize>); 2]> =
             from.iter().map(|(leaf, range)| (leaf.block.parts(), range.clone())).collect();
         let mut leaf = Leaf::new(Block::joined(&parts), Vec::new());
@@ -346,8 +352,8 @@ impl Leaf {
         }
         let entries = from.iter().flat_map(|(leaf, range)| range.clone().map(move |at| (leaf, at)));
         for (new, (old, at)) in entries.enumerate() {
-            if let Recorded::Listed(place) = Recorded::of(old.block.parts().entry(at).1) {
-                leaf.block.overwrite(new, &Recorded::Listed(leaf.histories.len()).write());
+            if let RecordContent::Listed(place) = RecordContent::of(old.block.parts().entry(at).1) {
+                leaf.block.overwrite(new, &RecordContent::Listed(leaf.histories.len()).write());
                 leaf.histories.push(old.histories[place].clone());
             }
         }

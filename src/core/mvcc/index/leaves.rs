@@ -10,7 +10,7 @@ use super::Index;
 use super::block::{self, Block};
 use super::leaf::Leaf;
 use super::node::{Branch, CHILDREN, Node};
-use crate::mvcc::key_index::{Born, KeyIndex, Only};
+use crate::mvcc::key_index::{KeyIndex, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
 /// A leaf in a file.
@@ -39,7 +39,7 @@ impl SavedHistory {
         let mut changes = Vec::with_capacity(all.len());
         let until = all.take_while(|(revision, _)| revision.main <= at);
         changes.extend(until.map(|(revision, tomb)| (revision.main, revision.sub, tomb)));
-        let first = history.oldest_put().map(|Born { created, version }| (created, version));
+        let first = history.oldest_put().map(|KeyVersion { created, version }| (created, version));
         SavedHistory { first, changes }
     }
 
@@ -49,7 +49,7 @@ impl SavedHistory {
         let (oldest, rest) = self.changes.split_first()?;
         let mut history = match (self.first, oldest.2) {
             (Some((created, version)), false) => {
-                KeyIndex::from(Only { modified: revision(oldest), created, version })
+                KeyIndex::from(SingleRevision { modified: revision(oldest), created, version })
             }
             (None, true) => KeyIndex::restored_tombstone(revision(oldest)),
             _ => return None,
@@ -112,8 +112,8 @@ impl Iterator for Leaves {
                     self.path.push((child, 0));
                 }
                 Node::Branch(_) => drop(self.path.pop()),
-                // Amendments that come later than this look are later than the index too.
-                Node::Leaf(leaf) if leaf.is_amended() => *node = Arc::new(Node::Leaf(leaf.clone())),
+                // Deltas that come later than this look are later than the index too.
+                Node::Leaf(leaf) if leaf.has_deltas() => *node = Arc::new(Node::Leaf(leaf.clone())),
                 Node::Leaf(_) => return self.path.pop().map(|(leaf, _)| SharedLeaf(leaf)),
             }
         }
@@ -215,7 +215,7 @@ mod tests {
         let mut content = vec![format!("{} {} {}", index.len(), index.live(), index.revisions())];
         index.visit(Bound::Unbounded, None, |key, history| {
             let changes: Vec<_> = match history {
-                History::Only(only) => vec![(only.modified, false)],
+                History::Single(only) => vec![(only.modified, false)],
                 History::Long(history) => history.changes().collect(),
             };
             let seen: Vec<_> = changes.iter().map(|(at, _)| history.get(at.main)).collect();

@@ -22,30 +22,30 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use self::node::{Bounds, Node};
-use super::key_index::{Born, Found, KeyIndex, Only};
+use super::key_index::{KeyIndex, KeyRevision, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
 /// The history of a key, as a reader sees it.
 #[derive(Clone, Copy, Debug)]
 pub enum History<'a> {
     /// A live key with a single revision.
-    Only(Only),
+    Single(SingleRevision),
     Long(&'a KeyIndex),
 }
 
 /// The state of a key before a change.
-enum Was<'a> {
+enum OldState<'a> {
     Nothing,
-    Only(Only),
+    Single(SingleRevision),
     Long(&'a mut KeyIndex),
 }
 
 /// The state of a key after a change.
-enum Becomes {
+enum NewState {
     /// The same state. A long history may have changed in its place.
     Same,
     Nothing,
-    Only(Only),
+    Single(SingleRevision),
     Long(KeyIndex),
 }
 
@@ -61,13 +61,13 @@ pub struct Index {
 
 /// A tombstone for a key that is dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DiesTwice;
+pub struct DoubleTombstone;
 
 impl History<'_> {
     /// The change that a reader at main revision `at` sees; `None` if the key does not exist then.
-    pub fn get(&self, at: i64) -> Option<Found> {
+    pub fn get(&self, at: i64) -> Option<KeyRevision> {
         match self {
-            History::Only(only) => only.get(at),
+            History::Single(only) => only.get(at),
             History::Long(history) => history.get(at),
         }
     }
@@ -75,7 +75,7 @@ impl History<'_> {
     /// As [`KeyIndex::kept_for_hash`].
     pub fn kept_for_hash(&self, at: i64) -> Option<Revision> {
         match self {
-            History::Only(only) => only.kept(at),
+            History::Single(only) => only.kept(at),
             History::Long(history) => history.kept_for_hash(at),
         }
     }
@@ -83,7 +83,7 @@ impl History<'_> {
     /// As [`KeyIndex::kept`].
     pub fn kept(&self, at: i64) -> Option<Revision> {
         match self {
-            History::Only(only) => only.kept(at),
+            History::Single(only) => only.kept(at),
             History::Long(history) => history.kept(at),
         }
     }
@@ -91,7 +91,7 @@ impl History<'_> {
     /// As [`KeyIndex::superseded`].
     pub fn superseded(&self, at: i64) -> usize {
         match self {
-            History::Only(_) => 0,
+            History::Single(_) => 0,
             History::Long(history) => history.superseded(at),
         }
     }
@@ -108,8 +108,8 @@ pub(super) fn head(key: &[u8]) -> u64 {
     u64::from_be_bytes(head)
 }
 
-/// Brings the counters of shared parts into the processor's cache. To be called before the list of the parts is copied,
-/// which raises each counter. The parts lie scattered in memory. The processor waits here for all of them together, and
+/// Brings the counters of shared parts into the CPU cache. To be called before the list of the parts is copied,
+/// which raises each counter. The parts lie scattered in memory. The CPU waits here for all of them together, and
 /// the copy would wait for one after the other.
 fn fetch_counters<T>(parts: &[Arc<T>]) {
     std::hint::black_box(parts.iter().map(Arc::strong_count).fold(0, usize::wrapping_add));
@@ -173,7 +173,7 @@ impl Index {
         if is_empty(from, to) { 0 } else { self.root.count(Bounds { from, to }, at, is_newest) }
     }
 
-    fn edit(&mut self, key: &[u8], change: impl FnOnce(Was<'_>) -> Becomes) {
+    fn edit(&mut self, key: &[u8], change: impl FnOnce(OldState<'_>) -> NewState) {
         self.root.edit(key, change);
         self.root.grow_or_shrink(key);
     }
@@ -185,7 +185,7 @@ impl Index {
 
     /// Adds a put without a copy of its leaf, and wraps the answer of [`Index::put`]. `None`: it takes a copy, and nothing has
     /// changed.
-    fn append_put(&mut self, key: &[u8], revision: Revision) -> Option<Option<Born>> {
+    fn append_put(&mut self, key: &[u8], revision: Revision) -> Option<Option<KeyVersion>> {
         let before = self.root.leaf_of(key).append(key, revision, false)?;
         self.live += usize::from(before.is_none());
         self.count_change();
@@ -193,26 +193,26 @@ impl Index {
     }
 
     /// Adds a put. Answers where the change of the key before it stands in the key's life, if the key existed.
-    pub fn put(&mut self, key: &[u8], revision: Revision) -> Option<Born> {
+    pub fn put(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
         if let Some(before) = self.append_put(key, revision) {
             return before;
         }
         let (mut is_new, mut before) = (false, None);
         self.edit(key, |was| match was {
-            Was::Nothing => {
+            OldState::Nothing => {
                 is_new = true;
-                Becomes::Only(Only::created(revision))
+                NewState::Single(SingleRevision::created(revision))
             }
-            Was::Only(only) => {
-                before = Some(Born { created: only.created, version: only.version });
+            OldState::Single(only) => {
+                before = Some(KeyVersion { created: only.created, version: only.version });
                 let mut history = KeyIndex::from(only);
                 history.put(revision);
-                Becomes::Long(history)
+                NewState::Long(history)
             }
-            Was::Long(history) => {
+            OldState::Long(history) => {
                 before = history.newest_put();
                 history.put(revision);
-                Becomes::Same
+                NewState::Same
             }
         });
         self.keys += usize::from(is_new);
@@ -232,15 +232,15 @@ impl Index {
     pub fn tombstone(&mut self, key: &[u8], revision: Revision) {
         if self.root.leaf_of(key).append(key, revision, true).is_none() {
             self.edit(key, |was| match was {
-                Was::Nothing => unreachable!("only a live key is deleted"),
-                Was::Only(only) => {
+                OldState::Nothing => unreachable!("only a live key is deleted"),
+                OldState::Single(only) => {
                     let mut history = KeyIndex::from(only);
                     history.tombstone(revision);
-                    Becomes::Long(history)
+                    NewState::Long(history)
                 }
-                Was::Long(history) => {
+                OldState::Long(history) => {
                     history.tombstone(revision);
-                    Becomes::Same
+                    NewState::Same
                 }
             });
         }
@@ -248,70 +248,78 @@ impl Index {
         self.count_change();
     }
 
-    /// Adds the next change that an engine holds of `key`: a put, or a tombstone if `born` is `None`. Answers whether the
+    /// Adds the next change that an engine holds of `key`: a put, or a tombstone if `key_version` is `None`. Answers whether the
     /// change follows what the index has of the key. It need not if compactions have dropped changes between them.
     ///
     /// # Errors
-    /// [`DiesTwice`]; nothing has changed.
+    /// [`DoubleTombstone`]; nothing has changed.
     pub fn restore(
         &mut self,
         key: &[u8],
         revision: Revision,
-        born: Option<Born>,
-    ) -> Result<bool, DiesTwice> {
-        let next = |before: Option<Born>| match before {
-            Some(Born { created, version }) => Born { created, version: version + 1 },
-            None => Born { created: revision.main, version: 1 },
+        key_version: Option<KeyVersion>,
+    ) -> Result<bool, DoubleTombstone> {
+        let next = |before: Option<KeyVersion>| match before {
+            Some(KeyVersion { created, version }) => KeyVersion { created, version: version + 1 },
+            None => KeyVersion { created: revision.main, version: 1 },
         };
         // Version 1 creates its key, which is mostly not in the index. The attempt would be a wasted search.
-        if born.is_some_and(|born| born.version > 1)
+        if key_version.is_some_and(|key_version| key_version.version > 1)
             && let Some(before) = self.append_put(key, revision)
         {
-            return Ok(born == Some(next(before)));
+            return Ok(key_version == Some(next(before)));
         }
         // What a reader of the newest revision sees; `Some(None)` for a dead key.
-        let mut newest: Option<Option<Found>> = None;
+        let mut newest: Option<Option<KeyRevision>> = None;
         self.edit(key, |was| {
             newest = match &was {
-                Was::Nothing => None,
-                Was::Only(only) => Some(only.get(i64::MAX)),
-                Was::Long(history) => Some(history.get(i64::MAX)),
+                OldState::Nothing => None,
+                OldState::Single(only) => Some(only.get(i64::MAX)),
+                OldState::Long(history) => Some(history.get(i64::MAX)),
             };
-            let mut history = match (was, born) {
-                (Was::Nothing, Some(Born { created, version })) => {
-                    return Becomes::Only(Only { modified: revision, created, version });
+            let mut history = match (was, key_version) {
+                (OldState::Nothing, Some(KeyVersion { created, version })) => {
+                    return NewState::Single(SingleRevision {
+                        modified: revision,
+                        created,
+                        version,
+                    });
                 }
-                (Was::Nothing, None) => {
-                    return Becomes::Long(KeyIndex::restored_tombstone(revision));
+                (OldState::Nothing, None) => {
+                    return NewState::Long(KeyIndex::restored_tombstone(revision));
                 }
-                (Was::Long(history), Some(_)) => {
+                (OldState::Long(history), Some(_)) => {
                     history.put(revision);
-                    return Becomes::Same;
+                    return NewState::Same;
                 }
-                (Was::Long(history), None) => {
+                (OldState::Long(history), None) => {
                     if history.is_alive() {
                         history.tombstone(revision);
                     }
-                    return Becomes::Same;
+                    return NewState::Same;
                 }
-                (Was::Only(only), _) => KeyIndex::from(only),
+                (OldState::Single(only), _) => KeyIndex::from(only),
             };
-            match born {
+            match key_version {
                 Some(_) => history.put(revision),
                 None => history.tombstone(revision),
             }
-            Becomes::Long(history)
+            NewState::Long(history)
         });
         let is_alive = matches!(newest, Some(Some(_)));
-        let follows = match (born, newest.flatten()) {
-            (None, _) if newest == Some(None) => return Err(DiesTwice),
+        let follows = match (key_version, newest.flatten()) {
+            (None, _) if newest == Some(None) => return Err(DoubleTombstone),
             (None, _) => newest.is_some(),
-            (Some(born), before) => {
-                born == next(before.map(|Found { created, version, .. }| Born { created, version }))
+            (Some(key_version), before) => {
+                key_version
+                    == next(before.map(|KeyRevision { created, version, .. }| KeyVersion {
+                        created,
+                        version,
+                    }))
             }
         };
         self.keys += usize::from(newest.is_none());
-        self.live = self.live + usize::from(born.is_some()) - usize::from(is_alive);
+        self.live = self.live + usize::from(key_version.is_some()) - usize::from(is_alive);
         self.count_change();
         Ok(follows)
     }
@@ -330,13 +338,13 @@ impl Index {
             dropped(revision, tombstone);
         };
         self.edit(key, |was| match was {
-            Was::Nothing | Was::Only(_) => Becomes::Same,
-            Was::Long(history) => {
+            OldState::Nothing | OldState::Single(_) => NewState::Same,
+            OldState::Long(history) => {
                 is_gone = !history.compact(at, limit, &mut counted);
                 match history.only() {
-                    _ if is_gone => Becomes::Nothing,
-                    Some(only) => Becomes::Only(only),
-                    None => Becomes::Same,
+                    _ if is_gone => NewState::Nothing,
+                    Some(only) => NewState::Single(only),
+                    None => NewState::Same,
                 }
             }
         });

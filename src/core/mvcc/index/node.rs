@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::block::{self, Block};
 use super::leaf::Leaf;
-use super::{Becomes, History, Was, fetch_counters};
+use super::{History, NewState, OldState, fetch_counters};
 
 /// A leaf beyond this weight is cut in two. A write copies a leaf, and a read searches it.
 const LEAF_BYTES: usize = 2048;
@@ -124,7 +124,11 @@ impl Node {
     }
 
     /// Lets `change` decide what becomes of `key`. Nodes that a reader shares are copied.
-    pub(super) fn edit(self: &mut Arc<Self>, key: &[u8], change: impl FnOnce(Was<'_>) -> Becomes) {
+    pub(super) fn edit(
+        self: &mut Arc<Self>,
+        key: &[u8],
+        change: impl FnOnce(OldState<'_>) -> NewState,
+    ) {
         match Arc::make_mut(self) {
             Node::Leaf(leaf) => leaf.edit(key, change),
             Node::Branch(branch) => {
@@ -202,7 +206,7 @@ impl Node {
     fn joined(left: &Node, first: &[u8], right: &Node) -> Node {
         match (left, right) {
             (Node::Leaf(left), Node::Leaf(right)) => {
-                // Their copies have no amendments.
+                // Their copies have no deltas.
                 let (left, right) = (left.clone(), right.clone());
                 Node::Leaf(Leaf::joined(&[(&left, 0..left.len()), (&right, 0..right.len())]))
             }

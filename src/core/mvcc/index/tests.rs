@@ -7,7 +7,7 @@ use super::node::CHILDREN;
 use super::*;
 use crate::lease::LeaseTable;
 use crate::mvcc::Store;
-use crate::mvcc::saved::{Encoder, Mark, Saved};
+use crate::mvcc::saved::{Encoder, Mark, SavedIndex};
 
 /// What the index has to agree with.
 #[derive(Clone, Default)]
@@ -17,7 +17,7 @@ impl Model {
     fn put(&mut self, key: &[u8], revision: Revision) {
         match self.0.get_mut(key) {
             Some(history) => history.put(revision),
-            None => drop(self.0.insert(key.into(), Only::created(revision).into())),
+            None => drop(self.0.insert(key.into(), SingleRevision::created(revision).into())),
         }
     }
 
@@ -48,7 +48,7 @@ impl Model {
 /// The answers of a history.
 #[derive(Clone, PartialEq, Debug)]
 struct Seen {
-    found: Option<Found>,
+    found: Option<KeyRevision>,
     kept: [Option<Revision>; 2],
     superseded: usize,
 }
@@ -64,8 +64,8 @@ impl Seen {
 }
 
 /// What a put answers about the change before it.
-fn born(Found { created, version, .. }: Found) -> Born {
-    Born { created, version }
+fn key_version(KeyRevision { created, version, .. }: KeyRevision) -> KeyVersion {
+    KeyVersion { created, version }
 }
 
 /// Keys with shared beginnings and of very different lengths.
@@ -123,7 +123,7 @@ fn an_index_answers_as_a_map_of_histories_does() {
             if rng.u32(..100) < puts {
                 now += 1;
                 let before = model.0.get(&key).and_then(|history| history.get(i64::MAX));
-                assert_eq!(index.put(&key, Revision::main(now)), before.map(born));
+                assert_eq!(index.put(&key, Revision::main(now)), before.map(key_version));
                 model.put(&key, Revision::main(now));
             } else if rng.bool() && model.0.get(&key).is_some_and(KeyIndex::is_alive) {
                 now += 1;
@@ -194,7 +194,7 @@ fn check_node(node: &Node, from: &[u8], to: Option<&[u8]>) -> usize {
     match node {
         Node::Leaf(leaf) => {
             assert!(leaf.len() > 0, "an empty leaf stays");
-            // With the amendments.
+            // With the deltas.
             let leaf = &leaf.clone();
             let sound = Leaf::checked(leaf.block().bytes(), leaf.histories().to_vec());
             assert!(sound.is_some(), "keys are in disorder, or a history has no key");
@@ -258,7 +258,7 @@ enum Place {
 #[derive(Clone, Default)]
 struct Twins {
     index: Index,
-    plain: BTreeMap<i64, Vec<Found>>,
+    plain: BTreeMap<i64, Vec<KeyRevision>>,
     now: i64,
 }
 
@@ -269,9 +269,9 @@ impl Twins {
         let changes = self.plain.entry(n).or_default();
         let before = changes.last().copied().filter(|before| before.version > 0);
         let (created, version) = before.map_or((self.now, 1), |b| (b.created, b.version + 1));
-        changes.push(Found { modified, created, version });
+        changes.push(KeyRevision { modified, created, version });
         let told = self.index.put(&ordered_key(n), modified);
-        assert_eq!(told, before.map(born), "before the put of {n}");
+        assert_eq!(told, before.map(key_version), "before the put of {n}");
     }
 
     /// Deletes a key, if it is alive.
@@ -280,7 +280,7 @@ impl Twins {
         if changes.last().is_some_and(|newest| newest.version > 0) {
             self.now += 1;
             let modified = Revision::main(self.now);
-            changes.push(Found { modified, created: 0, version: 0 });
+            changes.push(KeyRevision { modified, created: 0, version: 0 });
             self.index.tombstone(&ordered_key(n), modified);
         }
     }
@@ -290,7 +290,7 @@ impl Twins {
         let changes = self.plain.get_mut(&n).expect("a key of the map");
         let until = changes.partition_point(|change| change.modified.main <= at);
         // The newest change stays, unless it is a tombstone from before.
-        let is_gone = |newest: &Found| newest.version == 0 && newest.modified.main < at;
+        let is_gone = |newest: &KeyRevision| newest.version == 0 && newest.modified.main < at;
         let stays = changes[..until].last().is_some_and(|newest| !is_gone(newest));
         let superseded = until - usize::from(stays);
         changes.drain(..superseded);
@@ -359,7 +359,7 @@ impl Twins {
         (store.now.index, store.now.revision) = (self.index.clone(), self.now);
         let pieces = Encoder::new(Mark { id: 1, applied: 1 }, &store.now, &LeaseTable::new(1));
         let file = pieces.collect::<Vec<_>>().concat();
-        self.index = Saved::read(&mut &file[..]).expect("a sound file").index;
+        self.index = SavedIndex::read(&mut &file[..]).expect("a sound file").index;
     }
 
     fn step(&mut self, rng: &mut fastrand::Rng) {
@@ -397,7 +397,8 @@ impl Twins {
             true
         });
         assert_eq!(rest.next(), None, "the last keys are not visited");
-        let live = |changes: &&Vec<Found>| changes.last().is_some_and(|last| last.version > 0);
+        let live =
+            |changes: &&Vec<KeyRevision>| changes.last().is_some_and(|last| last.version > 0);
         assert_eq!(self.index.len(), self.plain.len());
         assert_eq!(self.index.live(), self.plain.values().filter(live).count());
         assert_eq!(self.index.revisions(), self.plain.values().map(Vec::len).sum::<usize>());
@@ -475,7 +476,7 @@ fn changes_of_keys_that_exist_share_a_copy_of_their_leaf() {
         assert_eq!(live(&before, revision.main - 1), 20 - usize::from(n % 2));
         assert_eq!(live(&reader, 1), 20);
     }
-    assert_eq!(copies, 20 / (amendments::AMENDMENTS + 1));
+    assert_eq!(copies, 20 / (amendments::DELTAS_MAX + 1));
 }
 
 #[test]
@@ -488,30 +489,30 @@ fn restored_puts_to_keys_that_exist_share_a_copy_of_their_leaf() {
     for n in 0..20 {
         let before = index.clone();
         // Each second put does not follow.
-        let born = Born { created: 1, version: 2 + i64::from(n % 2) };
-        assert_eq!(index.restore(&[n], Revision::main(2), Some(born)), Ok(n % 2 == 0));
+        let key_version = KeyVersion { created: 1, version: 2 + i64::from(n % 2) };
+        assert_eq!(index.restore(&[n], Revision::main(2), Some(key_version)), Ok(n % 2 == 0));
         copies += usize::from(!Arc::ptr_eq(&index.root, &before.root));
     }
-    assert_eq!(copies, 20 / (amendments::AMENDMENTS + 1));
+    assert_eq!(copies, 20 / (amendments::DELTAS_MAX + 1));
     assert_eq!((index.len(), index.live(), index.revisions()), (20, 20, 40));
 }
 
 #[test]
 fn what_an_engine_holds_makes_the_same_index() {
     let mut index = Index::default();
-    let born = |created, version| Some(Born { created, version });
+    let key_version = |created, version| Some(KeyVersion { created, version });
     // Compactions have dropped the changes before 5.
-    assert_eq!(index.restore(b"a", Revision::main(5), born(2, 4)), Ok(false));
-    assert_eq!(index.restore(b"a", Revision::main(7), born(2, 5)), Ok(true));
+    assert_eq!(index.restore(b"a", Revision::main(5), key_version(2, 4)), Ok(false));
+    assert_eq!(index.restore(b"a", Revision::main(7), key_version(2, 5)), Ok(true));
     assert_eq!(index.restore(b"b", Revision::main(6), None), Ok(false));
-    assert_eq!(index.restore(b"b", Revision::main(8), None), Err(DiesTwice));
-    assert_eq!(index.restore(b"b", Revision::main(8), born(8, 1)), Ok(true));
-    assert_eq!(index.restore(b"b", Revision::main(9), born(8, 3)), Ok(false));
-    assert_eq!(index.restore(b"c", Revision::main(10), born(10, 1)), Ok(true));
+    assert_eq!(index.restore(b"b", Revision::main(8), None), Err(DoubleTombstone));
+    assert_eq!(index.restore(b"b", Revision::main(8), key_version(8, 1)), Ok(true));
+    assert_eq!(index.restore(b"b", Revision::main(9), key_version(8, 3)), Ok(false));
+    assert_eq!(index.restore(b"c", Revision::main(10), key_version(10, 1)), Ok(true));
     assert_eq!(index.restore(b"c", Revision::main(11), None), Ok(true));
     assert_eq!((index.len(), index.live()), (3, 2));
     // The tombstone that was refused is no change.
     assert_eq!((index.revisions(), index.changes()), (7, 7));
     let found = index.get(b"a").and_then(|history| history.get(7));
-    assert_eq!(found, Some(Found { modified: Revision::main(7), created: 2, version: 5 }));
+    assert_eq!(found, Some(KeyRevision { modified: Revision::main(7), created: 2, version: 5 }));
 }

@@ -19,7 +19,7 @@ const UNPERSISTED_BYTES_MAX: usize = 512 << 20;
 const UNAPPLIED_BYTES_MAX: usize = 1 << 30;
 
 /// An output that is not on disk yet.
-pub(super) struct Pending {
+pub(super) struct PendingOutput {
     /// The output's number, which the caller will answer with.
     number: u64,
     /// The raft crate's number that `number` acknowledges. Later numbers had nothing to persist.
@@ -85,7 +85,7 @@ impl Node {
             output.number = Some(number);
             self.last_number = number;
             let messages = Vec::new();
-            self.pending.push_back(Pending { number, covers: number, vote, bytes, messages });
+            self.pending.push_back(PendingOutput { number, covers: number, vote, bytes, messages });
         } else if let Some(last) = self.pending.back_mut() {
             // A new commit index alone need not be on disk. But the crate takes `number` for all outputs before it too,
             // and they must be there.
@@ -176,7 +176,13 @@ impl Node {
         }
         let number = self.last_number;
         let messages = Vec::new();
-        self.pending.push_back(Pending { number, covers: number, vote: false, bytes: 0, messages });
+        self.pending.push_back(PendingOutput {
+            number,
+            covers: number,
+            vote: false,
+            bytes: 0,
+            messages,
+        });
         Some(number)
     }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_core::command::V2Request;
 use quorate_core::snap::decode;
 use quorate_core::types::MemberId;
-use quorate_core::v2::{Moment, Path, Reply, Store, Watch, WatcherId, Watching};
+use quorate_core::v2::{Path, Reply, Store, Timestamp, Watch, WatchStart, WatcherId};
 use serde_json::{Deserializer, Value as Json, json};
 
 use crate::form::{Random, request};
@@ -161,7 +161,7 @@ struct Pair {
     etcd: Etcd,
     store: Store,
     streams: Vec<Stream>,
-    now: Moment,
+    now: Timestamp,
 }
 
 impl Pair {
@@ -174,7 +174,7 @@ impl Pair {
         store.add_member(MemberId(id), &strings(&member["peerURLs"]), false);
         store.publish_member(MemberId(id), "m", &strings(&member["clientURLs"]));
         store.set_cluster_version("3.4.0");
-        Pair { etcd, store, streams: Vec::new(), now: Moment(START) }
+        Pair { etcd, store, streams: Vec::new(), now: Timestamp(START) }
     }
 
     fn watch(&mut self, key: &str, recursive: bool) {
@@ -184,7 +184,7 @@ impl Pair {
         stream.peek(&mut [0]).expect("etcd answers");
         let path = Path::new(format!("/1{key}"));
         let watching = self.store.watch(Watch { path, recursive, stream: true, since: 0 });
-        let Ok(Watching::Live(id)) = watching else { panic!("the next event is no past") };
+        let Ok(WatchStart::Live(id)) = watching else { panic!("the next event is no past") };
         self.streams.push(Stream { etcd: thread::spawn(|| body(stream)), id, ours: Vec::new() });
     }
 
@@ -213,8 +213,8 @@ impl Pair {
     fn look_back(&mut self, key: &str, recursive: bool, since: u64) {
         let watch = Watch { path: Path::new(format!("/1{key}")), recursive, stream: false, since };
         let ours = match self.store.watch(watch) {
-            Ok(Watching::Live(id)) => return self.store.cancel(id),
-            Ok(Watching::Past(event)) => event.to_json(),
+            Ok(WatchStart::Live(id)) => return self.store.cancel(id),
+            Ok(WatchStart::Past(event)) => event.to_json(),
             Err(error) => error.to_json(),
         };
         let target = format!("/v2/keys{key}?wait=true&waitIndex={since}&recursive={recursive}");

@@ -2,10 +2,10 @@
 
 use fastrand::Rng;
 use quorate_core::command::V2Request;
-use quorate_core::v2::{Deadline, Moment};
+use quorate_core::v2::{Deadline, Timestamp};
 
 /// The request for `method` on `key`, with parameters such as `value=x&ttl=5`. Nothing is checked or decoded.
-pub fn request(method: &str, key: &str, parameters: &str, now: Moment) -> V2Request {
+pub fn request(method: &str, key: &str, parameters: &str, now: Timestamp) -> V2Request {
     let mut request = V2Request {
         method: if method == "GET" { "QGET" } else { method }.to_owned(),
         path: format!("/1{key}").into(),

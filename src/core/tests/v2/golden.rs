@@ -1,11 +1,11 @@
 //! Replies and snapshots of etcd 3.4.23, byte by byte.
 
-use quorate_core::v2::{Moment, Reply, Store};
+use quorate_core::v2::{Reply, Store, Timestamp};
 
 use crate::form::request;
 
 /// 2026-11-20T15:31:59.325988873Z.
-const NOW: Moment = Moment(1_795_188_719_325_988_873);
+const NOW: Timestamp = Timestamp(1_795_188_719_325_988_873);
 
 /// The body of a reply, as one line.
 fn call(store: &mut Store, line: &str) -> String {

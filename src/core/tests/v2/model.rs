@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::command::V2Request;
-use quorate_core::v2::{Event, Moment, Path, Reply, Store, Watch, WatcherId, Watching};
+use quorate_core::v2::{Event, Path, Reply, Store, Timestamp, Watch, WatchStart, WatcherId};
 use serde_json::Value as Json;
 
 use crate::form::{Random, request};
@@ -254,7 +254,7 @@ fn run(seed: u64) {
             let later = random.of(&[0, 0, 1, 2, 5, 20]);
             let since = if later == 0 { 0 } else { twin.index + later };
             let watch = Watch { path: Path::new(&path), recursive, stream, since };
-            let Ok(Watching::Live(id)) = store.watch(watch) else {
+            let Ok(WatchStart::Live(id)) = store.watch(watch) else {
                 panic!("{at}: the next event is no past")
             };
             let since = since.max(twin.index + 1);
@@ -266,7 +266,7 @@ fn run(seed: u64) {
             let time = now + 1_000_000 * SECOND * random.below(2) as i64;
             let sync = V2Request { method: "SYNC".to_owned(), time, ..V2Request::default() };
             let before = twin.index;
-            assert!(matches!(store.apply(&sync, Moment(now)), Ok(Reply::Nothing)), "{at}");
+            assert!(matches!(store.apply(&sync, Timestamp(now)), Ok(Reply::Nothing)), "{at}");
             while let Some((_, path, index, ..)) = twin.expire(time) {
                 events.push((index, path, twin.removed.clone()));
             }
@@ -274,8 +274,8 @@ fn run(seed: u64) {
         } else {
             let (method, parameters) = random.call(twin.index);
             let key = if random.below(30) == 0 { "/".to_owned() } else { random.key() };
-            let call = request(method, &key, &parameters, Moment(now));
-            let reply = store.apply(&call, Moment(now));
+            let call = request(method, &key, &parameters, Timestamp(now));
+            let reply = store.apply(&call, Timestamp(now));
             if let Ok(Reply::Listing(listing)) = &reply {
                 let top = format!("/1{}", key.trim_end_matches('/'));
                 let listed = |path: &&String| {

@@ -32,7 +32,7 @@ use super::metrics::Metrics;
 use super::namespace::Namespace;
 
 pub(super) use names::Names;
-pub(super) use session::Chores;
+pub(super) use session::SessionTask;
 
 pub(crate) struct Leasing {
     table: Mutex<Table>,
@@ -52,7 +52,7 @@ impl Leasing {
         names: Names,
         namespace: Namespace,
         metrics: Arc<Metrics>,
-    ) -> (Arc<Self>, Chores) {
+    ) -> (Arc<Self>, SessionTask) {
         let (releases, received) = mpsc::unbounded_channel();
         let leasing = Arc::new(Leasing {
             table: Mutex::default(),
@@ -62,7 +62,7 @@ impl Leasing {
             waiting: Mutex::default(),
             metrics,
         });
-        (leasing.clone(), Chores { leasing, releases: received })
+        (leasing.clone(), SessionTask { leasing, releases: received })
     }
 
     /// Does something with the table. Leasing keys that are given up are deleted soon.

@@ -17,7 +17,7 @@ use quorate_proto::{KeyValue, KeyValueBytes};
 use super::answer::holds;
 use super::names::Names;
 use super::requests;
-use super::table::{Answer, Outcome, Release, Session, Table};
+use super::table::{AcquireResult, Outcome, Release, Session, Table};
 use crate::grpc::cache::Keys;
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -121,14 +121,14 @@ impl Store {
 }
 
 /// A request of a proxy.
-struct Sent {
+struct SentRequest {
     proxy: usize,
     txn: TxnRequest,
-    why: Why,
+    why: Purpose,
     reply: Option<TxnResponse>,
 }
 
-enum Why {
+enum Purpose {
     Ask {
         key: Bytes,
         lease: i64,
@@ -148,7 +148,7 @@ struct World {
     /// The lease of each proxy, and the events that it has heard.
     leases: Vec<i64>,
     heard: Vec<usize>,
-    sent: Vec<Sent>,
+    sent: Vec<SentRequest>,
     now: Instant,
     random: fastrand::Rng,
     value: u32,
@@ -183,8 +183,8 @@ impl World {
         self.tables[proxy].begin_session(Session { lease: self.leases[proxy], until });
     }
 
-    fn send(&mut self, proxy: usize, txn: TxnRequest, why: Why) {
-        self.sent.push(Sent { proxy, txn, why, reply: None });
+    fn send(&mut self, proxy: usize, txn: TxnRequest, why: Purpose) {
+        self.sent.push(SentRequest { proxy, txn, why, reply: None });
     }
 
     fn release(&mut self, proxy: usize, released: impl IntoIterator<Item = Release>) {
@@ -193,7 +193,7 @@ impl World {
             self.send(
                 proxy,
                 TxnRequest { success: vec![operation], ..Default::default() },
-                Why::Chore,
+                Purpose::Chore,
             );
         }
     }
@@ -203,7 +203,7 @@ impl World {
             self.hits += 1;
         } else if let Some(lease) = self.tables[proxy].ask(&key, self.now) {
             let txn = requests::acquisition(&key, &self.names.leasing_key(&key), lease);
-            self.send(proxy, txn, Why::Ask { key, lease });
+            self.send(proxy, txn, Purpose::Ask { key, lease });
         }
     }
 
@@ -243,21 +243,21 @@ impl World {
                 keys.push((one.key.clone(), since));
             }
         }
-        self.send(proxy, requests::guarded(&guards, own.clone()), Why::Write { own, keys });
+        self.send(proxy, requests::guarded(&guards, own.clone()), Purpose::Write { own, keys });
     }
 
     /// Hands a reply to its proxy, or the news that there is none.
-    fn settle(&mut self, proxy: usize, why: &Why, reply: Option<&TxnResponse>) {
+    fn settle(&mut self, proxy: usize, why: &Purpose, reply: Option<&TxnResponse>) {
         let now = self.now;
         let mut released = Vec::new();
         match why {
-            Why::Chore => {}
-            Why::Ask { key, lease } => {
+            Purpose::Chore => {}
+            Purpose::Ask { key, lease } => {
                 let answer =
-                    reply.map_or(Answer::Unknown, |reply| requests::acquired(reply, *lease));
+                    reply.map_or(AcquireResult::Unknown, |reply| requests::acquired(reply, *lease));
                 released.extend(self.tables[proxy].answered(key, *lease, answer, now));
             }
-            Why::Write { own, keys } => {
+            Purpose::Write { own, keys } => {
                 let mut changes = Vec::new();
                 if let Some(reply) = reply.filter(|reply| reply.succeeded) {
                     let own_reply = requests::own_reply(own, reply.clone()).unwrap();
@@ -280,7 +280,7 @@ impl World {
                     let success =
                         found.iter().map(|kv| requests::revocation(&kv.key, kv.create_revision));
                     let success = success.collect();
-                    self.send(proxy, TxnRequest { success, ..Default::default() }, Why::Chore);
+                    self.send(proxy, TxnRequest { success, ..Default::default() }, Purpose::Chore);
                 }
             }
         }
@@ -320,7 +320,7 @@ impl World {
                     let reply = self.store.execute(&self.sent[at].txn);
                     self.sent[at].reply = Some(reply);
                 } else {
-                    let Sent { proxy, why, reply, .. } = self.sent.swap_remove(at);
+                    let SentRequest { proxy, why, reply, .. } = self.sent.swap_remove(at);
                     self.settle(proxy, &why, reply.as_ref());
                 }
             }
@@ -328,7 +328,7 @@ impl World {
                 // The answer is lost, but the request may still be executed.
                 let at = self.random.usize(..self.sent.len());
                 let proxy = self.sent[at].proxy;
-                let why = std::mem::replace(&mut self.sent[at].why, Why::Chore);
+                let why = std::mem::replace(&mut self.sent[at].why, Purpose::Chore);
                 self.settle(proxy, &why, None);
             }
             99 if self.random.u8(..4) == 0 => {

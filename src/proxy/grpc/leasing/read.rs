@@ -10,22 +10,22 @@ use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse, TxnRequest, TxnResponse, response_op::Response,
 };
 
-use super::table::Answer;
+use super::table::AcquireResult;
 use super::{Leasing, answer, requests};
 use crate::grpc::caller::Caller;
 use crate::grpc::calls::{Call, read};
 
 /// A question for a key that is under way.
-struct Asking<'a> {
+struct PendingAcquire<'a> {
     leasing: &'a Leasing,
     key: &'a Bytes,
     lease: i64,
-    answer: Answer,
+    answer: AcquireResult,
 }
 
-impl Drop for Asking<'_> {
+impl Drop for PendingAcquire<'_> {
     fn drop(&mut self) {
-        let answer = std::mem::replace(&mut self.answer, Answer::Unknown);
+        let answer = std::mem::replace(&mut self.answer, AcquireResult::Unknown);
         self.leasing.with(|table, now| table.answered(self.key, self.lease, answer, now));
     }
 }
@@ -57,8 +57,12 @@ impl Leasing {
             }
             table.ask(&request.key, now)?
         };
-        let mut asking =
-            Asking { leasing: self, key: &request.key, lease, answer: Answer::Unknown };
+        let mut asking = PendingAcquire {
+            leasing: self,
+            key: &request.key,
+            lease,
+            answer: AcquireResult::Unknown,
+        };
         let leasing_key = self.names.leasing_key(&request.key);
         let txn = requests::acquisition(&self.namespace.key(&request.key), &leasing_key, lease);
         // If this fails, the client gets the answer to a plain read.

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{
     TxnResponse,
 };
 
-use super::table::{Answer, Change};
+use super::table::{AcquireResult, Change};
 
 /// The value of a leasing key whose owner is to give it up.
 const REVOKE: &[u8] = b"REVOKE";
@@ -61,22 +61,24 @@ pub fn acquisition(key: &Bytes, leasing_key: &Bytes, lease: i64) -> TxnRequest {
 }
 
 /// What the reply to an acquisition with this lease says about the ownership.
-pub fn acquired(reply: &TxnResponse, lease: i64) -> Answer {
+pub fn acquired(reply: &TxnResponse, lease: i64) -> AcquireResult {
     let ranges = reply.responses.iter().map(|answer| match &answer.response {
         Some(Response::ResponseRange(range)) => range.kvs.first().cloned(),
         _ => None,
     });
     let ranges: Vec<_> = ranges.collect();
     match (reply.succeeded, reply.header, &ranges[..]) {
-        (true, Some(header), [kv, _]) => Answer::Owned { since: header.revision, kv: kv.clone() },
+        (true, Some(header), [kv, _]) => {
+            AcquireResult::Owned { since: header.revision, kv: kv.clone() }
+        }
         (false, _, [_, Some(leasing)]) => match leasing.parse() {
             Ok(leasing) if leasing.lease == lease => {
-                Answer::Forgotten { since: leasing.create_revision }
+                AcquireResult::Forgotten { since: leasing.create_revision }
             }
-            _ => Answer::Refused,
+            _ => AcquireResult::Refused,
         },
-        (false, ..) => Answer::Refused,
-        _ => Answer::Unknown,
+        (false, ..) => AcquireResult::Refused,
+        _ => AcquireResult::Unknown,
     }
 }
 

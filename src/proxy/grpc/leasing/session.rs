@@ -23,7 +23,7 @@ use super::table::{Release, Session};
 use super::{Leasing, requests};
 use crate::grpc::cache::Keys;
 use crate::grpc::caller::Caller;
-use crate::grpc::links::Links;
+use crate::grpc::links::Upstreams;
 use crate::web::status::{code, is_transient};
 
 /// Seconds that the lease lives without a renewal, as in etcd. Writers wait so long for a proxy that has died.
@@ -43,7 +43,7 @@ const TOGETHER: usize = 32;
 type Watch = Stream<pb::WatchRequest, pb::WatchResponse>;
 
 /// What is to be done without being asked.
-pub(crate) struct Chores {
+pub(crate) struct SessionTask {
     pub(super) leasing: Arc<Leasing>,
     pub(super) releases: mpsc::UnboundedReceiver<Release>,
 }
@@ -82,21 +82,21 @@ fn seconds(ttl: i64) -> Duration {
     Duration::from_secs(u64::try_from(ttl).unwrap_or_default())
 }
 
-impl Chores {
+impl SessionTask {
     /// Runs from now on. When the process is told to end, the proxy first gives up its keys, so that nobody waits for it.
-    pub(crate) fn start(mut self, links: Links) -> io::Result<()> {
+    pub(crate) fn start(mut self, upstreams: Upstreams) -> io::Result<()> {
         let mut interrupts = signal(SignalKind::interrupt())?;
         let mut terminations = signal(SignalKind::terminate())?;
         spawn(async move {
             tokio::select! {
-                never = self.sessions(&links) => match never {},
+                never = self.sessions(&upstreams) => match never {},
                 _ = interrupts.recv() => {}
                 _ = terminations.recv() => {}
             }
             let lease = self.leasing.table.lock().end_session();
             tracing::info!("the proxy was told to end");
             if let Some(lease) = lease {
-                revoke(&links, lease).await;
+                revoke(&upstreams, lease).await;
             }
             std::process::exit(0);
         });
@@ -104,11 +104,11 @@ impl Chores {
     }
 
     /// A session after the other.
-    async fn sessions(&mut self, links: &Links) -> Infallible {
+    async fn sessions(&mut self, upstreams: &Upstreams) -> Infallible {
         let mut pause = RETRY;
         loop {
             let begun = Instant::now();
-            let Err(error) = self.session(links).await;
+            let Err(error) = self.session(upstreams).await;
             tracing::warn!(%error, "the session has ended, so the proxy owns no keys");
             if begun.elapsed() > PAUSE_MAX {
                 pause = RETRY;
@@ -118,45 +118,45 @@ impl Chores {
         }
     }
 
-    async fn session(&mut self, links: &Links) -> Result<Infallible, SessionError> {
+    async fn session(&mut self, upstreams: &Upstreams) -> Result<Infallible, SessionError> {
         let sent = Instant::now();
         let request = pb::LeaseGrantRequest { ttl: TTL, id: 0 };
-        let granted = links.client().call(methods::LEASE_GRANT, &request).await?;
+        let granted = upstreams.client().call(methods::LEASE_GRANT, &request).await?;
         let lease = Lease { id: granted.id, ttl: seconds(granted.ttl) };
         // All own leasing keys are made later.
         let from = granted.header.map_or(0, |header| header.revision) + 1;
-        let Err(ended) = self.hold(links, lease, sent, from).await;
+        let Err(ended) = self.hold(upstreams, lease, sent, from).await;
         self.leasing.forget_all();
-        revoke(links, lease.id).await;
+        revoke(upstreams, lease.id).await;
         Err(ended)
     }
 
     /// Owns keys as long as possible.
     async fn hold(
         &mut self,
-        links: &Links,
+        upstreams: &Upstreams,
         lease: Lease,
         sent: Instant,
         from: i64,
     ) -> Result<Infallible, SessionError> {
-        let Chores { leasing, releases } = self;
-        let watch = leasing.watch(links, from).await?;
+        let SessionTask { leasing, releases } = self;
+        let watch = leasing.watch(upstreams, from).await?;
         let session = Session { lease: lease.id, until: lease.reliable(sent) };
         leasing.table.lock().begin_session(session);
         tracing::info!(lease = format!("{:x}", lease.id), "the proxy can own keys");
         tokio::select! {
-            ended = leasing.renew(links, lease, sent) => ended,
-            ended = leasing.listen(links, watch, from, lease.id) => ended,
-            ended = leasing.release(links, releases) => ended,
-            ended = leasing.until_restricted(links) => ended,
+            ended = leasing.renew(upstreams, lease, sent) => ended,
+            ended = leasing.listen(upstreams, watch, from, lease.id) => ended,
+            ended = leasing.release(upstreams, releases) => ended,
+            ended = leasing.until_restricted(upstreams) => ended,
             never = leasing.sweep() => match never {},
         }
     }
 }
 
 /// Ends a lease, if a member answers soon. Else it ends by itself.
-async fn revoke(links: &Links, id: i64) {
-    let (client, request) = (links.client(), pb::LeaseRevokeRequest { id });
+async fn revoke(upstreams: &Upstreams, id: i64) {
+    let (client, request) = (upstreams.client(), pb::LeaseRevokeRequest { id });
     if let Ok(Err(error)) = timeout(ANSWER, client.call(methods::LEASE_REVOKE, &request)).await {
         tracing::debug!(%error, "cannot revoke the lease of a session");
     }
@@ -165,7 +165,7 @@ async fn revoke(links: &Links, id: i64) {
 impl Leasing {
     async fn renew(
         &self,
-        links: &Links,
+        upstreams: &Upstreams,
         lease: Lease,
         sent: Instant,
     ) -> Result<Infallible, SessionError> {
@@ -173,7 +173,7 @@ impl Leasing {
         let mut pause = lease.ttl / 3;
         loop {
             sleep(pause).await;
-            let (client, sent) = (links.client(), Instant::now());
+            let (client, sent) = (upstreams.client(), Instant::now());
             let request = pb::LeaseKeepAliveRequest { id: lease.id };
             match timeout(ANSWER, client.call(methods::LEASE_KEEP_ALIVE, &request)).await {
                 Ok(Ok(reply)) if reply.ttl <= 0 => return Err(SessionError::Expired),
@@ -189,13 +189,13 @@ impl Leasing {
     }
 
     /// Ends when members no longer answer everybody.
-    async fn until_restricted(&self, links: &Links) -> Result<Infallible, SessionError> {
+    async fn until_restricted(&self, upstreams: &Upstreams) -> Result<Infallible, SessionError> {
         // Not serializable: a member that lags may not know it yet.
         let (key, count_only) = (self.names.all().key, true);
         let request = pb::RangeRequest { key, count_only, ..Default::default() };
         loop {
             sleep(LOOK).await;
-            let client = links.client();
+            let client = upstreams.client();
             let answer = timeout(ANSWER, client.call(methods::RANGE, &request)).await;
             let is_refused = matches!(
                 &answer,
@@ -208,10 +208,10 @@ impl Leasing {
     }
 
     /// Watches all leasing keys.
-    async fn watch(&self, links: &Links, from: i64) -> Result<Watch, SessionError> {
+    async fn watch(&self, upstreams: &Upstreams, from: i64) -> Result<Watch, SessionError> {
         // A member that has lost its leader would stay silent.
         let headers: HeaderMap = Caller::who_needs_leader().headers();
-        let mut watch = links.client().stream_with(methods::WATCH, &headers).await?;
+        let mut watch = upstreams.client().stream_with(methods::WATCH, &headers).await?;
         let Keys { key, end: range_end } = self.names.all();
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: from, ..Default::default() };
@@ -231,7 +231,7 @@ impl Leasing {
     /// Follows the leasing keys from revision `next` on.
     async fn listen(
         &self,
-        links: &Links,
+        upstreams: &Upstreams,
         mut watch: Watch,
         mut next: i64,
         lease: i64,
@@ -250,15 +250,15 @@ impl Leasing {
                         next = next.max(self.heard(event, lease) + 1);
                     }
                 }
-                Ok(None) | Err(_) => watch = self.watch_again(links, next).await?,
+                Ok(None) | Err(_) => watch = self.watch_again(upstreams, next).await?,
             }
         }
     }
 
     /// Meanwhile the proxy keeps its keys. Who wants to write them waits.
-    async fn watch_again(&self, links: &Links, from: i64) -> Result<Watch, SessionError> {
+    async fn watch_again(&self, upstreams: &Upstreams, from: i64) -> Result<Watch, SessionError> {
         loop {
-            match self.watch(links, from).await {
+            match self.watch(upstreams, from).await {
                 Err(SessionError::Call(_) | SessionError::Watch(_)) => sleep(RETRY).await,
                 done => return done,
             }
@@ -289,7 +289,7 @@ impl Leasing {
     /// Deletes leasing keys that the proxy has given up.
     async fn release(
         &self,
-        links: &Links,
+        upstreams: &Upstreams,
         releases: &mut mpsc::UnboundedReceiver<Release>,
     ) -> Result<Infallible, SessionError> {
         let mut batch = Vec::new();
@@ -300,7 +300,7 @@ impl Leasing {
                 requests::release(&self.names.leasing_key(key), *since)
             });
             let request = pb::TxnRequest { success: operations.collect(), ..Default::default() };
-            while let Err(error) = links.client().call(methods::TXN, &request).await {
+            while let Err(error) = upstreams.client().call(methods::TXN, &request).await {
                 if !is_transient(&error.error) {
                     // The lease has to end, so that nobody waits for these keys for ever.
                     return Err(error.into());
@@ -354,12 +354,12 @@ mod tests {
     async fn a_session_ends_when_members_refuse_clients_without_a_login() {
         let address = start(&Threads::start().unwrap(), Refusing).await;
         let dialer = Dialer::new(Options::default()).unwrap();
-        let links = Links::new(&dialer, &[address.parse().unwrap()]);
-        let (leasing, _chores) =
+        let upstreams = Upstreams::new(&dialer, &[address.parse().unwrap()]);
+        let (leasing, _session_task) =
             Leasing::new(Names::new("", "lease/", ""), Namespace::default(), Arc::default());
         let until = Instant::now() + PATIENCE;
         leasing.table.lock().begin_session(Session { lease: 7, until });
-        let ended = timeout(PATIENCE, leasing.until_restricted(&links)).await.unwrap();
+        let ended = timeout(PATIENCE, leasing.until_restricted(&upstreams)).await.unwrap();
         assert!(matches!(ended, Err(SessionError::Restricted)), "{ended:?}");
     }
 }

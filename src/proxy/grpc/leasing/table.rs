@@ -36,7 +36,7 @@ pub struct Release {
 
 /// What a member has answered to the question for a key and its ownership.
 #[derive(Debug)]
-pub enum Answer {
+pub enum AcquireResult {
     /// The leasing key was made at this revision, and the key had this value.
     Owned { since: i64, kv: Option<KeyValueBytes> },
     /// Another proxy owns the key, or the key cannot be owned.
@@ -84,12 +84,12 @@ enum State {
     Asked {
         lost: i64,
     },
-    Owned(Owned),
+    Owned(OwnedKey),
     /// The proxy does not ask to own the key until then.
     Resting(Instant),
 }
 
-struct Owned {
+struct OwnedKey {
     /// The create revision of the leasing key.
     since: i64,
     kv: Option<KeyValueBytes>,
@@ -170,7 +170,7 @@ impl Table {
         &mut self,
         key: &Bytes,
         lease: i64,
-        answer: Answer,
+        answer: AcquireResult,
         now: Instant,
     ) -> Option<Release> {
         if self.session.is_none_or(|session| session.lease != lease) {
@@ -180,16 +180,16 @@ impl Table {
         let Some(State::Asked { lost }) = self.keys.get(key) else { return None };
         let lost = *lost;
         let (state, release) = match answer {
-            Answer::Owned { since, kv } if lost < since => {
+            AcquireResult::Owned { since, kv } if lost < since => {
                 self.owned += 1;
                 self.bytes += cost(key, kv.as_ref());
-                let owned = Owned { since, kv, writes: 0, is_unclear: false, read: now };
+                let owned = OwnedKey { since, kv, writes: 0, is_unclear: false, read: now };
                 (State::Owned(owned), None)
             }
-            Answer::Owned { since, .. } | Answer::Forgotten { since } => {
+            AcquireResult::Owned { since, .. } | AcquireResult::Forgotten { since } => {
                 (State::Resting(now + REST), Some(Release { key: key.clone(), since }))
             }
-            Answer::Refused | Answer::Unknown => (State::Resting(now + REST), None),
+            AcquireResult::Refused | AcquireResult::Unknown => (State::Resting(now + REST), None),
         };
         self.keys.insert(key.clone(), state);
         release
@@ -278,7 +278,7 @@ impl Table {
     /// Gives up keys that nobody reads, and forgets what is over. To be called every few seconds.
     pub fn sweep(&mut self, now: Instant) -> Vec<Release> {
         self.keys.retain(|_, state| !matches!(state, State::Resting(until) if *until <= now));
-        let is_idle = |owned: &Owned| owned.writes == 0 && now >= owned.read + IDLE;
+        let is_idle = |owned: &OwnedKey| owned.writes == 0 && now >= owned.read + IDLE;
         let idle = self.keys.iter().filter_map(|(key, state)| match state {
             State::Owned(owned) if is_idle(owned) => Some(key.clone()),
             _ => None,
@@ -316,7 +316,7 @@ mod tests {
 
     fn own(table: &mut Table, key: &Bytes, since: i64, now: Instant) {
         assert_eq!(table.ask(key, now), Some(LEASE));
-        assert_eq!(table.answered(key, LEASE, Answer::Owned { since, kv: None }, now), None);
+        assert_eq!(table.answered(key, LEASE, AcquireResult::Owned { since, kv: None }, now), None);
     }
 
     #[test]

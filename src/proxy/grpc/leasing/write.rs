@@ -21,18 +21,18 @@ use crate::web::status::{Status, code};
 const WAIT: Duration = Duration::from_secs(1);
 
 /// A write that is under way.
-struct Writing<'a> {
+struct PendingWrite<'a> {
     leasing: &'a Leasing,
     /// Its single keys, with the create revision of the own leasing key or 0.
     keys: Vec<(&'a Bytes, i64)>,
 }
 
-impl<'a> Writing<'a> {
+impl<'a> PendingWrite<'a> {
     fn begin(leasing: &'a Leasing, written: &'a [Keys]) -> Self {
         let mut table = leasing.table.lock();
         let keys = written.iter().filter(|keys| keys.end.is_empty());
         let keys = keys.map(|Keys { key, .. }| (key, table.begin_write(key))).collect();
-        Writing { leasing, keys }
+        PendingWrite { leasing, keys }
     }
 
     fn guards(&self, written: &[Keys]) -> Vec<Guard> {
@@ -55,7 +55,7 @@ impl<'a> Writing<'a> {
     }
 }
 
-impl Drop for Writing<'_> {
+impl Drop for PendingWrite<'_> {
     /// The client has gone, or a member has not answered.
     fn drop(&mut self) {
         if !self.keys.is_empty() {
@@ -119,7 +119,7 @@ impl Leasing {
         let mut sent = txn.clone();
         self.namespace.enter(&mut sent);
         loop {
-            let mut writing = Writing::begin(self, &written);
+            let mut writing = PendingWrite::begin(self, &written);
             let request = requests::guarded(&writing.guards(&written), sent.clone());
             let reply = call.ask(methods::TXN, encoded(&request)).await?;
             let reply: pb::TxnResponse = read(&reply)?;

@@ -18,12 +18,12 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::outage::Outage;
-use super::share::{Asked, Effect, Scope, Sharing, StreamId};
-use super::stream::{Outbox, Sent};
-use super::wire::{Events, Response, Told};
+use super::share::{Coalescer, Effect, Scope, StreamId, WatchSpec};
+use super::stream::{Outbox, OutboxMessage};
+use super::wire::{Events, ReplyKind, Response};
 use crate::grpc::cache::Cache;
 use crate::grpc::caller::Caller;
-use crate::grpc::links::Links;
+use crate::grpc::links::Upstreams;
 use crate::grpc::metrics::Metrics;
 use crate::grpc::namespace::Namespace;
 use crate::web::status::{AUTH_REFUSALS, Status, code};
@@ -43,7 +43,7 @@ const BATCH: usize = 256;
 /// A message from the stream of a client to its group.
 pub(super) enum Input {
     Open(StreamId, Outbox),
-    Create(StreamId, Asked),
+    Create(StreamId, WatchSpec),
     Cancel(StreamId, i64),
     AskProgress(StreamId),
     Drained(StreamId),
@@ -71,7 +71,7 @@ impl Watches {
     pub(super) fn join(
         self: &Arc<Self>,
         caller: Caller,
-        links: &Links,
+        upstreams: &Upstreams,
         outbox: Outbox,
     ) -> (StreamId, Inputs) {
         let stream = self.next_stream.fetch_add(1, Ordering::Relaxed);
@@ -81,10 +81,10 @@ impl Watches {
             let group = Group {
                 caller,
                 watches: self.clone(),
-                links: links.clone(),
+                upstreams: upstreams.clone(),
                 inputs: received,
                 outboxes: FxHashMap::default(),
-                sharing: Sharing::default(),
+                sharing: Coalescer::default(),
                 counted: (0, 0),
             };
             spawn(group.run());
@@ -96,34 +96,34 @@ impl Watches {
     }
 }
 
-type Trunk = Stream<WatchRequest, WatchResponse>;
-type Opening = Pin<Box<dyn Future<Output = Result<Trunk, ClientError>> + Send>>;
+type UpstreamWatch = Stream<WatchRequest, WatchResponse>;
+type OpenFuture = Pin<Box<dyn Future<Output = Result<UpstreamWatch, ClientError>> + Send>>;
 
 struct Group {
     caller: Caller,
     watches: Arc<Watches>,
-    links: Links,
+    upstreams: Upstreams,
     inputs: mpsc::UnboundedReceiver<Input>,
     outboxes: FxHashMap<StreamId, Outbox>,
-    sharing: Sharing,
+    sharing: Coalescer,
     /// Watchers and feeds that the metrics have of this group.
     counted: (usize, usize),
 }
 
 /// The next event of a group.
-enum Next {
+enum GroupEvent {
     Input(Option<Input>),
-    Opened(Result<Trunk, ClientError>),
+    Opened(Result<UpstreamWatch, ClientError>),
     Message(Result<Bytes, CallError>),
     Mark,
 }
 
 impl Group {
     async fn run(mut self) {
-        let mut trunk: Option<Trunk> = None;
+        let mut upstream_watch: Option<UpstreamWatch> = None;
         let mut retry = RETRY_FIRST;
         let mut outage = Outage::default();
-        let mut opening: Option<Opening> = Some(self.open(Duration::ZERO));
+        let mut opening: Option<OpenFuture> = Some(self.open(Duration::ZERO));
         let mut marks = interval(MARK_INTERVAL);
         marks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -132,14 +132,14 @@ impl Group {
             }
             let next = tokio::select! {
                 biased;
-                input = self.inputs.recv() => Next::Input(input),
-                opened = wait(&mut opening) => Next::Opened(opened),
-                message = receive(&mut trunk) => Next::Message(message),
-                _ = marks.tick() => Next::Mark,
+                input = self.inputs.recv() => GroupEvent::Input(input),
+                opened = wait(&mut opening) => GroupEvent::Opened(opened),
+                message = receive(&mut upstream_watch) => GroupEvent::Message(message),
+                _ = marks.tick() => GroupEvent::Mark,
             };
             let lost = match next {
-                Next::Input(None) => return,
-                Next::Input(Some(input)) => {
+                GroupEvent::Input(None) => return,
+                GroupEvent::Input(Some(input)) => {
                     self.take(input);
                     for _ in 0..BATCH {
                         let Ok(input) = self.inputs.try_recv() else { break };
@@ -147,11 +147,11 @@ impl Group {
                     }
                     None
                 }
-                Next::Opened(opened) => {
+                GroupEvent::Opened(opened) => {
                     opening = None;
                     match opened {
                         Ok(stream) => {
-                            trunk = Some(stream);
+                            upstream_watch = Some(stream);
                             self.sharing.connected();
                             marks.reset_after(MARK_FIRST);
                             None
@@ -159,14 +159,14 @@ impl Group {
                         Err(error) => Some(error.error),
                     }
                 }
-                Next::Message(Ok(message)) => {
+                GroupEvent::Message(Ok(message)) => {
                     (retry, outage) = (RETRY_FIRST, Outage::default());
                     self.receive(&message).err()
                 }
-                Next::Message(Err(error)) => Some(error),
-                Next::Mark => {
+                GroupEvent::Message(Err(error)) => Some(error),
+                GroupEvent::Mark => {
                     // A stream without watchers gets no message that would end the outage.
-                    if trunk.is_some() {
+                    if upstream_watch.is_some() {
                         outage = Outage::default();
                     }
                     self.sharing.mark_progress();
@@ -174,7 +174,7 @@ impl Group {
                 }
             };
             if let Some(error) = lost {
-                trunk = None;
+                upstream_watch = None;
                 self.sharing.lost();
                 if let Some(status) =
                     outage.failed(&error, self.caller.needs_leader(), Instant::now())
@@ -186,7 +186,7 @@ impl Group {
                 opening = Some(self.open(retry));
                 retry = (2 * retry).min(RETRY_MAX);
             }
-            self.apply(trunk.as_mut());
+            self.apply(upstream_watch.as_mut());
         }
     }
 
@@ -215,18 +215,18 @@ impl Group {
     }
 
     /// Opens a stream to a member after a pause.
-    fn open(&self, pause: Duration) -> Opening {
-        let (links, headers) = (self.links.clone(), self.caller.headers());
+    fn open(&self, pause: Duration) -> OpenFuture {
+        let (upstreams, headers) = (self.upstreams.clone(), self.caller.headers());
         Box::pin(async move {
             sleep(pause).await;
-            links.client().stream_with(methods::WATCH, &headers).await
+            upstreams.client().stream_with(methods::WATCH, &headers).await
         })
     }
 
     fn end(&mut self, status: &Status) {
         for stream in self.sharing.close_all() {
             if let Some(outbox) = self.outboxes.remove(&stream) {
-                outbox.send(Sent::End(status.clone()));
+                outbox.send(OutboxMessage::End(status.clone()));
             }
         }
     }
@@ -287,14 +287,14 @@ impl Group {
     }
 
     /// Does what the core wants.
-    fn apply(&mut self, mut trunk: Option<&mut Trunk>) {
+    fn apply(&mut self, mut upstream_watch: Option<&mut UpstreamWatch>) {
         let (mut full, mut told) = (Vec::new(), 0_u64);
         for effect in self.sharing.effects() {
             let request = match effect {
                 Effect::Reply { stream, reply } => {
-                    told += u64::from(matches!(reply.told, Told::Events { .. }));
+                    told += u64::from(matches!(reply.told, ReplyKind::Events { .. }));
                     if let Some(outbox) = self.outboxes.get(&stream)
-                        && outbox.send(Sent::Reply(reply))
+                        && outbox.send(OutboxMessage::Reply(reply))
                     {
                         full.push(stream);
                     }
@@ -308,9 +308,9 @@ impl Group {
                 }
                 Effect::AskProgress => RequestUnion::ProgressRequest(WatchProgressRequest {}),
             };
-            if let Some(trunk) = &mut trunk {
+            if let Some(upstream_watch) = &mut upstream_watch {
                 // If the stream is broken, its next message says so.
-                let _ = trunk.send_message(&WatchRequest { request_union: Some(request) });
+                let _ = upstream_watch.send_message(&WatchRequest { request_union: Some(request) });
             }
         }
         self.watches.metrics.events_shared.add(told.saturating_sub(1));
@@ -345,16 +345,16 @@ impl Watches {
     }
 }
 
-async fn wait(opening: &mut Option<Opening>) -> Result<Trunk, ClientError> {
+async fn wait(opening: &mut Option<OpenFuture>) -> Result<UpstreamWatch, ClientError> {
     match opening {
         Some(opening) => opening.await,
         None => pending().await,
     }
 }
 
-async fn receive(trunk: &mut Option<Trunk>) -> Result<Bytes, CallError> {
-    match trunk {
-        Some(trunk) => trunk.next().await,
+async fn receive(upstream_watch: &mut Option<UpstreamWatch>) -> Result<Bytes, CallError> {
+    match upstream_watch {
+        Some(upstream_watch) => upstream_watch.next().await,
         None => pending().await,
     }
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
-use super::wire::{Reply, Response, Told};
+use super::wire::{Reply, ReplyKind, Response};
 
 mod answers;
 mod feeds;
@@ -45,7 +45,7 @@ pub struct Scope {
 
 /// A watcher that a client asks for.
 #[derive(Clone, Debug, Default)]
-pub struct Asked {
+pub struct WatchSpec {
     pub scope: Arc<Scope>,
     /// 0: the next free number.
     pub watch_id: i64,
@@ -76,13 +76,13 @@ pub enum Effect {
 }
 
 #[derive(Default)]
-pub struct Sharing {
+pub struct Coalescer {
     streams: BTreeMap<StreamId, Stream>,
     watchers: Slab<Watcher>,
     feeds: BTreeMap<FeedId, Feed>,
     scopes: FxHashMap<Arc<Scope>, Vec<FeedId>>,
     next_feed: FeedId,
-    link: Option<Link>,
+    link: Option<UpstreamState>,
     /// The last header of a member.
     header: Bytes,
     effects: Vec<Effect>,
@@ -90,7 +90,7 @@ pub struct Sharing {
 
 /// The state of the watches at the current member.
 #[derive(Default)]
-struct Link {
+struct UpstreamState {
     /// Feeds that it has not answered, in the order in which it was asked. Some may be gone.
     asked: VecDeque<FeedId>,
     /// Its watch IDs.
@@ -105,7 +105,7 @@ struct Stream {
     /// No number below is free.
     lowest: i64,
     /// Clients count the answers to their requests, so a refusal waits for the answers before it.
-    unanswered: VecDeque<Unanswered>,
+    unanswered: VecDeque<PendingCreate>,
     is_full: bool,
     /// Watchers that have left their feeds because the stream was full.
     behind: Vec<usize>,
@@ -113,7 +113,7 @@ struct Stream {
     wants_progress: bool,
 }
 
-enum Unanswered {
+enum PendingCreate {
     Watcher(usize),
     Refusal(Reply),
 }
@@ -153,7 +153,7 @@ impl Feed {
     }
 }
 
-impl Sharing {
+impl Coalescer {
     /// The actions since the last call, in order.
     pub fn effects(&mut self) -> std::vec::Drain<'_, Effect> {
         self.effects.drain(..)
@@ -188,7 +188,7 @@ impl Sharing {
         all
     }
 
-    pub fn create(&mut self, id: StreamId, asked: Asked) {
+    pub fn create(&mut self, id: StreamId, asked: WatchSpec) {
         let header = self.header.clone();
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let watch_id = match asked.watch_id {
@@ -196,9 +196,9 @@ impl Sharing {
             given => given,
         };
         if stream.watchers.contains_key(&watch_id) {
-            let told = Told::Refused { reason: Bytes::from_static(DUPLICATE) };
+            let told = ReplyKind::Refused { reason: Bytes::from_static(DUPLICATE) };
             let reply = Reply { header, watch_id: Reply::NO_WATCHER, told };
-            stream.unanswered.push_back(Unanswered::Refusal(reply));
+            stream.unanswered.push_back(PendingCreate::Refusal(reply));
             return self.answer_refusals(id);
         }
         let watcher = self.watchers.insert(Watcher {
@@ -214,7 +214,7 @@ impl Sharing {
             feed: None,
         });
         stream.watchers.insert(watch_id, watcher);
-        stream.unanswered.push_back(Unanswered::Watcher(watcher));
+        stream.unanswered.push_back(PendingCreate::Watcher(watcher));
         self.begin_feed(watcher);
     }
 
@@ -222,7 +222,7 @@ impl Sharing {
         let found = self.streams.get(&stream).and_then(|stream| stream.watchers.get(&watch_id));
         let Some(&watcher) = found else { return };
         if self.watchers[watcher].is_announced {
-            let told = Told::Canceled { compact_revision: 0, reason: Bytes::new() };
+            let told = ReplyKind::Canceled { compact_revision: 0, reason: Bytes::new() };
             self.reply(watcher, self.header.clone(), told);
             self.remove(watcher);
         } else {
@@ -280,10 +280,10 @@ impl Sharing {
     }
 
     /// There is a connection, maybe to another member. All feeds go on there. Clients that wait for their progress get
-    /// it after the next [`Sharing::mark_progress`]: while a feed catches up, a member gives no answer, and an old
+    /// it after the next [`Coalescer::mark_progress`]: while a feed catches up, a member gives no answer, and an old
     /// release of etcd gives a wrong one.
     pub fn connected(&mut self) {
-        let mut link = Link::default();
+        let mut link = UpstreamState::default();
         for (id, feed) in &self.feeds {
             link.asked.push_back(*id);
             let (scope, start) = (feed.scope.clone(), feed.next);
@@ -342,7 +342,7 @@ impl Sharing {
         }
     }
 
-    fn reply(&mut self, watcher: usize, header: Bytes, told: Told) {
+    fn reply(&mut self, watcher: usize, header: Bytes, told: ReplyKind) {
         let Watcher { stream, watch_id, .. } = self.watchers[watcher];
         let reply = Reply { header, watch_id, told };
         self.effects.push(Effect::Reply { stream, reply });
@@ -352,7 +352,8 @@ impl Sharing {
     fn answered(&mut self, watcher: usize) {
         let Watcher { stream, watch_id, is_doomed, is_announced, .. } = self.watchers[watcher];
         if let Some(state) = self.streams.get_mut(&stream) {
-            let is_it = |one: &Unanswered| matches!(one, Unanswered::Watcher(at) if *at == watcher);
+            let is_it =
+                |one: &PendingCreate| matches!(one, PendingCreate::Watcher(at) if *at == watcher);
             match state.unanswered.front().is_some_and(is_it) {
                 true => drop(state.unanswered.pop_front()),
                 false => state.unanswered.retain(|one| !is_it(one)),
@@ -366,8 +367,8 @@ impl Sharing {
 
     fn answer_refusals(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        while let Some(Unanswered::Refusal(_)) = stream.unanswered.front() {
-            if let Some(Unanswered::Refusal(reply)) = stream.unanswered.pop_front() {
+        while let Some(PendingCreate::Refusal(_)) = stream.unanswered.front() {
+            if let Some(PendingCreate::Refusal(reply)) = stream.unanswered.pop_front() {
                 self.effects.push(Effect::Reply { stream: id, reply });
             }
         }

@@ -16,11 +16,11 @@ use quorate_proto::etcdserverpb::{
 use tokio::sync::mpsc;
 
 use super::group::{Input, Watches};
-use super::share::{Asked, Scope, StreamId};
+use super::share::{Scope, StreamId, WatchSpec};
 use super::wire::Reply;
 use crate::grpc::caller::Caller;
-use crate::grpc::links::Links;
-use crate::web::body::{Body, Broken};
+use crate::grpc::links::Upstreams;
+use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{GRPC, Status, code};
 
@@ -30,26 +30,26 @@ const HELD_MAX: usize = 4 << 20;
 const PART_MAX: usize = 2 << 20;
 
 /// A message from a group to a client.
-pub(super) enum Sent {
+pub(super) enum OutboxMessage {
     Reply(Reply),
     End(Status),
 }
 
 /// The group's end of a client's stream.
 pub(super) struct Outbox {
-    sent: mpsc::UnboundedSender<Sent>,
-    load: Arc<Load>,
+    sent: mpsc::UnboundedSender<OutboxMessage>,
+    load: Arc<Backlog>,
 }
 
 /// The amount of data that waits for a client.
 #[derive(Default)]
-struct Load {
+struct Backlog {
     bytes: AtomicUsize,
     /// The group was told that it is too much.
     is_full: AtomicBool,
 }
 
-impl Load {
+impl Backlog {
     /// Whether so little is left that the group's mark has ended, by this call.
     fn is_drained(&self) -> bool {
         self.bytes.load(Ordering::SeqCst) < HELD_MAX / 2
@@ -59,10 +59,10 @@ impl Load {
 
 impl Outbox {
     /// Answers true if from now on too much waits for the client.
-    pub(super) fn send(&self, sent: Sent) -> bool {
+    pub(super) fn send(&self, sent: OutboxMessage) -> bool {
         let cost = match &sent {
-            Sent::Reply(reply) => reply.cost(),
-            Sent::End(_) => 0,
+            OutboxMessage::Reply(reply) => reply.cost(),
+            OutboxMessage::End(_) => 0,
         };
         let held = self.load.bytes.fetch_add(cost, Ordering::SeqCst) + cost;
         // A client that has gone has told so, or will.
@@ -81,10 +81,10 @@ impl Outbox {
 /// The response to a client's call. It reads the client's requests while the client takes its responses.
 pub(crate) struct WatchStream {
     requests: Requests,
-    replies: mpsc::UnboundedReceiver<Sent>,
+    replies: mpsc::UnboundedReceiver<OutboxMessage>,
     /// Frames of the reply that is being sent.
     frames: VecDeque<Bytes>,
-    load: Arc<Load>,
+    load: Arc<Backlog>,
     stream: StreamId,
     inputs: mpsc::UnboundedSender<Input>,
     is_over: bool,
@@ -96,12 +96,12 @@ impl Watches {
         self: &Arc<Self>,
         headers: &HeaderMap,
         requests: Incoming,
-        links: &Links,
+        upstreams: &Upstreams,
     ) -> Response<Body> {
         let (sent, replies) = mpsc::unbounded_channel();
-        let load = Arc::new(Load::default());
+        let load = Arc::new(Backlog::default());
         let outbox = Outbox { sent, load: load.clone() };
-        let (stream, inputs) = self.join(Caller::of(headers), links, outbox);
+        let (stream, inputs) = self.join(Caller::of(headers), upstreams, outbox);
         let stream = WatchStream {
             requests: Requests::of(requests),
             replies,
@@ -150,7 +150,7 @@ impl WatchStream {
     }
 }
 
-fn asked(request: WatchCreateRequest) -> Asked {
+fn asked(request: WatchCreateRequest) -> WatchSpec {
     let has = |filter: FilterType| request.filters.contains(&i32::from(filter));
     let (no_put, no_delete) = (has(FilterType::Noput), has(FilterType::Nodelete));
     let scope = Scope {
@@ -160,7 +160,7 @@ fn asked(request: WatchCreateRequest) -> Asked {
         no_put,
         no_delete,
     };
-    Asked {
+    WatchSpec {
         scope: Arc::new(scope),
         watch_id: request.watch_id,
         start: request.start_revision,
@@ -171,12 +171,12 @@ fn asked(request: WatchCreateRequest) -> Asked {
 
 impl HttpBody for WatchStream {
     type Data = Bytes;
-    type Error = Broken;
+    type Error = BoxError;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Broken>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let this = self.get_mut();
         if this.is_over {
             return Poll::Ready(None);
@@ -188,11 +188,11 @@ impl HttpBody for WatchStream {
                 }
                 match this.replies.poll_recv(cx) {
                     Poll::Pending => return Poll::Pending,
-                    Poll::Ready(Some(Sent::Reply(reply))) => {
+                    Poll::Ready(Some(OutboxMessage::Reply(reply))) => {
                         reply.write(&mut this.frames);
                         this.taken(reply.cost());
                     }
-                    Poll::Ready(Some(Sent::End(status))) => break status,
+                    Poll::Ready(Some(OutboxMessage::End(status))) => break status,
                     Poll::Ready(None) => {
                         break Status::new(code::UNAVAILABLE, "the proxy has ended the watch");
                     }

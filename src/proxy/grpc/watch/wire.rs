@@ -27,7 +27,7 @@ const COPIED_MAX: usize = 4 << 10;
 /// The answer does not have the form of its message.
 #[derive(thiserror::Error, Debug, Clone, Copy, PartialEq, Eq)]
 #[error("a watch response cannot be read")]
-pub struct Unreadable;
+pub struct MalformedResponse;
 
 /// The fields of a message, with the place of each in it.
 struct Fields<'a> {
@@ -43,7 +43,7 @@ enum Value {
 
 impl Iterator for Fields<'_> {
     /// The number, the whole field, and its value.
-    type Item = Result<(u32, Range<usize>, Value), Unreadable>;
+    type Item = Result<(u32, Range<usize>, Value), MalformedResponse>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.at >= self.message.len() {
@@ -62,24 +62,26 @@ impl<'a> Fields<'a> {
         Fields { message, at: 0 }
     }
 
-    fn read(&mut self) -> Result<(u32, Range<usize>, Value), Unreadable> {
+    fn read(&mut self) -> Result<(u32, Range<usize>, Value), MalformedResponse> {
         let start = self.at;
         let mut rest = &self.message[start..];
-        let (number, wire_type) = decode_key(&mut rest).map_err(|_| Unreadable)?;
+        let (number, wire_type) = decode_key(&mut rest).map_err(|_| MalformedResponse)?;
         let value = match wire_type {
-            WireType::Varint => Value::Number(decode_varint(&mut rest).map_err(|_| Unreadable)?),
+            WireType::Varint => {
+                Value::Number(decode_varint(&mut rest).map_err(|_| MalformedResponse)?)
+            }
             _ => {
                 let len = match wire_type {
                     WireType::LengthDelimited => {
-                        decode_varint(&mut rest).map_err(|_| Unreadable)?
+                        decode_varint(&mut rest).map_err(|_| MalformedResponse)?
                     }
                     WireType::SixtyFourBit => 8,
                     WireType::ThirtyTwoBit => 4,
-                    _ => return Err(Unreadable),
+                    _ => return Err(MalformedResponse),
                 };
-                let len = usize::try_from(len).map_err(|_| Unreadable)?;
+                let len = usize::try_from(len).map_err(|_| MalformedResponse)?;
                 if len > rest.len() {
-                    return Err(Unreadable);
+                    return Err(MalformedResponse);
                 }
                 let from = self.message.len() - rest.len();
                 rest.advance(len);
@@ -135,7 +137,7 @@ impl Event {
 impl Response {
     /// # Errors
     /// If it is no `WatchResponse`.
-    pub fn read(message: &Bytes) -> Result<Self, Unreadable> {
+    pub fn read(message: &Bytes) -> Result<Self, MalformedResponse> {
         let mut response = Response::default();
         let mut events: Vec<Range<usize>> = Vec::new();
         for found in Fields::of(message) {
@@ -177,7 +179,7 @@ impl Response {
 }
 
 /// The value of a number in a message.
-fn number_at(message: &[u8], wanted: u32) -> Result<i64, Unreadable> {
+fn number_at(message: &[u8], wanted: u32) -> Result<i64, MalformedResponse> {
     let mut found = 0;
     for field in Fields::of(message) {
         if let (number, _, Value::Number(value)) = field?
@@ -195,7 +197,7 @@ impl Events {
 
     /// # Errors
     /// If an event cannot be read.
-    pub fn read(bytes: Bytes) -> Result<Self, Unreadable> {
+    pub fn read(bytes: Bytes) -> Result<Self, MalformedResponse> {
         let events = Events { bytes, first: 0, last: 0 };
         let mut revisions = events.each();
         let first = revisions.next().transpose()?.map_or(0, |event| event.revision);
@@ -209,9 +211,9 @@ impl Events {
     }
 
     /// All events in their order.
-    pub fn each(&self) -> impl Iterator<Item = Result<Event, Unreadable>> {
+    pub fn each(&self) -> impl Iterator<Item = Result<Event, MalformedResponse>> {
         Fields::of(&self.bytes).map(|field| {
-            let (_, place, Value::Bytes(event)) = field? else { return Err(Unreadable) };
+            let (_, place, Value::Bytes(event)) = field? else { return Err(MalformedResponse) };
             let mut found = Event { place, revision: 0, key: 0..0, body: event.clone() };
             for field in Fields::of(&self.bytes[event.clone()]) {
                 if let (2, _, Value::Bytes(kv)) = field? {
@@ -271,11 +273,11 @@ pub struct Reply {
     /// The encoded header.
     pub header: Bytes,
     pub watch_id: i64,
-    pub told: Told,
+    pub told: ReplyKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum ReplyKind {
     Created,
     /// It is not created, and has no number.
     Refused {
@@ -300,7 +302,7 @@ impl Reply {
     /// Bytes that it holds while it waits to be sent.
     pub fn cost(&self) -> usize {
         let events = match &self.told {
-            Told::Events { events, .. } => events.bytes.len(),
+            ReplyKind::Events { events, .. } => events.bytes.len(),
             _ => 0,
         };
         events + 128
@@ -308,7 +310,7 @@ impl Reply {
 
     /// Appends the frames of the reply's messages to `out`.
     pub fn write(&self, out: &mut impl Extend<Bytes>) {
-        let Told::Events { events, part_max } = &self.told else {
+        let ReplyKind::Events { events, part_max } = &self.told else {
             out.extend([self.frame(&Bytes::new(), false).0]);
             return;
         };
@@ -340,18 +342,18 @@ impl Reply {
             buf.put_slice(&self.header);
             number_field(field::WATCH_ID, self.watch_id, buf);
             match &self.told {
-                Told::Created => number_field(field::CREATED, 1, buf),
-                Told::Refused { reason } => {
+                ReplyKind::Created => number_field(field::CREATED, 1, buf),
+                ReplyKind::Refused { reason } => {
                     number_field(field::CREATED, 1, buf);
                     number_field(field::CANCELED, 1, buf);
                     bytes_field(field::CANCEL_REASON, reason, buf);
                 }
-                Told::Canceled { compact_revision, reason } => {
+                ReplyKind::Canceled { compact_revision, reason } => {
                     number_field(field::CANCELED, 1, buf);
                     number_field(field::COMPACT_REVISION, *compact_revision, buf);
                     bytes_field(field::CANCEL_REASON, reason, buf);
                 }
-                Told::Events { .. } | Told::Progress => {}
+                ReplyKind::Events { .. } | ReplyKind::Progress => {}
             }
             number_field(field::FRAGMENT, i64::from(has_more), buf);
             if is_copied {
@@ -434,7 +436,7 @@ mod tests {
             let keys: Vec<&[u8]> =
                 found.events.each().map(|event| &found.events.bytes[event.unwrap().key]).collect();
             assert_eq!(keys, [b"k4", b"k4", b"k6"]);
-            let told = Told::Events { events: found.events.clone(), part_max: 0 };
+            let told = ReplyKind::Events { events: found.events.clone(), part_max: 0 };
             let reply = Reply { header: found.header.clone(), watch_id: 3, told };
             assert_eq!(written(&reply), [sent]);
             assert_eq!(found.events.from(4), found.events);
@@ -449,7 +451,7 @@ mod tests {
     fn a_large_response_is_split_between_events() {
         let sent = response((1..=5).map(|revision| event(revision, 300)).collect());
         let found = read(&sent);
-        let told = Told::Events { events: found.events, part_max: 700 };
+        let told = ReplyKind::Events { events: found.events, part_max: 700 };
         let parts = written(&Reply { header: found.header, watch_id: 3, told });
         assert_eq!(parts.iter().map(|part| part.events.len()).collect::<Vec<_>>(), [2, 2, 1]);
         assert_eq!(parts.iter().map(|part| part.fragment).collect::<Vec<_>>(), [true, true, false]);
@@ -461,7 +463,7 @@ mod tests {
     fn other_replies_have_their_fields() {
         let header = Bytes::new();
         let reason = Bytes::from("no");
-        let refused = Reply { header, watch_id: -1, told: Told::Refused { reason } };
+        let refused = Reply { header, watch_id: -1, told: ReplyKind::Refused { reason } };
         let expected = pb::WatchResponse {
             header: Some(pb::ResponseHeader::default()),
             watch_id: -1,

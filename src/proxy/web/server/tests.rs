@@ -26,16 +26,22 @@ impl Service for Page {
 }
 
 /// A connection to a server of its own.
-async fn connect(manners: Manners) -> TcpStream {
+async fn connect(server_options: ServerOptions) -> TcpStream {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(serve(listener, Threads::start().unwrap(), manners, Room::of(1), Page));
+    tokio::spawn(serve(
+        listener,
+        Threads::start().unwrap(),
+        server_options,
+        ConnectionLimit::of(1),
+        Page,
+    ));
     TcpStream::connect(address).await.unwrap()
 }
 
 #[tokio::test]
 async fn a_page_has_its_length_and_a_date() {
-    let stream = connect(Manners::default()).await;
+    let stream = connect(ServerOptions::default()).await;
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(connection);
     let mut client = client.ready().await.unwrap();
@@ -114,7 +120,7 @@ async fn a_response_leaves_in_a_single_write() {
     let socket = Noted { io, writes: writes.clone() };
     tokio::spawn(async move {
         let origin = Origin { address: ([127, 0, 0, 1], 1).into(), thread: 0 };
-        serve_connection(Box::new(socket), &Manners::default(), Long, origin).await;
+        serve_connection(Box::new(socket), &ServerOptions::default(), Long, origin).await;
     });
     let (client, connection) = h2::client::handshake(near).await.unwrap();
     tokio::spawn(connection);
@@ -131,7 +137,7 @@ async fn a_response_leaves_in_a_single_write() {
 
 #[tokio::test]
 async fn thousands_of_short_messages_may_wait() {
-    let mut client = connect(Manners::default()).await;
+    let mut client = connect(ServerOptions::default()).await;
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
     // `:method: POST`, `:scheme: http`, `:path: /`.
     bytes.extend(b"\0\0\x03\x01\x04\0\0\0\x01\x83\x86\x84");
@@ -155,8 +161,8 @@ async fn a_client_that_does_not_go_on_is_given_up() {
         let (mut client, stream) = tokio::io::duplex(1024);
         client.write_all(begin.as_bytes()).await.unwrap();
         let origin = Origin { address: ([127, 0, 0, 1], 1).into(), thread: 0 };
-        let manners = Manners::default();
-        let serving = serve_connection(Box::new(stream), &manners, Page, origin);
+        let server_options = ServerOptions::default();
+        let serving = serve_connection(Box::new(stream), &server_options, Page, origin);
         timeout(HEADER_TIMEOUT * 2, serving).await.unwrap();
     }
 }
@@ -164,8 +170,9 @@ async fn a_client_that_does_not_go_on_is_given_up() {
 #[tokio::test]
 async fn a_client_that_answers_no_ping_is_given_up() {
     let time = Duration::from_millis(20);
-    let manners = Manners { ping_interval: time, ping_timeout: time, ..Manners::default() };
-    let mut client = connect(manners).await;
+    let server_options =
+        ServerOptions { ping_interval: time, ping_timeout: time, ..ServerOptions::default() };
+    let mut client = connect(server_options).await;
     let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     client.write_all(begin).await.unwrap();
     let ended = timeout(PATIENCE, client.read_to_end(&mut Vec::new())).await;
@@ -177,7 +184,7 @@ async fn a_client_waits_until_there_is_room() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let threads = Threads::start().unwrap();
-    tokio::spawn(serve(listener, threads, Manners::default(), Room::of(1), Page));
+    tokio::spawn(serve(listener, threads, ServerOptions::default(), ConnectionLimit::of(1), Page));
     let http1 = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let http2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     for begin in [&http1[..], http2] {

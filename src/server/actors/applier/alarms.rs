@@ -7,7 +7,7 @@ use super::Applier;
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, RequestError};
 use crate::actors::spawn::task;
-use crate::core::command::Logged;
+use crate::core::command::LoggedCommand;
 use crate::core::quota::Limit;
 
 impl Applier {
@@ -15,11 +15,11 @@ impl Applier {
     /// force.
     pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit) {
         let Some(mut waiter) = self.waiters.remove(&id) else { return };
-        let alarm = self.links.shared.next_id();
-        let data = Logged::new(alarm, self.links.shared.raise_nospace(limit)).encode();
+        let alarm = self.deps.shared.next_id();
+        let data = LoggedCommand::new(alarm, self.deps.shared.raise_nospace(limit)).encode();
         let (reply, raised) = oneshot::channel();
         let proposals = vec![Proposal { id: alarm, data, reply: reply.into() }];
-        self.links.raft.do_send(Requests { proposals, reads: Vec::new() });
+        self.deps.raft.do_send(Requests { proposals, reads: Vec::new() });
         task(async move {
             tokio::select! {
                 biased;
@@ -40,9 +40,9 @@ impl Applier {
         let own = self.machine.alarms.has(local, kind);
         let was_own = std::mem::replace(&mut self.own_nospace, own);
         if std::mem::replace(&mut self.nospace, nospace) && !nospace || was_own && !own {
-            let shared = &self.links.shared;
+            let shared = &self.deps.shared;
             shared.set_lifted(self.options.quota.lifted(shared.sizes().live));
         }
-        self.shown.alarms(&self.machine.alarms);
+        self.applier_metrics.alarms(&self.machine.alarms);
     }
 }

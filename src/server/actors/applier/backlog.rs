@@ -8,7 +8,7 @@ use actix::prelude::*;
 use tokio::time::Instant;
 
 use super::{Applier, Apply};
-use crate::core::brake::Brake;
+use crate::core::brake::WriteThrottle;
 
 /// So many batches of changes may wait for the engine. With more, the applier waits.
 pub(super) const OVERLAY_BATCHES: usize = 10;
@@ -16,7 +16,7 @@ pub(super) const OVERLAY_BATCHES: usize = 10;
 const OVERLAY_BYTES: usize = 64 << 20;
 
 /// So many bytes have come into the overlay, or have left for the engine, at this time.
-struct Moved {
+struct ByteSample {
     bytes: usize,
     at: Instant,
 }
@@ -26,11 +26,11 @@ struct Moved {
 pub(super) struct Backlog {
     /// The messages that are not applied yet, in order.
     pub(super) held: VecDeque<Apply>,
-    brake: Brake,
+    throttle: WriteThrottle,
     /// The last message that was applied.
-    applied: Option<Moved>,
+    applied: Option<ByteSample>,
     /// The batch that the committer has.
-    commit: Option<Moved>,
+    commit: Option<ByteSample>,
     /// Ends the pause.
     timer: Option<SpawnHandle>,
 }
@@ -38,13 +38,13 @@ pub(super) struct Backlog {
 impl Backlog {
     /// The committer gets a batch of so many bytes.
     pub(super) fn commit_begins(&mut self, bytes: usize) {
-        self.commit = Some(Moved { bytes, at: Instant::now() });
+        self.commit = Some(ByteSample { bytes, at: Instant::now() });
     }
 
     /// The engine has this batch.
     pub(super) fn commit_ends(&mut self) {
-        if let Some(Moved { bytes, at }) = self.commit.take() {
-            self.brake.committed(bytes, at.elapsed());
+        if let Some(ByteSample { bytes, at }) = self.commit.take() {
+            self.throttle.committed(bytes, at.elapsed());
         }
     }
 }
@@ -61,7 +61,7 @@ impl Applier {
             ctx.cancel_future(timer);
         }
         while let Some(next) = self.backlog.held.front() {
-            if self.links.exit.failed() {
+            if self.deps.exit.failed() {
                 return self.backlog.held.clear();
             }
             // A snapshot may replace the engine only while no batch is written to it.
@@ -70,7 +70,7 @@ impl Applier {
             }
             let (now, before) = (Instant::now(), self.machine.store.uncommitted_bytes());
             if let Some(last) = self.backlog.applied.as_ref().filter(|_| self.is_committing()) {
-                let end = last.at + self.backlog.brake.pause(last.bytes, before);
+                let end = last.at + self.backlog.throttle.pause(last.bytes, before);
                 if now < end {
                     self.backlog.timer = Some(ctx.run_later(end - now, Self::apply_held));
                     return;
@@ -79,7 +79,7 @@ impl Applier {
             let next = self.backlog.held.pop_front().expect("it was found above");
             self.apply(next, ctx);
             let bytes = self.machine.store.uncommitted_bytes().saturating_sub(before);
-            self.backlog.applied = Some(Moved { bytes, at: now });
+            self.backlog.applied = Some(ByteSample { bytes, at: now });
         }
     }
 

@@ -22,7 +22,7 @@ use crate::core::apply::Effects;
 use crate::core::membership::Membership;
 use crate::core::mvcc::saved::Encoder;
 use crate::core::types::{Index, Term};
-use crate::core::v2::Frozen;
+use crate::core::v2::StoreSnapshot;
 
 /// Brings all applied entries to the engine's disk. The answer is the last index on the disk.
 #[derive(Message)]
@@ -58,9 +58,9 @@ fn entries_between(snapshot_count: u64, v2_nodes: u64) -> u64 {
 }
 
 /// A batch that waits for the committer.
-pub(super) struct Cut {
+pub(super) struct PendingBatch {
     commit: Commit,
-    waits: InFlight,
+    waits: InFlightBatch,
     /// The number of its operations that delete revisions for a compaction, or belong to other tables than `key`.
     deletes: usize,
     /// The bytes of its changes of keys.
@@ -69,10 +69,10 @@ pub(super) struct Cut {
 
 /// The state at a batch, and the callers that wait for the batch.
 #[derive(Default)]
-pub(super) struct InFlight {
+pub(super) struct InFlightBatch {
     term: Term,
     members: Option<Arc<Membership>>,
-    v2: Option<Frozen>,
+    v2: Option<StoreSnapshot>,
     checkpoints: Vec<oneshot::Sender<Index>>,
     flushes: Vec<oneshot::Sender<Index>>,
     /// The index of the store, if a file is due.
@@ -84,8 +84,8 @@ impl Applier {
     /// release reads the log from its newest snapshot on. It would stop at the earlier entry that set the higher
     /// version.
     pub(super) fn force_snapshot(&mut self) {
-        let (applied, shared) = (self.machine.applied(), &self.links.shared);
-        if !self.links.installer.is_persistent() {
+        let (applied, shared) = (self.machine.applied(), &self.deps.shared);
+        if !self.deps.installer.is_persistent() {
             // No other server starts on an engine in memory. But this member may send entries to such a server.
             shared.snapshot.store(applied.0, Ordering::Release);
             shared.lowered.store(applied.0, Ordering::Release);
@@ -137,10 +137,10 @@ impl Applier {
     fn look_at_durability(&mut self, ctx: &mut Context<Self>) {
         let Some(due) = self.batching.due().filter(|_| !self.durable_due) else { return };
         self.durable_due = true;
-        let left = Duration::from_millis(due.since_ms(self.links.shared.now()));
+        let left = Duration::from_millis(due.since_ms(self.deps.shared.now()));
         ctx.run_later(left, |this, ctx| {
             this.durable_due = false;
-            if this.batching.due().is_some_and(|due| due <= this.links.shared.now()) {
+            if this.batching.due().is_some_and(|due| due <= this.deps.shared.now()) {
                 this.durable_wanted = true;
                 this.after_change(ctx);
             } else {
@@ -152,7 +152,7 @@ impl Applier {
 
     /// Makes a batch of all waiting changes. The committer gets it when it has committed the batches before.
     pub(super) fn cut(&mut self, ctx: &mut Context<Self>) {
-        if self.links.exit.failed() {
+        if self.deps.exit.failed() {
             // There may be a part of an entry among the changes. The next start would apply the entry on top of it.
             return;
         }
@@ -161,13 +161,13 @@ impl Applier {
         let bytes = self.machine.store.pending_bytes();
         let (mut batch, index) = self.machine.cut();
         failpoint!("commitAfterPreCommitHook");
-        let now = self.links.shared.published.load_full();
+        let now = self.deps.shared.published.load_full();
         let at_once = self.durable_wanted || now.engine.others_read();
-        let durability = self.batching.cut(self.links.shared.now(), at_once);
+        let durability = self.batching.cut(self.deps.shared.now(), at_once);
         self.durable_wanted = false;
         let is_durable = durability == Durability::Durable;
         let saved = if is_durable { self.begin_index(&mut batch, ctx) } else { None };
-        let waits = InFlight {
+        let waits = InFlightBatch {
             term: self.machine.term(),
             members: Some(now.members.clone()),
             v2: Some(self.machine.v2.freeze()),
@@ -177,7 +177,7 @@ impl Applier {
         };
         let engine = now.engine.clone();
         let commit = Commit { engine, batch, index, durability };
-        self.cuts.push_back(Cut { commit, waits, deletes, bytes });
+        self.cuts.push_back(PendingBatch { commit, waits, deletes, bytes });
         if !self.is_committing() {
             self.commit_next();
         }
@@ -187,13 +187,13 @@ impl Applier {
 
     /// Sends the next batch to the committer, which has none.
     fn commit_next(&mut self) {
-        let Some(Cut { commit, waits, bytes, .. }) = self.cuts.pop_front() else { return };
+        let Some(PendingBatch { commit, waits, bytes, .. }) = self.cuts.pop_front() else { return };
         self.backlog.commit_begins(bytes);
         if let Some(v2) = &waits.v2 {
-            self.links.shared.note_v2(commit.index, v2.clone());
+            self.deps.shared.note_v2(commit.index, v2.clone());
         }
         self.in_flight = waits;
-        self.links.committer.do_send(commit);
+        self.deps.committer.do_send(commit);
     }
 
     /// Whether so many deletes of a compaction wait for the engine that no more revisions may be dropped. Entries may
@@ -229,8 +229,8 @@ impl Handler<Committed> for Applier {
                 self.snapshot_wanted = false;
                 self.snapshot_index = committed.index;
                 let (index, term) = (committed.index, done.term);
-                self.links.shared.snapshot_asked.store(index.0, Ordering::Release);
-                self.links.snapshotter.do_send(TakeSnapshot { index, term, members, v2 });
+                self.deps.shared.snapshot_asked.store(index.0, Ordering::Release);
+                self.deps.snapshotter.do_send(TakeSnapshot { index, term, members, v2 });
             }
         }
         if let Some(index) = done.index {

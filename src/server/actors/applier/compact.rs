@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::Applier;
 use crate::core::apply::Effects;
-use crate::core::mvcc::compact::{Compaction, Sliced};
+use crate::core::mvcc::compact::{Compaction, SliceProgress};
 
 /// Drops up to `limit` superseded revisions. A slice also ends after about 0.2 ms, because entries wait for its end.
 #[derive(Message)]
@@ -60,14 +60,14 @@ impl Handler<CompactSlice> for Applier {
         failpoint!("compactAfterAcquiredBatchTxLock");
         let (store, batch) = self.machine.maintenance();
         let began = Instant::now();
-        let mut sliced = Sliced { dropped: 0, done: false };
+        let mut sliced = SliceProgress { dropped: 0, done: false };
         // A key without superseded revisions counts as a tenth of a revision.
         let steps_max = slice.limit.div_ceil(SLICE_STEP);
         let mut steps = steps_max;
         while steps > 0 && !sliced.done && sliced.dropped < slice.limit {
             let limit = SLICE_STEP.min(slice.limit - sliced.dropped);
             let step = compaction.slice(store, batch, limit * 10, limit);
-            sliced = Sliced { dropped: sliced.dropped + step.dropped, done: step.done };
+            sliced = SliceProgress { dropped: sliced.dropped + step.dropped, done: step.done };
             steps -= 1;
             if began.elapsed() >= SLICE_TIME {
                 break;
@@ -84,7 +84,7 @@ impl Handler<CompactSlice> for Applier {
         }
         self.after_change(ctx);
         let part = 1.0 - steps as f64 / steps_max.max(1) as f64;
-        let Sliced { dropped, done } = sliced;
+        let SliceProgress { dropped, done } = sliced;
         MessageResult(Slice { dropped, done, part, took: held.elapsed() })
     }
 }

@@ -10,10 +10,10 @@ use super::Applier;
 use crate::actors::compactor::StoreReplaced;
 use crate::actors::lease::LeasesReplaced;
 use crate::actors::peers::Members;
-use crate::actors::shared::Published;
+use crate::actors::shared::PublishedState;
 use crate::actors::snapshot::Installed;
 use crate::actors::watch::Events;
-use crate::core::batching::Batching;
+use crate::core::batching::DurabilityPolicy;
 use crate::core::types::Index;
 use crate::core::v2::Store;
 use crate::storage::install::InstallError;
@@ -28,8 +28,8 @@ impl Applier {
     /// Callers that wait for an entry in the snapshot get no answer, because the result of the entry is not known here.
     pub(super) fn install(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), InstallError> {
         let metadata = snapshot.metadata.clone().unwrap_or_default();
-        self.shown.installing(&metadata, self.machine.applied(), self.snapshot_index);
-        let shared = self.links.shared.clone();
+        self.applier_metrics.installing(&metadata, self.machine.applied(), self.snapshot_index);
+        let shared = self.deps.shared.clone();
         // A defragmentation works on the files whose names the new engine is about to take. The old engine is removed,
         // so its defragmentation has no use any more.
         let reclaiming = loop {
@@ -41,7 +41,7 @@ impl Applier {
         // Before the engine is replaced, because the data may be damaged.
         let mut v2 = Store::of_snapshot(snapshot)?;
         failpoint!("applyBeforeOpenSnapshot");
-        let engine = self.links.installer.install(snapshot)?;
+        let engine = self.deps.installer.install(snapshot)?;
         tracing::info!("applySnapshot: opened snapshot backend");
         failpoint!("applyAfterOpenSnapshot");
         let mut restored = self.machine.replaced_by(&*engine.view()?)?;
@@ -52,40 +52,40 @@ impl Applier {
         // The skipped entries may have deleted a user, or changed its password.
         let (old, new) = (&self.machine.auth, &restored.machine.auth);
         if old.revision() != new.revision() {
-            self.links.tokens.replaced(&|user| old.tokens_last(user, new));
+            self.deps.tokens.replaced(&|user| old.tokens_last(user, new));
         }
         self.machine = restored.machine;
         let now = self.machine.store.now();
         let (revision, compacted) = (now.revision(), now.compact_revision());
-        self.shown.store(now, 0);
-        self.shown.compacted(compacted);
+        self.applier_metrics.store(now, 0);
+        self.applier_metrics.compacted(compacted);
         self.compaction = None;
         self.compaction_floor = restored.unfinished.unwrap_or(compacted + 1);
         self.snapshot_index = self.machine.applied();
         self.snapshot_wanted = false;
         self.saving.replaced();
-        self.batching = Batching::new(shared.now());
+        self.batching = DurabilityPolicy::new(shared.now());
         shared.measure_at(&*engine, self.machine.applied());
         shared.note_v2(self.machine.applied(), self.machine.v2.freeze());
         // Before the publication, as the changes of leases in entries.
-        self.links.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
-        shared.published.store(Arc::new(Published::of(&self.machine, engine, None)));
+        self.deps.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
+        shared.published.store(Arc::new(PublishedState::of(&self.machine, engine, None)));
         drop(reclaiming);
         // The hub reads the skipped changes from the new store.
-        self.links.watch.do_send(Events {
+        self.deps.watch.do_send(Events {
             revision,
             events: None,
             compacted: (compacted > before).then_some(compacted),
             bytes: 0,
         });
         let unfinished = restored.unfinished;
-        self.links.store_replaced.do_send(StoreReplaced { compacted, unfinished });
-        self.links.installed.do_send(Installed(Index(metadata.index)));
-        self.links.peers.do_send(Members(shared.published.load().members.clone()));
+        self.deps.store_replaced.do_send(StoreReplaced { compacted, unfinished });
+        self.deps.installed.do_send(Installed(Index(metadata.index)));
+        self.deps.peers.do_send(Members(shared.published.load().members.clone()));
         self.alarms_changed();
-        self.shown.auth(self.machine.auth.revision());
-        self.shown.cluster_version(self.machine.members.cluster_version);
-        self.shown.installed(&metadata, self.machine.applied(), self.snapshot_index);
+        self.applier_metrics.auth(self.machine.auth.revision());
+        self.applier_metrics.cluster_version(self.machine.members.cluster_version);
+        self.applier_metrics.installed(&metadata, self.machine.applied(), self.snapshot_index);
         Ok(())
     }
 }

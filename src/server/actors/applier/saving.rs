@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::Applier;
 use crate::actors::answer;
 use crate::actors::spawn::blocking;
-use crate::core::mvcc::saved::{Basis, Encoder};
+use crate::core::mvcc::saved::{Encoder, SavePoint};
 use crate::core::mvcc::schedule::Schedule;
 use crate::storage::index_file::{IndexFile, NewFile};
 
@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The longest time of the timer for the next file. Later changes may make the file due earlier than the timer knows.
 const LOOK: Duration = Duration::from_secs(60);
 
-pub(super) struct Saving {
+pub(super) struct IndexSaver {
     /// `None` if the index of this engine is not saved.
     file: Option<IndexFile>,
     schedule: Schedule,
@@ -48,9 +48,9 @@ pub(super) struct Saving {
     tried: bool,
 }
 
-impl Saving {
-    pub(super) fn new(file: Option<IndexFile>, changes_min: u64, last: Option<Basis>) -> Self {
-        Saving {
+impl IndexSaver {
+    pub(super) fn new(file: Option<IndexFile>, changes_min: u64, last: Option<SavePoint>) -> Self {
+        IndexSaver {
             file,
             schedule: Schedule::new(changes_min, last),
             under_way: false,
@@ -77,10 +77,10 @@ impl Applier {
         batch: &mut Batch,
         ctx: &mut Context<Self>,
     ) -> Option<Encoder> {
-        let Saving { file, schedule, under_way, waiting, .. } = &mut self.saving;
+        let IndexSaver { file, schedule, under_way, waiting, .. } = &mut self.saving;
         let store = self.machine.store.now();
         let wanted = match waiting.is_empty() {
-            true => schedule.is_due(store, self.links.shared.now()),
+            true => schedule.is_due(store, self.deps.shared.now()),
             false => schedule.is_worth_it(store),
         };
         if file.is_none() || *under_way {
@@ -92,7 +92,7 @@ impl Applier {
             return None;
         }
         let before = schedule.last().map(|basis| basis.mark);
-        let encoder = self.machine.save_index(self.links.shared.next_id(), before, batch)?;
+        let encoder = self.machine.save_index(self.deps.shared.next_id(), before, batch)?;
         *under_way = true;
         Some(encoder)
     }
@@ -103,7 +103,7 @@ impl Applier {
         let basis = encoder.basis;
         let written = write(file, encoder, self.saving.hurry.clone()).into_actor(self);
         ctx.spawn(written.map(move |written, this, ctx| {
-            let now = this.links.shared.now();
+            let now = this.deps.shared.now();
             this.saving.under_way = false;
             let is_void = std::mem::take(&mut this.saving.is_void);
             match written {
@@ -124,16 +124,16 @@ impl Applier {
 
     /// Sets a timer for the next file, because no other change may follow that leads to a durable batch.
     fn look_at_index(&mut self, ctx: &mut Context<Self>) {
-        let Saving { file, schedule, under_way, looks, .. } = &mut self.saving;
+        let IndexSaver { file, schedule, under_way, looks, .. } = &mut self.saving;
         if file.is_none() || *under_way || *looks {
             return;
         }
         let Some(due) = schedule.due(self.machine.store.now()) else { return };
         *looks = true;
-        let left = Duration::from_millis(due.since_ms(self.links.shared.now()));
+        let left = Duration::from_millis(due.since_ms(self.deps.shared.now()));
         ctx.run_later(left.min(LOOK), |this, ctx| {
             this.saving.looks = false;
-            let now = this.links.shared.now();
+            let now = this.deps.shared.now();
             if !this.saving.schedule.is_due(this.machine.store.now(), now) {
                 this.look_at_index(ctx);
             } else if !this.saving.under_way && this.batching.due().is_none() {
@@ -146,7 +146,7 @@ impl Applier {
 
     /// Answers the callers that wait for the index. If they need a file, cuts a batch that begins the file.
     pub(super) fn tried_to_save(&mut self, ctx: &mut Context<Self>) {
-        let Saving { file, schedule, under_way, waiting, tried, .. } = &mut self.saving;
+        let IndexSaver { file, schedule, under_way, waiting, tried, .. } = &mut self.saving;
         if waiting.is_empty() || *under_way {
             return;
         }

@@ -11,8 +11,8 @@ use rustc_hash::FxHashMap;
 use crate::config::duration::GoDuration;
 use crate::core::alarm::Alarms;
 use crate::core::apply::{Kind, Outcome, Reply};
-use crate::core::command::Logged;
-use crate::core::describe::Described;
+use crate::core::command::LoggedCommand;
+use crate::core::describe::RequestSummary;
 use crate::core::membership::{ChangeContext, Membership, Version};
 use crate::core::mvcc::Snapshot;
 use crate::core::types::{ClusterId, Index, MemberId};
@@ -21,7 +21,7 @@ use crate::logging;
 use crate::metrics::{Metrics, RequestKind};
 
 /// Shows the gauges and log lines of an applier, and remembers their last values.
-pub(super) struct Shown {
+pub(super) struct ApplierMetrics {
     metrics: &'static Metrics,
     cluster_id: ClusterId,
     member_id: MemberId,
@@ -38,9 +38,9 @@ fn major_minor(version: Version) -> String {
     format!("{}.{}", version.major, version.minor)
 }
 
-impl Shown {
+impl ApplierMetrics {
     pub(super) fn new(members: &Membership, warning_apply: Duration) -> Self {
-        Shown {
+        ApplierMetrics {
             metrics: Metrics::global(),
             cluster_id: members.cluster_id,
             member_id: members.local,
@@ -228,8 +228,8 @@ fn installation(
 /// The request of an entry, as text for the log. This decodes the entry a second time, but only after it was slow to
 /// apply.
 fn described(name: &str, entry: &raftpb::Entry) -> String {
-    match Logged::decode(entry.data.clone()) {
-        Ok(logged) => Described(&logged.command).to_string(),
+    match LoggedCommand::decode(entry.data.clone()) {
+        Ok(logged) => RequestSummary(&logged.command).to_string(),
         Err(_) => name.to_string(),
     }
 }

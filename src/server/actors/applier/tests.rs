@@ -11,12 +11,12 @@ use quorate_proto::membershippb::ClusterVersionSetRequest;
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::actors::lease::{ListLeases, Remaining};
+use crate::actors::lease::{GetTimeToLive, ListLeases};
 use crate::actors::rig::{
     LEADER, LOCAL, PATIENCE, Rig, checkpoint, compact, db_path, grant, hang, put, transfer,
 };
-use crate::actors::watch::{Ask, Open};
-use crate::core::command::{Command, Logged};
+use crate::actors::watch::{Open, StreamRequest};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::membership::Version;
 use crate::core::meta::CONSISTENT_INDEX;
 use crate::core::raft::MSG_APP_RESP;
@@ -55,9 +55,9 @@ async fn watch(rig: &Rig, start: i64) -> mpsc::UnboundedReceiver<Response> {
         ..Default::default()
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let (room, has_room) = oneshot::channel();
-    rig.watch.do_send(Ask { stream, request, permission: Ok(()), room });
-    has_room.await.expect("there is room");
+    let (room, has_capacity) = oneshot::channel();
+    rig.watch.do_send(StreamRequest { stream, request, permission: Ok(()), room });
+    has_capacity.await.expect("there is room");
     responses
 }
 
@@ -93,7 +93,7 @@ fn takes_over_a_snapshot(persistent: bool) {
 
         // A reader of the old state keeps it.
         let found = old.store.find(b"k0", old.store.revision()).expect("the key was there");
-        let value = old.store.value(&Values::new(&*old.engine), found.modified).unwrap();
+        let value = old.store.value(&ValueReader::new(&*old.engine), found.modified).unwrap();
         assert_eq!(&value.parse().unwrap().value[..], b"0");
         let now = behind.shared.published.load_full();
         assert!(!Arc::ptr_eq(&now.engine, &old.engine));
@@ -257,7 +257,7 @@ fn an_answer_comes_when_its_write_can_be_read() {
         rig.found();
         rig.applied().await;
         let index = rig.last().0 + 1;
-        let data = Logged::new(100, put("k", "v")).encode();
+        let data = LoggedCommand::new(100, put("k", "v")).encode();
         let entries = vec![raftpb::Entry { r#type: 0, term: 1, index, data }];
         let (reply, mut answered) = oneshot::channel();
         let look = Arc::new(Look(rig.shared.clone(), AtomicU64::new(0)));
@@ -287,7 +287,7 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
         rig.shared.set_leader(MemberId(LOCAL));
         let (term, index) = (1, rig.last().0 + 1);
         // The lease was kept alive, which took its checkpoint back.
-        let data = Logged::new(100, checkpoint(5, 0)).encode();
+        let data = LoggedCommand::new(100, checkpoint(5, 0)).encode();
         let entries = vec![
             raftpb::Entry { r#type: 0, term, index, data },
             raftpb::Entry { term, index: index + 1, ..Default::default() },
@@ -296,7 +296,7 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
         let (reply, flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
         assert_eq!(flushed.await, Ok(Index(index + 1)));
-        let left = rig.leases.send(Remaining(LeaseId(5))).await.unwrap();
+        let left = rig.leases.send(GetTimeToLive(LeaseId(5))).await.unwrap();
         assert!(left.is_ok_and(|left| left > 50), "of 100 s are left: {left:?}");
     });
 }
@@ -357,7 +357,7 @@ fn a_gauge_shows_every_alarm_whoever_it_is_of() {
         let page = Metrics::global().render();
         page.lines().find_map(|line| line.strip_prefix(&series).map(str::to_string))
     };
-    let shown = |value: &str| {
+    let applier_metrics = |value: &str| {
         for member in ["0", "1", "a1a"] {
             assert_eq!(gauge(member).as_deref(), Some(value), "of member {member}");
         }
@@ -374,7 +374,7 @@ fn a_gauge_shows_every_alarm_whoever_it_is_of() {
             let (reply, flushed) = oneshot::channel();
             rig.applier.do_send(Flush(reply));
             flushed.await.unwrap();
-            shown(value);
+            applier_metrics(value);
         }
     });
 }
@@ -423,8 +423,8 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         flushed.await.unwrap();
         // This engine does not have the value of k.
         let engine: Arc<dyn Engine> = Arc::new(engine_memory::Memory::new());
-        let now = Published::clone(&rig.shared.published.load_full());
-        rig.shared.published.store(Arc::new(Published { engine: engine.clone(), ..now }));
+        let now = PublishedState::clone(&rig.shared.published.load_full());
+        rig.shared.published.store(Arc::new(PublishedState { engine: engine.clone(), ..now }));
 
         let put = |key: &'static str| {
             let put = pb::PutRequest { key: key.into(), prev_kv: true, ..Default::default() };
@@ -432,7 +432,7 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         };
         let txn = pb::TxnRequest { success: vec![put("a"), put("k")], ..Default::default() };
         let index = rig.last().0 + 1;
-        let data = Logged::new(100, Command::Txn(txn)).encode();
+        let data = LoggedCommand::new(100, Command::Txn(txn)).encode();
         let entries = vec![raftpb::Entry { r#type: 0, term: 1, index, data }];
         // The previous pair is read only for a caller.
         let (reply, answered) = oneshot::channel();

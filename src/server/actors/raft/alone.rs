@@ -6,7 +6,7 @@ use super::tests::proposal;
 use super::*;
 use crate::actors::request::RequestError;
 use crate::actors::rig::{self, LOCAL, PATIENCE, Rig, hang};
-use crate::core::command::Logged;
+use crate::core::command::LoggedCommand;
 use crate::core::membership::{ChangeContext, MemberRecord};
 use crate::core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP};
 use crate::core::reconfig::ReconfigError;
@@ -48,7 +48,7 @@ fn join(id: u64) -> raftpb::ConfChange {
 }
 
 /// Proposes that member 3 joins.
-fn add_member(rig: &Rig) -> oneshot::Receiver<Answer> {
+fn add_member(rig: &Rig) -> oneshot::Receiver<ProposalResult> {
     let (reply, joined) = oneshot::channel();
     rig.raft.do_send(ChangeConf { change: join(3), allowed: Box::new(|| Ok(())), reply });
     joined
@@ -145,7 +145,7 @@ async fn last_index(raft: &Addr<RaftActor>) -> u64 {
 }
 
 /// Proposes a request of this member. The caller has to keep the answer, as nobody proposes for callers that are gone.
-fn put(raft: &Addr<RaftActor>, id: u64) -> oneshot::Receiver<Answer> {
+fn put(raft: &Addr<RaftActor>, id: u64) -> oneshot::Receiver<ProposalResult> {
     let (put, answer) = proposal(id);
     raft.do_send(Requests { proposals: vec![put], reads: Vec::new() });
     answer
@@ -181,13 +181,13 @@ fn a_leader_proposes_together_what_comes_while_its_log_writes() {
 }
 
 /// A request that the applier can read.
-fn command(id: u64) -> (Proposal, oneshot::Receiver<Answer>) {
+fn command(id: u64) -> (Proposal, oneshot::Receiver<ProposalResult>) {
     let (request, answer) = proposal(id);
-    (Proposal { data: Logged::new(id, rig::put("k", "v")).encode(), ..request }, answer)
+    (Proposal { data: LoggedCommand::new(id, rig::put("k", "v")).encode(), ..request }, answer)
 }
 
 /// Adds a request as a transport thread does. Answers whether the thread has to wake raft.
-fn push(rig: &Rig, id: u64) -> (bool, oneshot::Receiver<Answer>) {
+fn push(rig: &Rig, id: u64) -> (bool, oneshot::Receiver<ProposalResult>) {
     let (put, answer) = command(id);
     (rig.shared.raft.proposals.push(vec![put]), answer)
 }
@@ -234,7 +234,7 @@ async fn written(rig: &Rig) {
 }
 
 #[test]
-fn a_member_without_others_gathers_what_comes_while_its_log_writes() {
+fn a_single_node_cluster_gathers_what_comes_while_its_log_writes() {
     with_member(async |rig| {
         rig.found();
         rig.applied().await;
@@ -342,7 +342,7 @@ fn what_waits_is_proposed_with_a_revoke_and_before_a_transfer() {
         pass_on(&raft);
         assert_eq!(last_index(&raft).await, before + 1);
         let (revoke, _revoked) = proposal(102);
-        raft.do_send(AsLeader(vec![revoke]));
+        raft.do_send(LeaderProposals(vec![revoke]));
         assert_eq!(last_index(&raft).await, before + 4, "left behind by a revoke");
         let _third = put(&raft, 103);
         pass_on(&raft);

@@ -4,9 +4,9 @@ use actix::prelude::*;
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
-use crate::actors::appends::Appends;
+use crate::actors::appends::AppendStats;
 use crate::actors::inbox::Waiter;
-use crate::actors::request::{Answer, Proposal, ReadWaiter};
+use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
 use crate::core::reconfig::ReconfigError;
 use crate::core::types::{Index, MemberId};
 
@@ -20,7 +20,7 @@ pub struct Requests {
 }
 
 /// Tells whether the members of the moment allow a conf change.
-pub type Allowed = Box<dyn Fn() -> Result<(), ReconfigError> + Send>;
+pub type ConfChangeCheck = Box<dyn Fn() -> Result<(), ReconfigError> + Send>;
 
 /// Proposes a conf change. The answer comes when this member has applied the change and its raft node follows it. It is
 /// an error if the change was refused when it was applied.
@@ -34,15 +34,15 @@ pub struct ChangeConf {
     pub change: raftpb::ConfChange,
     /// Asked right before the change is proposed. If the change has waited for another change, it may now cost the
     /// cluster its quorum.
-    pub allowed: Allowed,
-    pub reply: oneshot::Sender<Answer>,
+    pub allowed: ConfChangeCheck,
+    pub reply: oneshot::Sender<ProposalResult>,
 }
 
 /// Proposals that only a leader may make. A member that no longer leads drops them. If it passed them on, they would
 /// reach a leader that has given the leases more time.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct AsLeader(pub Vec<Proposal>);
+pub struct LeaderProposals(pub Vec<Proposal>);
 
 /// Answered when this member has applied all entries that it knew as committed when this message arrived.
 #[derive(Message)]
@@ -83,7 +83,7 @@ pub struct ConfChanged {
     pub change: Option<raftpb::ConfChange>,
     /// The proposer on this member, and its answer. The answer leaves after raft has taken over the change, because the
     /// proposer's next step may depend on the new members.
-    pub answer: Option<(Waiter<Answer>, Answer)>,
+    pub answer: Option<(Waiter<ProposalResult>, ProposalResult)>,
 }
 
 /// Asks for the status of the raft node.
@@ -93,7 +93,7 @@ pub struct GetStatus;
 
 /// Asks for the counted appends of this member. The answer is `None` if appends are not counted.
 #[derive(Message, Clone, Copy, Debug)]
-#[rtype(result = "Option<Appends>")]
+#[rtype(result = "Option<AppendStats>")]
 pub struct GetAppends;
 
 /// Hands the leadership to another member.
@@ -121,4 +121,4 @@ pub struct SaveCommit;
 /// of their channels.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
-pub struct Abandon;
+pub struct DropWaiters;

@@ -6,7 +6,7 @@
 
 use actix::prelude::*;
 
-use super::{AsLeader, ChangeConf, RaftActor, Requests};
+use super::{ChangeConf, LeaderProposals, RaftActor, Requests};
 use crate::actors::answer;
 use crate::actors::request::{Proposal, RequestError};
 use crate::actors::wal::APPENDS_IN_FLIGHT;
@@ -33,7 +33,7 @@ impl RaftActor {
     }
 
     /// Whether a leader's log has as many appends as are of use. Nothing that is proposed can leave until it has written
-    /// one. A member without others has only its own log to feed, which takes up the next append after its sync in any case.
+    /// one. A single-node cluster has only its own log to feed, which takes up the next append after its sync in any case.
     fn is_log_full(&self) -> bool {
         let room = if self.node.decides_alone() { 1 } else { APPENDS_IN_FLIGHT };
         self.appends >= room && self.node.is_leader() && !self.node.disk_lags()
@@ -129,10 +129,10 @@ impl Handler<ChangeConf> for RaftActor {
     }
 }
 
-impl Handler<AsLeader> for RaftActor {
+impl Handler<LeaderProposals> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, AsLeader(proposals): AsLeader, ctx: &mut Self::Context) {
+    fn handle(&mut self, LeaderProposals(proposals): LeaderProposals, ctx: &mut Self::Context) {
         if self.node.is_leader() && !self.abandoned {
             // At once: a message in the mailbox may end this member's leadership.
             self.proposals.extend(proposals);

@@ -17,10 +17,10 @@ use crate::actors::request::Proposal;
 
 /// The requests that the raft actor has not taken yet, in the order of their arrival.
 #[derive(Default)]
-pub struct ProposalQueue(Mutex<Waiting>);
+pub struct ProposalQueue(Mutex<QueueInner>);
 
 #[derive(Default)]
-struct Waiting {
+struct QueueInner {
     proposals: Vec<Proposal>,
     /// The bytes of `proposals`.
     bytes: usize,
@@ -73,16 +73,16 @@ impl ProposalQueue {
     /// together with `others` bytes of requests that wait elsewhere.
     pub(super) fn gather(&self, others: usize) -> bool {
         let mut waiting = self.0.lock();
-        let has_room = waiting.bytes + others < PROPOSED_BYTES;
-        if has_room && waiting.state != State::Closed {
+        let has_capacity = waiting.bytes + others < PROPOSED_BYTES;
+        if has_capacity && waiting.state != State::Closed {
             waiting.state = State::Gathering;
         }
-        has_room
+        has_capacity
     }
 
     /// Drops all requests, and those that come later.
     pub fn close(&self) {
-        let closed = Waiting { state: State::Closed, ..Waiting::default() };
+        let closed = QueueInner { state: State::Closed, ..QueueInner::default() };
         let left = std::mem::replace(&mut *self.0.lock(), closed);
         drop(left);
     }

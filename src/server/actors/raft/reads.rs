@@ -18,7 +18,7 @@ use crate::core::types::Index;
 const READ_RETRY: Duration = Duration::from_millis(500);
 
 /// A read-index round that has no answer yet.
-pub(super) struct Round {
+pub(super) struct ReadIndexRound {
     context: u64,
     asked: Instant,
     waiters: Vec<ReadWaiter>,
@@ -31,7 +31,7 @@ impl RaftActor {
             return;
         }
         let context = self.shared.next_id();
-        self.round = Some(Round {
+        self.round = Some(ReadIndexRound {
             context,
             asked: Instant::now(),
             waiters: std::mem::take(&mut self.reads),

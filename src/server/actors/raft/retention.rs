@@ -12,7 +12,7 @@ use crate::core::types::{Index, MemberId};
 
 /// The most bytes of log that are kept in memory for slow followers. `catch_up_entries` limits the entries.
 const LOG_BYTES: usize = 64 << 20;
-/// The limit of a member without others. The memory of its entries is used again while the processor's caches still hold
+/// The limit of a single-node cluster. The memory of its entries is used again while the CPU caches still hold
 /// it. A member that is added after more than this gets a snapshot.
 const LOG_BYTES_ALONE: usize = 64 << 10;
 /// The limit while a snapshot is on its way, or has just arrived. The number of entries has no limit then. The receiver

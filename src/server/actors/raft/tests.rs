@@ -25,7 +25,7 @@ async fn follower(dir: &std::path::Path) -> Rig {
     rig
 }
 
-pub(super) fn proposal(id: u64) -> (Proposal, oneshot::Receiver<Answer>) {
+pub(super) fn proposal(id: u64) -> (Proposal, oneshot::Receiver<ProposalResult>) {
     let (reply, answer) = oneshot::channel();
     (Proposal { id, data: id.to_string().into(), reply: reply.into() }, answer)
 }
@@ -123,7 +123,7 @@ fn what_only_a_leader_may_propose_is_not_handed_on() {
         let mut rig = follower(dir.path()).await;
         let (revoke, refused) = proposal(100);
         let (put, _answer) = proposal(101);
-        rig.raft.do_send(AsLeader(vec![revoke]));
+        rig.raft.do_send(LeaderProposals(vec![revoke]));
         rig.raft.do_send(Requests { proposals: vec![put], reads: Vec::new() });
         let entries = handed_on(&mut rig).await;
         assert_eq!(entries.iter().map(|e| &e.data[..]).collect::<Vec<_>>(), [b"101"]);
@@ -227,7 +227,7 @@ fn a_proposer_of_a_change_finds_it_made() {
         };
         for refused in [false, true] {
             let (reply, answer) = oneshot::channel();
-            let allowed: Allowed = Box::new(|| Ok(()));
+            let allowed: ConfChangeCheck = Box::new(|| Ok(()));
             rig.raft.do_send(ChangeConf { change: change.clone(), allowed, reply });
             let entries = handed_on(&mut rig).await;
             assert_eq!(entries[0].data[..], change.encode_to_vec());
@@ -299,7 +299,7 @@ fn a_removed_member_stops_after_a_while_and_answers_those_who_wait() {
         let reason = tokio::time::timeout(PATIENCE, rig.exits.recv()).await;
         assert_eq!(reason.expect("a reason in time"), Some(Reason::Removed));
         assert!(removed.elapsed() >= Duration::from_secs(1));
-        rig.raft.do_send(Abandon);
+        rig.raft.do_send(DropWaiters);
         assert!(waiting.await.is_err());
         let (late, refused) = proposal(101);
         rig.raft.do_send(Requests { proposals: vec![late], reads: Vec::new() });

@@ -4,12 +4,12 @@ use tokio::time::Instant;
 
 use super::Shared;
 use crate::core::types::Uptime;
-use crate::core::v2::Moment;
+use crate::core::v2::Timestamp;
 
 /// The system's time now.
-pub fn system_time() -> Moment {
+pub fn system_time() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    Moment(since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
+    Timestamp(since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
 }
 
 impl Shared {
@@ -25,16 +25,16 @@ impl Shared {
 
     /// The time for the deadlines of the v2 API. It follows the system's clock also when this clock is set, as it does
     /// on the other members.
-    pub fn moment(&self) -> Moment {
+    pub fn moment(&self) -> Timestamp {
         match self.has_system_clock {
             true => system_time(),
-            false => Moment(self.started().0 + self.started.elapsed().as_nanos() as i64),
+            false => Timestamp(self.started().0 + self.started.elapsed().as_nanos() as i64),
         }
     }
 
     /// When the member started.
-    pub fn started(&self) -> Moment {
-        Moment(self.started_unix_ms as i64 * 1_000_000)
+    pub fn started(&self) -> Timestamp {
+        Timestamp(self.started_unix_ms as i64 * 1_000_000)
     }
 
     /// The time of [`Shared::now`] at `at`.

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use quorate_proto::KeyValueBytes;
 
-use super::{Published, Shared};
+use super::{PublishedState, Shared};
 use crate::core::event::{Event, History, HistoryError};
 use crate::core::mvcc::history::event;
-use crate::core::mvcc::{ReadError, Values};
+use crate::core::mvcc::{ReadError, ValueReader};
 
 /// The history in the newest published state.
 pub struct SharedHistory<'a> {
     shared: &'a Shared,
-    now: arc_swap::Guard<Arc<Published>>,
+    now: arc_swap::Guard<Arc<PublishedState>>,
 }
 
 impl<'a> SharedHistory<'a> {
@@ -74,7 +74,7 @@ impl History for SharedHistory<'_> {
             return Ok(None);
         }
         let Some(found) = store.find(key, at) else { return Ok(None) };
-        match store.value(&Values::new(&*self.now.engine), found.modified) {
+        match store.value(&ValueReader::new(&*self.now.engine), found.modified) {
             Ok(value) => Ok(Some(value)),
             Err(ReadError::Superseded(_)) => Ok(None),
             Err(error) => Err(storage(error)),

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use engine_api::Engine;
 
-use crate::actors::recent::Recent;
+use crate::actors::recent::ValueCache;
 use crate::core::alarm::Alarms;
-use crate::core::apply::{Effects, Machine};
+use crate::core::apply::{Effects, StateMachine};
 use crate::core::auth::AuthStore;
 use crate::core::lease::LeaseTable;
 use crate::core::membership::Membership;
@@ -17,29 +17,29 @@ use crate::core::v2;
 /// All replicated state after a batch of entries, with the engine that has the older values. A reader loads both
 /// together. So they always fit, even while a snapshot of the leader replaces them.
 #[derive(Clone)]
-pub struct Published {
+pub struct PublishedState {
     pub engine: Arc<dyn Engine>,
     /// Values of `store` that were read lately.
-    pub recent: Arc<Recent>,
+    pub value_cache: Arc<ValueCache>,
     pub store: Snapshot,
     pub leases: LeaseTable,
     pub alarms: Arc<Alarms>,
     pub auth: Arc<AuthStore>,
     pub members: Arc<Membership>,
     /// The state of the v2 API, which no engine holds.
-    pub v2: Arc<v2::Shown>,
+    pub v2: Arc<v2::PublishedTree>,
     pub applied: Index,
     /// The term of the last applied entry.
     pub term: Term,
 }
 
-impl Published {
+impl PublishedState {
     /// The state of `machine` over `engine`. `previous` is the last publication, with the effects of the entries since
     /// then. Parts without a change are shared with it.
     pub fn of(
-        machine: &Machine,
+        machine: &StateMachine,
         engine: Arc<dyn Engine>,
-        previous: Option<(&Published, &Effects)>,
+        previous: Option<(&PublishedState, &Effects)>,
     ) -> Self {
         let kept = |changed: fn(&Effects) -> bool| {
             previous.and_then(|(previous, effects)| (!changed(effects)).then_some(previous))
@@ -50,9 +50,11 @@ impl Published {
         let members =
             kept(|effects| effects.members || effects.cluster_version || effects.downgrade)
                 .map(|previous| previous.members.clone());
-        Published {
+        PublishedState {
             engine,
-            recent: previous.map(|(previous, _)| previous.recent.clone()).unwrap_or_default(),
+            value_cache: previous
+                .map(|(previous, _)| previous.value_cache.clone())
+                .unwrap_or_default(),
             store: machine.store.now().clone(),
             leases: machine.leases.clone(),
             alarms: alarms.unwrap_or_else(|| Arc::new(machine.alarms.clone())),

@@ -6,12 +6,12 @@ use engine_api::{Durability, Engine};
 use engine_memory::Memory;
 use quorate_proto::{etcdserverpb as pb, raftpb};
 
-use super::{Published, Shared, SharedHistory};
-use crate::core::apply::{Effects, Machine};
-use crate::core::command::{Command, Logged};
+use super::{PublishedState, Shared, SharedHistory};
+use crate::core::apply::{Effects, StateMachine};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::event::{Event, History, HistoryError};
 use crate::core::membership::{Membership, Version};
-use crate::core::mvcc::Values;
+use crate::core::mvcc::ValueReader;
 use crate::core::mvcc::compact::Compaction;
 use crate::core::quota::{Quota, Sizes};
 use crate::core::types::{ClusterId, MemberId};
@@ -19,7 +19,7 @@ use crate::core::types::{ClusterId, MemberId};
 /// A member without actors. The test changes its state.
 pub struct Bench {
     pub shared: Arc<Shared>,
-    machine: Machine,
+    machine: StateMachine,
     next: u64,
 }
 
@@ -29,10 +29,10 @@ impl Bench {
         let members = Membership::new(ClusterId(1), MemberId(1), 1);
         let version = Version::parse("3.7.0").expect("a version");
         let view = engine.view().expect("memory does not fail");
-        let restored = Machine::restore(&*view, members, 1, version);
+        let restored = StateMachine::restore(&*view, members, 1, version);
         let machine = restored.expect("an empty engine is a state").machine;
         drop(view);
-        let published = Published::of(&machine, engine, None);
+        let published = PublishedState::of(&machine, engine, None);
         let shared = Arc::new(Shared::new(ClusterId(1), MemberId(1), published));
         Bench { shared, machine, next: 1 }
     }
@@ -47,12 +47,12 @@ impl Bench {
         let entry = raftpb::Entry {
             term: 1,
             index: self.next,
-            data: Logged::new(self.next, command).encode(),
+            data: LoggedCommand::new(self.next, command).encode(),
             ..Default::default()
         };
         self.next += 1;
         let engine = self.shared.published.load().engine.clone();
-        let (values, mut effects) = (Values::new(&*engine), Effects::default());
+        let (values, mut effects) = (ValueReader::new(&*engine), Effects::default());
         self.machine
             .apply(&values, &entry, |_| true, Quota::OFF, Sizes::default, &mut effects)
             .expect("it is applied");
@@ -63,7 +63,7 @@ impl Bench {
 
     fn publish(&self) {
         let engine = self.shared.published.load().engine.clone();
-        let published = Published::of(&self.machine, engine, None);
+        let published = PublishedState::of(&self.machine, engine, None);
         self.shared.published.store(Arc::new(published));
     }
 
@@ -95,7 +95,7 @@ impl Bench {
 fn starts_at_the_same_date_have_other_request_ids() {
     let member = MemberId(0xabcd_ef01_2345_6789);
     let start = || {
-        let published = Published::clone(&Bench::new().shared.published.load());
+        let published = PublishedState::clone(&Bench::new().shared.published.load());
         let random = super::random();
         Shared::started_at(ClusterId(1), member, published, 0, random).next_id()
     };

@@ -1,9 +1,9 @@
-//! The parts of the v2 API that are not in [`Published`](super::Published).
+//! The parts of the v2 API that are not in [`PublishedState`](super::PublishedState).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Shared;
-use crate::actors::peers::V2Words;
+use crate::actors::peers::V2Support;
 use crate::core::types::{Index, MemberId};
 use crate::core::v2;
 
@@ -26,23 +26,23 @@ impl V2Gets {
 
 impl Shared {
     /// Notes the state of the v2 API at `index`, the entry up to which a new engine batch goes.
-    pub fn note_v2(&self, index: Index, state: v2::Frozen) {
+    pub fn note_v2(&self, index: Index, state: v2::StoreSnapshot) {
         let mut batches = self.v2_batches.lock();
         batches.rotate_left(1);
         batches[1] = Some((index, state));
     }
 
     /// The state of the v2 API at `index`. `None` if the engine already holds later entries.
-    pub fn v2_at(&self, index: Index) -> Option<v2::Frozen> {
+    pub fn v2_at(&self, index: Index) -> Option<v2::StoreSnapshot> {
         let batches = self.v2_batches.lock();
         let found = batches.iter().flatten().find(|(at, _)| *at == index);
         found.map(|(_, state)| state.clone())
     }
 
     /// The answers of the other members about requests of the v2 API.
-    pub fn v2_words(&self) -> V2Words {
+    pub fn v2_support(&self) -> V2Support {
         let now = self.published.load();
         let ids = now.members.members().map(|member| MemberId(member.id));
-        self.reachable.v2_words(ids.filter(|id| *id != self.member_id))
+        self.reachable.v2_support(ids.filter(|id| *id != self.member_id))
     }
 }

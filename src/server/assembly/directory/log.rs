@@ -2,26 +2,26 @@
 
 use quorate_proto::{raftpb, walpb};
 
-use super::{DirectoryError, Ground};
+use super::{DirectoryError, MemberStorage};
 use crate::config::Config;
 use crate::core::membership::REPLACE_MEMBER;
 use crate::core::types::Index;
-use crate::storage::initial_log::Birth;
+use crate::storage::initial_log::InitialLog;
 use crate::storage::snap_dir::SavedData;
 use crate::storage::snap_fallback::{self, Fallback};
-use crate::storage::wal_log::{self, Inspected, Recovered, WalLog, newest};
+use crate::storage::wal_log::{self, InspectedWal, RecoveredWal, WalLog, newest};
 
 /// Refuses a log that begins behind a snapshot if the engine's files are gone. Without a snapshot, the log fills a new
 /// engine. With a snapshot that a leader has sent, its database does.
 pub(super) fn check_engine_is_there(
     config: &Config,
-    ground: &Ground,
+    member_storage: &MemberStorage,
 ) -> Result<(), DirectoryError> {
-    let Some(missing) = ground.installer.missing()? else { return Ok(()) };
+    let Some(missing) = member_storage.installer.missing()? else { return Ok(()) };
     let wal_dir = config.member.wal_dir();
-    let newest = wal_log::read(&*ground.disk, &wal_dir, newest)?;
+    let newest = wal_log::read(&*member_storage.disk, &wal_dir, newest)?;
     let index = newest.start.index();
-    if index > 0 && !ground.installer.has_received(index)? {
+    if index > 0 && !member_storage.installer.has_received(index)? {
         return Err(DirectoryError::Refused(format!(
             "database file ({}) of the backend is missing, but the write-ahead log in {} goes on \
              from a snapshot at index {index}. If the file is lost: {REPLACE_MEMBER}",
@@ -35,8 +35,8 @@ pub(super) fn check_engine_is_there(
 /// Writes the log of a new member.
 pub(super) fn create(
     config: &Config,
-    ground: &Ground,
-    birth: &Birth,
+    member_storage: &MemberStorage,
+    initial_log: &InitialLog,
     applied: Index,
 ) -> Result<(), DirectoryError> {
     let wal_dir = config.member.wal_dir();
@@ -48,14 +48,14 @@ pub(super) fn create(
             wal_dir.display()
         )));
     }
-    birth.write_log(&ground.disk, &wal_dir, ground.wal)?;
+    initial_log.write_log(&member_storage.disk, &wal_dir, member_storage.wal)?;
     Ok(())
 }
 
 /// The log from a snapshot on.
-pub(super) struct Opened {
+pub(super) struct OpenedWal {
     pub(super) log: WalLog,
-    pub(super) recovered: Recovered,
+    pub(super) recovered: RecoveredWal,
     pub(super) snapshot: raftpb::Snapshot,
     /// The data of `snapshot`, if that has none itself. If there is none either, the file is lost.
     pub(super) data: Option<SavedData>,
@@ -64,12 +64,12 @@ pub(super) struct Opened {
 /// Reads the log from the newest snapshot on, or from its [`Fallback`].
 pub(super) fn open(
     config: &Config,
-    ground: &Ground,
+    member_storage: &MemberStorage,
     applied: Index,
-) -> Result<Opened, DirectoryError> {
-    let Ground { disk, snapshots, wal, .. } = ground;
+) -> Result<OpenedWal, DirectoryError> {
+    let MemberStorage { disk, snapshots, wal, .. } = member_storage;
     let wal_dir = config.member.wal_dir();
-    let mut log = inspect_newest(config, ground, applied)?;
+    let mut log = inspect_newest(config, member_storage, applied)?;
     // Before a torn tail is cut off: it is no torn tail if the engine has applied it.
     check_length(config, applied, log.recovered())?;
     let newest = log.recovered().start.clone();
@@ -95,7 +95,7 @@ pub(super) fn open(
                 );
                 // Gives up the locks.
                 drop(log);
-                log = Inspected::read(disk.clone(), &wal_dir, 0, |_| record)?;
+                log = InspectedWal::read(disk.clone(), &wal_dir, 0, |_| record)?;
                 snapshot = older;
             }
             None => {}
@@ -109,18 +109,18 @@ pub(super) fn open(
             "repaired a write-ahead log that a crash had cut short"
         );
     }
-    Ok(Opened { log, recovered, snapshot, data })
+    Ok(OpenedWal { log, recovered, snapshot, data })
 }
 
 /// Reads the log behind the newest snapshot, if its database is there. Older segments and their records may be left out.
 fn inspect_newest(
     config: &Config,
-    ground: &Ground,
+    member_storage: &MemberStorage,
     applied: Index,
-) -> Result<Inspected, DirectoryError> {
-    let Ground { disk, installer, snapshots, .. } = ground;
+) -> Result<InspectedWal, DirectoryError> {
+    let MemberStorage { disk, installer, snapshots, .. } = member_storage;
     let near = snapshots.newest_name()?.map_or(0, |name| name.index);
-    Ok(Inspected::read(disk.clone(), &config.member.wal_dir(), near, |valid| {
+    Ok(InspectedWal::read(disk.clone(), &config.member.wal_dir(), near, |valid| {
         let newest = newest(valid);
         // An engine in memory always begins where the log begins.
         let received = installer.is_persistent()
@@ -136,7 +136,7 @@ fn inspect_newest(
 pub(super) fn check_length(
     config: &Config,
     applied: Index,
-    recovered: &Recovered,
+    recovered: &RecoveredWal,
 ) -> Result<(), DirectoryError> {
     if applied.0 <= recovered.last_index {
         return Ok(());

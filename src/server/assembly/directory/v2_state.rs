@@ -2,35 +2,35 @@
 
 use quorate_proto::raftpb;
 
-use super::{DirectoryError, Ground};
+use super::{DirectoryError, MemberStorage};
 use crate::config::Config;
 use crate::config::flags::DROP_V2;
-use crate::core::apply::Machine;
+use crate::core::apply::StateMachine;
 use crate::core::membership::Membership;
 use crate::core::snap::{SnapName, V2Membership};
-use crate::core::v2::{Moment, ReplayError, Store};
+use crate::core::v2::{ReplayError, Store, Timestamp};
 use crate::storage::snap_dir::SavedData;
 
 /// The state in a file that nobody has checked yet.
-pub(super) struct Unchecked {
+pub(super) struct UncheckedState {
     name: SnapName,
     store: Store,
 }
 
 /// Reads the newest file, before the log has said which file counts. It is nearly always this one. A failure is told by
 /// [`read`], if it matters.
-pub(super) fn read_ahead(ground: &Ground) -> Option<Unchecked> {
-    let data = ground.snapshots.open_newest_unchecked().ok()??;
-    Some(Unchecked { name: data.name, store: Store::recover_from(&data).ok()? })
+pub(super) fn read_ahead(member_storage: &MemberStorage) -> Option<UncheckedState> {
+    let data = member_storage.snapshots.open_newest_unchecked().ok()??;
+    Some(UncheckedState { name: data.name, store: Store::recover_from(&data).ok()? })
 }
 
 /// The state in a snapshot, whose data may still be in its file. This file is sound.
 pub(super) fn read(
     config: &Config,
-    ground: &Ground,
+    member_storage: &MemberStorage,
     snapshot: &raftpb::Snapshot,
     data: Option<&SavedData>,
-    ahead: Option<Unchecked>,
+    ahead: Option<UncheckedState>,
     members: &Membership,
 ) -> Result<Store, DirectoryError> {
     if let Some(ahead) = ahead.filter(|ahead| data.is_some_and(|data| data.name == ahead.name)) {
@@ -44,7 +44,8 @@ pub(super) fn read(
     match found {
         Err(ReplayError::Empty { index }) => {
             let term = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.term);
-            let path = ground.snapshots.dir().join(SnapName { term, index: index.0 }.to_string());
+            let path =
+                member_storage.snapshots.dir().join(SnapName { term, index: index.0 }.to_string());
             if config.given.v2_deprecation != DROP_V2 {
                 return Err(DirectoryError::SnapshotLost { path });
             }
@@ -60,10 +61,10 @@ pub(super) fn read(
 /// The state at the entry that the engine has applied. `store` is the state at the beginning of the log.
 pub(super) fn replay(
     config: &Config,
-    machine: &Machine,
+    machine: &StateMachine,
     mut store: Store,
     entries: &[raftpb::Entry],
-    now: Moment,
+    now: Timestamp,
 ) -> Result<Store, DirectoryError> {
     let done = &entries[..entries.partition_point(|entry| entry.index <= machine.applied().0)];
     store

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::{Disk, DiskFile, LockKind, Open};
+use super::{Disk, DiskFile, LockKind, OpenMode};
 use fastrand::Rng;
 
 const SECTOR_BYTES: u64 = 512;
@@ -361,13 +361,13 @@ impl Inode {
 }
 
 impl Disk for MemDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let mut state = self.state();
         let inode = match (state.names.get(path), how) {
             (Some(Node::Dir), _) => return Err(io::ErrorKind::IsADirectory.into()),
             (Some(Node::File(inode)), _) => *inode,
-            (None, Open::Read | Open::Write) => return Err(io::ErrorKind::NotFound.into()),
-            (None, Open::WriteOrCreate | Open::Truncate) => {
+            (None, OpenMode::Read | OpenMode::Write) => return Err(io::ErrorKind::NotFound.into()),
+            (None, OpenMode::WriteOrCreate | OpenMode::Truncate) => {
                 state.require_dir(path.parent().unwrap_or(Path::new("")))?;
                 state.change(true)?;
                 let inode = state.new_id();
@@ -376,14 +376,14 @@ impl Disk for MemDisk {
                 inode
             }
         };
-        if how == Open::Truncate {
+        if how == OpenMode::Truncate {
             let file = state.inodes.get_mut(&inode).expect("a name's inode exists");
             if !file.bytes.is_empty() {
                 file.make(Change::Size(0));
             }
         }
         let handle = state.new_id();
-        Ok(Box::new(MemFile { disk: self.clone(), inode, handle, writable: how != Open::Read }))
+        Ok(Box::new(MemFile { disk: self.clone(), inode, handle, writable: how != OpenMode::Read }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

@@ -13,8 +13,8 @@ use nix::libc;
 use nix::unistd::{Whence, lseek};
 use parking_lot::Mutex;
 
-use super::uncached::Uncached;
-use super::{Disk, DiskFile, LockKind, Open, append_cached};
+use super::uncached::DirectIo;
+use super::{Disk, DiskFile, LockKind, OpenMode, append_cached};
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Default, Debug)]
@@ -23,13 +23,13 @@ pub struct OsDisk;
 #[derive(Debug)]
 struct OsFile {
     file: File,
-    uncached: Mutex<Uncached>,
+    direct_io: Mutex<DirectIo>,
     has_tried_locks: AtomicBool,
 }
 
 impl OsFile {
     fn new(file: File) -> Self {
-        OsFile { file, uncached: Mutex::default(), has_tried_locks: AtomicBool::new(false) }
+        OsFile { file, direct_io: Mutex::default(), has_tried_locks: AtomicBool::new(false) }
     }
 
     /// Sets a lock of [`LockKind::Range`], or ends it with `F_UNLCK`.
@@ -59,14 +59,14 @@ impl Drop for OsFile {
 }
 
 impl Disk for OsDisk {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let mut options = File::options();
         options.read(true).mode(0o600);
         match how {
-            Open::Read => &mut options,
-            Open::Write => options.write(true),
-            Open::WriteOrCreate => options.write(true).create(true),
-            Open::Truncate => options.write(true).create(true).truncate(true),
+            OpenMode::Read => &mut options,
+            OpenMode::Write => options.write(true),
+            OpenMode::WriteOrCreate => options.write(true).create(true),
+            OpenMode::Truncate => options.write(true).create(true).truncate(true),
         };
         Ok(Box::new(OsFile::new(options.open(path)?)))
     }
@@ -146,7 +146,7 @@ impl DiskFile for OsFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
-        self.uncached.lock().leave(&self.file)?;
+        self.direct_io.lock().leave(&self.file)?;
         let mut done = 0;
         while done < buffer.len() {
             match self.file.read_at(&mut buffer[done..], at + done as u64) {
@@ -160,17 +160,17 @@ impl DiskFile for OsFile {
     }
 
     fn write_at(&self, bytes: &[u8], at: u64) -> io::Result<()> {
-        self.uncached.lock().leave(&self.file)?;
+        self.direct_io.lock().leave(&self.file)?;
         self.file.write_all_at(bytes, at)
     }
 
     fn append_at(&self, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
-        let is_written = self.uncached.lock().append(&self.file, bytes, at, zeros)?;
+        let is_written = self.direct_io.lock().append(&self.file, bytes, at, zeros)?;
         if is_written { Ok(()) } else { append_cached(self, bytes, at, zeros) }
     }
 
     fn set_size(&self, bytes: u64) -> io::Result<()> {
-        self.uncached.lock().leave(&self.file)?;
+        self.direct_io.lock().leave(&self.file)?;
         self.file.set_len(bytes)
     }
 
@@ -232,7 +232,7 @@ mod tests {
         for kind in [LockKind::Range, LockKind::Whole] {
             let named = tempfile::NamedTempFile::new().unwrap();
             let is_free =
-                || OsDisk.open(named.path(), Open::Write).unwrap().try_lock(kind).unwrap();
+                || OsDisk.open(named.path(), OpenMode::Write).unwrap().try_lock(kind).unwrap();
             let owner = OsFile::new(named.reopen().unwrap());
             assert!(owner.try_lock(kind).unwrap());
             let _of_a_child = owner.file.try_clone().unwrap();

@@ -25,7 +25,7 @@ thread_local! {
 
 /// What appends know about a file.
 #[derive(Default, Debug)]
-pub(super) struct Uncached {
+pub(super) struct DirectIo {
     /// Whether the open file is set to pass the cache.
     is_on: bool,
     /// Whether the file system has refused it.
@@ -36,7 +36,7 @@ pub(super) struct Uncached {
     begun: Vec<u8>,
 }
 
-impl Uncached {
+impl DirectIo {
     /// Writes `bytes` at `at`, then at least `zeros` zeros. The answer is `false` if the file can only be written through
     /// the cache.
     pub fn append(&mut self, file: &File, bytes: &[u8], at: u64, zeros: u64) -> io::Result<bool> {
@@ -126,7 +126,7 @@ fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
 
 #[cfg(test)]
 mod tests {
-    use crate::storage::disk::{Disk, Open, OsDisk, read_file};
+    use crate::storage::disk::{Disk, OpenMode, OsDisk, read_file};
 
     use super::*;
 
@@ -136,7 +136,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for seed in 0..4 {
             let (path, mut random) = (dir.path().join("log"), fastrand::Rng::with_seed(seed));
-            let mut file = OsDisk.open(&path, Open::Truncate).unwrap();
+            let mut file = OsDisk.open(&path, OpenMode::Truncate).unwrap();
             let (mut expected, mut zeroed) = (Vec::new(), 0);
             for step in 0..60 {
                 let at = expected.len();
@@ -152,7 +152,7 @@ mod tests {
 
                 let last = expected.len().saturating_sub(1);
                 match random.u8(..12) {
-                    0 => file = OsDisk.open(&path, Open::Write).unwrap(),
+                    0 => file = OsDisk.open(&path, OpenMode::Write).unwrap(),
                     1 if !expected.is_empty() => {
                         expected[last] ^= 0xff;
                         file.write_at(&expected[last..], last as u64).unwrap();
@@ -192,8 +192,8 @@ mod tests {
     #[test]
     fn a_file_that_refuses_is_left_to_the_cache() {
         let file = File::options().write(true).open("/dev/null").unwrap();
-        let mut uncached = Uncached::default();
-        assert!(!uncached.append(&file, b"record", 0, 0).unwrap());
-        assert!(uncached.is_refused && !uncached.is_on);
+        let mut direct_io = DirectIo::default();
+        assert!(!direct_io.append(&file, b"record", 0, 0).unwrap());
+        assert!(direct_io.is_refused && !direct_io.is_on);
     }
 }

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::config::{LogFormat, LogLevel};
 use crate::core::bbolt::{BucketSource, PAGE_BYTES, Pairs, write_compact};
-use crate::core::bbolt::{For, write_tables};
+use crate::core::bbolt::{ExportTarget, write_tables};
 use crate::core::membership::{MemberRecord, Membership};
 use crate::core::snap::V2Membership;
 use crate::logging::{Line, Logger, Sink};
@@ -26,7 +26,7 @@ impl Halting {
 }
 
 impl Disk for Halting {
-    fn open(&self, path: &Path, how: Open) -> io::Result<Box<dyn DiskFile>> {
+    fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         OsDisk.open(path, how)
     }
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -83,7 +83,7 @@ fn receive(dir: &Path, index: u64, batch: &Batch) {
     engine.commit(batch, Durability::Buffered).unwrap();
     let snaps = SnapDir::open(Arc::new(OsDisk), &dir.join("snap")).unwrap();
     let mut receiver = snaps.receive_db(index).unwrap();
-    write_tables(&*engine.view().unwrap(), For::Member, &mut receiver).unwrap();
+    write_tables(&*engine.view().unwrap(), ExportTarget::Member, &mut receiver).unwrap();
     receiver.finish().unwrap();
 }
 
@@ -97,9 +97,9 @@ fn snapshot(index: u64, voters: &[u64], told: &[MemberRecord]) -> raftpb::Snapsh
     }
 }
 
-fn stored(engine: &dyn Engine) -> Stored {
+fn stored(engine: &dyn Engine) -> StoredState {
     let blank = Membership::new(ClusterId(0), MemberId(0), 1);
-    Stored::read(&*engine.view().unwrap(), blank).unwrap()
+    StoredState::read(&*engine.view().unwrap(), blank).unwrap()
 }
 
 /// A bbolt file has no room for such a key.

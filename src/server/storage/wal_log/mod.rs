@@ -29,10 +29,10 @@ use bytes::Bytes;
 use failpoint::failpoint;
 use quorate_proto::{raftpb, walpb};
 
-pub use self::open::Inspected;
-use self::prepare::{Preparer, SPARES, prepare};
+pub use self::open::InspectedWal;
+use self::prepare::{Preallocator, SPARES, prepare};
 pub use self::read::{
-    Record, Recovered, Torn, dump, has_log, indexes, newest, read, read_near, verify_tail,
+    Record, RecoveredWal, TornWrite, dump, has_log, indexes, newest, read, read_near, verify_tail,
 };
 use self::sync_mark::MarkFile;
 pub use self::sync_mark::SYNC_MARK;
@@ -153,7 +153,7 @@ pub struct WalLog {
     last_index: u64,
     written_bytes: u64,
     mark: MarkFile,
-    preparer: Option<Preparer>,
+    preallocator: Option<Preallocator>,
     failed: Option<WalError>,
 }
 
@@ -270,7 +270,7 @@ impl WalLog {
 
     /// Gives up the segment that is made ahead of time, before the log is closed.
     pub fn stop_preparing(&mut self) {
-        self.preparer = None;
+        self.preallocator = None;
     }
 
     /// Makes all records and their sync mark durable, at an orderly stop.
@@ -353,7 +353,7 @@ impl WalLog {
         let is_long = unsynced >= LONG_SYNC_BYTES;
         let mut zeros = 0;
         if !is_long && end > self.tail_zeroed && self.options.zero_ahead_bytes > 0 {
-            let are_small = self.preparer.as_ref().is_some_and(Preparer::has_small_writes);
+            let are_small = self.preallocator.as_ref().is_some_and(Preallocator::has_small_writes);
             let run = self.options.zero_ahead_bytes * if are_small { 2 } else { 1 };
             let ahead = (end + run).next_multiple_of(BLOCK as u64);
             self.tail_zeroed = ahead.min(self.options.segment_bytes).max(end);
@@ -371,13 +371,13 @@ impl WalLog {
         if is_long {
             self.unmatched += data_bytes;
         }
-        if let Some(preparer) = &mut self.preparer {
-            preparer.advance(end - self.unmatched);
+        if let Some(preallocator) = &mut self.preallocator {
+            preallocator.advance(end - self.unmatched);
         }
         Ok(())
     }
 
-    /// Writes records that a sync is going to cover. Past the cache, a disk does most of the sync's work here, or all of it.
+    /// Writes records that a sync is going to cover. With direct I/O, a disk does most of the sync's work here, or all of it.
     fn flush_for_sync(&mut self) -> Result<(), WalError> {
         let begun = Instant::now();
         self.flush()?;
@@ -421,7 +421,7 @@ impl WalLog {
 
         let name = SegmentName { seq, index: self.last_index + 1 };
         let path = self.dir.join(name.to_string());
-        let prepared = match self.preparer.as_mut().and_then(Preparer::take) {
+        let prepared = match self.preallocator.as_mut().and_then(Preallocator::take) {
             Some(prepared) => prepared,
             None => prepare(&*self.disk, &self.dir.join(SPARES[0]), self.options.segment_bytes)?,
         };
@@ -439,8 +439,8 @@ impl WalLog {
         self.tail_at = header_bytes;
         self.tail_zeroed = prepared.zeroed;
         self.written_bytes += header_bytes;
-        if let Some(preparer) = &mut self.preparer {
-            preparer.proceed();
+        if let Some(preallocator) = &mut self.preallocator {
+            preallocator.proceed();
         }
         self.mark_synced()
     }

@@ -8,12 +8,12 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
-use super::prepare::{Prepared, Preparer, SPARES, prepare};
-use super::read::{Reading, allocate_tail, open_segments, read_segments, repair};
+use super::prepare::{PreallocatedSegment, Preallocator, SPARES, prepare};
+use super::read::{ReadResult, allocate_tail, open_segments, read_segments, repair};
 use super::sync_mark::{self, MarkFile};
-use super::{Recovered, Segment, WalError, WalLog, WalOptions, has_log};
+use super::{RecoveredWal, Segment, WalError, WalLog, WalOptions, has_log};
 use crate::core::wal::{Encoder, SegmentName};
-use crate::storage::disk::{DiskFile, LockKind, Open, SharedDisk};
+use crate::storage::disk::{DiskFile, LockKind, OpenMode, SharedDisk};
 use crate::storage::{FileError, create_dir_durably};
 
 impl WalLog {
@@ -62,7 +62,7 @@ impl WalLog {
         };
         refuse_existing()?;
         create_dir_durably(&*disk, dir)?;
-        let Prepared { path, file, .. } =
+        let PreallocatedSegment { path, file, .. } =
             prepare(&*disk, &dir.join(SPARES[0]), options.segment_bytes)?;
         // Another process may have finished its log before this one had the lock.
         refuse_existing()?;
@@ -89,7 +89,7 @@ impl WalLog {
 
         let tail_at = buffer.len() as u64;
         Ok(WalLog {
-            preparer: Preparer::start(&disk, dir, &options)?,
+            preallocator: Preallocator::start(&disk, dir, &options)?,
             segments: VecDeque::from([segment]),
             mark,
             disk,
@@ -114,14 +114,14 @@ impl WalLog {
 
 /// A log that is locked and read, but not changed yet. So its reader can still refuse it.
 #[derive(Debug)]
-pub struct Inspected {
+pub struct InspectedWal {
     disk: SharedDisk,
     dir: PathBuf,
     segments: Vec<Segment>,
-    reading: Reading,
+    reading: ReadResult,
 }
 
-impl Inspected {
+impl InspectedWal {
     /// Locks and reads the log in `dir`. `choose` gets the snapshot records that the member may start from, in the order
     /// of the log. It answers the record to start from (docs/etcd/formats.md, "Starting point"), or the default value
     /// for the beginning.
@@ -138,18 +138,18 @@ impl Inspected {
         near: u64,
         choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
     ) -> Result<Self, WalError> {
-        let mut segments = open_segments(&*disk, dir, Open::Write)?;
+        let mut segments = open_segments(&*disk, dir, OpenMode::Write)?;
         for segment in &segments {
             lock(&*segment.file, &segment.path)?;
         }
         let synced = sync_mark::read(&*disk, dir)?;
         let reading = read_segments(dir, &segments, synced, near, Box::new(choose))?;
         segments.drain(..reading.first);
-        Ok(Inspected { disk, dir: dir.to_path_buf(), segments, reading })
+        Ok(InspectedWal { disk, dir: dir.to_path_buf(), segments, reading })
     }
 
     /// The content of the log.
-    pub fn recovered(&self) -> &Recovered {
+    pub fn recovered(&self) -> &RecoveredWal {
         &self.reading.recovered
     }
 
@@ -157,8 +157,8 @@ impl Inspected {
     ///
     /// # Errors
     /// `Io`.
-    pub fn open(self, options: WalOptions) -> Result<(WalLog, Recovered), WalError> {
-        let Inspected { disk, ref dir, segments, mut reading } = self;
+    pub fn open(self, options: WalOptions) -> Result<(WalLog, RecoveredWal), WalError> {
+        let InspectedWal { disk, ref dir, segments, mut reading } = self;
         let tail = segments.last().expect("a log has a segment");
         if let Some(torn) = &mut reading.recovered.torn {
             torn.copy = repair(&*disk, dir, tail, torn.at)?;
@@ -169,9 +169,9 @@ impl Inspected {
         // the last segment, in the system's memory only.
         disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
 
-        let Recovered { hard_state, last_index, .. } = reading.recovered;
+        let RecoveredWal { hard_state, last_index, .. } = reading.recovered;
         let mut log = WalLog {
-            preparer: Preparer::start(&disk, dir, &options)?,
+            preallocator: Preallocator::start(&disk, dir, &options)?,
             segments: segments.into(),
             mark,
             disk,

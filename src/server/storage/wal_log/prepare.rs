@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use super::{WalError, WalOptions};
 use crate::storage::FileError;
-use crate::storage::disk::{Disk, DiskFile, LockKind, Open, SharedDisk};
+use crate::storage::disk::{Disk, DiskFile, LockKind, OpenMode, SharedDisk};
 
 /// etcd's names for a segment that is not complete yet.
 pub(super) const SPARES: [&str; 2] = ["0.tmp", "1.tmp"];
@@ -25,7 +25,7 @@ const SMALL_WRITES: u64 = 256;
 
 /// A segment to be: empty, allocated, locked, under a temporary name.
 #[derive(Debug)]
-pub(super) struct Prepared {
+pub(super) struct PreallocatedSegment {
     pub(super) path: PathBuf,
     pub(super) file: Box<dyn DiskFile>,
     /// The end of the written zeros in the file.
@@ -36,8 +36,8 @@ pub(super) fn prepare(
     disk: &dyn Disk,
     path: &Path,
     segment_bytes: u64,
-) -> Result<Prepared, FileError> {
-    let file = disk.open(path, Open::WriteOrCreate).map_err(FileError::at("create", path))?;
+) -> Result<PreallocatedSegment, FileError> {
+    let file = disk.open(path, OpenMode::WriteOrCreate).map_err(FileError::at("create", path))?;
     // Before the file is emptied: two new members may have been given the same directory.
     if !file.try_lock(LockKind::Range).map_err(FileError::at("lock", path))? {
         let held = std::io::Error::from(std::io::ErrorKind::ResourceBusy);
@@ -45,24 +45,24 @@ pub(super) fn prepare(
     }
     file.set_size(0).map_err(FileError::at("truncate", path))?;
     file.allocate(segment_bytes).map_err(FileError::at("allocate", path))?;
-    Ok(Prepared { path: path.to_path_buf(), file, zeroed: 0 })
+    Ok(PreallocatedSegment { path: path.to_path_buf(), file, zeroed: 0 })
 }
 
 /// The thread that makes the next segment while the current one is written.
 #[derive(Debug)]
-pub(super) struct Preparer {
-    /// A message for each call of [`Preparer::proceed`]; `None` if the segment could not be made.
-    ready: Receiver<Option<Prepared>>,
+pub(super) struct Preallocator {
+    /// A message for each call of [`Preallocator::proceed`]; `None` if the segment could not be made.
+    ready: Receiver<Option<PreallocatedSegment>>,
     disk: SharedDisk,
     go: Option<SyncSender<()>>,
-    shared: Arc<PreparerShared>,
+    shared: Arc<PreallocatorShared>,
     thread: Option<JoinHandle<()>>,
     /// The writes of the log since it last passed a multiple of [`SLICE_BYTES`].
     writes: u64,
 }
 
 #[derive(Default, Debug)]
-struct PreparerShared {
+struct PreallocatorShared {
     /// The number of segments that have been asked for. If it includes the segment in progress, that segment is needed
     /// at once.
     wanted: AtomicU64,
@@ -81,7 +81,7 @@ struct PreparerShared {
 /// zeroed at once, the disk would be busy while the log waits for it, and an idle log would use the disk for nothing.
 const PREPARE_AHEAD_BYTES: u64 = 4 << 20;
 
-impl PreparerShared {
+impl PreallocatorShared {
     /// The zeros that the next segment needs by now.
     fn zeros_wanted(&self) -> u64 {
         let ahead = PREPARE_AHEAD_BYTES.min(self.used_before.load(Ordering::Relaxed));
@@ -95,7 +95,7 @@ impl PreparerShared {
     }
 }
 
-impl Preparer {
+impl Preallocator {
     pub(super) fn start(
         disk: &SharedDisk,
         dir: &Path,
@@ -107,7 +107,7 @@ impl Preparer {
         let (ready_sender, ready) = sync_channel(1);
         let (go, go_receiver) = sync_channel::<()>(1);
         let shared =
-            Arc::new(PreparerShared { used_before: u64::MAX.into(), ..Default::default() });
+            Arc::new(PreallocatorShared { used_before: u64::MAX.into(), ..Default::default() });
         let worker = Worker {
             disk: Arc::clone(disk),
             dir: dir.to_path_buf(),
@@ -118,7 +118,7 @@ impl Preparer {
             .name("wal-prepare".to_owned())
             .spawn(move || worker.run(&go_receiver, &ready_sender))
             .map_err(FileError::at("start the preparing thread for", dir))?;
-        let mut preparer = Preparer {
+        let mut preallocator = Preallocator {
             ready,
             disk: Arc::clone(disk),
             go: Some(go),
@@ -126,8 +126,8 @@ impl Preparer {
             thread: Some(thread),
             writes: 0,
         };
-        preparer.proceed();
-        Ok(Some(preparer))
+        preallocator.proceed();
+        Ok(Some(preallocator))
     }
 
     /// Asks for another segment.
@@ -173,7 +173,7 @@ impl Preparer {
     }
 
     /// The segment asked for, without the rest of its zeros if it is not finished.
-    pub(super) fn take(&mut self) -> Option<Prepared> {
+    pub(super) fn take(&mut self) -> Option<PreallocatedSegment> {
         self.shared.wanted.fetch_add(1, Ordering::Relaxed);
         let used = self.shared.used.swap(0, Ordering::Relaxed);
         self.shared.used_before.store(used, Ordering::Relaxed);
@@ -183,7 +183,7 @@ impl Preparer {
     }
 }
 
-impl Drop for Preparer {
+impl Drop for Preallocator {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.wake();
@@ -204,11 +204,11 @@ struct Worker {
     disk: SharedDisk,
     dir: PathBuf,
     options: WalOptions,
-    shared: Arc<PreparerShared>,
+    shared: Arc<PreallocatorShared>,
 }
 
 impl Worker {
-    fn run(&self, go: &Receiver<()>, ready: &SyncSender<Option<Prepared>>) {
+    fn run(&self, go: &Receiver<()>, ready: &SyncSender<Option<PreallocatedSegment>>) {
         let mut count = 0;
         while go.recv().is_ok() {
             // The file before may not have got its final name yet, so two names take turns.
@@ -227,7 +227,7 @@ impl Worker {
         }
     }
 
-    fn make(&self, path: &Path, count: u64) -> Result<Prepared, FileError> {
+    fn make(&self, path: &Path, count: u64) -> Result<PreallocatedSegment, FileError> {
         let mut prepared = prepare(&*self.disk, path, self.options.segment_bytes)?;
         while prepared.zeroed < self.options.segment_bytes
             && self.shared.wanted.load(Ordering::Relaxed) <= count
@@ -261,12 +261,13 @@ mod tests {
     fn slices_are_long_after_small_writes_of_the_log() {
         let disk: SharedDisk = Arc::new(MemDisk::new());
         let options = WalOptions { segment_bytes: 4096, ..WalOptions::default() };
-        let mut preparer = Preparer::start(&disk, Path::new("/"), &options).unwrap().unwrap();
+        let mut preallocator =
+            Preallocator::start(&disk, Path::new("/"), &options).unwrap().unwrap();
         let mut ends_after_writes_of = |bytes: u64| {
             for _ in 0..2 * SLICE_BYTES / bytes {
-                preparer.advance(preparer.used() + bytes);
+                preallocator.advance(preallocator.used() + bytes);
             }
-            [0, 1, 4].map(|from| preparer.shared.slice_end(from * SLICE_BYTES) / SLICE_BYTES)
+            [0, 1, 4].map(|from| preallocator.shared.slice_end(from * SLICE_BYTES) / SLICE_BYTES)
         };
         assert_eq!(ends_after_writes_of(16 << 10), [1, 2, 5]);
         assert_eq!(ends_after_writes_of(400), [4, 4, 8]);

@@ -1,4 +1,4 @@
-//! Reads a log back from its segments, and mends the torn end that a crash has left.
+//! Reads a log back from its segments, and repairs the torn end that a crash has left.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -12,14 +12,14 @@ use crate::core::wal::{
     Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, SyncMark, first_segment,
 };
 use crate::storage::FileError;
-use crate::storage::disk::{Disk, Open};
+use crate::storage::disk::{Disk, OpenMode};
 
 /// Bytes in a single read while the log is opened.
 const READ_BYTES: usize = 256 << 10;
 
 /// The content of a log at its opening.
 #[derive(Clone, Debug)]
-pub struct Recovered {
+pub struct RecoveredWal {
     /// The identities of member and cluster.
     pub metadata: walpb::Metadata,
     /// The last hard state in the log, or all zero if there is none. Its commit index can be behind the engine's
@@ -28,19 +28,19 @@ pub struct Recovered {
     /// The entries after `start`, without holes, committed or not.
     pub entries: Vec<raftpb::Entry>,
     /// Snapshot records that may be started from, in the order of the log. Older ones may be missing after
-    /// [`Inspected::read`](super::Inspected::read).
+    /// [`InspectedWal::read`](super::InspectedWal::read).
     pub snapshots: Vec<walpb::Snapshot>,
     /// The chosen snapshot record.
     pub start: walpb::Snapshot,
     /// The index of the last entry. Without entries, the index of `start`.
     pub last_index: u64,
     /// The record that a crash had cut short, if there was one.
-    pub torn: Option<Torn>,
+    pub torn: Option<TornWrite>,
 }
 
 /// A record cut short by a crash, at the end of the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Torn {
+pub struct TornWrite {
     pub segment: PathBuf,
     /// The end of the last sound record, in bytes from the beginning of the segment.
     pub at: u64,
@@ -62,19 +62,19 @@ pub fn has_log(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
 }
 
 /// Reads a log without changing anything or taking locks, also while a server writes it; a record
-/// cut short at the end is left out. `choose` as for [`Inspected::read`](super::Inspected::read).
+/// cut short at the end is left out. `choose` as for [`InspectedWal::read`](super::InspectedWal::read).
 ///
 /// # Errors
-/// As [`Inspected::read`](super::Inspected::read), but never `Locked`.
+/// As [`InspectedWal::read`](super::InspectedWal::read), but never `Locked`.
 pub fn read(
     disk: &dyn Disk,
     dir: &Path,
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-) -> Result<Recovered, WalError> {
+) -> Result<RecoveredWal, WalError> {
     read_near(disk, dir, 0, choose)
 }
 
-/// As [`read`], with `near` as for [`Inspected::read`](super::Inspected::read).
+/// As [`read`], with `near` as for [`InspectedWal::read`](super::InspectedWal::read).
 ///
 /// # Errors
 /// As [`read`].
@@ -83,10 +83,10 @@ pub fn read_near(
     dir: &Path,
     near: u64,
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-) -> Result<Recovered, WalError> {
+) -> Result<RecoveredWal, WalError> {
     // The mark first, because a running member moves it on.
     let synced = sync_mark::read(disk, dir)?;
-    let segments = open_segments(disk, dir, Open::Read)?;
+    let segments = open_segments(disk, dir, OpenMode::Read)?;
     Ok(read_segments(dir, &segments, synced, near, Box::new(choose))?.recovered)
 }
 
@@ -95,7 +95,7 @@ pub fn read_near(
 /// # Errors
 /// As [`read`], but never `Truncated`.
 pub fn indexes(disk: &dyn Disk, dir: &Path) -> Result<RangeInclusive<u64>, WalError> {
-    let segments = open_segments(disk, dir, Open::Read)?;
+    let segments = open_segments(disk, dir, OpenMode::Read)?;
     let log = read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered;
     Ok(log.start.index()..=log.last_index)
 }
@@ -106,7 +106,7 @@ pub fn indexes(disk: &dyn Disk, dir: &Path) -> Result<RangeInclusive<u64>, WalEr
 /// As [`read`].
 pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, WalError> {
     let synced = sync_mark::read(disk, dir)?;
-    let last = open_segments(disk, dir, Open::Read)?.pop().expect("a log has a segment");
+    let last = open_segments(disk, dir, OpenMode::Read)?.pop().expect("a log has a segment");
     let mut state = raftpb::HardState::default();
     let tail = read_all(std::slice::from_ref(&last), &mut Decoder::default(), |record| {
         if record.kind == RecordKind::State {
@@ -152,14 +152,14 @@ pub fn dump(
     disk: &dyn Disk,
     dir: &Path,
     mut show: impl FnMut(Record<'_>),
-) -> Result<Option<Torn>, WalError> {
-    let segments = open_segments(disk, dir, Open::Read)?;
+) -> Result<Option<TornWrite>, WalError> {
+    let segments = open_segments(disk, dir, OpenMode::Read)?;
     let mut decoder = Decoder::default();
     let tail = read_all(&segments, &mut decoder, |record| {
         show(record);
         Ok(())
     })?;
-    Ok(tail.torn.then(|| Torn {
+    Ok(tail.torn.then(|| TornWrite {
         segment: segments.last().expect("a log has a segment").path.clone(),
         at: tail.at,
         copy: None,
@@ -179,7 +179,7 @@ fn segment_names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalErr
 pub(super) fn open_segments(
     disk: &dyn Disk,
     dir: &Path,
-    how: Open,
+    how: OpenMode,
 ) -> Result<Vec<Segment>, WalError> {
     open_listed(disk, dir, segment_names(disk, dir)?, how)
 }
@@ -189,7 +189,7 @@ pub(super) fn open_listed(
     disk: &dyn Disk,
     dir: &Path,
     mut names: Vec<SegmentName>,
-    how: Open,
+    how: OpenMode,
 ) -> Result<Vec<Segment>, WalError> {
     let open = |name: &SegmentName| {
         let path = dir.join(name.to_string());
@@ -291,8 +291,8 @@ fn read_all(
 }
 
 #[derive(Debug)]
-pub(super) struct Reading {
-    pub(super) recovered: Recovered,
+pub(super) struct ReadResult {
+    pub(super) recovered: RecoveredWal,
     /// Position of the first segment that is needed.
     pub(super) first: usize,
     pub(super) metadata: Bytes,
@@ -318,14 +318,14 @@ fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>,
 }
 
 /// Reads twice: first for the snapshot records, then for the entries. `near` as for
-/// [`Inspected::read`](super::Inspected::read).
+/// [`InspectedWal::read`](super::InspectedWal::read).
 pub(super) fn read_segments(
     dir: &Path,
     segments: &[Segment],
     synced: Option<SyncMark>,
     near: u64,
     choose: Box<dyn FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot + '_>,
-) -> Result<Reading, WalError> {
+) -> Result<ReadResult, WalError> {
     let tail_segment = segments.last().expect("a log has a segment");
     let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
     let from = if near == 0 { 0 } else { first_segment(&names, near).unwrap_or(0) };
@@ -347,9 +347,9 @@ pub(super) fn read_segments(
     // The sectors of an unsynced write reach the disk in any order, so bytes may follow what looks like the end.
     let is_torn = again.torn || !only_zeros(tail_segment, again.at)?;
     let torn =
-        is_torn.then(|| Torn { segment: tail_segment.path.clone(), at: again.at, copy: None });
-    Ok(Reading {
-        recovered: Recovered {
+        is_torn.then(|| TornWrite { segment: tail_segment.path.clone(), at: again.at, copy: None });
+    Ok(ReadResult {
+        recovered: RecoveredWal {
             metadata,
             hard_state: replayed.hard_state,
             entries: replayed.entries,
@@ -390,7 +390,7 @@ pub(super) fn repair(
 
 /// Copies a segment from `at` on. Every byte keeps its place, so the copy begins with a hole. Zeros take no space either.
 fn copy_end(disk: &dyn Disk, tail: &Segment, at: u64, path: &Path) -> Result<(), FileError> {
-    let copy = disk.open(path, Open::Truncate).map_err(FileError::at("create", path))?;
+    let copy = disk.open(path, OpenMode::Truncate).map_err(FileError::at("create", path))?;
     let mut buffer = vec![0; READ_BYTES];
     let mut from = at;
     loop {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crate::core::wal::SyncMark;
 use crate::storage::FileError;
-use crate::storage::disk::{Disk, DiskFile, Open};
+use crate::storage::disk::{Disk, DiskFile, OpenMode};
 
 /// The name of the file. etcd warns of any file in this directory that is no segment, unless it ends in `.tmp`.
 pub const SYNC_MARK: &str = "synced.tmp";
@@ -18,7 +18,7 @@ pub const SYNC_MARK: &str = "synced.tmp";
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<SyncMark>, FileError> {
     let path = dir.join(SYNC_MARK);
     let mut bytes = [0; SyncMark::BYTES];
-    match disk.open(&path, Open::Read).and_then(|file| file.read_at(&mut bytes, 0)) {
+    match disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut bytes, 0)) {
         Ok(_) => Ok(SyncMark::decode(&bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(FileError::at("read", &path)(error)),
@@ -37,14 +37,14 @@ impl MarkFile {
     /// The file for a new log. The mark of an earlier log is gone for good when this returns.
     pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<Self, FileError> {
         let path = dir.join(SYNC_MARK);
-        let file = disk.open(&path, Open::Truncate).map_err(FileError::at("create", &path))?;
+        let file = disk.open(&path, OpenMode::Truncate).map_err(FileError::at("create", &path))?;
         file.sync_all().map_err(FileError::at("sync", &path))?;
         Ok(MarkFile { path, file: Some(file) })
     }
 
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, FileError> {
         let path = dir.join(SYNC_MARK);
-        let file = unless_full("open", &path, disk.open(&path, Open::WriteOrCreate))?;
+        let file = unless_full("open", &path, disk.open(&path, OpenMode::WriteOrCreate))?;
         Ok(MarkFile { path, file })
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::read::{allocate_tail, only_zeros, open_listed, repair};
 use super::*;
-use crate::storage::disk::{Fault, MemDisk, Open, OsDisk};
+use crate::storage::disk::{Fault, MemDisk, OpenMode, OsDisk};
 use crate::storage::rig::counted;
 
 const SMALL: WalOptions =
@@ -60,11 +60,11 @@ fn open_log(
     dir: &Path,
     options: WalOptions,
     choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
-) -> Result<(WalLog, Recovered), WalError> {
-    Inspected::read(disk, dir, 0, choose)?.open(options)
+) -> Result<(WalLog, RecoveredWal), WalError> {
+    InspectedWal::read(disk, dir, 0, choose)?.open(options)
 }
 
-fn reopen(disk: &MemDisk) -> Result<(WalLog, Recovered), WalError> {
+fn reopen(disk: &MemDisk) -> Result<(WalLog, RecoveredWal), WalError> {
     open_log(Arc::new(disk.clone()), dir(), SMALL, beginning)
 }
 
@@ -255,7 +255,7 @@ fn a_log_opens_alike_near_any_index() {
         }
         log.close().unwrap();
         let open = |near| {
-            Inspected::read(disk.clone(), dir(), near, super::newest)
+            InspectedWal::read(disk.clone(), dir(), near, super::newest)
                 .and_then(|log| log.open(SMALL))
                 .unwrap()
                 .1
@@ -284,11 +284,11 @@ fn damage_counts_only_in_segments_that_are_read() {
     }
     log.save_snapshot(&snapshot(30, 1)).unwrap();
     log.close().unwrap();
-    let oldest = disk.open(&dir().join(&segments(&mem)[0]), Open::Write).unwrap();
+    let oldest = disk.open(&dir().join(&segments(&mem)[0]), OpenMode::Write).unwrap();
     oldest.write_at(b"damage", 300).unwrap();
 
     let open = |near, choose: fn(&[walpb::Snapshot]) -> walpb::Snapshot| {
-        Inspected::read(disk.clone(), dir(), near, choose)
+        InspectedWal::read(disk.clone(), dir(), near, choose)
             .and_then(|log| log.open(SMALL))
             .map(|(_, found)| found)
     };
@@ -322,7 +322,7 @@ fn a_second_opener_is_told_that_the_log_is_locked() {
     drop(log);
     reopen(&mem).unwrap();
     assert!(matches!(
-        Inspected::read(Arc::new(mem.clone()), Path::new("/m/other"), 0, beginning),
+        InspectedWal::read(Arc::new(mem.clone()), Path::new("/m/other"), 0, beginning),
         Err(WalError::Missing { .. })
     ));
 }
@@ -355,12 +355,12 @@ fn a_reader_goes_on_if_a_purge_follows_its_look_at_the_directory() {
     let listed = segments(&mem).iter().filter_map(|name| SegmentName::parse(name)).collect();
     log.release_to(50);
     assert!(!purge(&mem, dir(), 1, 50).unwrap().is_empty());
-    let opened = open_listed(&mem, dir(), listed, Open::Read).unwrap();
+    let opened = open_listed(&mem, dir(), listed, OpenMode::Read).unwrap();
     let mut names: Vec<_> = opened.iter().map(|segment| segment.name).collect();
     assert_eq!(names.iter().map(SegmentName::to_string).collect::<Vec<_>>(), segments(&mem));
     // No purge explains that a later segment is gone.
     names.push(SegmentName { seq: 99, index: 99 });
-    assert!(open_listed(&mem, dir(), names, Open::Read).is_err());
+    assert!(open_listed(&mem, dir(), names, OpenMode::Read).is_err());
 }
 
 #[test]
@@ -402,13 +402,16 @@ fn a_tail_cut_anywhere_is_repaired_with_a_copy() {
     let path = dir().join(&segments(&mem)[0]);
     for cut in sound + 1..end {
         let mem = mem.crash(1);
-        mem.open(&path, Open::Write).unwrap().set_size(cut).unwrap();
+        mem.open(&path, OpenMode::Write).unwrap().set_size(cut).unwrap();
         let looked_at = read(&mem, dir(), beginning).unwrap();
-        assert_eq!(looked_at.torn, Some(Torn { segment: path.clone(), at: sound, copy: None }));
+        assert_eq!(
+            looked_at.torn,
+            Some(TornWrite { segment: path.clone(), at: sound, copy: None })
+        );
         let (mut log, recovered) = reopen(&mem).unwrap();
         assert_eq!(recovered.last_index, 2, "cut at {cut}");
         let copy = recovered.torn.unwrap().copy.unwrap();
-        let copy = mem.open(&copy, Open::Read).unwrap();
+        let copy = mem.open(&copy, OpenMode::Read).unwrap();
         assert_eq!(copy.size().unwrap(), cut);
         // The sound part takes no space in it.
         let mut head = vec![1; sound as usize];
@@ -453,7 +456,7 @@ fn a_flipped_bit_is_refused_by_file_and_offset_and_nothing_is_changed() {
     for name in &names {
         let mem = mem.crash(1);
         let path = dir().join(name);
-        let file = mem.open(&path, Open::Write).unwrap();
+        let file = mem.open(&path, OpenMode::Write).unwrap();
         let mut byte = [0];
         file.read_at(&mut byte, 300).unwrap();
         file.write_at(&[byte[0] ^ 4], 300).unwrap();
@@ -484,10 +487,10 @@ fn old_bytes_behind_the_end_never_come_back() {
     let later = end.next_multiple_of(512);
     let path = log.tail().path.clone();
     drop(log);
-    mem.open(&path, Open::Write).unwrap().write_at(&[0xEE; 64], later).unwrap();
+    mem.open(&path, OpenMode::Write).unwrap().write_at(&[0xEE; 64], later).unwrap();
     let (log, recovered) = reopen(&mem).unwrap();
     let copy = Some(path.with_extension("wal.broken"));
-    assert_eq!(recovered.torn, Some(Torn { segment: path, at: end, copy }));
+    assert_eq!(recovered.torn, Some(TornWrite { segment: path, at: end, copy }));
     assert_eq!(recovered.last_index, 1);
     assert!(only_zeros(log.tail(), end).unwrap());
     assert_eq!(log.tail().file.size().unwrap(), SMALL.segment_bytes);
@@ -699,8 +702,8 @@ fn a_segment_without_room_gives_its_space_back() {
     // There is room for the name, but not for the zeros.
     mem.fail_from(mem.changes() + 1, Fault::NoSpace);
     let options = WalOptions { prepare_ahead: true, ..SMALL };
-    let mut preparer = Preparer::start(&disk, Path::new("/m"), &options).unwrap().unwrap();
-    assert!(preparer.take().is_none());
+    let mut preallocator = Preallocator::start(&disk, Path::new("/m"), &options).unwrap().unwrap();
+    assert!(preallocator.take().is_none());
     assert_eq!(mem.list(Path::new("/m")).unwrap(), Vec::<String>::new());
 }
 
@@ -791,7 +794,7 @@ fn the_next_segment_gets_no_zeros_for_what_an_opened_log_holds() {
     log.append(&[entry(1, 1, 2000)], None).unwrap();
     log.close().unwrap();
     let (mut log, _) = open_log(Arc::new(mem), dir(), options, beginning).unwrap();
-    let used = |log: &WalLog| log.preparer.as_ref().unwrap().used();
+    let used = |log: &WalLog| log.preallocator.as_ref().unwrap().used();
     let opened_at = log.tail_at;
     log.append(&[entry(1, 2, 100)], None).unwrap();
     log.sync().unwrap();
@@ -814,7 +817,7 @@ fn after_a_segment_of_long_syncs_the_next_gets_no_zeros_in_advance() {
             log.append(&[entry(1, log.last_index() + 1, bytes)], None).unwrap();
             log.sync().unwrap();
         }
-        log.preparer.as_ref().unwrap().zeros_wanted()
+        log.preallocator.as_ref().unwrap().zeros_wanted()
     };
     assert!(zeros_after_a_segment_of(300_000) < 4096);
     assert!(zeros_after_a_segment_of(100_000) >= 1 << 20);
@@ -837,7 +840,7 @@ fn the_real_disk_with_segments_prepared_ahead() {
         log.sync().unwrap();
     }
     assert!(matches!(
-        Inspected::read(Arc::clone(&disk), &dir, 0, beginning),
+        InspectedWal::read(Arc::clone(&disk), &dir, 0, beginning),
         Err(WalError::Locked { .. })
     ));
     log.close().unwrap();

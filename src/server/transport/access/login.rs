@@ -5,10 +5,10 @@ use std::time::Instant;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use super::{Access, Who};
+use super::{Access, Principal};
 use crate::core::apply::Reply;
 use crate::core::auth::AuthError;
-use crate::core::auth::access::Asked;
+use crate::core::auth::access::AccessRequest;
 use crate::core::command::Command;
 use crate::transport::status;
 use crate::transport::token::{Issue, IssueError};
@@ -17,7 +17,7 @@ use crate::transport::token::{Issue, IssueError};
 const NAME_SHOWN_MAX: usize = 128;
 
 impl Access {
-    /// The hash of a new password, in the form for the log. `who` needs the permission for `asked`, the request that
+    /// The hash of a new password, in the form for the log. `principal` needs the permission for `asked`, the request that
     /// sets the password. Hashing is expensive, so a caller without the permission is refused first.
     ///
     /// # Errors
@@ -25,10 +25,10 @@ impl Access {
     pub async fn hash_password(
         &self,
         clear: String,
-        who: &Who,
-        asked: Asked<'_>,
+        principal: &Principal,
+        asked: AccessRequest<'_>,
     ) -> Result<String, Status> {
-        self.permit_now(who, asked).await?;
+        self.permit_now(principal, asked).await?;
         self.passwords.hash(clear).await
     }
 
@@ -60,7 +60,7 @@ impl Access {
                 password: String::new(),
                 simple_token,
             };
-            let answer = member.propose(&Who::NOBODY, Command::Authenticate(entry)).await?;
+            let answer = member.propose(&Principal::NOBODY, Command::Authenticate(entry)).await?;
             let Reply::Authenticate { token, auth_revision } = answer.reply else {
                 unreachable!("a login answers a login")
             };
@@ -93,7 +93,7 @@ impl Access {
         let shown = name.char_indices().nth(NAME_SHOWN_MAX).map_or(name, |(end, _)| &name[..end]);
         // Invented names are counted together: otherwise they would crowd out the names of users.
         let counted = if is_user { shown } else { "" };
-        if let Some(left_out) = self.refusals.count("password", counted, Instant::now()) {
+        if let Some(left_out) = self.denial_log.count("password", counted, Instant::now()) {
             tracing::warn!(user = shown, "left-out" = left_out, "invalid password");
         }
         Err(status::auth_failed())

@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::proven::Proven;
+use super::proven::PasswordCache;
 use crate::core::auth::password;
 use crate::transport::status;
 use engine_shared::priority;
@@ -53,11 +53,11 @@ pub struct Passwords {
     /// The hash that takes the place of a missing hash, so that the duration of a login does not reveal whether the user
     /// exists.
     decoy: String,
-    proven: Arc<Proven>,
+    password_cache: Arc<PasswordCache>,
 }
 
 impl Passwords {
-    /// Uses half of the processors, at least one. `cost` is the bcrypt cost of new hashes.
+    /// Uses half of the CPUs, at least one. `cost` is the bcrypt cost of new hashes.
     pub fn new(cost: u32) -> Self {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Passwords::with_threads((cores / 2).max(1), cost)
@@ -67,7 +67,7 @@ impl Passwords {
         let inner = Inner { queue: Mutex::default(), more: Condvar::new() };
         // Salt and hash are all zero bits. No password with this hash is known.
         let decoy = format!("$2a${cost:02}${}", ".".repeat(53));
-        Passwords { inner: Arc::new(inner), threads, cost, decoy, proven: Arc::default() }
+        Passwords { inner: Arc::new(inner), threads, cost, decoy, password_cache: Arc::default() }
     }
 
     /// The hash of a password, in the form for the log. The password itself never enters the log.
@@ -111,16 +111,16 @@ impl Passwords {
     /// As there.
     pub async fn compare_again(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
         let Some(hash) = hash else { return self.compare(clear, None).await };
-        let seal = self.proven.seal(&clear, &hash);
-        if self.proven.has(&seal) {
+        let mac = self.password_cache.mac(&clear, &hash);
+        if self.password_cache.has(&mac) {
             return Ok(true);
         }
-        let (proven, decoy) = (self.proven.clone(), self.decoy.clone());
+        let (password_cache, decoy) = (self.password_cache.clone(), self.decoy.clone());
         let compare = move || {
             // Many first requests of a client may wait here together.
-            let is_right = proven.has(&seal) || is_right(&clear, Some(&hash), &decoy);
+            let is_right = password_cache.has(&mac) || is_right(&clear, Some(&hash), &decoy);
             if is_right {
-                proven.add(seal);
+                password_cache.add(mac);
             }
             is_right
         };
@@ -173,7 +173,7 @@ impl Drop for Passwords {
 }
 
 fn work(inner: &Inner) {
-    priority::give_way(NICE);
+    priority::lower_priority(NICE);
     let mut queue = inner.queue.lock();
     loop {
         if let Some(job) = queue.waiting.pop_front() {
@@ -267,7 +267,7 @@ mod tests {
         assert!(!compare(CLEAR, &stored("new", 4)).await, "the user has another password");
     }
 
-    /// The processor time of this thread, to which other programs add nothing.
+    /// The CPU time of this thread, to which other programs add nothing.
     fn worked() -> Duration {
         use nix::time::{ClockId, clock_gettime};
         clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()

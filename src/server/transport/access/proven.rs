@@ -12,46 +12,46 @@ const REMEMBERED_MAX: usize = 4096;
 
 /// The keyed hash of a password.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Seal([u8; 32]);
+pub struct PasswordMac([u8; 32]);
 
 /// The passwords that were right.
-pub struct Proven {
+pub struct PasswordCache {
     key: hmac::Key,
-    seals: Mutex<FxHashSet<Seal>>,
+    macs: Mutex<FxHashSet<PasswordMac>>,
 }
 
-impl Default for Proven {
+impl Default for PasswordCache {
     fn default() -> Self {
         let mut key = [0; 32];
         getrandom::fill(&mut key).expect("the system has random numbers");
-        Proven { key: hmac::Key::new(hmac::HMAC_SHA256, &key), seals: Mutex::default() }
+        PasswordCache { key: hmac::Key::new(hmac::HMAC_SHA256, &key), macs: Mutex::default() }
     }
 }
 
-impl Proven {
+impl PasswordCache {
     /// The value to remember for the password `clear`, if it is right for `hash`.
-    pub fn seal(&self, clear: &str, hash: &str) -> Seal {
+    pub fn mac(&self, clear: &str, hash: &str) -> PasswordMac {
         let mut context = hmac::Context::with_key(&self.key);
         // The length keeps the two texts apart.
         context.update(&hash.len().to_le_bytes());
         context.update(hash.as_bytes());
         context.update(clear.as_bytes());
         let tag = context.sign();
-        Seal(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+        PasswordMac(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
-    pub fn has(&self, seal: &Seal) -> bool {
-        self.seals.lock().contains(seal)
+    pub fn has(&self, mac: &PasswordMac) -> bool {
+        self.macs.lock().contains(mac)
     }
 
     /// Remembers a password that was right.
-    pub fn add(&self, seal: Seal) {
-        let mut seals = self.seals.lock();
-        if seals.len() >= REMEMBERED_MAX {
+    pub fn add(&self, mac: PasswordMac) {
+        let mut macs = self.macs.lock();
+        if macs.len() >= REMEMBERED_MAX {
             // Most are of passwords that have been replaced. The others are compared once more.
-            seals.clear();
+            macs.clear();
         }
-        seals.insert(seal);
+        macs.insert(mac);
     }
 }
 
@@ -61,24 +61,24 @@ mod tests {
 
     #[test]
     fn a_password_is_remembered_for_its_hash_alone() {
-        let proven = Proven::default();
-        proven.add(proven.seal("secret", "$2a$10$x"));
-        assert!(proven.has(&proven.seal("secret", "$2a$10$x")));
+        let password_cache = PasswordCache::default();
+        password_cache.add(password_cache.mac("secret", "$2a$10$x"));
+        assert!(password_cache.has(&password_cache.mac("secret", "$2a$10$x")));
         for (clear, hash) in [("secret", "$2a$10$y"), ("other", "$2a$10$x"), ("xsecret", "$2a$10$")]
         {
-            assert!(!proven.has(&proven.seal(clear, hash)), "{clear} {hash}");
+            assert!(!password_cache.has(&password_cache.mac(clear, hash)), "{clear} {hash}");
         }
-        let elsewhere = Proven::default();
-        elsewhere.add(proven.seal("secret", "$2a$10$x"));
-        assert!(!elsewhere.has(&elsewhere.seal("secret", "$2a$10$x")), "each process has its key");
+        let elsewhere = PasswordCache::default();
+        elsewhere.add(password_cache.mac("secret", "$2a$10$x"));
+        assert!(!elsewhere.has(&elsewhere.mac("secret", "$2a$10$x")), "each process has its key");
     }
 
     #[test]
     fn the_memory_is_bounded() {
-        let proven = Proven::default();
+        let password_cache = PasswordCache::default();
         for number in 0..=REMEMBERED_MAX {
-            proven.add(proven.seal("secret", &number.to_string()));
+            password_cache.add(password_cache.mac("secret", &number.to_string()));
         }
-        assert_eq!(proven.seals.lock().len(), 1);
+        assert_eq!(password_cache.macs.lock().len(), 1);
     }
 }

@@ -20,19 +20,19 @@ const ASKED_SHOWN_MAX: usize = 256;
 
 /// Refusals of each user, by how it is known.
 #[derive(Default)]
-pub struct Refusals(Mutex<FxHashMap<(&'static str, String), Told>>);
+pub struct DenialLog(Mutex<FxHashMap<(&'static str, String), LastLogged>>);
 
-struct Told {
+struct LastLogged {
     at: Instant,
     left_out: u64,
 }
 
-impl Refusals {
+impl DenialLog {
     /// Counts a refusal at `now`. If the refusal is to be logged, answers how many refusals before it were not
     /// logged.
     pub fn count(&self, from: &'static str, user: &str, now: Instant) -> Option<u64> {
         let mut users = self.0.lock();
-        let is_recent = |told: &Told| now.saturating_duration_since(told.at) < PAUSE;
+        let is_recent = |told: &LastLogged| now.saturating_duration_since(told.at) < PAUSE;
         let key = (from, user.to_owned());
         if let Some(told) = users.get_mut(&key) {
             if is_recent(told) {
@@ -48,13 +48,13 @@ impl Refusals {
         if users.len() >= USERS_MAX {
             return None;
         }
-        users.insert(key, Told { at: now, left_out: 0 });
+        users.insert(key, LastLogged { at: now, left_out: 0 });
         Some(0)
     }
 }
 
 /// A call whose user lacked the permission for it.
-pub struct Refusal<'r> {
+pub struct Denial<'r> {
     pub user: &'r str,
     /// The credential that names the user.
     pub from: &'static str,
@@ -66,7 +66,7 @@ pub struct Refusal<'r> {
     pub left_out: u64,
 }
 
-impl Refusal<'_> {
+impl Denial<'_> {
     /// Tells the operator.
     pub fn log(&self) {
         let asked = self.asked;
@@ -90,25 +90,25 @@ mod tests {
 
     #[test]
     fn a_user_is_named_once_in_a_while_with_what_was_left_out() {
-        let (refusals, start) = (Refusals::default(), Instant::now());
+        let (denial_log, start) = (DenialLog::default(), Instant::now());
         let after = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(refusals.count("token", "alice", start), Some(0));
-        assert_eq!(refusals.count("token", "alice", after(1)), None);
-        assert_eq!(refusals.count("token", "alice", after(59)), None);
-        assert_eq!(refusals.count("certificate", "alice", after(59)), Some(0));
-        assert_eq!(refusals.count("token", "bob", after(59)), Some(0));
-        assert_eq!(refusals.count("token", "alice", after(60)), Some(2));
-        assert_eq!(refusals.count("token", "alice", after(120)), Some(0));
+        assert_eq!(denial_log.count("token", "alice", start), Some(0));
+        assert_eq!(denial_log.count("token", "alice", after(1)), None);
+        assert_eq!(denial_log.count("token", "alice", after(59)), None);
+        assert_eq!(denial_log.count("certificate", "alice", after(59)), Some(0));
+        assert_eq!(denial_log.count("token", "bob", after(59)), Some(0));
+        assert_eq!(denial_log.count("token", "alice", after(60)), Some(2));
+        assert_eq!(denial_log.count("token", "alice", after(120)), Some(0));
     }
 
     #[test]
     fn not_everybody_is_kept_in_mind() {
-        let (refusals, now) = (Refusals::default(), Instant::now());
+        let (denial_log, now) = (DenialLog::default(), Instant::now());
         for n in 0..2 * USERS_MAX {
-            let told = refusals.count("certificate", &n.to_string(), now);
+            let told = denial_log.count("certificate", &n.to_string(), now);
             assert_eq!(told, (n < USERS_MAX).then_some(0));
         }
-        assert_eq!(refusals.0.lock().len(), USERS_MAX);
-        assert_eq!(refusals.count("certificate", "new", now + PAUSE), Some(0));
+        assert_eq!(denial_log.0.lock().len(), USERS_MAX);
+        assert_eq!(denial_log.count("certificate", "new", now + PAUSE), Some(0));
     }
 }

@@ -10,7 +10,7 @@ use tonic::metadata::MetadataMap;
 use super::*;
 use crate::actors::applier::TokenSink as _;
 use crate::config::AuthToken;
-use crate::core::apply::{Machine, TokenChange};
+use crate::core::apply::{StateMachine, TokenChange};
 use crate::core::auth::AuthStore;
 use crate::core::auth::password::Salt;
 use crate::core::membership::{Membership, Version};
@@ -32,9 +32,9 @@ fn user(auth: &mut AuthStore, name: &str) {
 }
 
 /// Users root and alice, who may read and write from `a` to `b`. Key `secret` has a lease.
-fn machine(enabled: bool) -> Machine {
+fn machine(enabled: bool) -> StateMachine {
     let members = Membership::new(ClusterId(1), MemberId(1), 1);
-    let mut machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
+    let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
     machine.leases.grant(LeaseId(SECRET_LEASE), 60).unwrap();
     machine.leases.attach(b"secret", LeaseId(SECRET_LEASE)).unwrap();
     let (auth, batch) = (&mut machine.auth, &mut Batch::default());
@@ -56,14 +56,14 @@ fn machine(enabled: bool) -> Machine {
     machine
 }
 
-/// The door to `member`, which gives out simple tokens.
-pub fn door(member: Arc<Member>) -> Arc<Access> {
+/// Access control for `member`, which gives out simple tokens.
+pub fn test_access(member: Arc<Member>) -> Arc<Access> {
     let clock = Box::new(SystemClock::default());
     let tokens = Tokens::new(&AuthToken::Simple, Duration::from_secs(300), clock);
     Access::new(member, Arc::new(tokens.expect("simple tokens need no key")), 4)
 }
 
-/// A member whose actors never answer, with its door.
+/// A member whose actors never answer, with its access control.
 struct Guarded {
     access: Arc<Access>,
     _silent: Silent,
@@ -75,7 +75,7 @@ fn guarded(enabled: bool) -> Guarded {
 
 fn guarded_within(enabled: bool, request_timeout: Duration) -> Guarded {
     let silent = silent_over(&machine(enabled), request_timeout);
-    let access = door(silent.member.clone());
+    let access = test_access(silent.member.clone());
     for (username, index) in [("root", 1), ("alice", 2)] {
         let (username, token) = (username.to_string(), token(username, index));
         access.tokens.changed(&TokenChange::Assigned { username, token });
@@ -100,7 +100,7 @@ fn text<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
 }
 
 /// The answer of `let_in` to a request of user `name`.
-async fn as_user<Q: Checked>(access: &Access, name: &str, request: &Q) -> String {
+async fn as_user<Q: Authorize>(access: &Access, name: &str, request: &Q) -> String {
     let shown = match name {
         "" => shows(&[]),
         "root" => shows(&[("token", &token(name, 1))]),
@@ -115,7 +115,7 @@ async fn as_user<Q: Checked>(access: &Access, name: &str, request: &Q) -> String
 }
 
 /// The answers to callers without a credential, to alice, to root, and to a caller with a bad token.
-async fn told<Q: Checked>(access: &Access, request: Q) -> [String; 4] {
+async fn told<Q: Authorize>(access: &Access, request: Q) -> [String; 4] {
     [
         as_user(access, "", &request).await,
         as_user(access, "alice", &request).await,
@@ -235,8 +235,8 @@ fn while_authentication_is_off_nothing_is_looked_at() {
             assert_eq!(told, "in");
         }
         let shown = shows(&[("token", &token("alice", 2))]);
-        let who = access.who(Credentials::of(&shown, &Extensions::default())).await;
-        assert_eq!(who.unwrap(), Who::NOBODY);
+        let principal = access.principal(Credentials::of(&shown, &Extensions::default())).await;
+        assert_eq!(principal.unwrap(), Principal::NOBODY);
     });
 }
 
@@ -273,8 +273,8 @@ fn the_first_credential_counts_whatever_it_is() {
             let credentials = Credentials::of(&shown, &extensions);
             let (kept, now) = (credentials.to_owned(), access.member.now());
             for credentials in [credentials, kept.borrowed()] {
-                let who = access.who(credentials).await;
-                let caller = who.map(|who| who.at(&now.auth));
+                let principal = access.principal(credentials).await;
+                let caller = principal.map(|principal| principal.at(&now.auth));
                 match expected {
                     Ok(name) => {
                         let caller = caller.unwrap();
@@ -300,7 +300,7 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
             let access = access.clone();
             actix::spawn(async move {
                 let shown = shows(&[("token", &token)]);
-                access.who(Credentials::of(&shown, &Extensions::default())).await
+                access.principal(Credentials::of(&shown, &Extensions::default())).await
             })
         };
         let up_to_date = async || loop {
@@ -315,11 +315,11 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
         assert!(!waiting.is_finished());
         let username = "alice".to_string();
         access.tokens.changed(&TokenChange::Assigned { username, token: late });
-        let applied = Published { applied: Index(9), ..Published::clone(&member.now()) };
+        let applied = PublishedState { applied: Index(9), ..PublishedState::clone(&member.now()) };
         member.shared().published.store(Arc::new(applied));
         reply.send(Ok(())).unwrap();
-        let who = waiting.await.unwrap().unwrap();
-        assert_eq!(who.at(&member.now().auth).username, "alice");
+        let principal = waiting.await.unwrap().unwrap();
+        assert_eq!(principal.at(&member.now().auth).username, "alice");
         // The entry of this token is applied and the token is unknown. So the leader is not asked.
         assert!(text(ask(token("dave", 8)).await.unwrap()).ends_with(BAD));
         // The entry of this token does not exist, and its index is far ahead. The wait ends with the leader's answer,
@@ -337,19 +337,24 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
 /// Reads `key` for a caller. Answers the revision of users and roles that it was read at.
 fn read(
     access: &Access,
-    who: &Who,
+    principal: &Principal,
     credentials: Credentials<&str>,
     key: &str,
 ) -> Result<u64, Status> {
     let range = pb::RangeRequest { key: key.to_string().into(), ..Default::default() };
-    access.read(who, || credentials, Asked::Range(&range), |now, _| Ok(now.auth.revision()))
+    access.read(
+        principal,
+        || credentials,
+        AccessRequest::Range(&range),
+        |now, _| Ok(now.auth.revision()),
+    )
 }
 
 /// Publishes other users and roles.
 fn change_users(member: &Member, change: impl FnOnce(&mut AuthStore)) {
     let mut auth = AuthStore::clone(&member.now().auth);
     change(&mut auth);
-    let changed = Published { auth: Arc::new(auth), ..Published::clone(&member.now()) };
+    let changed = PublishedState { auth: Arc::new(auth), ..PublishedState::clone(&member.now()) };
     member.shared().published.store(Arc::new(changed));
 }
 
@@ -360,11 +365,11 @@ fn a_read_is_checked_against_the_state_that_it_reads() {
         let (access, member) = (&guarded.access, &guarded.access.member);
         let (shown, extensions) = (shows(&[("token", &token("alice", 2))]), Extensions::default());
         let credentials = || Credentials::of(&shown, &extensions);
-        let who = access.who(credentials()).await.unwrap();
-        let read = |key: &str| read(access, &who, credentials(), key);
+        let principal = access.principal(credentials()).await.unwrap();
+        let read = |key: &str| read(access, &principal, credentials(), key);
         assert_eq!(read("a").unwrap(), member.now().auth.revision());
         assert_eq!(text(read("secret")), status::permission_denied().message());
-        let told = |keys: &[Bytes]| check_attached(&member.now(), &who, keys);
+        let told = |keys: &[Bytes]| check_attached(&member.now(), &principal, keys);
         assert_eq!(told(&["a".into()]), Ok(()));
         assert_eq!(told(&["a".into(), "secret".into()]), Err(AuthError::PermissionDenied));
         // The role is taken away after the caller was let in.
@@ -383,11 +388,11 @@ fn a_token_that_ends_after_its_caller_was_let_in_is_refused() {
         let (access, member) = (&guarded.access, &guarded.access.member);
         let (shown, extensions) = (shows(&[("token", &token("alice", 2))]), Extensions::default());
         let credentials = Credentials::of(&shown, &extensions);
-        let who = access.who(credentials).await.unwrap();
+        let principal = access.principal(credentials).await.unwrap();
         let put = pb::PutRequest { key: "a".into(), ..Default::default() };
-        let put = || check(&member.now(), &who, &need(Asked::Put(&put)));
+        let put = || check(&member.now(), &principal, &need(AccessRequest::Put(&put)));
         assert_eq!(put(), Ok(()));
-        assert!(read(access, &who, credentials, "a").is_ok());
+        assert!(read(access, &principal, credentials, "a").is_ok());
         let username = "alice".to_string();
         access.tokens.changed(&TokenChange::Ended { username });
         change_users(member, |auth| {
@@ -397,7 +402,7 @@ fn a_token_that_ends_after_its_caller_was_let_in_is_refused() {
             auth.user_change_password(&change, &salt, &mut Batch::default()).unwrap();
         });
         assert_eq!(put(), Err(AuthError::OldRevision));
-        assert!(text(read(access, &who, credentials, "a")).ends_with(BAD));
+        assert!(text(read(access, &principal, credentials, "a")).ends_with(BAD));
     });
 }
 
@@ -409,10 +414,10 @@ fn a_caller_that_was_let_in_before_authentication_began_reads_with_its_token() {
         let (access, member) = (&guarded.access, &guarded.access.member);
         let (shown, extensions) = (shows(&[("token", &token("alice", 2))]), Extensions::default());
         let credentials = Credentials::of(&shown, &extensions);
-        let who = access.who(credentials).await.unwrap();
+        let principal = access.principal(credentials).await.unwrap();
         change_users(member, |auth| auth.enable(&mut Batch::default()).unwrap());
-        assert!(read(access, &who, credentials, "a").is_ok());
-        assert!(text(read(access, &who, Credentials::default(), "a")).ends_with(EMPTY));
+        assert!(read(access, &principal, credentials, "a").is_ok());
+        assert!(text(read(access, &principal, Credentials::default(), "a")).ends_with(EMPTY));
     });
 }
 
@@ -447,8 +452,8 @@ fn a_signed_token_is_of_the_revision_that_it_names() {
             let compaction = pb::CompactionRequest::default();
             assert_eq!(as_user(&access, &token, &compaction).await, role);
             let shown = shows(&[("token", &token)]);
-            let who = access.who(Credentials::of(&shown, &Extensions::default())).await;
-            let told = check_attached(&member.now(), &who.unwrap(), &["secret".into()]);
+            let principal = access.principal(Credentials::of(&shown, &Extensions::default())).await;
+            let told = check_attached(&member.now(), &principal.unwrap(), &["secret".into()]);
             assert_eq!(told, Ok(()), "{revision}");
         }
     });

@@ -24,7 +24,11 @@ impl Access {
     ///
     /// # Errors
     /// If too many passwords wait to be compared.
-    pub async fn permit_v2(&self, request: &Parts, needs: v2::Need<'_>) -> Result<bool, Status> {
+    pub async fn permit_v2(
+        &self,
+        request: &Parts,
+        needs: v2::RequiredPermission<'_>,
+    ) -> Result<bool, Status> {
         let now = self.member.now();
         let accounts = Accounts(now.v2.tree());
         self.member.count_v2_get(accounts.have_directories());

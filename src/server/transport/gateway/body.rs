@@ -19,7 +19,7 @@ use tonic::{Status, Streaming};
 use super::too_large;
 use crate::actors::spawn::task;
 use crate::transport::budget::Account;
-use crate::transport::held::Unfinished;
+use crate::transport::held::PartialCharge;
 use crate::transport::status;
 
 /// Bytes of JSON for each byte of a message. base64 makes four bytes of three, and a large request is mostly a value.
@@ -29,14 +29,14 @@ const BYTES_PER_BYTE: usize = 2;
 const DISCARDED_MAX: usize = 1 << 20;
 
 /// JSON values that follow each other in a body.
-pub struct Values {
+pub struct JsonValues {
     body: Body,
     /// The unread rest of the last part of the body.
     part: Bytes,
     /// The beginning of a value, from earlier parts.
     begun: BytesMut,
     /// Charges `begun` to the connection's account.
-    unfinished: Option<Unfinished>,
+    unfinished: Option<PartialCharge>,
     scanner: Scanner,
     bytes_max: usize,
     ended: bool,
@@ -44,9 +44,9 @@ pub struct Values {
 }
 
 /// Notices a client that leaves before it has sent its request.
-pub struct Gone(Option<oneshot::Receiver<()>>);
+pub struct DisconnectSignal(Option<oneshot::Receiver<()>>);
 
-impl Gone {
+impl DisconnectSignal {
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(gone) = &mut self.0 else { return Poll::Pending };
         if ready!(Pin::new(gone).poll(cx)).is_ok() {
@@ -73,14 +73,14 @@ impl Gone {
     }
 }
 
-impl Values {
+impl JsonValues {
     /// `receive_max` is the greatest message, in bytes of its gRPC form.
     pub fn new(body: Body, receive_max: usize, account: Option<Arc<Account>>) -> Self {
-        Values {
+        JsonValues {
             body,
             part: Bytes::new(),
             begun: BytesMut::new(),
-            unfinished: account.map(Unfinished::new),
+            unfinished: account.map(PartialCharge::new),
             scanner: Scanner::default(),
             bytes_max: receive_max.saturating_mul(BYTES_PER_BYTE),
             ended: false,
@@ -96,7 +96,7 @@ impl Values {
         poll_fn(|cx| self.poll_next(cx)).await
     }
 
-    /// As [`Values::next`], for a message that is not read yet: see [`decoded`].
+    /// As [`JsonValues::next`], for a message that is not read yet: see [`decoded`].
     ///
     /// # Errors
     /// If the body has no JSON value, or one that is too long.
@@ -105,7 +105,7 @@ impl Values {
     }
 
     /// Reads and drops the rest of the body, to notice when the client leaves.
-    pub fn discard(mut self) -> Gone {
+    pub fn discard(mut self) -> DisconnectSignal {
         let gone = self.watch();
         if gone.0.is_some() {
             task(self.read_out());
@@ -113,15 +113,15 @@ impl Values {
         gone
     }
 
-    /// Notices from now on if the client leaves in the middle of its body. After the end of the body, the HTTP library
+    /// Notices from now on if the client leaves in the middle of its body. After the end of the body, hyper
     /// itself drops the call of a client that leaves.
-    pub fn watch(&mut self) -> Gone {
+    pub fn watch(&mut self) -> DisconnectSignal {
         if self.body.is_end_stream() {
-            return Gone(None);
+            return DisconnectSignal(None);
         }
         let (sender, gone) = oneshot::channel();
         self.gone = Some(sender);
-        Gone(Some(gone))
+        DisconnectSignal(Some(gone))
     }
 
     async fn read_out(mut self) {
@@ -167,7 +167,7 @@ impl Values {
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         if self.part.is_empty() {
             if let Some(unfinished) = &mut self.unfinished {
-                ready!(unfinished.poll_room(cx));
+                ready!(unfinished.poll_capacity(cx));
             }
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => self.part = frame.into_data().unwrap_or_default(),
@@ -231,25 +231,25 @@ fn refused(error: json::Error) -> Status {
 }
 
 /// The values of a body as messages of type `T` in gRPC's framing.
-pub struct Framed<T> {
+pub struct FramedBody<T> {
     first: Option<T>,
     /// `None` once the messages have ended.
-    values: Option<Values>,
+    values: Option<JsonValues>,
 }
 
-impl<T: Json + Message + 'static> Framed<T> {
+impl<T: Json + Message + 'static> FramedBody<T> {
     /// The messages for a service: `first` and the messages behind it. A message that cannot be read ends the stream,
     /// as the end of the body does, and the service answers the messages before it.
-    pub fn stream(first: Option<T>, values: Values, receive_max: usize) -> Streaming<T> {
-        let framed = Framed { first, values: Some(values) };
-        Streaming::new_request(Unframed(PhantomData), framed, None, Some(receive_max))
+    pub fn stream(first: Option<T>, values: JsonValues, receive_max: usize) -> Streaming<T> {
+        let framed = FramedBody { first, values: Some(values) };
+        Streaming::new_request(FrameDecoder(PhantomData), framed, None, Some(receive_max))
     }
 }
 
 // No field is pinned.
-impl<T> Unpin for Framed<T> {}
+impl<T> Unpin for FramedBody<T> {}
 
-impl<T: Json + Message> HttpBody for Framed<T> {
+impl<T: Json + Message> HttpBody for FramedBody<T> {
     type Data = Bytes;
     type Error = Status;
 
@@ -286,10 +286,10 @@ impl<T: Json + Message> HttpBody for Framed<T> {
     }
 }
 
-/// Decodes the messages that [`Framed`] encodes.
-struct Unframed<T>(PhantomData<fn() -> T>);
+/// Decodes the messages that [`FramedBody`] encodes.
+struct FrameDecoder<T>(PhantomData<fn() -> T>);
 
-impl<T: Message + Default> Decoder for Unframed<T> {
+impl<T: Message + Default> Decoder for FrameDecoder<T> {
     type Item = T;
     type Error = Status;
 
@@ -318,7 +318,7 @@ mod tests {
     }
 
     async fn ids(parts: &[&str], receive_max: usize) -> (Vec<i64>, Option<Status>) {
-        let mut values = Values::new(body(parts), receive_max, None);
+        let mut values = JsonValues::new(body(parts), receive_max, None);
         let mut found = Vec::new();
         loop {
             match values.next::<pb::LeaseKeepAliveRequest>().await {
@@ -356,7 +356,7 @@ mod tests {
         let texts = stream::unfold(texts, |mut texts: mpsc::Receiver<String>| async move {
             texts.recv().await.map(|text| (Ok::<_, Infallible>(text), texts))
         });
-        let mut values = Values::new(Body::from_stream(texts), 1 << 20, Some(account.clone()));
+        let mut values = JsonValues::new(Body::from_stream(texts), 1 << 20, Some(account.clone()));
         let mut next = Box::pin(values.next::<pb::LeaseKeepAliveRequest>());
         let begin = format!(r#"{{"x":"{}"#, "y".repeat(100_000));
         sender.send(begin).await.unwrap();

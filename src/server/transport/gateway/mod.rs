@@ -26,19 +26,19 @@ use quorate_proto::json::Json;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status, Streaming};
 
-use self::body::{Framed, Gone, Values};
+use self::body::{DisconnectSignal, FramedBody, JsonValues};
 use self::routes::Route;
 use crate::transport::budget::Account;
 use crate::transport::grpc;
 
 /// The services behind the paths below `/v3/`.
 pub struct Gateway {
-    services: grpc::All,
+    services: grpc::TonicRoutes,
 }
 
 impl Gateway {
     /// The gateway to these services.
-    pub fn new(services: grpc::All) -> Self {
+    pub fn new(services: grpc::TonicRoutes) -> Self {
         Gateway { services }
     }
 
@@ -64,7 +64,7 @@ impl Gateway {
             Ok(metadata) => {
                 let account = head.extensions.get::<Arc<Account>>();
                 let receive_max = self.services.receive_max;
-                let body = Values::new(body, receive_max, account.cloned());
+                let body = JsonValues::new(body, receive_max, account.cloned());
                 // Only the account is passed on. The other extensions hold the client's certificate, which gives a
                 // JSON call no permissions.
                 let mut extensions = Extensions::default();
@@ -100,33 +100,33 @@ async fn moved() -> Response {
 struct Call {
     metadata: MetadataMap,
     extensions: Extensions,
-    body: Values,
+    body: JsonValues,
     receive_max: usize,
 }
 
 impl Call {
     /// The request of a method with a single request, and the body that it was in.
-    async fn single(self) -> Result<(Unread, Values), Status> {
+    async fn single(self) -> Result<(JsonRequest, JsonValues), Status> {
         let Call { metadata, extensions, mut body, receive_max } = self;
         let text = body.next_text().await?;
-        Ok((Unread { metadata, extensions, text, receive_max }, body))
+        Ok((JsonRequest { metadata, extensions, text, receive_max }, body))
     }
 
     /// The requests of a method with a stream of requests. This waits for the first, so that a client whose first request
     /// is faulty gets an error at once.
     async fn stream<T: Json + Message + 'static>(
         mut self,
-    ) -> Result<(tonic::Request<Streaming<T>>, Gone), Status> {
+    ) -> Result<(tonic::Request<Streaming<T>>, DisconnectSignal), Status> {
         let first = self.body.next().await?;
         let gone = self.body.watch();
-        let messages = Framed::stream(first, self.body, self.receive_max);
+        let messages = FramedBody::stream(first, self.body, self.receive_max);
         let request = tonic::Request::from_parts(self.metadata, self.extensions, messages);
         Ok((request, gone))
     }
 }
 
 /// The only request of a call, as JSON.
-struct Unread {
+struct JsonRequest {
     metadata: MetadataMap,
     extensions: Extensions,
     /// `None` for an empty body, which is the empty message.
@@ -134,7 +134,7 @@ struct Unread {
     receive_max: usize,
 }
 
-impl Unread {
+impl JsonRequest {
     fn read<T: Json + Message>(self) -> Result<tonic::Request<T>, Status> {
         let message: T = match &self.text {
             Some(text) => body::decoded(text)?,
@@ -148,7 +148,7 @@ impl Unread {
     }
 }
 
-/// The refusal of a large message, with the text of etcd's gRPC library.
+/// The refusal of a large message, with the text of grpc-go.
 fn too_large(bytes: usize, max: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: received message larger than max ({bytes} vs. {max})"

@@ -16,7 +16,7 @@ use prost::Message;
 use quorate_proto::json::{self, Json, Object};
 use tonic::{Code, Status};
 
-use super::body::Gone;
+use super::body::DisconnectSignal;
 use crate::transport::grpc::Responses;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -47,12 +47,12 @@ fn http_status(code: Code) -> StatusCode {
 
 /// A gRPC status as a message.
 #[derive(Default)]
-struct Refusal {
+struct ErrorBody {
     code: i32,
     message: String,
 }
 
-impl Json for Refusal {
+impl Json for ErrorBody {
     fn fields(&self, out: &mut Object<'_>) {
         // An enumeration without names is written as a number.
         out.enumeration("code", &[], self.code);
@@ -71,14 +71,14 @@ impl Json for Refusal {
     }
 }
 
-impl From<&Status> for Refusal {
+impl From<&Status> for ErrorBody {
     fn from(status: &Status) -> Self {
-        Refusal { code: status.code() as i32, message: status.message().to_owned() }
+        ErrorBody { code: status.code() as i32, message: status.message().to_owned() }
     }
 }
 
 /// Writes a refusal as JSON.
-fn write(refusal: &Refusal, out: &mut Vec<u8>) {
+fn write(refusal: &ErrorBody, out: &mut Vec<u8>) {
     json::encode(refusal, out).expect("it carries no key and value");
 }
 
@@ -138,7 +138,7 @@ fn damaged(error: &prost::DecodeError) -> Status {
 /// The response of a method with a stream of replies. The first reply decides the HTTP status.
 pub async fn stream<T: Json + Message + 'static>(
     call: impl Future<Output = Result<tonic::Response<Responses<T>>, Status>>,
-    mut gone: Gone,
+    mut gone: DisconnectSignal,
 ) -> Response {
     let first = async {
         let mut replies = call.await?.into_inner();
@@ -180,7 +180,7 @@ struct Lines<T> {
     first: Option<Bytes>,
     /// `None` once the stream has ended.
     replies: Option<Responses<T>>,
-    gone: Gone,
+    gone: DisconnectSignal,
 }
 
 impl<T: Json + Message> HttpBody for Lines<T> {

@@ -12,29 +12,34 @@ use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
 use tonic::Status;
 
-use super::{Call, Unread, reply};
+use super::{Call, JsonRequest, reply};
 #[cfg(test)]
 use crate::metrics::Method;
 use crate::transport::grpc;
 
 /// How a method is called. Only these functions know the types of its messages, so the steps around them are compiled
 /// once.
-enum Calling {
+enum Handler {
     /// Reads the request, and begins a call whose result is its reply.
-    Single(fn(&grpc::All, Unread) -> Result<BoxFuture<'_, Result<Vec<u8>, Status>>, Status>),
+    Single(
+        fn(
+            &grpc::TonicRoutes,
+            JsonRequest,
+        ) -> Result<BoxFuture<'_, Result<Vec<u8>, Status>>, Status>,
+    ),
     /// Runs a call with a stream of replies.
-    Stream(fn(&grpc::All, Call) -> BoxFuture<'_, Result<Response, Status>>),
+    Stream(fn(&grpc::TonicRoutes, Call) -> BoxFuture<'_, Result<Response, Status>>),
 }
 
-impl Calling {
-    async fn run(self, services: &grpc::All, call: Call) -> Result<Response, Status> {
+impl Handler {
+    async fn run(self, services: &grpc::TonicRoutes, call: Call) -> Result<Response, Status> {
         match self {
-            Calling::Single(begin) => {
+            Handler::Single(begin) => {
                 let (request, body) = call.single().await?;
                 let running = begin(services, request)?;
                 body.discard().unless(running).await.map(reply::single)
             }
-            Calling::Stream(run) => run(services, call).await,
+            Handler::Stream(run) => run(services, call).await,
         }
     }
 }
@@ -42,10 +47,10 @@ impl Calling {
 /// `single`: a request and a reply. `replies`: a request and many replies. `both`: many requests and many replies.
 macro_rules! calling {
     (single $service:ident $method:path) => {
-        Calling::Single(|all, request| Ok(reply::text($method(&all.$service, request.read()?))))
+        Handler::Single(|all, request| Ok(reply::text($method(&all.$service, request.read()?))))
     };
     (replies $service:ident $method:path) => {
-        Calling::Stream(|all, call| {
+        Handler::Stream(|all, call| {
             Box::pin(async move {
                 let (request, body) = call.single().await?;
                 Ok(reply::stream($method(&all.$service, request.read()?), body.discard()).await)
@@ -53,7 +58,7 @@ macro_rules! calling {
         })
     };
     (both $service:ident $method:path) => {
-        Calling::Stream(|all, call| {
+        Handler::Stream(|all, call| {
             Box::pin(async move {
                 let (requests, gone) = call.stream().await?;
                 Ok(reply::stream($method(&all.$service, requests), gone).await)
@@ -84,7 +89,7 @@ macro_rules! routes {
             }
 
             /// Reads the request, calls the service, and answers with the service's response.
-            pub(super) async fn run(self, services: &grpc::All, call: Call) -> Response {
+            pub(super) async fn run(self, services: &grpc::TonicRoutes, call: Call) -> Response {
                 let calling = match self {
                     $(Route::$route => calling!($kind $service $method),)*
                 };

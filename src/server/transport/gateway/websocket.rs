@@ -33,8 +33,8 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
 use super::Gateway;
 use crate::actors::spawn::task;
-use crate::transport::budget::{Account, Call, Charge};
-use crate::transport::held::Unfinished;
+use crate::transport::budget::{Account, CallGuard, Charge};
+use crate::transport::held::PartialCharge;
 use crate::transport::http::response::text_error;
 
 /// Texts of the client that wait until the call reads them.
@@ -139,7 +139,7 @@ async fn converse(
     handshake: Request,
     connection: OnUpgrade,
     account: Option<Arc<Account>>,
-    _counted: Option<Call>,
+    _counted: Option<CallGuard>,
 ) {
     let io = match connection.await {
         Ok(io) => TokioIo::new(io),
@@ -148,8 +148,8 @@ async fn converse(
             return;
         }
     };
-    let inflow = Rc::new(RefCell::new(Inflow::new(account.clone())));
-    let io = Metered { io, inflow: inflow.clone() };
+    let partial = Rc::new(RefCell::new(PartialMessage::new(account.clone())));
+    let io = MeteredIo { io, partial: partial.clone() };
     let bytes_max = gateway.services.receive_max.saturating_mul(2);
     let config = WebSocketConfig::default()
         .max_message_size(Some(bytes_max))
@@ -157,7 +157,7 @@ async fn converse(
     let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
     let (mut sink, mut source) = socket.split();
     let (sender, texts) = mpsc::channel(TEXTS_AHEAD);
-    let call = call(&handshake, Body::new(Texts(texts)));
+    let call = call(&handshake, Body::new(MessageBody(texts)));
     let hold = |bytes: &Bytes| account.as_ref().map(|account| account.hold(bytes.len()));
     let listen = async {
         while let Some(Ok(message)) = source.next().await {
@@ -165,15 +165,15 @@ async fn converse(
                 Message::Text(text) => Bytes::from(text),
                 Message::Binary(bytes) => bytes,
                 Message::Close(_) => return true,
-                // The library answers pings by itself. They may come in the middle of a text.
+                // tungstenite answers pings by itself. They may come in the middle of a text.
                 Message::Ping(bytes) | Message::Pong(bytes) => {
-                    inflow.borrow_mut().sub(CONTROL_HEADER + bytes.len());
+                    partial.borrow_mut().sub(CONTROL_HEADER + bytes.len());
                     continue;
                 }
                 Message::Frame(_) => continue,
             };
             let charge = hold(&text);
-            inflow.borrow_mut().whole();
+            partial.borrow_mut().whole();
             drop(sender.send((text, charge)).await);
         }
         false
@@ -216,7 +216,7 @@ async fn converse(
     // Without an answer to its close, the client would take the connection for lost.
     if is_closed && let Ok(mut socket) = sink.reunite(source) {
         let last_word = async {
-            // The library has the answer ready, and writes it now. It does not flush the connection below after that.
+            // tungstenite has the answer ready, and writes it now. It does not flush the connection below after that.
             socket.flush().await.ok();
             socket.get_mut().flush().await.ok();
         };
@@ -225,18 +225,18 @@ async fn converse(
 }
 
 /// The received part of an unfinished text of the client.
-struct Inflow {
-    unfinished: Option<Unfinished>,
+struct PartialMessage {
+    unfinished: Option<PartialCharge>,
     come: usize,
 }
 
-impl Inflow {
+impl PartialMessage {
     fn new(account: Option<Arc<Account>>) -> Self {
-        Inflow { unfinished: account.map(Unfinished::new), come: 0 }
+        PartialMessage { unfinished: account.map(PartialCharge::new), come: 0 }
     }
 
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.unfinished.as_mut().map_or(Poll::Ready(()), |unfinished| unfinished.poll_room(cx))
+    fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.unfinished.as_mut().map_or(Poll::Ready(()), |unfinished| unfinished.poll_capacity(cx))
     }
 
     fn add(&mut self, bytes: usize) {
@@ -260,27 +260,27 @@ impl Inflow {
     }
 }
 
-/// A connection that counts its received bytes, since the library gathers a text without telling.
-struct Metered<IO> {
+/// A connection that counts its received bytes, since tungstenite gathers a text without telling.
+struct MeteredIo<IO> {
     io: IO,
-    inflow: Rc<RefCell<Inflow>>,
+    partial: Rc<RefCell<PartialMessage>>,
 }
 
-impl<IO: AsyncRead + Unpin> AsyncRead for Metered<IO> {
+impl<IO: AsyncRead + Unpin> AsyncRead for MeteredIo<IO> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.inflow.borrow_mut().poll_room(cx));
+        ready!(self.partial.borrow_mut().poll_capacity(cx));
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
-        self.inflow.borrow_mut().add(buf.filled().len() - before);
+        self.partial.borrow_mut().add(buf.filled().len() - before);
         Poll::Ready(Ok(()))
     }
 }
 
-impl<IO: AsyncWrite + Unpin> AsyncWrite for Metered<IO> {
+impl<IO: AsyncWrite + Unpin> AsyncWrite for MeteredIo<IO> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -299,9 +299,9 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for Metered<IO> {
 }
 
 /// The texts of a client as a body.
-struct Texts(mpsc::Receiver<(Bytes, Option<Charge>)>);
+struct MessageBody(mpsc::Receiver<(Bytes, Option<Charge>)>);
 
-impl HttpBody for Texts {
+impl HttpBody for MessageBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -375,17 +375,17 @@ mod tests {
     async fn what_has_come_of_a_text_is_on_the_account() {
         let budget = Budget::new(1 << 30, 10, &Metrics::new());
         let account = budget.open(None, 1 << 20);
-        let inflow = Rc::new(RefCell::new(Inflow::new(Some(account.clone()))));
+        let partial = Rc::new(RefCell::new(PartialMessage::new(Some(account.clone()))));
         let (mut client, io) = tokio::io::duplex(1 << 20);
-        let mut io = Metered { io, inflow: inflow.clone() };
+        let mut io = MeteredIo { io, partial: partial.clone() };
         client.write_all(&[0; 100_000]).await.unwrap();
         io.read_exact(&mut [0; 100_000]).await.unwrap();
         let all = account.held();
         assert!(all >= 100_000);
         // A ping in the middle of a text does not count as a part of the text, and does not complete it.
-        inflow.borrow_mut().sub(CONTROL_HEADER + 4);
+        partial.borrow_mut().sub(CONTROL_HEADER + 4);
         assert_eq!(account.held(), all - 10);
-        inflow.borrow_mut().whole();
+        partial.borrow_mut().whole();
         assert_eq!(account.held(), 0);
     }
 }

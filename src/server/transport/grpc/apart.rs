@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::actors::spawn::{blocking, task};
-use crate::transport::budget::{Account, ROOM_PATIENCE};
+use crate::transport::budget::{Account, CAPACITY_TIMEOUT};
 use crate::transport::status;
 
 /// Does `read` on another thread, as soon as one of `permits` is free and `account` has room.
@@ -42,15 +42,15 @@ async fn permit(
     permits: Arc<Semaphore>,
     account: Option<&Account>,
 ) -> Result<OwnedSemaphorePermit, Status> {
-    let mut patience = ROOM_PATIENCE;
+    let mut patience = CAPACITY_TIMEOUT;
     loop {
         let permit = permits.clone().acquire_owned().await.expect("nobody closes the semaphore");
-        let Some(account) = account.filter(|account| !account.has_room()) else {
+        let Some(account) = account.filter(|account| !account.has_capacity()) else {
             return Ok(permit);
         };
         drop(permit);
         let began = Instant::now();
-        account.room_within(patience).await.map_err(|_| status::crowded())?;
+        account.capacity_within(patience).await.map_err(|_| status::budget_exceeded())?;
         patience = patience.saturating_sub(began.elapsed());
     }
 }
@@ -89,10 +89,15 @@ mod tests {
             let permits = Arc::new(Semaphore::new(1));
             let account = Budget::new(1 << 20, 100, &Metrics::new()).open(None, 1 << 20);
             let _unread = account.hold(2 << 20);
-            let mut crowded = Box::pin(apart(permits.clone(), Some(account), || Ok(())));
-            assert!(tokio::time::timeout(ROOM_PATIENCE / 2, &mut crowded).await.is_err());
+            let mut budget_exceeded = Box::pin(apart(permits.clone(), Some(account), || Ok(())));
+            assert!(
+                tokio::time::timeout(CAPACITY_TIMEOUT / 2, &mut budget_exceeded).await.is_err()
+            );
             assert_eq!(permits.available_permits(), 1);
-            assert_eq!(crowded.await.unwrap_err().message(), status::crowded().message());
+            assert_eq!(
+                budget_exceeded.await.unwrap_err().message(),
+                status::budget_exceeded().message()
+            );
         });
     }
 }

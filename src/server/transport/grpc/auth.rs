@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::unary;
 use super::reply::propose;
-use crate::core::auth::access::Asked;
+use crate::core::auth::access::AccessRequest;
 use crate::core::check;
 use crate::core::command::Command;
 use crate::metrics::Method;
@@ -21,7 +21,8 @@ pub struct Auth(pub Arc<Access>);
 /// A method whose request goes through the log as it is.
 macro_rules! proposed {
     ($self:ident, $request:ident, $method:ident, $command:ident) => {{
-        let run = |r, who| async move { propose(&$self.0, &who, Command::$command(r)).await };
+        let run =
+            |r, principal| async move { propose(&$self.0, &principal, Command::$command(r)).await };
         unary(&$self.0, Method::$method, |_| false, $request, run).await
     }};
 }
@@ -61,13 +62,14 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        let run = |mut add: pb::AuthUserAddRequest, who| async move {
+        let run = |mut add: pb::AuthUserAddRequest, principal| async move {
             let clear = std::mem::take(&mut add.password);
             if !add.options.is_some_and(|options| options.no_password) {
-                add.hashed_password = self.0.hash_password(clear, &who, Asked::UserAdd).await?;
+                add.hashed_password =
+                    self.0.hash_password(clear, &principal, AccessRequest::UserAdd).await?;
             }
             check::user_add(&add).map_err(status::of)?;
-            propose(&self.0, &who, Command::AuthUserAdd(add)).await
+            propose(&self.0, &principal, Command::AuthUserAdd(add)).await
         };
         unary(&self.0, Method::UserAdd, |_| false, request, run).await
     }
@@ -97,13 +99,13 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        let run = |mut change: pb::AuthUserChangePasswordRequest, who| async move {
+        let run = |mut change: pb::AuthUserChangePasswordRequest, principal| async move {
             let clear = std::mem::take(&mut change.password);
             if !clear.is_empty() {
-                let asked = Asked::UserChangePassword;
-                change.hashed_password = self.0.hash_password(clear, &who, asked).await?;
+                let asked = AccessRequest::UserChangePassword;
+                change.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
             }
-            propose(&self.0, &who, Command::AuthUserChangePassword(change)).await
+            propose(&self.0, &principal, Command::AuthUserChangePassword(change)).await
         };
         unary(&self.0, Method::UserChangePassword, |_| false, request, run).await
     }
@@ -126,9 +128,9 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
-        let run = |add: pb::AuthRoleAddRequest, who| async move {
+        let run = |add: pb::AuthRoleAddRequest, principal| async move {
             check::role_add(&add).map_err(status::of)?;
-            propose(&self.0, &who, Command::AuthRoleAdd(add)).await
+            propose(&self.0, &principal, Command::AuthRoleAdd(add)).await
         };
         unary(&self.0, Method::RoleAdd, |_| false, request, run).await
     }

@@ -19,10 +19,10 @@ use super::deadline::{self, within};
 use super::{slow, traced};
 use crate::metrics::{CallType, GrpcCall, Method};
 use crate::spans::{self, Trace};
-use crate::transport::access::{Access, Checked, CheckedAt};
+use crate::transport::access::{Access, Authorize, AuthorizeAt};
 use crate::transport::budget::Account;
 use crate::transport::held;
-use crate::transport::identity::{Credentials, Who};
+use crate::transport::identity::{Credentials, Principal};
 use crate::transport::member::Member;
 use crate::transport::status;
 
@@ -34,16 +34,16 @@ static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
 /// What a call comes with besides its message.
 #[derive(Clone, Copy)]
-pub struct Origin<'c> {
+pub struct RequestContext<'c> {
     pub metadata: &'c MetadataMap,
     /// What the listener knows about the connection.
     pub extensions: &'c Extensions,
 }
 
-impl<'c> Origin<'c> {
-    /// What a request of the gRPC library comes with.
+impl<'c> RequestContext<'c> {
+    /// What a request of tonic comes with.
     pub fn of<T>(request: &'c Request<T>) -> Self {
-        Origin { metadata: request.metadata(), extensions: request.extensions() }
+        RequestContext { metadata: request.metadata(), extensions: request.extensions() }
     }
 
     /// The credentials that the call shows.
@@ -58,10 +58,10 @@ impl<'c> Origin<'c> {
 }
 
 /// The response to a call. The charge for a long response has to be kept until the response is sent.
-pub type Replied<R> = (R, Option<held::Reply>);
+pub type ChargedResponse<R> = (R, Option<held::ResponseCharge>);
 
-/// A response as the gRPC library sends it.
-pub fn response<R>((reply, charge): Replied<R>) -> Response<R> {
+/// A response as tonic sends it.
+pub fn response<R>((reply, charge): ChargedResponse<R>) -> Response<R> {
     let mut response = Response::new(reply);
     if let Some(charge) = charge {
         response.extensions_mut().insert(charge);
@@ -72,22 +72,22 @@ pub fn response<R>((reply, charge): Replied<R>) -> Response<R> {
 /// Marks the extensions of a request that a service of this member makes as a step of a client's call. The client's
 /// call has already passed the steps that concern the connection: counting, the deadline, `hasleader`.
 #[derive(Clone, Copy)]
-pub struct Step;
+pub struct InternalCall;
 
 /// The entry point of every v3 call: starts its metrics and its trace, and decides whether the member takes it.
 ///
 /// `origin` has the caller's credentials and connection, and nothing has been read or proposed yet. So a policy for all
-/// calls belongs here. The inner calls of locks and elections pass too, marked as [`Step`].
+/// calls belongs here. The inner calls of locks and elections pass too, marked as [`InternalCall`].
 fn begin(
     member: &Member,
     method: Method,
-    origin: Origin<'_>,
+    origin: RequestContext<'_>,
     on_learner: bool,
 ) -> (GrpcCall, Option<Arc<Trace>>, Result<(), Status>) {
-    let Origin { metadata, extensions } = origin;
-    let mut call = match extensions.get::<Step>() {
+    let RequestContext { metadata, extensions } = origin;
+    let mut call = match extensions.get::<InternalCall>() {
         None => GrpcCall::start(method, member.metrics()),
-        Some(Step) => GrpcCall::step(method, member.metrics()),
+        Some(InternalCall) => GrpcCall::step(method, member.metrics()),
     };
     let trace = traced::begin(member.tracer(), &mut call, origin);
     let is_stream = method.parts().2 != CallType::Unary;
@@ -141,7 +141,7 @@ pub fn requires_leader(metadata: &MetadataMap) -> bool {
 }
 
 /// A request or a response, as the steps of a call see it.
-pub trait Carried: Any + Send + Sync {
+pub trait AnyMessage: Any + Send + Sync {
     /// The length of the message.
     fn length(&self) -> usize;
 
@@ -149,7 +149,7 @@ pub trait Carried: Any + Send + Sync {
     fn message(&self) -> &dyn Any;
 }
 
-impl<M: Message + 'static> Carried for M {
+impl<M: Message + 'static> AnyMessage for M {
     fn length(&self) -> usize {
         self.encoded_len()
     }
@@ -160,14 +160,14 @@ impl<M: Message + 'static> Carried for M {
 }
 
 /// A request of any type.
-trait Asking: Carried + Checked {}
+trait AnyRequest: AnyMessage + Authorize {}
 
-impl<Q: Carried + Checked> Asking for Q {}
+impl<Q: AnyMessage + Authorize> AnyRequest for Q {}
 
 /// A message whose type only its service knows.
-struct Boxed<M: ?Sized>(Box<M>);
+struct BoxedMessage<M: ?Sized>(Box<M>);
 
-impl<M: Carried + ?Sized> Carried for Boxed<M> {
+impl<M: AnyMessage + ?Sized> AnyMessage for BoxedMessage<M> {
     fn length(&self) -> usize {
         self.0.length()
     }
@@ -177,8 +177,8 @@ impl<M: Carried + ?Sized> Carried for Boxed<M> {
     }
 }
 
-impl Checked for Boxed<dyn Asking> {
-    fn checked_at(&self) -> CheckedAt<'_> {
+impl Authorize for BoxedMessage<dyn AnyRequest> {
+    fn checked_at(&self) -> AuthorizeAt<'_> {
         self.0.checked_at()
     }
 
@@ -192,27 +192,28 @@ fn unboxed<M: 'static>(message: Box<dyn Any>) -> M {
 }
 
 /// The method of a service, for boxed messages.
-type Run<'c> = Box<dyn FnOnce(Boxed<dyn Asking>, Who) -> Running<'c> + Send + 'c>;
-type Running<'c> = BoxFuture<'c, Result<Boxed<dyn Carried>, Status>>;
+type Handler<'c> =
+    Box<dyn FnOnce(BoxedMessage<dyn AnyRequest>, Principal) -> HandlerFuture<'c> + Send + 'c>;
+type HandlerFuture<'c> = BoxFuture<'c, Result<BoxedMessage<dyn AnyMessage>, Status>>;
 
-/// Runs a unary call of the gRPC library, as [`answer`] does. These calls are rare. So their messages are boxed, and the
+/// Runs a unary call of tonic, as [`answer`] does. These calls are rare. So their messages are boxed, and the
 /// steps are compiled once for all of them.
-pub fn unary<'c, Q: Message + Checked + 'static, R: Message + 'static, F>(
+pub fn unary<'c, Q: Message + Authorize + 'static, R: Message + 'static, F>(
     access: &'c Access,
     method: Method,
     on_learner: fn(&Q) -> bool,
     request: Request<Q>,
-    run: impl FnOnce(Q, Who) -> F + Send + 'c,
+    run: impl FnOnce(Q, Principal) -> F + Send + 'c,
 ) -> impl Future<Output = Result<Response<R>, Status>> + Send + 'c
 where
     F: Future<Output = Result<R, Status>> + Send + 'c,
 {
-    let run: Run<'c> = Box::new(|request, who| {
-        let running = run(unboxed(request.0), who);
-        Box::pin(async { Ok(Boxed(Box::new(running.await?) as Box<dyn Carried>)) })
+    let run: Handler<'c> = Box::new(|request, principal| {
+        let running = run(unboxed(request.0), principal);
+        Box::pin(async { Ok(BoxedMessage(Box::new(running.await?) as Box<dyn AnyMessage>)) })
     });
     let on_learner = on_learner(request.get_ref());
-    let request = request.map(|request| Boxed(Box::new(request) as Box<dyn Asking>));
+    let request = request.map(|request| BoxedMessage(Box::new(request) as Box<dyn AnyRequest>));
     let running = unary_boxed(access, method, on_learner, request, run);
     async { Ok(running.await?.map(|reply| unboxed(reply.0))) }
 }
@@ -221,30 +222,30 @@ fn unary_boxed<'c>(
     access: &'c Access,
     method: Method,
     on_learner: bool,
-    request: Request<Boxed<dyn Asking>>,
-    run: Run<'c>,
-) -> BoxFuture<'c, Result<Response<Boxed<dyn Carried>>, Status>> {
+    request: Request<BoxedMessage<dyn AnyRequest>>,
+    run: Handler<'c>,
+) -> BoxFuture<'c, Result<Response<BoxedMessage<dyn AnyMessage>>, Status>> {
     Box::pin(async move {
         let (metadata, extensions, body) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         answer(access, method, |_| on_learner, origin, body, run).await.map(response)
     })
 }
 
 /// Runs a unary call. `on_learner` says whether a learner serves the request; `run` is the service's method.
-pub async fn answer<Q: Carried + Checked, R: Carried, F>(
+pub async fn answer<Q: AnyMessage + Authorize, R: AnyMessage, F>(
     access: &Access,
     method: Method,
     on_learner: impl FnOnce(&Q) -> bool,
-    origin: Origin<'_>,
+    origin: RequestContext<'_>,
     body: Q,
-    run: impl FnOnce(Q, Who) -> F,
-) -> Result<Replied<R>, Status>
+    run: impl FnOnce(Q, Principal) -> F,
+) -> Result<ChargedResponse<R>, Status>
 where
     F: Future<Output = Result<R, Status>>,
 {
     let member = &access.member;
-    let Origin { metadata, extensions } = origin;
+    let RequestContext { metadata, extensions } = origin;
     let started = Instant::now();
     let (call, trace, admitted) = begin(member, method, origin, on_learner(&body));
     let (asked, request_bytes) = (slow::Excerpt::of(body.message()), body.length());
@@ -254,11 +255,11 @@ where
         Ok(()) => {
             // Pinned in its place: every function that takes it by value would copy the state of the whole call.
             let running = pin!(async {
-                let who = access.let_in(credentials, &body).await?;
+                let principal = access.let_in(credentials, &body).await?;
                 if let Some(trace) = &trace {
                     trace.ask(traced::request(method, body.message()));
                 }
-                run(body, who).await
+                run(body, principal).await
             });
             spans::within(trace.as_ref(), within(deadline::timeout(metadata), running)).await
         }
@@ -274,8 +275,8 @@ where
             asked: &asked,
             request_bytes,
             code: result.as_ref().map_or_else(Status::code, |_| Code::Ok),
-            reply: reply.map(Carried::message),
-            reply_bytes: reply.map_or(0, Carried::length),
+            reply: reply.map(AnyMessage::message),
+            reply_bytes: reply.map_or(0, AnyMessage::length),
         };
         call.warn();
     }
@@ -285,7 +286,7 @@ where
             call.sent(bytes);
             call.finish(Code::Ok);
             let account = origin.account().filter(|_| bytes >= REPLY_HELD_MIN);
-            Ok((reply, account.map(|account| held::Reply::new(account, bytes))))
+            Ok((reply, account.map(|account| held::ResponseCharge::new(account, bytes))))
         }
         Err(status) => {
             let content = || asked.content();
@@ -301,21 +302,21 @@ where
 
 /// Begins a call whose client sends a single request and gets a stream. The accounting ends with the stream. Returns
 /// the caller.
-pub async fn open_stream<Q: Checked + 'static>(
+pub async fn open_stream<Q: Authorize + 'static>(
     access: &Access,
     method: Method,
     request: &Request<Q>,
     on_learner: bool,
-) -> Result<(GrpcCall, Who), Status> {
-    let (call, trace) = open(&access.member, method, Origin::of(request), on_learner)?;
-    let credentials = Origin::of(request).credentials();
+) -> Result<(GrpcCall, Principal), Status> {
+    let (call, trace) = open(&access.member, method, RequestContext::of(request), on_learner)?;
+    let credentials = RequestContext::of(request).credentials();
     let letting_in = access.let_in(credentials, request.get_ref());
     match within(deadline::timeout(request.metadata()), letting_in).await {
-        Ok(who) => {
+        Ok(principal) => {
             if let Some(trace) = trace {
                 trace.ask(traced::request(method, request.get_ref()));
             }
-            Ok((call, who))
+            Ok((call, principal))
         }
         Err(status) => {
             let remote = remote(request.extensions());
@@ -334,7 +335,7 @@ pub type Session = (GrpcCall, Credentials<String>, Option<Arc<Trace>>);
 pub fn open_session(
     access: &Access,
     method: Method,
-    origin: Origin<'_>,
+    origin: RequestContext<'_>,
     on_learner: bool,
 ) -> Result<Session, Status> {
     let (call, trace) = open(&access.member, method, origin, on_learner)?;
@@ -344,7 +345,7 @@ pub fn open_session(
 fn open(
     member: &Member,
     method: Method,
-    origin: Origin<'_>,
+    origin: RequestContext<'_>,
     on_learner: bool,
 ) -> Result<(GrpcCall, Option<Arc<Trace>>), Status> {
     let (call, trace, admitted) = begin(member, method, origin, on_learner);
@@ -365,16 +366,16 @@ pub(super) mod tests {
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
-    use crate::core::apply::Machine;
+    use crate::core::apply::StateMachine;
     use crate::core::membership::{MemberRecord, Membership, Version};
     use crate::core::types::{ClusterId, MemberId};
-    use crate::transport::access::tests::door;
+    use crate::transport::access::tests::test_access;
     use crate::transport::member::tests::{Silent, silent_over};
 
     pub fn member(is_learner: bool) -> Silent {
         let mut members = Membership::new(ClusterId(1), MemberId(1), 1);
         members.restore([MemberRecord { id: 1, is_learner, ..MemberRecord::default() }], []);
-        let machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
+        let machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
         silent_over(&machine, Duration::from_secs(60))
     }
 
@@ -389,18 +390,18 @@ pub(super) mod tests {
     fn no_step_keeps_the_memory_of_a_long_put() {
         actix::System::new().block_on(async {
             let silent = member(false);
-            let access = door(silent.member.clone());
-            let value = vec![7; slow::LONG_VALUE].into();
+            let access = test_access(silent.member.clone());
+            let value = vec![7; slow::LARGE_VALUE].into();
             let put = pb::PutRequest { key: "k".into(), value, ..Default::default() };
             let memory = Bytes::from(put.encode_to_vec());
             let put = pb::PutRequest::decode(memory.clone()).unwrap();
-            let run = |put: pb::PutRequest, _: Who| async move {
+            let run = |put: pb::PutRequest, _: Principal| async move {
                 drop(put);
                 assert!(memory.is_unique());
                 Ok(pb::PutResponse::default())
             };
             let (metadata, extensions) = (MetadataMap::new(), Extensions::default());
-            let origin = Origin { metadata: &metadata, extensions: &extensions };
+            let origin = RequestContext { metadata: &metadata, extensions: &extensions };
             answer(&access, Method::Put, |_| false, origin, put, run).await.unwrap();
         });
     }

@@ -10,22 +10,22 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use tonic::Status;
 
 use super::apart::apart;
-use super::kv::{Kv, Seen};
-use crate::transport::access::{Checked, CheckedAt};
+use super::kv::{Kv, RangeWithHeader};
+use crate::transport::access::{Authorize, AuthorizeAt};
 use crate::transport::budget::Account;
-use crate::transport::identity::{Credentials, Who};
+use crate::transport::identity::{Credentials, Principal};
 use crate::transport::status;
 
 /// A range whose answer is to come in chunks.
-pub(super) struct InChunks(pub pb::RangeRequest);
+pub(super) struct ChunkedRange(pub pb::RangeRequest);
 
-impl Checked for InChunks {
-    fn checked_at(&self) -> CheckedAt<'_> {
+impl Authorize for ChunkedRange {
+    fn checked_at(&self) -> AuthorizeAt<'_> {
         self.0.checked_at()
     }
 
     fn check(&self, ops_max: usize) -> Result<(), Status> {
-        let InChunks(request) = self;
+        let ChunkedRange(request) = self;
         request.check(ops_max)?;
         let ascending = request.sort_order == SortOrder::None as i32
             || (request.sort_order == SortOrder::Ascend as i32
@@ -50,7 +50,7 @@ const FIRST_CHUNK_KEYS: i64 = 10;
 /// Reads chunks in the name of a caller.
 pub(super) struct Reader {
     pub kv: Kv,
-    pub who: Who,
+    pub principal: Principal,
     pub credentials: Credentials<String>,
     /// The account of the caller's connection, if it has one.
     pub account: Option<Arc<Account>>,
@@ -62,12 +62,12 @@ impl Reader {
         self: &Arc<Self>,
         request: pb::RangeRequest,
         counted: bool,
-    ) -> Result<Seen, Status> {
-        let is_apart = self.kv.goes_apart(&request, &self.who);
-        let read = move |Reader { kv, who, credentials, .. }: &Reader| {
-            kv.read_range(&request, who, || credentials.borrowed(), counted)
+    ) -> Result<RangeWithHeader, Status> {
+        let is_offloaded = self.kv.should_offload(&request, &self.principal);
+        let read = move |Reader { kv, principal, credentials, .. }: &Reader| {
+            kv.read_range(&request, principal, || credentials.borrowed(), counted)
         };
-        if !is_apart {
+        if !is_offloaded {
             return read(self);
         }
         let reader = self.clone();
@@ -86,10 +86,10 @@ impl Reader {
 /// Checks the request, and waits until this member may answer it. A chunk is read when the stream is asked for it.
 pub(super) async fn start(
     reader: Reader,
-    request: InChunks,
+    request: ChunkedRange,
 ) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>>, Status> {
     reader.kv.check(&request)?;
-    let InChunks(request) = request;
+    let ChunkedRange(request) = request;
     if !request.serializable {
         reader.kv.0.member.read_index().await?;
     }
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
     use crate::core::mvcc::range::SHORT_KEYS_MAX;
     use crate::metrics::Metrics;
-    use crate::transport::access::tests::door;
+    use crate::transport::access::tests::test_access;
     use crate::transport::budget::Budget;
     use crate::transport::grpc::kv::tests::with_keys;
     use crate::transport::member::tests::silent_over;
@@ -193,13 +193,13 @@ mod tests {
     fn a_long_chunk_is_read_on_another_thread_and_charged_until_it_is_taken() {
         actix::System::new().block_on(async {
             const KEYS: usize = 2 * SHORT_KEYS_MAX;
-            let kv = Kv(door(silent_over(&with_keys(KEYS), Duration::from_secs(60)).member));
+            let kv = Kv(test_access(silent_over(&with_keys(KEYS), Duration::from_secs(60)).member));
             let account = Budget::new(1 << 30, 100, &Metrics::new()).open(None, 1 << 30);
             let (key, range_end) = (Bytes::from("0"), Bytes::from("9"));
             let all = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
-            let (who, credentials) = (Who::NOBODY, Credentials::default());
+            let (principal, credentials) = (Principal::NOBODY, Credentials::default());
             let reader =
-                Reader { kv: kv.clone(), who, credentials, account: Some(account.clone()) };
+                Reader { kv: kv.clone(), principal, credentials, account: Some(account.clone()) };
             let chunk_keys = SHORT_KEYS_MAX as i64 + 1;
             let mut chunks = Chunks { chunk_keys, ..Chunks::new(reader, all) };
             let permits = kv.0.long_chunks.available_permits() as u32;
@@ -235,7 +235,7 @@ mod tests {
     fn the_request_itself_says_whether_it_can_be_answered_in_chunks() {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
         let told = |request: pb::RangeRequest| {
-            InChunks(request).check(0).map_err(|status| status.message().to_string())
+            ChunkedRange(request).check(0).map_err(|status| status.message().to_string())
         };
         assert_eq!(told(range.clone()), Ok(()));
         assert_eq!(told(pb::RangeRequest { sort_order: 1, ..range.clone() }), Ok(()));

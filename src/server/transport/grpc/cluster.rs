@@ -6,12 +6,12 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
 use super::call::unary;
-use crate::core::auth::access::Asked;
+use crate::core::auth::access::AccessRequest;
 use crate::core::membership::MemberRecord;
 use crate::core::types::MemberId;
 use crate::metrics::Method;
 use crate::transport::access::Access;
-use crate::transport::identity::{Credentials, Who};
+use crate::transport::identity::{Credentials, Principal};
 use crate::transport::member::peer_urls;
 
 /// The service.
@@ -32,12 +32,12 @@ impl Cluster {
     async fn list(
         self,
         request: pb::MemberListRequest,
-        who: Who,
+        principal: Principal,
     ) -> Result<pb::MemberListResponse, Status> {
         if request.linearizable {
             self.0.member.read_index().await?;
             // The entries that this waited for may have removed the user.
-            self.0.permit(&who, Asked::MemberList)?;
+            self.0.permit(&principal, AccessRequest::MemberList)?;
         }
         Ok(pb::MemberListResponse { header: self.header(), members: self.members() })
     }
@@ -115,7 +115,7 @@ impl pb::cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
-        let run = |r, who| self.clone().list(r, who);
+        let run = |r, principal| self.clone().list(r, principal);
         unary(&self.0, Method::MemberList, |_| false, request, run).await
     }
 

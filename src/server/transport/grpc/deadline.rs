@@ -21,7 +21,7 @@ const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 /// Reads the value of the header.
 ///
 /// # Errors
-/// With the text of etcd's gRPC library.
+/// With the text of grpc-go.
 fn parse(value: &[u8]) -> Result<Duration, String> {
     let text = || format!("\"{}\"", value.escape_ascii());
     let (digits, unit) = match value {

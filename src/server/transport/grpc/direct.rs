@@ -1,10 +1,10 @@
-//! Answers frequent unary calls without the streams of the gRPC library.
+//! Answers frequent unary calls without the streams of tonic.
 //!
-//! The library reads every request as a stream of messages, and sends every response as another stream. A unary call has a
+//! tonic reads every request as a stream of messages, and sends every response as another stream. A unary call has a
 //! single message on each side, which mostly travels in one piece. Here the request is read from this piece, without a
 //! copy, and the response is encoded into its own memory.
 //!
-//! Calls that may be compressed go through the library. So do all methods that [`Direct::answers`] does not name.
+//! Calls that may be compressed go through tonic. So do all methods that [`UnaryServices::answers`] does not name.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -17,7 +17,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use prost::Message;
 use tonic::Status;
 
-use super::call::{Origin, Replied};
+use super::call::{ChargedResponse, RequestContext};
 use super::kv::Kv;
 use super::lease::Lease;
 use super::lock::Lock;
@@ -37,7 +37,7 @@ static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// The services that have frequent unary calls.
 #[derive(Clone)]
-pub struct Direct {
+pub struct UnaryServices {
     pub kv: Kv,
     pub lease: Lease,
     pub lock: Lock,
@@ -48,8 +48,8 @@ pub fn is_plain(headers: &HeaderMap) -> bool {
     !headers.contains_key(&ENCODING)
 }
 
-impl Direct {
-    /// Whether [`Direct::call`] answers a call of this method with these headers.
+impl UnaryServices {
+    /// Whether [`UnaryServices::call`] answers a call of this method with these headers.
     pub fn answers(method: Method, headers: &HeaderMap) -> bool {
         let is_frequent = matches!(
             method,
@@ -71,14 +71,14 @@ impl Direct {
     /// The status that the client gets.
     ///
     /// # Panics
-    /// Unless [`Direct::answers`] names the method.
+    /// Unless [`UnaryServices::answers`] names the method.
     pub async fn call(
         &self,
         method: Method,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         message: Bytes,
     ) -> Result<http::Response<Reply>, Status> {
-        let Direct { kv, lease, lock } = self;
+        let UnaryServices { kv, lease, lock } = self;
         let answered = match method {
             Method::Range => answer(message, |request| kv.serve_range(origin, request)).await,
             Method::Put => {
@@ -110,11 +110,11 @@ impl Direct {
 async fn answer<Q, R, F>(
     mut message: Bytes,
     serve: impl FnOnce(Q) -> F,
-) -> Result<Replied<Bytes>, Status>
+) -> Result<ChargedResponse<Bytes>, Status>
 where
     Q: Message + Default,
     R: Message,
-    F: Future<Output = Result<Replied<R>, Status>>,
+    F: Future<Output = Result<ChargedResponse<R>, Status>>,
 {
     message.advance(PREFIX);
     let (response, charge) = serve(decoded(message)?).await?;
@@ -155,7 +155,7 @@ pub(super) fn put_prefix(length: usize, out: &mut impl BufMut) {
 /// `is_plain`, the message may be compressed.
 ///
 /// # Errors
-/// The gRPC library's, in its words.
+/// tonic's, in its words.
 pub async fn receive<B>(mut body: B, is_plain: bool, length_max: usize) -> Result<Bytes, Status>
 where
     B: Body<Data = Bytes> + Unpin,
@@ -250,15 +250,15 @@ pub(super) fn trailers(status: &Status) -> HeaderMap {
 }
 
 /// The body of a response of a gRPC service.
-pub enum Answer {
-    Direct(Reply),
+pub enum GrpcBody {
+    Unary(Reply),
     /// The responses of a stream.
-    Feed(Pin<Box<dyn Body<Data = Bytes, Error = Status>>>),
-    /// Made by the gRPC library.
-    Library(tonic::body::Body),
+    Stream(Pin<Box<dyn Body<Data = Bytes, Error = Status>>>),
+    /// Made by tonic.
+    Tonic(tonic::body::Body),
 }
 
-impl Body for Answer {
+impl Body for GrpcBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -267,25 +267,25 @@ impl Body for Answer {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match self.get_mut() {
-            Answer::Direct(reply) => Pin::new(reply).poll_frame(cx),
-            Answer::Feed(feed) => feed.as_mut().poll_frame(cx),
-            Answer::Library(body) => Pin::new(body).poll_frame(cx),
+            GrpcBody::Unary(reply) => Pin::new(reply).poll_frame(cx),
+            GrpcBody::Stream(feed) => feed.as_mut().poll_frame(cx),
+            GrpcBody::Tonic(body) => Pin::new(body).poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Answer::Direct(reply) => reply.is_end_stream(),
-            Answer::Feed(feed) => feed.is_end_stream(),
-            Answer::Library(body) => body.is_end_stream(),
+            GrpcBody::Unary(reply) => reply.is_end_stream(),
+            GrpcBody::Stream(feed) => feed.is_end_stream(),
+            GrpcBody::Tonic(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Answer::Direct(reply) => reply.size_hint(),
-            Answer::Feed(feed) => feed.size_hint(),
-            Answer::Library(body) => body.size_hint(),
+            GrpcBody::Unary(reply) => reply.size_hint(),
+            GrpcBody::Stream(feed) => feed.size_hint(),
+            GrpcBody::Tonic(body) => body.size_hint(),
         }
     }
 }
@@ -298,7 +298,7 @@ pub struct Reply {
 
 impl Reply {
     /// A response with this message. The charge for it travels in its extensions.
-    fn response(message: Bytes, charge: Option<held::Reply>) -> http::Response<Reply> {
+    fn response(message: Bytes, charge: Option<held::ResponseCharge>) -> http::Response<Reply> {
         let mut response = response(Reply { message: Some(message), has_ended: false });
         if let Some(charge) = charge {
             response.extensions_mut().insert(charge);
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_message_is_refused_in_the_words_of_the_library() {
+    async fn what_is_no_message_is_refused_in_the_words_of_tonic() {
         let put = pb::PutRequest { key: "k".into(), ..<_>::default() };
         let put = framed(&put).unwrap();
         let cases: [(&[&[u8]], &str); 7] = [

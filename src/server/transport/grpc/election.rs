@@ -12,10 +12,10 @@ use quorate_proto::v3electionpb as election;
 use quorate_proto::v3electionpb::election_server;
 use tonic::{Request, Response, Status};
 
-use super::call::{Origin, open_stream, unary};
-use super::concurrency::{Caller, Changes, Queue, Turn, parse, told};
+use super::call::{RequestContext, open_stream, unary};
+use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, told};
 use super::deadline::Deadline;
-use super::stream::{Counted, Ending, Responses, stopped_or_unchanging};
+use super::stream::{AbortableStream, MeteredStream, Responses, stopped_or_unchanging};
 use crate::metrics::Method;
 use crate::transport::access::Access;
 use crate::transport::status;
@@ -43,7 +43,7 @@ async fn campaign(
         return Err(not_leader());
     }
     // A contender whose lease ended while it waited has lost. etcd would answer that it leads.
-    if let Turn::Lost = contender.turn().await? {
+    if let WaitOutcome::Lost = contender.turn().await? {
         return Err(not_leader());
     }
     let (rev, lease) = (contender.created, contender.lease());
@@ -82,7 +82,7 @@ async fn leader(
 }
 
 /// The state of an observer.
-enum At {
+enum ObserverState {
     /// The observer has to look for the leader, at a revision or in the newest state.
     Look(Option<i64>),
     /// There is no leader. The next key in the queue will be the leader's.
@@ -96,7 +96,7 @@ enum At {
 struct Observer {
     caller: Caller,
     queue: Queue,
-    at: At,
+    at: ObserverState,
     /// Responses that are sent before anything else happens.
     tell: VecDeque<election::LeaderResponse>,
     /// Key and revision of the last response, so that a second look does not repeat it.
@@ -111,16 +111,16 @@ impl Observer {
                 return Ok(response);
             }
             self.at = match &mut self.at {
-                At::Look(at) => {
+                ObserverState::Look(at) => {
                     let at = *at;
                     self.look(at).await?
                 }
-                At::Vacant(changes) => match changes.next().await? {
-                    None => At::Look(None),
+                ObserverState::Vacant(changes) => match changes.next().await? {
+                    None => ObserverState::Look(None),
                     Some(response) => self.arrived(response)?,
                 },
-                At::Led(changes) => match changes.next().await? {
-                    None => At::Look(None),
+                ObserverState::Led(changes) => match changes.next().await? {
+                    None => ObserverState::Look(None),
                     Some(response) => match self.changed(response)? {
                         None => continue,
                         Some(at) => at,
@@ -130,7 +130,7 @@ impl Observer {
         }
     }
 
-    async fn look(&mut self, at: Option<i64>) -> Result<At, Status> {
+    async fn look(&mut self, at: Option<i64>) -> Result<ObserverState, Status> {
         let mut request = self.queue.head();
         if let Some(at) = at {
             // This member has applied that revision, since a watch has reported it.
@@ -140,13 +140,13 @@ impl Observer {
         let reply = self.caller.persist(|| self.caller.range(request.clone())).await;
         let reply = match reply {
             Err(status) if at.is_some() && status.message() == status::compacted().message() => {
-                return Ok(At::Look(None));
+                return Ok(ObserverState::Look(None));
             }
             reply => reply?,
         };
         let seen = at.unwrap_or(reply.header.map_or(0, |header| header.revision));
         let Some(raw) = reply.kvs.into_iter().next() else {
-            return self.caller.watch_arrivals(&self.queue, seen + 1).map(At::Vacant);
+            return self.caller.watch_arrivals(&self.queue, seen + 1).map(ObserverState::Vacant);
         };
         let kv = parse(&raw)?;
         let this = (kv.key, kv.mod_revision);
@@ -156,10 +156,10 @@ impl Observer {
             let response = election::LeaderResponse { header: reply.header, kv: Some(raw) };
             self.tell.push_back(response);
         }
-        self.caller.watch_key(key, seen + 1).map(At::Led)
+        self.caller.watch_key(key, seen + 1).map(ObserverState::Led)
     }
 
-    fn arrived(&mut self, response: pb::WatchResponse) -> Result<At, Status> {
+    fn arrived(&mut self, response: pb::WatchResponse) -> Result<ObserverState, Status> {
         let raw = response.events.into_iter().next().and_then(|event| event.kv);
         let raw = raw.unwrap_or_default();
         let kv = parse(&raw)?;
@@ -167,16 +167,16 @@ impl Observer {
         let header = self.caller.header(kv.mod_revision);
         self.tell.push_back(election::LeaderResponse { header, kv: Some(raw) });
         self.told = (kv.key.clone(), kv.mod_revision);
-        self.caller.watch_key(kv.key, kv.mod_revision + 1).map(At::Led)
+        self.caller.watch_key(kv.key, kv.mod_revision + 1).map(ObserverState::Led)
     }
 
-    fn changed(&mut self, response: pb::WatchResponse) -> Result<Option<At>, Status> {
+    fn changed(&mut self, response: pb::WatchResponse) -> Result<Option<ObserverState>, Status> {
         for event in response.events {
             let gone = event.r#type() == EventType::Delete;
             let raw = event.kv.unwrap_or_default();
             let kv = parse(&raw)?;
             if gone {
-                return Ok(Some(At::Look(Some(kv.mod_revision))));
+                return Ok(Some(ObserverState::Look(Some(kv.mod_revision))));
             }
             self.told = (kv.key, kv.mod_revision);
             let response = election::LeaderResponse { header: response.header, kv: Some(raw) };
@@ -192,7 +192,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Result<Response<election::CampaignResponse>, Status> {
-        let caller = Caller::of(&self.0, Origin::of(&request));
+        let caller = Caller::of(&self.0, RequestContext::of(&request));
         let run = |request, _| async { campaign(caller, request).await.map_err(told) };
         unary(&self.0, Method::Campaign, |_| false, request, run).await
     }
@@ -201,7 +201,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<election::ProclaimRequest>,
     ) -> Result<Response<election::ProclaimResponse>, Status> {
-        let caller = Caller::of(&self.0, Origin::of(&request));
+        let caller = Caller::of(&self.0, RequestContext::of(&request));
         let run = |request, _| async { proclaim(caller, request).await.map_err(told) };
         unary(&self.0, Method::Proclaim, |_| false, request, run).await
     }
@@ -210,7 +210,7 @@ impl election_server::Election for Election {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<election::LeaderResponse>, Status> {
-        let caller = Caller::of(&self.0, Origin::of(&request));
+        let caller = Caller::of(&self.0, RequestContext::of(&request));
         let run = |request, _| async { leader(caller, request).await.map_err(told) };
         unary(&self.0, Method::Leader, |_| false, request, run).await
     }
@@ -224,13 +224,13 @@ impl election_server::Election for Election {
         let (call, _) = open_stream(&self.0, Method::Observe, &request, false).await?;
         let end = stopped_or_unchanging(&self.0.member, request.metadata());
         let deadline = Deadline::of(request.metadata());
-        let caller = Caller::of(&self.0, Origin::of(&request));
+        let caller = Caller::of(&self.0, RequestContext::of(&request));
         let request = request.into_inner();
         call.received(request.encoded_len());
         let observer = Observer {
             caller,
             queue: Queue::of(&request.name),
-            at: At::Look(None),
+            at: ObserverState::Look(None),
             tell: VecDeque::new(),
             told: (Bytes::new(), 0),
             ended: false,
@@ -253,15 +253,15 @@ impl election_server::Election for Election {
             }
             Some((next, observer))
         });
-        let leaders = Ending::new(Box::pin(leaders), end);
-        Ok(Response::new(Box::pin(Counted::new(leaders, deadline, call))))
+        let leaders = AbortableStream::new(Box::pin(leaders), end);
+        Ok(Response::new(Box::pin(MeteredStream::new(leaders, deadline, call))))
     }
 
     async fn resign(
         &self,
         request: Request<election::ResignRequest>,
     ) -> Result<Response<election::ResignResponse>, Status> {
-        let caller = Caller::of(&self.0, Origin::of(&request));
+        let caller = Caller::of(&self.0, RequestContext::of(&request));
         let run = |request, _| async { resign(caller, request).await.map_err(told) };
         unary(&self.0, Method::Resign, |_| false, request, run).await
     }

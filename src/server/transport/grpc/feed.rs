@@ -1,7 +1,7 @@
 //! A stream of responses as the body of its call.
 //!
-//! The gRPC library keeps a buffer for each stream, even for a silent one. It grows with each batch of responses, which
-//! copies them. Here all streams of a thread share a buffer, and the HTTP library gets each batch in memory of its own.
+//! tonic keeps a buffer for each stream, even for a silent one. It grows with each batch of responses, which
+//! copies them. Here all streams of a thread share a buffer, and hyper gets each batch in memory of its own.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -14,11 +14,11 @@ use hyper::body::{Body, Frame};
 use tonic::Status;
 
 use super::direct;
-use super::stream::Outgoing;
+use super::stream::StreamItem;
 use crate::transport::held::PREFIX;
 use crate::transport::status;
 
-/// Bytes of responses after which the HTTP library gets them.
+/// Bytes of responses after which hyper gets them.
 const BATCH: usize = 32 << 10;
 /// A batch above this size has a long response. It leaves the shared buffer without a copy, and takes the memory along.
 const COPIED_MAX: usize = 2 * BATCH;
@@ -27,43 +27,43 @@ const COPIED_MAX: usize = 2 * BATCH;
 const ALONE_MIN: usize = 4 << 10;
 
 thread_local! {
-    static GATHERED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
 /// The responses of a call, and its trailers.
-pub struct Feed<S> {
+pub struct StreamingBody<S> {
     /// `None` once the stream has ended.
     responses: Option<S>,
     trailers: Option<HeaderMap>,
 }
 
-impl<S> Feed<S> {
+impl<S> StreamingBody<S> {
     /// A response with this stream.
     pub fn response(responses: S) -> http::Response<Self> {
-        direct::response(Feed { responses: Some(responses), trailers: None })
+        direct::response(StreamingBody { responses: Some(responses), trailers: None })
     }
 }
 
-impl<S, T> Feed<S>
+impl<S, T> StreamingBody<S>
 where
     S: Stream<Item = Result<T, Status>> + Unpin,
-    T: Outgoing,
+    T: StreamItem,
 {
     /// A batch of the responses that are there, which may be empty. At the end of the stream, this makes the trailers.
-    fn gather(&mut self, cx: &mut Context<'_>, gathered: &mut Vec<u8>) -> Bytes {
+    fn coalesce(&mut self, cx: &mut Context<'_>, buffered: &mut Vec<u8>) -> Bytes {
         while let Some(responses) = &mut self.responses
-            && gathered.len() < BATCH
+            && buffered.len() < BATCH
             && let Poll::Ready(next) = responses.poll_next_unpin(cx)
         {
             match next {
                 Some(Ok(messages)) => {
-                    if gathered.is_empty() && messages.length() >= ALONE_MIN {
+                    if buffered.is_empty() && messages.length() >= ALONE_MIN {
                         let length = messages.length() + messages.count() * PREFIX;
                         let mut alone = Vec::with_capacity(length);
                         messages.put_framed(&mut alone);
                         return alone.into();
                     }
-                    messages.put_framed(gathered);
+                    messages.put_framed(buffered);
                 }
                 end => {
                     self.responses = None;
@@ -76,19 +76,19 @@ where
                 }
             }
         }
-        let batch = match gathered.len() {
-            0..=COPIED_MAX => Bytes::copy_from_slice(gathered),
-            _ => std::mem::take(gathered).into(),
+        let batch = match buffered.len() {
+            0..=COPIED_MAX => Bytes::copy_from_slice(buffered),
+            _ => std::mem::take(buffered).into(),
         };
-        gathered.clear();
+        buffered.clear();
         batch
     }
 }
 
-impl<S, T> Body for Feed<S>
+impl<S, T> Body for StreamingBody<S>
 where
     S: Stream<Item = Result<T, Status>> + Unpin,
-    T: Outgoing,
+    T: StreamItem,
 {
     type Data = Bytes;
     type Error = Status;
@@ -97,7 +97,7 @@ where
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let batch = GATHERED.with_borrow_mut(|gathered| self.gather(cx, gathered));
+        let batch = BUFFER.with_borrow_mut(|buffered| self.coalesce(cx, buffered));
         if !batch.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(batch))));
         }
@@ -134,7 +134,7 @@ mod tests {
             tokio::task::yield_now().await;
             Ok(response(7))
         });
-        let mut body = Feed::response(Box::pin(late.chain(responses))).into_body();
+        let mut body = StreamingBody::response(Box::pin(late.chain(responses))).into_body();
         let (mut bytes, mut batches) = (Vec::new(), Vec::new());
         let trailers = loop {
             match body.frame().await.unwrap().unwrap().into_data() {
@@ -163,7 +163,7 @@ mod tests {
     async fn errors_of_the_library_end_a_stream_in_etcds_words() {
         let text = "Error, decoded message length too large: found 9 bytes, the limit is: 7 bytes";
         let long = Err::<LeaseGrantResponse, _>(Status::out_of_range(text));
-        let mut body = Feed::response(stream::iter([long])).into_body();
+        let mut body = StreamingBody::response(stream::iter([long])).into_body();
         let trailers = body.frame().await.unwrap().unwrap().into_trailers().unwrap();
         let told = Status::from_header_map(&trailers).unwrap();
         assert_eq!(told.code(), tonic::Code::ResourceExhausted);

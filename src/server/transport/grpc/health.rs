@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::{open_stream, unary};
 use super::deadline::Deadline;
-use super::stream::{Counted, Responses};
+use super::stream::{MeteredStream, Responses};
 use crate::metrics::Method;
 use crate::transport::access::Access;
 
@@ -91,6 +91,6 @@ impl pb::health_server::Health for Health {
                 }
             }
         });
-        Ok(Response::new(Box::pin(Counted::new(Box::pin(states), deadline, call))))
+        Ok(Response::new(Box::pin(MeteredStream::new(Box::pin(states), deadline, call))))
     }
 }

@@ -10,25 +10,25 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
 use super::apart::apart;
-use super::call::{self, Origin, Replied, answer, open_stream, response, unary};
-use super::chunks::{self, InChunks, Reader};
+use super::call::{self, ChargedResponse, RequestContext, answer, open_stream, response, unary};
+use super::chunks::{self, ChunkedRange, Reader};
 use super::deadline::{self, Deadline, within};
 use super::reply::{complete, propose};
 use super::slow;
-use super::stream::{Counted, Ending, Responses, leaderless};
+use super::stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use crate::actors::request::RequestError;
 use crate::config::duration::GoDuration;
 use crate::core::apply::ApplyError;
-use crate::core::auth::access::Asked;
+use crate::core::auth::access::AccessRequest;
 use crate::core::check;
 use crate::core::command::Command;
-use crate::core::describe::Described;
-use crate::core::mvcc::range::Ranged;
+use crate::core::describe::RequestSummary;
+use crate::core::mvcc::range::RangeResult;
 use crate::core::mvcc::txn;
 use crate::metrics::{Method, RequestKind};
 use crate::spans;
-use crate::transport::access::{Access, Checked};
-use crate::transport::identity::{Credentials, Who};
+use crate::transport::access::{Access, Authorize};
+use crate::transport::identity::{Credentials, Principal};
 use crate::transport::status;
 
 /// The service.
@@ -36,8 +36,8 @@ use crate::transport::status;
 pub struct Kv(pub Arc<Access>);
 
 /// A range with the header of its reply.
-pub(super) struct Seen {
-    pub range: Ranged,
+pub(super) struct RangeWithHeader {
+    pub range: RangeResult,
     pub header: Option<pb::ResponseHeader>,
 }
 
@@ -46,21 +46,22 @@ impl Kv {
     pub(super) fn read_range<'c>(
         &self,
         request: &pb::RangeRequest,
-        who: &Who,
+        principal: &Principal,
         credentials: impl FnOnce() -> Credentials<&'c str>,
         counted: bool,
-    ) -> Result<Seen, Status> {
+    ) -> Result<RangeWithHeader, Status> {
         let started = Instant::now();
         let member = &self.0.member;
         let _step = spans::step(member.tracer(), "read");
-        let result = self.0.read(who, credentials, Asked::Range(request), |now, values| {
-            let range = if counted {
-                now.store.range(values, request)?
-            } else {
-                now.store.page(values, request)?
-            };
-            Ok(Seen { range, header: member.header_of(now) })
-        });
+        let result =
+            self.0.read(principal, credentials, AccessRequest::Range(request), |now, values| {
+                let range = if counted {
+                    now.store.range(values, request)?
+                } else {
+                    now.store.page(values, request)?
+                };
+                Ok(RangeWithHeader { range, header: member.header_of(now) })
+            });
         let took = started.elapsed();
         member.metrics().mvcc_range.increment(1);
         member.metrics().range_seconds(result.is_ok()).record(took);
@@ -70,7 +71,7 @@ impl Kv {
                 took = %GoDuration::from(took),
                 "expected-duration" = %GoDuration::from(member.limits().warning_apply),
                 prefix = "read-only range ",
-                request = %Described(request),
+                request = %RequestSummary(request),
                 response = %result.as_ref().map_or_else(
                     |_| String::new(),
                     |seen| format!(
@@ -87,15 +88,15 @@ impl Kv {
     }
 
     /// Whether a range is read on another thread. A caller without the permission for it should not wait for a turn there.
-    pub(super) fn goes_apart(&self, request: &pb::RangeRequest, who: &Who) -> bool {
+    pub(super) fn should_offload(&self, request: &pb::RangeRequest, principal: &Principal) -> bool {
         self.0.member.published().store.is_long(request)
-            && self.0.permit(who, Asked::Range(request)).is_ok()
+            && self.0.permit(principal, AccessRequest::Range(request)).is_ok()
     }
 
     /// Does a long read on another thread.
     async fn apart<T: Send + 'static>(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         read: impl FnOnce(&Kv, Credentials<&str>) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         let _step = spans::step(self.0.member.tracer(), "read");
@@ -105,33 +106,33 @@ impl Kv {
     }
 
     /// Looks for faults in a request. As in etcd, this comes after the check of the quota.
-    pub(super) fn check<Q: Checked>(&self, request: &Q) -> Result<(), Status> {
+    pub(super) fn check<Q: Authorize>(&self, request: &Q) -> Result<(), Status> {
         request.check(self.0.member.limits().txn_ops_max)
     }
 
     async fn range(
         &self,
         request: pb::RangeRequest,
-        who: Who,
-        origin: Origin<'_>,
+        principal: Principal,
+        origin: RequestContext<'_>,
     ) -> Result<pb::RangeResponse, Status> {
         self.check(&request)?;
         let (member, started) = (&self.0.member, Instant::now());
         if !request.serializable {
             member.read_index().await?;
         }
-        let seen = if self.goes_apart(&request, &who) {
+        let seen = if self.should_offload(&request, &principal) {
             let read = move |kv: &Kv, credentials: Credentials<&str>| {
-                kv.read_range(&request, &who, || credentials, true)
+                kv.read_range(&request, &principal, || credentials, true)
             };
             Box::pin(self.apart(origin, read)).await
         } else {
-            room(origin).await?;
-            self.read_range(&request, &who, || origin.credentials(), true)
+            wait_for_capacity(origin).await?;
+            self.read_range(&request, &principal, || origin.credentials(), true)
         };
         let seconds = member.metrics().request_seconds(RequestKind::Range, seen.is_ok());
         seconds.record(started.elapsed());
-        let Seen { range, header } = seen?;
+        let RangeWithHeader { range, header } = seen?;
         Ok(pb::RangeResponse { header, kvs: range.kvs, more: range.more, count: range.count })
     }
 
@@ -139,29 +140,29 @@ impl Kv {
         &self,
         request: pb::PutRequest,
         memory: Bytes,
-        who: Who,
+        principal: Principal,
     ) -> Result<pb::PutResponse, Status> {
         let (member, checked) = (&self.0.member, self.check(&request));
         let command = Command::Put(request);
         member.check_quota(&command).await?;
         checked?;
-        Ok(complete(member, member.propose_in(&who, command, memory).await?))
+        Ok(complete(member, member.propose_in(&principal, command, memory).await?))
     }
 
     async fn delete_range(
         &self,
         request: pb::DeleteRangeRequest,
-        who: Who,
+        principal: Principal,
     ) -> Result<pb::DeleteRangeResponse, Status> {
         self.check(&request)?;
-        propose(&self.0, &who, Command::DeleteRange(request)).await
+        propose(&self.0, &principal, Command::DeleteRange(request)).await
     }
 
     async fn txn(
         &self,
         request: pb::TxnRequest,
-        who: Who,
-        origin: Origin<'_>,
+        principal: Principal,
+        origin: RequestContext<'_>,
     ) -> Result<pb::TxnResponse, Status> {
         let command = Command::Txn(request);
         self.0.member.check_quota(&command).await?;
@@ -169,17 +170,17 @@ impl Kv {
         self.check(request)?;
         if check::is_read_only(request) {
             let Command::Txn(request) = command else { unreachable!("made above") };
-            return self.read_only(request, who, origin).await;
+            return self.read_only(request, principal, origin).await;
         }
-        room(origin).await?;
-        propose(&self.0, &who, command).await
+        wait_for_capacity(origin).await?;
+        propose(&self.0, &principal, command).await
     }
 
     async fn read_only(
         &self,
         request: pb::TxnRequest,
-        who: Who,
-        origin: Origin<'_>,
+        principal: Principal,
+        origin: RequestContext<'_>,
     ) -> Result<pb::TxnResponse, Status> {
         let (member, started) = (&self.0.member, Instant::now());
         if !check::is_serializable(&request) {
@@ -190,39 +191,40 @@ impl Kv {
             _ => false,
         };
         if request.success.iter().chain(&request.failure).any(is_long)
-            && self.0.permit(&who, Asked::Txn(&request)).is_ok()
+            && self.0.permit(&principal, AccessRequest::Txn(&request)).is_ok()
         {
             let read = move |kv: &Kv, credentials: Credentials<&str>| {
-                kv.read_txn(&request, &who, || credentials, started)
+                kv.read_txn(&request, &principal, || credentials, started)
             };
             return Box::pin(self.apart(origin, read)).await;
         }
-        room(origin).await?;
-        self.read_txn(&request, &who, || origin.credentials(), started)
+        wait_for_capacity(origin).await?;
+        self.read_txn(&request, &principal, || origin.credentials(), started)
     }
 
     /// Does a transaction without writes, whose call has begun at `started`.
     fn read_txn<'c>(
         &self,
         request: &pb::TxnRequest,
-        who: &Who,
+        principal: &Principal,
         credentials: impl FnOnce() -> Credentials<&'c str>,
         started: Instant,
     ) -> Result<pb::TxnResponse, Status> {
         let member = &self.0.member;
         let mut refused = None;
-        let seen = self.0.read(who, credentials, Asked::Txn(request), |now, values| {
-            let mut reply = match txn::read_only(&now.store, values, request) {
-                Ok(reply) => reply,
-                Err(txn::TxnError::Read(error)) => return Err(error),
-                Err(error) => {
-                    refused = Some(error);
-                    pb::TxnResponse::default()
-                }
-            };
-            reply.header = member.header_of(now);
-            Ok(reply)
-        });
+        let seen =
+            self.0.read(principal, credentials, AccessRequest::Txn(request), |now, values| {
+                let mut reply = match txn::read_only(&now.store, values, request) {
+                    Ok(reply) => reply,
+                    Err(txn::TxnError::Read(error)) => return Err(error),
+                    Err(error) => {
+                        refused = Some(error);
+                        pb::TxnResponse::default()
+                    }
+                };
+                reply.header = member.header_of(now);
+                Ok(reply)
+            });
         member
             .metrics()
             .request_seconds(RequestKind::ReadonlyTxn, seen.is_ok() && refused.is_none())
@@ -240,11 +242,11 @@ impl Kv {
     async fn compact(
         self,
         request: pb::CompactionRequest,
-        who: Who,
+        principal: Principal,
     ) -> Result<pb::CompactionResponse, Status> {
         let member = &self.0.member;
         let (at, physical) = (request.revision, request.physical);
-        let result = member.propose(&who, Command::Compaction(request)).await;
+        let result = member.propose(&principal, Command::Compaction(request)).await;
         let compacted = matches!(result, Err(RequestError::Apply(ApplyError::Compacted { .. })));
         if physical && (result.is_ok() || compacted) {
             // A request for a revision that is compacted already waits for all compactions under way, then it is
@@ -257,9 +259,9 @@ impl Kv {
 
 /// Waits while clients tie up too much memory. This comes right before a short read: no other call runs between the two
 /// until the connection's account holds the result.
-async fn room(origin: Origin<'_>) -> Result<(), Status> {
+async fn wait_for_capacity(origin: RequestContext<'_>) -> Result<(), Status> {
     match origin.account() {
-        Some(account) => account.room().await.map_err(|_| status::crowded()),
+        Some(account) => account.wait_for_capacity().await.map_err(|_| status::budget_exceeded()),
         None => Ok(()),
     }
 }
@@ -273,11 +275,11 @@ impl Kv {
     /// As the client gets them.
     pub async fn serve_range(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: pb::RangeRequest,
-    ) -> Result<Replied<pb::RangeResponse>, Status> {
+    ) -> Result<ChargedResponse<pb::RangeResponse>, Status> {
         let local = |range: &pb::RangeRequest| range.serializable;
-        let run = |r, who| Kv::range(self, r, who, origin);
+        let run = |r, principal| Kv::range(self, r, principal, origin);
         answer(&self.0, Method::Range, local, origin, request, run).await
     }
 
@@ -287,11 +289,11 @@ impl Kv {
     /// As the client gets them.
     pub async fn serve_put(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: pb::PutRequest,
         memory: Bytes,
-    ) -> Result<Replied<pb::PutResponse>, Status> {
-        let run = |r, who| Kv::put(self, r, memory, who);
+    ) -> Result<ChargedResponse<pb::PutResponse>, Status> {
+        let run = |r, principal| Kv::put(self, r, memory, principal);
         answer(&self.0, Method::Put, |_| false, origin, request, run).await
     }
 
@@ -301,10 +303,10 @@ impl Kv {
     /// As the client gets them.
     pub async fn serve_delete(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: pb::DeleteRangeRequest,
-    ) -> Result<Replied<pb::DeleteRangeResponse>, Status> {
-        let run = |r, who| Kv::delete_range(self, r, who);
+    ) -> Result<ChargedResponse<pb::DeleteRangeResponse>, Status> {
+        let run = |r, principal| Kv::delete_range(self, r, principal);
         answer(&self.0, Method::DeleteRange, |_| false, origin, request, run).await
     }
 
@@ -314,10 +316,10 @@ impl Kv {
     /// As the client gets them.
     pub async fn serve_txn(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: pb::TxnRequest,
-    ) -> Result<Replied<pb::TxnResponse>, Status> {
-        let run = |r, who| Kv::txn(self, r, who, origin);
+    ) -> Result<ChargedResponse<pb::TxnResponse>, Status> {
+        let run = |r, principal| Kv::txn(self, r, principal, origin);
         answer(&self.0, Method::Txn, |_| false, origin, request, run).await
     }
 }
@@ -329,7 +331,7 @@ impl pb::kv_server::Kv for Kv {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_range(origin, request).await.map(response)
     }
 
@@ -339,26 +341,28 @@ impl pb::kv_server::Kv for Kv {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let request = request.map(InChunks);
-        let (call, who) = open_stream(&self.0, Method::RangeStream, &request, false).await?;
+        let request = request.map(ChunkedRange);
+        let (call, principal) = open_stream(&self.0, Method::RangeStream, &request, false).await?;
         let leaderless = leaderless(&self.0.member, request.metadata());
         let timeout = deadline::timeout(request.metadata());
         let deadline = Deadline::of(request.metadata());
-        let origin = Origin { metadata: request.metadata(), extensions: request.extensions() };
+        let origin =
+            RequestContext { metadata: request.metadata(), extensions: request.extensions() };
         let (credentials, account) = (origin.credentials().to_owned(), origin.account().cloned());
         let remote = call::remote(request.extensions());
         let request = request.into_inner();
         let asked = slow::Excerpt::of(&request.0);
         call.received(request.0.encoded_len());
-        let reader = Reader { kv: self.clone(), who, credentials: credentials.clone(), account };
+        let reader =
+            Reader { kv: self.clone(), principal, credentials: credentials.clone(), account };
         match within(timeout, chunks::start(reader, request)).await {
             Ok(chunks) => {
-                let stream = Ending::new(Box::pin(chunks), leaderless);
-                Ok(Response::new(Box::pin(Counted::new(stream, deadline, call))))
+                let stream = AbortableStream::new(Box::pin(chunks), leaderless);
+                Ok(Response::new(Box::pin(MeteredStream::new(stream, deadline, call))))
             }
             Err(status) => {
-                let (who, asked) = (credentials.borrowed(), || asked.content());
-                self.0.log_if_denied(&status, who, Method::RangeStream, asked, remote);
+                let (principal, asked) = (credentials.borrowed(), || asked.content());
+                self.0.log_if_denied(&status, principal, Method::RangeStream, asked, remote);
                 call.finish(status.code());
                 Err(status)
             }
@@ -370,7 +374,7 @@ impl pb::kv_server::Kv for Kv {
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_put(origin, request, Bytes::new()).await.map(response)
     }
 
@@ -379,7 +383,7 @@ impl pb::kv_server::Kv for Kv {
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_delete(origin, request).await.map(response)
     }
 
@@ -388,7 +392,7 @@ impl pb::kv_server::Kv for Kv {
         request: Request<pb::TxnRequest>,
     ) -> Result<Response<pb::TxnResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_txn(origin, request).await.map(response)
     }
 
@@ -396,7 +400,7 @@ impl pb::kv_server::Kv for Kv {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let run = |r, who| Kv::compact(self.clone(), r, who);
+        let run = |r, principal| Kv::compact(self.clone(), r, principal);
         unary(&self.0, Method::Compact, |_| false, request, run).await
     }
 }
@@ -414,25 +418,26 @@ pub(super) mod tests {
     use tonic::metadata::MetadataMap;
 
     use super::*;
-    use crate::core::apply::{Effects, Machine};
-    use crate::core::command::Logged;
+    use crate::core::apply::{Effects, StateMachine};
+    use crate::core::command::LoggedCommand;
     use crate::core::membership::{Membership, Version};
-    use crate::core::mvcc::Values;
+    use crate::core::mvcc::ValueReader;
     use crate::core::mvcc::range::SHORT_KEYS_MAX;
     use crate::core::quota::{Quota, Sizes};
     use crate::core::types::{ClusterId, MemberId};
-    use crate::transport::access::tests::door;
+    use crate::transport::access::tests::test_access;
     use crate::transport::member::tests::silent_over;
 
     /// So many keys, from `0000` on.
-    pub fn with_keys(count: usize) -> Machine {
+    pub fn with_keys(count: usize) -> StateMachine {
         let members = Membership::new(ClusterId(1), MemberId(1), 1);
-        let mut machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
+        let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
         let engine = Memory::new();
         for n in 0..count as u64 {
-            let data = Logged::new(1, crate::actors::rig::put(&format!("{n:04}"), "v")).encode();
+            let data =
+                LoggedCommand::new(1, crate::actors::rig::put(&format!("{n:04}"), "v")).encode();
             let entry = raftpb::Entry { index: n + 1, term: 1, data, ..Default::default() };
-            let (values, effects) = (Values::new(&engine), &mut Effects::default());
+            let (values, effects) = (ValueReader::new(&engine), &mut Effects::default());
             let sizes = || Sizes { live: 0, physical: 0 };
             machine.apply(&values, &entry, |_| false, Quota::OFF, sizes, effects).unwrap();
         }
@@ -443,8 +448,9 @@ pub(super) mod tests {
     fn only_long_reads_leave_the_thread() {
         actix::System::new().block_on(async {
             let machine = with_keys(SHORT_KEYS_MAX + 1);
-            let kv = Kv(door(silent_over(&machine, Duration::from_secs(60)).member));
-            let origin = Origin { metadata: &MetadataMap::new(), extensions: &Extensions::new() };
+            let kv = Kv(test_access(silent_over(&machine, Duration::from_secs(60)).member));
+            let origin =
+                RequestContext { metadata: &MetadataMap::new(), extensions: &Extensions::new() };
             let (key, range_end) = (Bytes::from("0"), Bytes::from("2"));
             let all = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
             let with = |change: fn(&mut pb::RangeRequest)| {
@@ -468,8 +474,8 @@ pub(super) mod tests {
                 let txn = pb::TxnRequest { success: vec![op], ..Default::default() };
                 let permits = kv.0.long_reads.available_permits();
                 let taken = kv.0.long_reads.try_acquire_many(permits as u32).unwrap();
-                let mut range = pin!(kv.range(request.clone(), Who::NOBODY, origin).shared());
-                let mut txn = pin!(kv.read_only(txn, Who::NOBODY, origin).shared());
+                let mut range = pin!(kv.range(request.clone(), Principal::NOBODY, origin).shared());
+                let mut txn = pin!(kv.read_only(txn, Principal::NOBODY, origin).shared());
                 assert_eq!(range.clone().now_or_never().is_none(), is_long, "{request:?}");
                 assert_eq!(txn.clone().now_or_never().is_none(), is_long, "{request:?}");
                 drop(taken);

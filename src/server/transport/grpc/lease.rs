@@ -12,21 +12,21 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{Origin, Replied, answer, open_session, response, unary};
+use super::call::{ChargedResponse, RequestContext, answer, open_session, response, unary};
 use super::deadline::Deadline;
-use super::feed::Feed;
+use super::feed::StreamingBody;
 use super::read_ahead::ReadAhead;
 use super::reply::propose;
-use super::requests::Requests;
-use super::stream::{Counted, Responses, stopped_or_leaderless};
+use super::requests::RequestStream;
+use super::stream::{MeteredStream, Responses, stopped_or_leaderless};
 use crate::core::auth::AuthError;
 use crate::core::command::Command;
 use crate::core::types::LeaseId;
-use crate::metrics::{Method, Received};
+use crate::metrics::{Method, ReceivedCounter};
 use crate::spans::{KeyValue, Trace};
 use crate::transport::access::{self, Access};
-use crate::transport::aside::Aside;
-use crate::transport::identity::{Credentials, Who};
+use crate::transport::aside::PollOnWake;
+use crate::transport::identity::{Credentials, Principal};
 use crate::transport::status;
 
 /// The service.
@@ -41,7 +41,7 @@ impl Lease {
     async fn grant(
         &self,
         mut request: pb::LeaseGrantRequest,
-        who: Who,
+        principal: Principal,
     ) -> Result<pb::LeaseGrantResponse, Status> {
         let member = &self.0.member;
         if request.id == 0 {
@@ -49,7 +49,7 @@ impl Lease {
         }
         let command = Command::LeaseGrant(request);
         member.check_quota(&command).await?;
-        propose(&self.0, &who, command).await
+        propose(&self.0, &principal, command).await
     }
 
     /// As [`Lease::keep_alive`]. `None` if there is a caller to check, or anything to wait for.
@@ -84,13 +84,13 @@ impl Lease {
     async fn time_to_live(
         self,
         request: pb::LeaseTimeToLiveRequest,
-        who: Who,
+        principal: Principal,
     ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
         let (member, id) = (&self.0.member, request.id);
         let before = member.now().auth.revision();
         let left = member.time_to_live(request).await?;
         if let Some(left) = left.as_ref().filter(|_| request.keys) {
-            self.check_told(&who, before, &left.keys)?;
+            self.check_told(&principal, before, &left.keys)?;
         }
         // An unknown lease is no error.
         let unknown = || pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
@@ -98,9 +98,9 @@ impl Lease {
         Ok(pb::LeaseTimeToLiveResponse { header: member.current_header(), ..left })
     }
 
-    /// Checks the permission for the keys in a reply: the leader may know of more keys than this member did at the door,
+    /// Checks the permission for the keys in a reply: the leader may know of more keys than this member did at ingress,
     /// and users and roles may have changed since.
-    fn check_told(&self, who: &Who, before: u64, keys: &[Bytes]) -> Result<(), Status> {
+    fn check_told(&self, principal: &Principal, before: u64, keys: &[Bytes]) -> Result<(), Status> {
         let now = self.0.member.published();
         if !now.auth.enabled() {
             return Ok(());
@@ -108,7 +108,7 @@ impl Lease {
         if now.auth.revision() != before {
             return Err(status::of(AuthError::OldRevision));
         }
-        access::check_attached(&now, who, keys).map_err(status::of)
+        access::check_attached(&now, principal, keys).map_err(status::of)
     }
 
     async fn leases(self) -> Result<pb::LeaseLeasesResponse, Status> {
@@ -130,8 +130,8 @@ struct KeepAlives<S> {
     requests: S,
     /// Renewals under way, answered in the order of their requests.
     renewals: FuturesOrdered<Renewal>,
-    received: Received,
-    end: Aside<BoxFuture<'static, Status>>,
+    received: ReceivedCounter,
+    end: PollOnWake<BoxFuture<'static, Status>>,
     /// The client sends no more.
     closed: bool,
     ended: bool,
@@ -198,9 +198,9 @@ where
 }
 
 impl Lease {
-    fn keep_alives<S>(&self, request: Request<S>) -> Result<Counted<KeepAlives<S>>, Status> {
+    fn keep_alives<S>(&self, request: Request<S>) -> Result<MeteredStream<KeepAlives<S>>, Status> {
         let (metadata, extensions, requests) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         let (call, credentials, trace) =
             open_session(&self.0, Method::LeaseKeepAlive, origin, false)?;
         let end = stopped_or_leaderless(&self.0.member, &metadata).boxed();
@@ -211,13 +211,13 @@ impl Lease {
             trace,
             received: call.receiver(),
             // Without this, each keep-alive would look for the end.
-            end: Aside::new(end),
+            end: PollOnWake::new(end),
             requests,
             renewals: FuturesOrdered::new(),
             closed: false,
             ended: false,
         };
-        Ok(Counted::new(replies, deadline, call))
+        Ok(MeteredStream::new(replies, deadline, call))
     }
 
     /// Answers a call of `LeaseKeepAlive` whose messages are not compressed.
@@ -229,9 +229,9 @@ impl Lease {
         request: http::Request<ReadAhead>,
         length_max: usize,
     ) -> Result<http::Response<impl Body<Data = Bytes, Error = Status> + use<>>, Status> {
-        let requests = |body| Requests::<_, pb::LeaseKeepAliveRequest>::new(body, length_max);
+        let requests = |body| RequestStream::<_, pb::LeaseKeepAliveRequest>::new(body, length_max);
         let request = request.map(requests);
-        self.keep_alives(Request::from_http(request)).map(Feed::response)
+        self.keep_alives(Request::from_http(request)).map(StreamingBody::response)
     }
 }
 
@@ -243,10 +243,10 @@ impl Lease {
     /// As the client gets them.
     pub async fn serve_grant(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: pb::LeaseGrantRequest,
-    ) -> Result<Replied<pb::LeaseGrantResponse>, Status> {
-        let run = |r, who| self.grant(r, who);
+    ) -> Result<ChargedResponse<pb::LeaseGrantResponse>, Status> {
+        let run = |r, principal| self.grant(r, principal);
         answer(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await
     }
 
@@ -256,10 +256,12 @@ impl Lease {
     /// As the client gets them.
     pub async fn serve_revoke(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: pb::LeaseRevokeRequest,
-    ) -> Result<Replied<pb::LeaseRevokeResponse>, Status> {
-        let run = |r, who| async move { propose(&self.0, &who, Command::LeaseRevoke(r)).await };
+    ) -> Result<ChargedResponse<pb::LeaseRevokeResponse>, Status> {
+        let run = |r, principal| async move {
+            propose(&self.0, &principal, Command::LeaseRevoke(r)).await
+        };
         answer(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
     }
 }
@@ -271,7 +273,7 @@ impl pb::lease_server::Lease for Lease {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_grant(origin, request).await.map(response)
     }
 
@@ -280,7 +282,7 @@ impl pb::lease_server::Lease for Lease {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_revoke(origin, request).await.map(response)
     }
 
@@ -297,7 +299,7 @@ impl pb::lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let run = |r, who| self.clone().time_to_live(r, who);
+        let run = |r, principal| self.clone().time_to_live(r, principal);
         unary(&self.0, Method::LeaseTimeToLive, |_| false, request, run).await
     }
 

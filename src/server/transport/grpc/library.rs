@@ -1,7 +1,7 @@
-//! All services, and the calls that the gRPC library reads and answers for them.
+//! All services, and the calls that tonic reads and answers for them.
 //!
-//! The library handles every message as bytes, and only the step around a service's method knows its type. With the
-//! generated servers, the library's code would be compiled once for each method.
+//! tonic handles every message as bytes, and only the step around a service's method knows its type. With the
+//! generated servers, tonic's code would be compiled once for each method.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use crate::transport::access::Access;
 
 /// The services of a member. Clones share their limits.
 #[derive(Clone)]
-pub struct All {
+pub struct TonicRoutes {
     pub access: Arc<Access>,
     pub kv: kv::Kv,
     pub watch: watch::Watch,
@@ -49,9 +49,9 @@ pub struct All {
 }
 
 /// A call of a service's method.
-type Running<'s, R> = BoxFuture<'s, Result<Response<R>, Status>>;
+type HandlerFuture<'s, R> = BoxFuture<'s, Result<Response<R>, Status>>;
 
-impl All {
+impl TonicRoutes {
     /// All services behind `access`.
     pub fn new(
         access: &Arc<Access>,
@@ -59,7 +59,7 @@ impl All {
         stops_on_defrag: bool,
         receive_max: usize,
     ) -> Self {
-        All {
+        TonicRoutes {
             access: access.clone(),
             kv: kv::Kv(access.clone()),
             watch: watch::Watch(access.clone()),
@@ -74,7 +74,7 @@ impl All {
         }
     }
 
-    /// Answers a call through the gRPC library.
+    /// Answers a call through tonic.
     pub async fn call(&self, method: Method, request: http::Request<Body>) -> http::Response<Body> {
         match method {
             Method::Watch => self.converse(request, |all, call| all.watch.watch(call)).await,
@@ -83,8 +83,8 @@ impl All {
             }
             _ => {
                 let service = service_fn(|call| async move { self.begin(method, call)?.await });
-                let mut library = self.library(Unread, &request);
-                library.server_streaming(service, request).await
+                let mut grpc = self.grpc(BytesCodec, &request);
+                grpc.server_streaming(service, request).await
             }
         }
     }
@@ -93,22 +93,22 @@ impl All {
     async fn converse<Q: Message + Default + 'static, R: Message + 'static>(
         &self,
         request: http::Request<Body>,
-        method: fn(&All, Request<Streaming<Q>>) -> Running<'_, Responses<R>>,
+        method: fn(&TonicRoutes, Request<Streaming<Q>>) -> HandlerFuture<'_, Responses<R>>,
     ) -> http::Response<Body> {
-        let mut library = self.library(tonic_prost::ProstCodec::default(), &request);
-        library.streaming(service_fn(|call| method(self, call)), request).await
+        let mut grpc = self.grpc(tonic_prost::ProstCodec::default(), &request);
+        grpc.streaming(service_fn(|call| method(self, call)), request).await
     }
 
-    /// The gRPC library, with the limits and the compression of this call.
-    fn library<C: Codec>(&self, codec: C, request: &http::Request<Body>) -> Grpc<C> {
-        let library = Grpc::new(codec)
+    /// tonic, with the limits and the compression of this call.
+    fn grpc<C: Codec>(&self, codec: C, request: &http::Request<Body>) -> Grpc<C> {
+        let grpc = Grpc::new(codec)
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(self.receive_max)
             .max_encoding_message_size(RESPONSE_MAX);
         // As in etcd, a compressed request gets a compressed response, whatever else the client accepts.
         match request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip") {
-            true => library.send_compressed(CompressionEncoding::Gzip),
-            false => library,
+            true => grpc.send_compressed(CompressionEncoding::Gzip),
+            false => grpc,
         }
     }
 
@@ -117,7 +117,7 @@ impl All {
         &self,
         method: Method,
         call: Request<Bytes>,
-    ) -> Result<Running<'_, Responses<Bytes>>, Status> {
+    ) -> Result<HandlerFuture<'_, Responses<Bytes>>, Status> {
         macro_rules! methods {
             ($($method:ident => $replies:ident $service:ident $function:path;)*) => {
                 match method {
@@ -200,7 +200,9 @@ fn encoded(reply: &impl Message) -> Bytes {
 }
 
 /// A call with a single reply. On the wire, it is a stream of one.
-fn single<R: Message + 'static>(running: Running<'_, R>) -> Running<'_, Responses<Bytes>> {
+fn single<R: Message + 'static>(
+    running: HandlerFuture<'_, R>,
+) -> HandlerFuture<'_, Responses<Bytes>> {
     fn only(reply: Bytes) -> Responses<Bytes> {
         stream::once(ready(Ok(reply))).boxed()
     }
@@ -208,30 +210,32 @@ fn single<R: Message + 'static>(running: Running<'_, R>) -> Running<'_, Response
 }
 
 /// A call with a stream of replies.
-fn many<R: Message + 'static>(running: Running<'_, Responses<R>>) -> Running<'_, Responses<Bytes>> {
+fn many<R: Message + 'static>(
+    running: HandlerFuture<'_, Responses<R>>,
+) -> HandlerFuture<'_, Responses<Bytes>> {
     let each = |replies: Responses<R>| replies.map(|reply| Ok(encoded(&reply?))).boxed();
     Box::pin(async move { Ok(running.await?.map(each)) })
 }
 
 /// Passes messages as bytes.
-struct Unread;
+struct BytesCodec;
 
-impl Codec for Unread {
+impl Codec for BytesCodec {
     type Encode = Bytes;
     type Decode = Bytes;
-    type Encoder = Unread;
-    type Decoder = Unread;
+    type Encoder = BytesCodec;
+    type Decoder = BytesCodec;
 
-    fn encoder(&mut self) -> Unread {
-        Unread
+    fn encoder(&mut self) -> BytesCodec {
+        BytesCodec
     }
 
-    fn decoder(&mut self) -> Unread {
-        Unread
+    fn decoder(&mut self) -> BytesCodec {
+        BytesCodec
     }
 }
 
-impl Encoder for Unread {
+impl Encoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -241,7 +245,7 @@ impl Encoder for Unread {
     }
 }
 
-impl Decoder for Unread {
+impl Decoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 

@@ -11,8 +11,8 @@ use quorate_proto::v3lockpb::lock_server;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
-use super::call::{Origin, Replied, answer, response};
-use super::concurrency::{Caller, Queue, Turn, told};
+use super::call::{ChargedResponse, RequestContext, answer, response};
+use super::concurrency::{Caller, Queue, WaitOutcome, told};
 use crate::metrics::Method;
 use crate::transport::access::Access;
 
@@ -25,10 +25,10 @@ async fn lock(caller: Caller, request: LockRequest) -> Result<LockResponse, Stat
     let entry = caller.enter(queue, request.lease, Bytes::new()).await?;
     let mut contender = entry.contender;
     match contender.turn().await? {
-        Turn::Head(seen) => {
+        WaitOutcome::Head(seen) => {
             Ok(LockResponse { header: seen.or(entry.header), key: contender.keep() })
         }
-        Turn::Lost => Err(Status::unknown("mutex: session is expired")),
+        WaitOutcome::Lost => Err(Status::unknown("mutex: session is expired")),
     }
 }
 
@@ -46,9 +46,9 @@ impl Lock {
     /// As the client gets them.
     pub async fn serve_lock(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: LockRequest,
-    ) -> Result<Replied<LockResponse>, Status> {
+    ) -> Result<ChargedResponse<LockResponse>, Status> {
         let caller = Caller::of(&self.0, origin);
         let run = |request, _| async { lock(caller, request).await.map_err(told) };
         answer(&self.0, Method::Lock, |_| false, origin, request, run).await
@@ -60,9 +60,9 @@ impl Lock {
     /// As the client gets them.
     pub async fn serve_unlock(
         &self,
-        origin: Origin<'_>,
+        origin: RequestContext<'_>,
         request: UnlockRequest,
-    ) -> Result<Replied<UnlockResponse>, Status> {
+    ) -> Result<ChargedResponse<UnlockResponse>, Status> {
         let caller = Caller::of(&self.0, origin);
         let run = |request, _| async { unlock(caller, request).await.map_err(told) };
         answer(&self.0, Method::Unlock, |_| false, origin, request, run).await
@@ -73,7 +73,7 @@ impl Lock {
 impl lock_server::Lock for Lock {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_lock(origin, request).await.map(response)
     }
 
@@ -82,7 +82,7 @@ impl lock_server::Lock for Lock {
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let origin = Origin { metadata: &metadata, extensions: &extensions };
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         self.serve_unlock(origin, request).await.map(response)
     }
 }

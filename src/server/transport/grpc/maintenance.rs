@@ -16,7 +16,7 @@ use super::call::{open_stream, unary};
 use super::deadline::{self, Deadline};
 use super::reply::propose;
 use super::snapshot::Snapshots;
-use super::stream::{Counted, Ending, Responses, leaderless};
+use super::stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use crate::actors::spawn::{blocking, task};
 use crate::core::command::Command;
 use crate::core::downgrade;
@@ -26,7 +26,7 @@ use crate::core::types::MemberId;
 use crate::metrics::{InFlight, Method};
 use crate::transport::access::Access;
 use crate::transport::budget::Account;
-use crate::transport::identity::Who;
+use crate::transport::identity::Principal;
 use crate::transport::member::Member;
 use crate::transport::status;
 
@@ -50,12 +50,16 @@ impl Maintenance {
         Maintenance { access, snapshots: Snapshots::new(snap_dir) }
     }
 
-    async fn alarm(self, request: pb::AlarmRequest, who: Who) -> Result<pb::AlarmResponse, Status> {
+    async fn alarm(
+        self,
+        request: pb::AlarmRequest,
+        principal: Principal,
+    ) -> Result<pb::AlarmResponse, Status> {
         if pb::alarm_request::AlarmAction::try_from(request.action).is_err() {
             let text = format!("alarm action {} is not known", request.action);
             return Err(Status::invalid_argument(text));
         }
-        propose(&self.access, &who, Command::Alarm(request)).await
+        propose(&self.access, &principal, Command::Alarm(request)).await
     }
 
     fn status(&self) -> Result<pb::StatusResponse, Status> {
@@ -177,7 +181,7 @@ impl Maintenance {
     async fn downgrade(
         self,
         request: pb::DowngradeRequest,
-        who: Who,
+        principal: Principal,
     ) -> Result<pb::DowngradeResponse, Status> {
         let member = &self.access.member;
         let action =
@@ -206,7 +210,7 @@ impl Maintenance {
             }
         };
         if let Some(set) = set {
-            member.propose(&who, Command::DowngradeInfoSet(set)).await?;
+            member.propose(&principal, Command::DowngradeInfoSet(set)).await?;
         }
         let version = member.published().members.cluster_version;
         Ok(pb::DowngradeResponse {
@@ -222,7 +226,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
-        let run = |r, who| Maintenance::alarm(self.clone(), r, who);
+        let run = |r, principal| Maintenance::alarm(self.clone(), r, principal);
         unary(&self.access, Method::Alarm, |_| false, request, run).await
     }
 
@@ -276,7 +280,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
             Some(account) => match self.snapshots.want(account.id()) {
                 None => {
                     call.finish(Code::ResourceExhausted);
-                    return Err(status::crowded());
+                    return Err(status::budget_exceeded());
                 }
                 wanted => wanted,
             },
@@ -293,8 +297,8 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         let replies = stream::unfold(receiver, |mut receiver| async move {
             receiver.recv().await.map(|item| (item, receiver))
         });
-        let replies = Ending::new(Box::pin(replies), leaderless);
-        Ok(Response::new(Box::pin(Counted::new(replies, deadline, call))))
+        let replies = AbortableStream::new(Box::pin(replies), leaderless);
+        Ok(Response::new(Box::pin(MeteredStream::new(replies, deadline, call))))
     }
 
     async fn move_leader(
@@ -310,7 +314,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let run = |r, who| Maintenance::downgrade(self.clone(), r, who);
+        let run = |r, principal| Maintenance::downgrade(self.clone(), r, principal);
         unary(&self.access, Method::Downgrade, |_| false, request, run).await
     }
 }

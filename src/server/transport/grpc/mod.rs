@@ -1,7 +1,7 @@
 //! The gRPC services, a file for each.
 //!
 //! `call.rs` has the steps that all calls share, `stream.rs` the same for streams of responses, `reply.rs` the
-//! responses that the state machine makes. `direct.rs` answers the most frequent calls without the gRPC library's streams.
+//! responses that the state machine makes. `direct.rs` answers the most frequent calls without tonic's streams.
 //! `requests.rs` and `feed.rs` do the same for watches and keep-alives. `library.rs` has all other calls.
 
 mod apart;
@@ -29,7 +29,7 @@ mod stream;
 mod traced;
 pub mod watch;
 
-pub use self::call::{Origin, Step};
-pub use self::library::All;
+pub use self::call::{InternalCall, RequestContext};
+pub use self::library::TonicRoutes;
 pub use self::read_ahead::ReadAhead;
 pub use self::stream::Responses;

@@ -49,12 +49,13 @@ impl Buffer {
     /// Ready at the end of the body.
     fn poll_fill(
         &mut self,
-        body: &mut held::Request,
+        body: &mut held::MeteredRequest,
         account: &Account,
         cx: &mut Context<'_>,
     ) -> Poll<()> {
         while !self.has_ended {
-            if self.bytes.len() >= BUFFER_MAX || !(self.bytes.is_empty() || account.has_room()) {
+            if self.bytes.len() >= BUFFER_MAX || !(self.bytes.is_empty() || account.has_capacity())
+            {
                 self.waiting = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -73,7 +74,7 @@ impl Buffer {
 
 impl ReadAhead {
     /// Starts to read `body` on this thread.
-    pub fn new(mut body: held::Request) -> Self {
+    pub fn new(mut body: held::MeteredRequest) -> Self {
         let account = body.account().clone();
         let buffer = Arc::new(Mutex::new(Buffer {
             bytes: BytesMut::new(),

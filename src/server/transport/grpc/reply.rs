@@ -6,15 +6,15 @@
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
-use crate::actors::request::Answered;
+use crate::actors::request::AppliedReply;
 use crate::core::apply::Reply;
 use crate::core::command::Command;
 use crate::transport::access::Access;
-use crate::transport::identity::Who;
+use crate::transport::identity::Principal;
 use crate::transport::member::Member;
 
 /// A response that the state machine makes.
-pub trait Applied: Sized {
+pub trait FromReply: Sized {
     /// `None` if `reply` belongs to another kind of command.
     fn from_reply(reply: Reply) -> Option<Self>;
 
@@ -23,7 +23,7 @@ pub trait Applied: Sized {
 
 macro_rules! applied {
     ($($response:ident: $reply:pat => $value:expr;)*) => {$(
-        impl Applied for pb::$response {
+        impl FromReply for pb::$response {
             fn from_reply(reply: Reply) -> Option<Self> {
                 match reply {
                     $reply => Some($value),
@@ -69,7 +69,7 @@ applied! {
 ///
 /// # Panics
 /// If `R` is the response to another kind of command.
-pub fn complete<R: Applied>(member: &Member, answer: Answered) -> R {
+pub fn complete<R: FromReply>(member: &Member, answer: AppliedReply) -> R {
     let mut response = R::from_reply(answer.reply).expect("a command is answered in kind");
     let revision = match response.header() {
         Some(header) => header.revision,
@@ -80,11 +80,11 @@ pub fn complete<R: Applied>(member: &Member, answer: Answered) -> R {
 }
 
 /// Proposes the command of a client; answers its response.
-pub fn propose<R: Applied>(
+pub fn propose<R: FromReply>(
     access: &Access,
-    who: &Who,
+    principal: &Principal,
     command: Command,
 ) -> impl Future<Output = Result<R, Status>> {
-    let answer = access.member.propose(who, command);
+    let answer = access.member.propose(principal, command);
     async move { Ok(complete(&access.member, answer.await?)) }
 }

@@ -1,6 +1,6 @@
 //! The requests of a stream, read from the body of its call.
 //!
-//! The gRPC library keeps a buffer of 8 KiB for each stream, even for a silent one. Here a stream has memory only for bytes
+//! tonic keeps a buffer of 8 KiB for each stream, even for a silent one. Here a stream has memory only for bytes
 //! that it has not read yet.
 
 use std::error::Error;
@@ -20,9 +20,9 @@ use crate::transport::held::PREFIX;
 /// The longest part in which a body comes: the payload of an HTTP/2 frame.
 pub(super) const PART_MAX: usize = 16 << 10;
 
-/// The requests in a body whose messages are not compressed. Its errors are those of the gRPC library. After an error it
+/// The requests in a body whose messages are not compressed. Its errors are those of tonic. After an error it
 /// must not be polled again.
-pub struct Requests<B, Q> {
+pub struct RequestStream<B, Q> {
     body: B,
     /// The length of the longest request.
     length_max: usize,
@@ -31,14 +31,14 @@ pub struct Requests<B, Q> {
     kind: PhantomData<fn() -> Q>,
 }
 
-impl<B, Q> Requests<B, Q> {
+impl<B, Q> RequestStream<B, Q> {
     /// Reads `body`. No request may be longer than `length_max`.
     pub fn new(body: B, length_max: usize) -> Self {
-        Requests { body, length_max, come: BytesMut::new(), kind: PhantomData }
+        RequestStream { body, length_max, come: BytesMut::new(), kind: PhantomData }
     }
 }
 
-impl<B, Q> Stream for Requests<B, Q>
+impl<B, Q> Stream for RequestStream<B, Q>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<Box<dyn Error + Send + Sync>>,
@@ -47,7 +47,7 @@ where
     type Item = Result<Q, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Requests { body, length_max, come, .. } = &mut *self;
+        let RequestStream { body, length_max, come, .. } = &mut *self;
         loop {
             if let Some(length) = length_of(come, *length_max)?
                 && let Some(message) = come.get(PREFIX..PREFIX + length)
@@ -98,7 +98,7 @@ mod tests {
         let frame = |part: &&[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let parts = parts.iter().map(frame);
         let body = StreamBody::new(stream::iter(parts.collect::<Vec<_>>()));
-        let requests = Requests::<_, PutRequest>::new(body, 400);
+        let requests = RequestStream::<_, PutRequest>::new(body, 400);
         requests.map_ok(|put| put.value.len()).try_collect().await
     }
 
@@ -130,7 +130,7 @@ mod tests {
         let part = |part: &[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let parts: Vec<_> = bytes.chunks(PART_MAX).map(part).collect();
         let body = StreamBody::new(stream::iter(parts));
-        let mut requests = Requests::<_, PutRequest>::new(body, 1 << 20);
+        let mut requests = RequestStream::<_, PutRequest>::new(body, 1 << 20);
         assert_eq!(requests.next().await.unwrap().unwrap(), put);
         assert!(requests.come.len() == 1 && requests.come.capacity() < 100);
     }
@@ -140,7 +140,7 @@ mod tests {
         for (error, is_told) in [(Status::cancelled(""), false), (Status::unknown(""), true)] {
             let frames = [Ok(Frame::data(Bytes::from_static(&[0; 5]))), Err(error)];
             let body = StreamBody::new(stream::iter(frames));
-            let mut requests = Requests::<_, PutRequest>::new(body, 400);
+            let mut requests = RequestStream::<_, PutRequest>::new(body, 400);
             assert_eq!(requests.next().await.unwrap().unwrap(), PutRequest::default());
             assert_eq!(requests.next().await.is_some(), is_told);
         }

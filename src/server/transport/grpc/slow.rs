@@ -9,12 +9,12 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
 use crate::config::duration::GoDuration;
-use crate::core::describe::Described;
+use crate::core::describe::RequestSummary;
 use crate::logging::rfc3339_nanos;
 use crate::metrics::Method;
 
 /// A call does not keep the memory of a value of this length or more until its end.
-pub(super) const LONG_VALUE: usize = 4 << 10;
+pub(super) const LARGE_VALUE: usize = 4 << 10;
 
 /// The part of a request that a log line shows. Every call keeps it until its end, so it allocates nothing beside a
 /// short request.
@@ -29,11 +29,11 @@ pub enum Excerpt {
 }
 
 impl Excerpt {
-    /// Keeps the keys of a request, which share its memory. The key of a long value is copied: the memory has to be
+    /// Keeps the keys of a request, which share its memory. The key of a large value is copied: the memory has to be
     /// free for the put's log entry, or for the next request.
     pub fn of(request: &dyn Any) -> Self {
         if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
-            let key = if put.value.len() >= LONG_VALUE {
+            let key = if put.value.len() >= LARGE_VALUE {
                 Bytes::copy_from_slice(&put.key)
             } else {
                 put.key.clone()
@@ -54,14 +54,14 @@ impl Excerpt {
     /// The request as text, without values.
     pub fn content(&self) -> String {
         match self {
-            Excerpt::Range(range) => Described(range).to_string(),
+            Excerpt::Range(range) => RequestSummary(range).to_string(),
             // The kept request has no value, so its size is put in here.
-            Excerpt::Put(put, size) => Described(put).to_string().replacen(
+            Excerpt::Put(put, size) => RequestSummary(put).to_string().replacen(
                 "value_size:0",
                 &format!("value_size:{size}"),
                 1,
             ),
-            Excerpt::DeleteRange(delete) => Described(delete).to_string(),
+            Excerpt::DeleteRange(delete) => RequestSummary(delete).to_string(),
             Excerpt::Txn(compares, success, failure) => {
                 format!("compares:{compares} success:{success} failure:{failure}")
             }

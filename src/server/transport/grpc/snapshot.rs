@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use engine_api::Table;
-use engine_shared::last::LastHandle;
+use engine_shared::last::DeferredDelete;
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxHashMap;
@@ -19,7 +19,7 @@ use tonic::Status;
 
 use crate::actors::spawn::blocking;
 use crate::config::duration::GoDuration;
-use crate::core::bbolt::{DigestWriter, For, WriteError, write_tables};
+use crate::core::bbolt::{DigestWriter, ExportTarget, WriteError, write_tables};
 use crate::metrics::InFlight;
 use crate::storage::sha::FastSha;
 use crate::transport::member::Member;
@@ -40,7 +40,7 @@ const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
 const SNAPSHOT_POLL: Duration = Duration::from_millis(100);
 
 /// A snapshot under way.
-struct Sending {
+struct Transfer {
     /// When the snapshot's client last took a part of it. `None` while the snapshot is gathered.
     moved: Mutex<Option<Instant>>,
     ended: AtomicBool,
@@ -51,7 +51,7 @@ struct Sending {
 pub struct Snapshots {
     /// The directory where a snapshot is gathered before it is sent, on the disk of the data.
     dir: PathBuf,
-    sending: Mutex<Vec<Arc<Sending>>>,
+    sending: Mutex<Vec<Arc<Transfer>>>,
     /// The number of snapshots that each connection has asked for and not yet read to the end.
     wanted: Mutex<FxHashMap<u64, usize>>,
 }
@@ -63,14 +63,14 @@ impl Snapshots {
     }
 
     /// Counts a snapshot of a connection. `None` if the connection has asked for enough snapshots.
-    pub fn want(self: &Arc<Self>, connection: u64) -> Option<Wanted> {
+    pub fn want(self: &Arc<Self>, connection: u64) -> Option<ConnectionSlot> {
         let mut wanted = self.wanted.lock();
         let count = wanted.entry(connection).or_default();
         if *count >= SNAPSHOTS_OF_CONNECTION_MAX {
             return None;
         }
         *count += 1;
-        Some(Wanted { all: self.clone(), connection })
+        Some(ConnectionSlot { all: self.clone(), connection })
     }
 
     /// Waits for a place. A client that does not read its snapshot has to give its place up.
@@ -86,7 +86,7 @@ impl Snapshots {
     fn try_enter(self: &Arc<Self>) -> Option<Slot> {
         let mut all = self.sending.lock();
         if all.len() < SNAPSHOTS_MAX {
-            let sending = Arc::new(Sending {
+            let sending = Arc::new(Transfer {
                 moved: Mutex::new(None),
                 ended: AtomicBool::new(false),
                 ending: Notify::new(),
@@ -132,7 +132,7 @@ impl Snapshots {
             let io = |error: std::io::Error| {
                 Status::unknown(format!("snapshot in {}: {error}", self.dir.display()))
             };
-            let file = LastHandle::new(tempfile::tempfile_in(&self.dir).map_err(io)?);
+            let file = DeferredDelete::new(tempfile::tempfile_in(&self.dir).map_err(io)?);
             let mut file = &*file;
             // The engine's view is released when the file is written: a slow client keeps only the file.
             gather(&member, file).map_err(|error| Status::unknown(format!("snapshot: {error}")))?;
@@ -148,7 +148,7 @@ impl Snapshots {
             *slot.sending.moved.lock() = Some(Instant::now());
             if !send_chunks(file, total, version, &sink, &slot.sending).map_err(io)? {
                 return match slot.sending.ended.load(Ordering::Acquire) {
-                    true => Err(status::crowded()),
+                    true => Err(status::budget_exceeded()),
                     false => Ok(()),
                 };
             }
@@ -166,12 +166,12 @@ impl Snapshots {
 }
 
 /// The place of a snapshot among the snapshots of its connection.
-pub struct Wanted {
+pub struct ConnectionSlot {
     all: Arc<Snapshots>,
     connection: u64,
 }
 
-impl Drop for Wanted {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let mut wanted = self.all.wanted.lock();
         if let Some(count) = wanted.get_mut(&self.connection) {
@@ -186,7 +186,7 @@ impl Drop for Wanted {
 /// The place of a snapshot among the snapshots under way.
 struct Slot {
     all: Arc<Snapshots>,
-    sending: Arc<Sending>,
+    sending: Arc<Transfer>,
 }
 
 impl Drop for Slot {
@@ -204,7 +204,7 @@ fn gather(member: &Member, file: &File) -> Result<(), WriteError> {
         source: Box::new(error),
     })?;
     let mut out = DigestWriter::with(BufWriter::with_capacity(1 << 20, file), FastSha::default());
-    write_tables(&*view, For::Client, &mut out)?;
+    write_tables(&*view, ExportTarget::Client, &mut out)?;
     out.finish()?.flush()?;
     Ok(())
 }
@@ -216,7 +216,7 @@ fn send_chunks(
     total: u64,
     version: String,
     chunks: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
-    sending: &Sending,
+    sending: &Transfer,
 ) -> std::io::Result<bool> {
     let runtime = tokio::runtime::Handle::current();
     let mut left = total;

@@ -23,7 +23,7 @@ use crate::transport::status;
 pub type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// What a stream has for its client at a time: a message, or several that are made together.
-pub trait Outgoing {
+pub trait StreamItem {
     /// The number of messages.
     fn count(&self) -> usize;
 
@@ -34,7 +34,7 @@ pub trait Outgoing {
     fn put_framed(&self, out: &mut Vec<u8>);
 }
 
-impl<T: Message> Outgoing for T {
+impl<T: Message> StreamItem for T {
     fn count(&self) -> usize {
         1
     }
@@ -116,19 +116,19 @@ fn without_leader(
 }
 
 /// A stream that ends early, with the status of `end`.
-pub struct Ending<S> {
+pub struct AbortableStream<S> {
     inner: S,
     end: BoxFuture<'static, Status>,
     ended: bool,
 }
 
-impl<S> Ending<S> {
+impl<S> AbortableStream<S> {
     pub fn new(inner: S, end: impl Future<Output = Status> + Send + 'static) -> Self {
-        Ending { inner, end: Box::pin(end), ended: false }
+        AbortableStream { inner, end: Box::pin(end), ended: false }
     }
 }
 
-impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for Ending<S> {
+impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for AbortableStream<S> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -144,7 +144,7 @@ impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for Ending<S> {
 }
 
 /// A response stream that counts its responses. The call ends with the last response, or at the client's deadline.
-pub struct Counted<S> {
+pub struct MeteredStream<S> {
     /// `None` once the deadline has passed.
     inner: Option<S>,
     deadline: Deadline,
@@ -152,13 +152,13 @@ pub struct Counted<S> {
     metrics: &'static Metrics,
 }
 
-impl<S> Counted<S> {
+impl<S> MeteredStream<S> {
     pub fn new(inner: S, deadline: Deadline, call: GrpcCall) -> Self {
-        Counted { inner: Some(inner), deadline, call: Some(call), metrics: Metrics::global() }
+        MeteredStream { inner: Some(inner), deadline, call: Some(call), metrics: Metrics::global() }
     }
 }
 
-impl<T: Outgoing, S: Stream<Item = Result<T, Status>> + Unpin> Stream for Counted<S> {
+impl<T: StreamItem, S: Stream<Item = Result<T, Status>> + Unpin> Stream for MeteredStream<S> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {

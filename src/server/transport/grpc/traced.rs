@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
 
-use super::call::Origin;
+use super::call::RequestContext;
 use crate::core::check::is_read_only;
 use crate::metrics::{GrpcCall, Method};
 use crate::spans::{KeyValue, Request, Trace, Tracer};
@@ -16,7 +16,7 @@ use crate::spans::{KeyValue, Request, Trace, Tracer};
 pub fn begin(
     tracer: Option<&Tracer>,
     call: &mut GrpcCall,
-    origin: Origin<'_>,
+    origin: RequestContext<'_>,
 ) -> Option<Arc<Trace>> {
     // The steps of another call belong to that one's trace.
     let tracer = tracer.filter(|_| call.is_counted())?;

@@ -15,13 +15,13 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{Origin, open_session, remote};
+use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
 use super::direct;
-use super::feed::Feed;
+use super::feed::StreamingBody;
 use super::read_ahead::ReadAhead;
-use super::requests::Requests;
-use super::stream::{Counted, Outgoing, Responses, stopped_or_unchanging};
+use super::requests::RequestStream;
+use super::stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
 use super::traced;
 use crate::actors::spawn::task;
 use crate::core::watch::{self, CancelReason};
@@ -55,7 +55,7 @@ impl Messages {
     }
 }
 
-impl Outgoing for Messages {
+impl StreamItem for Messages {
     fn count(&self) -> usize {
         self.response.watchers()
     }
@@ -71,12 +71,12 @@ impl Outgoing for Messages {
 
 /// A response that is on its way into the connection. The connection asks for the next response when it has taken this
 /// one, which shows how slowly the client reads.
-struct Leaving {
+struct InFlightResponse {
     since: Instant,
-    kind: Leaves,
+    kind: ResponseKind,
 }
 
-enum Leaves {
+enum ResponseKind {
     Events {
         watchers: usize,
         /// The events of each watcher.
@@ -87,32 +87,32 @@ enum Leaves {
     Progress,
 }
 
-impl Leaving {
+impl InFlightResponse {
     fn new(response: &watch::Response, since: Instant) -> Self {
         let kind = match response.events.count() {
-            0 if response.head.created || response.head.canceled => Leaves::Control,
-            0 => Leaves::Progress,
-            events => Leaves::Events { watchers: response.watchers(), events },
+            0 if response.head.created || response.head.canceled => ResponseKind::Control,
+            0 => ResponseKind::Progress,
+            events => ResponseKind::Events { watchers: response.watchers(), events },
         };
-        Leaving { since, kind }
+        InFlightResponse { since, kind }
     }
 
     fn taken(self, now: Instant, metrics: &Metrics) {
         let took = now - self.since;
         match self.kind {
-            Leaves::Events { watchers, events } => {
+            ResponseKind::Events { watchers, events } => {
                 let each = took.as_secs_f64() / watchers as f64;
                 metrics.watch_loop_stream_seconds.record_many(each, watchers);
                 metrics.watch_loop_event_seconds.record_many(each / events as f64, watchers);
             }
-            Leaves::Control => metrics.watch_loop_control_seconds.record(took),
-            Leaves::Progress => metrics.watch_loop_progress_seconds.record(took),
+            ResponseKind::Control => metrics.watch_loop_control_seconds.record(took),
+            ResponseKind::Progress => metrics.watch_loop_progress_seconds.record(took),
         }
     }
 }
 
 /// The responses of the hub on their way to the connection. The hub forgets the stream when this is dropped.
-pub struct Deliveries {
+pub struct ResponseStream {
     member: Arc<Member>,
     stream: WatchStream,
     responses: mpsc::UnboundedReceiver<watch::Response>,
@@ -123,13 +123,13 @@ pub struct Deliveries {
     together: usize,
     delivered: usize,
     delivered_bytes: usize,
-    leaving: Option<Leaving>,
+    leaving: Option<InFlightResponse>,
     /// Reads the client's requests.
     reader: AbortHandle,
     ended: bool,
 }
 
-impl Deliveries {
+impl ResponseStream {
     /// The hub's next response, with this member's header.
     fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Option<watch::Response>> {
         let Some(mut response) = ready!(self.responses.poll_recv(cx)) else {
@@ -148,7 +148,7 @@ impl Deliveries {
     }
 }
 
-impl Stream for Deliveries {
+impl Stream for ResponseStream {
     type Item = Result<Messages, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -169,7 +169,8 @@ impl Stream for Deliveries {
             Poll::Ready(Some(response)) => {
                 let (response, rest) = response.split(self.together);
                 self.rest = rest;
-                self.leaving = Some(Leaving::new(&response, now.unwrap_or_else(Instant::now)));
+                self.leaving =
+                    Some(InFlightResponse::new(&response, now.unwrap_or_else(Instant::now)));
                 failpoint!("beforeSendWatchResponse");
                 Poll::Ready(Some(Ok(Messages::new(response))))
             }
@@ -183,7 +184,7 @@ impl Stream for Deliveries {
     }
 }
 
-impl Drop for Deliveries {
+impl Drop for ResponseStream {
     fn drop(&mut self) {
         // The client's side of the stream stays open as long as the reader runs.
         self.reader.abort();
@@ -217,21 +218,21 @@ impl Watch {
         &self,
         request: http::Request<ReadAhead>,
         length_max: usize,
-    ) -> Result<http::Response<Feed<Counted<Deliveries>>>, Status> {
-        let request = request.map(|body| Requests::new(body, length_max));
-        self.deliver(Request::from_http(request), TOGETHER).map(Feed::response)
+    ) -> Result<http::Response<StreamingBody<MeteredStream<ResponseStream>>>, Status> {
+        let request = request.map(|body| RequestStream::new(body, length_max));
+        self.deliver(Request::from_http(request), TOGETHER).map(StreamingBody::response)
     }
 
     fn deliver<S>(
         &self,
         request: Request<S>,
         together: usize,
-    ) -> Result<Counted<Deliveries>, Status>
+    ) -> Result<MeteredStream<ResponseStream>, Status>
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
     {
         let (access, member) = (self.0.clone(), self.0.member.clone());
-        let origin = Origin::of(&request);
+        let origin = RequestContext::of(&request);
         let (call, credentials, trace) = open_session(&access, Method::Watch, origin, false)?;
         let remote = remote(request.extensions());
         let stopped = stopped_or_unchanging(&member, request.metadata());
@@ -249,7 +250,7 @@ impl Watch {
         let (received, asking) = (call.receiver(), stream.clone());
         let mut requests = request.into_inner();
         let reader = task(async move {
-            // A client that closes its side goes on receiving; a client that is gone drops `Deliveries`.
+            // A client that closes its side goes on receiving; a client that is gone drops `ResponseStream`.
             while let Some(request) = requests.next().await {
                 let request = match request {
                     Ok(request) => request,
@@ -286,7 +287,7 @@ impl Watch {
                 drop(step);
             }
         });
-        let responses = Deliveries {
+        let responses = ResponseStream {
             member,
             stream,
             responses,
@@ -299,7 +300,7 @@ impl Watch {
             reader: reader.abort_handle(),
             ended: false,
         };
-        Ok(Counted::new(responses, deadline, call))
+        Ok(MeteredStream::new(responses, deadline, call))
     }
 }
 
@@ -322,14 +323,14 @@ mod tests {
     use futures_util::{FutureExt, stream};
 
     use super::*;
-    use crate::transport::access::tests::door;
+    use crate::transport::access::tests::test_access;
     use crate::transport::member::tests::silent;
 
     #[test]
     fn a_request_that_cannot_be_read_ends_the_stream() {
         actix::System::new().block_on(async {
             let silent = silent(Duration::from_secs(60));
-            let watch = Watch(door(silent.member.clone()));
+            let watch = Watch(test_access(silent.member.clone()));
             let open = |requests: Vec<Result<pb::WatchRequest, Status>>| {
                 watch.open(Request::new(stream::iter(requests))).unwrap()
             };
@@ -349,7 +350,7 @@ mod tests {
             let silent = silent(Duration::from_secs(60));
             for (together, counts) in [(0, vec![1; 4]), (TOGETHER, vec![4])] {
                 let (hub, responses) = mpsc::unbounded_channel();
-                let mut deliveries = Deliveries {
+                let mut deliveries = ResponseStream {
                     member: silent.member.clone(),
                     stream: silent.member.open_watch().0,
                     responses,

@@ -20,7 +20,7 @@ use tower::Service as _;
 
 use super::pages::query_values;
 use super::response::{PLAIN_TEXT, method_not_allowed, not_found, page, text_error};
-use super::v2::Unseen;
+use super::v2::SuppressEvents;
 
 const REGISTRY: &str = "/v2/keys/_etcd/registry";
 /// Members of a new cluster, if the request does not say it.
@@ -99,7 +99,7 @@ async fn forward(State(service): State<Service>, mut request: Request) -> Respon
             // size. Members of etcd that wait for others take every event for a member, also one of the directory.
             let path = format!("{REGISTRY}/{token}?dir=true&prevExist=true");
             let mut keep = put(&path, String::new());
-            keep.extensions_mut().insert(Unseen);
+            keep.extensions_mut().insert(SuppressEvents);
             let answer = service.ask(keep).await;
             if !answer.status().is_success() {
                 return answer;
@@ -154,7 +154,8 @@ mod tests {
                 let (parts, body) = request.into_parts();
                 let body = body.collect().await.unwrap().to_bytes();
                 let body = String::from_utf8_lossy(&body).into_owned();
-                let unseen = if parts.extensions.get::<Unseen>().is_some() { "unseen" } else { "" };
+                let unseen =
+                    if parts.extensions.get::<SuppressEvents>().is_some() { "unseen" } else { "" };
                 let asked = format!("{} {} {body}{unseen}", parts.method, parts.uri);
                 kept.lock().unwrap().push(asked);
                 page(StatusCode::from_u16(status).unwrap(), PLAIN_TEXT, "from the tree")

@@ -113,9 +113,9 @@ async fn symbol(request: Request) -> Response {
 }
 
 /// Ends a profile whose asker has gone.
-struct Asker(Arc<AtomicBool>);
+struct CancelOnDrop(Arc<AtomicBool>);
 
-impl Drop for Asker {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Release);
     }
@@ -124,7 +124,7 @@ impl Drop for Asker {
 /// Makes an answer on a thread that may take its time. `make` gets a flag that turns true when the client has gone.
 async fn work(make: impl FnOnce(&AtomicBool) -> Response + Send + 'static) -> Response {
     let gone = Arc::<AtomicBool>::default();
-    let asker = Asker(gone.clone());
+    let asker = CancelOnDrop(gone.clone());
     let made = blocking(move || make(&gone)).await;
     drop(asker);
     made.unwrap_or_else(|_| text_error(StatusCode::SERVICE_UNAVAILABLE, "member is stopping"))

@@ -1,4 +1,4 @@
-//! Responses as Go's HTTP library makes them. etcd's clients and peers know these texts and headers.
+//! Responses as Go's net/http makes them. etcd's clients and peers know these texts and headers.
 
 use axum::body::Body;
 use axum::response::Response;

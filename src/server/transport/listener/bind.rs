@@ -12,7 +12,7 @@ use crate::config::{Scheme, Url};
 const BACKLOG: i32 = 4096;
 
 /// A socket that is bound, but accepts no connections yet.
-pub enum Bound {
+pub enum BoundSocket {
     Tcp(std::net::TcpListener),
     Unix(std::os::unix::net::UnixListener, PathBuf),
 }
@@ -32,16 +32,16 @@ pub enum BindError {
 ///
 /// # Errors
 /// Naming the URL.
-pub fn bind(url: &Url, options: &Options) -> Result<Bound, BindError> {
+pub fn bind(url: &Url, options: &Options) -> Result<BoundSocket, BindError> {
     let failed = |source| BindError::Io { url: url.to_string(), source };
     match url.scheme() {
-        Scheme::Http | Scheme::Https => bind_tcp(url, options).map(Bound::Tcp),
+        Scheme::Http | Scheme::Https => bind_tcp(url, options).map(BoundSocket::Tcp),
         Scheme::Unix | Scheme::Unixs => {
             let path = url.socket_path().expect("a unix URL has a path");
             remove_stale(&path).map_err(failed)?;
             let listener = std::os::unix::net::UnixListener::bind(&path).map_err(failed)?;
             listener.set_nonblocking(true).map_err(failed)?;
-            Ok(Bound::Unix(listener, path))
+            Ok(BoundSocket::Unix(listener, path))
         }
     }
 }

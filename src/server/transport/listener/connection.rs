@@ -11,15 +11,15 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::gather::{Outlet, gather};
+use quorate_tls::gather::{FlushHandle, coalesce_writes};
 use quorate_tls::http2_limits;
 use tokio::sync::watch;
 
 use super::dispatch::Dispatcher;
-use super::{HANDSHAKE_TIMEOUT, Options, Served};
-use crate::transport::aside::Aside;
-use crate::transport::budget::{Account, Charge, End};
-use crate::transport::socket::{Kept, Opened, Stream};
+use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
+use crate::transport::aside::PollOnWake;
+use crate::transport::budget::{Account, Charge, CloseMode};
+use crate::transport::socket::{AcceptedConnection, ConnectionScoped, Stream};
 use quorate_tls::guard::{Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules};
 
 /// Time that a client has to send the head of an HTTP/1.1 request.
@@ -31,13 +31,13 @@ const TLS_PING_INTERVAL: Duration = Duration::from_millis(100);
 /// unfinished headers take memory.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a connection's last calls once it was asked to make room for another.
-const ROOM_GRACE: Duration = Duration::from_secs(1);
+const CAPACITY_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a connection's requests on the thread that the connection belongs to.
 #[derive(Clone, Copy)]
-struct ThisThread;
+struct LocalExecutor;
 
-impl<F: Future + 'static> hyper::rt::Executor<F> for ThisThread {
+impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
     fn execute(&self, future: F) {
         // `spawn::task` would cost each request another allocation.
         actix::spawn(future);
@@ -48,24 +48,28 @@ impl<F: Future + 'static> hyper::rt::Executor<F> for ThisThread {
 /// for the bytes that the socket has not taken.
 async fn drive<C: Future>(
     mut connection: Pin<&mut C>,
-    outlet: &Outlet<Stream>,
+    flush_handle: &FlushHandle<Stream>,
     unsent: &mut Charge,
 ) -> C::Output {
     poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
-        unsent.set(outlet.send(cx));
+        unsent.set(flush_handle.send(cx));
         ended
     })
     .await
 }
 
 /// hyper, with the limits of a port.
-fn http_builder(served: &Served, options: &Options, tls: bool) -> auto::Builder<ThisThread> {
+fn http_builder(
+    served: &ListenerServices,
+    options: &Options,
+    tls: bool,
+) -> auto::Builder<LocalExecutor> {
     let interval = Some(options.keepalive_interval)
         .filter(|interval| !interval.is_zero() && !options.keepalive_timeout.is_zero());
     // As in etcd, a gRPC response has no date. Only a port with TLS also serves plain HTTP over HTTP/2.
     let dated = served.http.is_some() && (tls || served.grpc.is_none());
-    let mut builder = auto::Builder::new(ThisThread);
+    let mut builder = auto::Builder::new(LocalExecutor);
     // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
     builder.http1().title_case_headers(true);
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(true);
@@ -80,7 +84,7 @@ fn http_builder(served: &Served, options: &Options, tls: bool) -> auto::Builder<
 }
 
 /// What the guard of a port lets a client do.
-fn rules(served: &Served, options: &Options, tls: bool) -> Rules {
+fn rules(served: &ListenerServices, options: &Options, tls: bool) -> Rules {
     let ping_interval = if tls && served.http.is_some() {
         PingInterval { open: TLS_PING_INTERVAL, idle: TLS_PING_INTERVAL }
     } else {
@@ -119,8 +123,8 @@ fn end_is_due(
             _ = stop.wait_for(|stop| *stop) => Some(None),
             () = after(age) => Some(options.connection_age_grace),
             end = account.ended() => match end {
-                End::Now => None,
-                End::Gracefully => Some(Some(ROOM_GRACE)),
+                CloseMode::Now => None,
+                CloseMode::Gracefully => Some(Some(CAPACITY_GRACE)),
             },
         }
     }
@@ -128,10 +132,10 @@ fn end_is_due(
 
 /// Serves a connection until it ends, ages, makes room for another, or `stop` turns true.
 pub async fn serve(
-    opened: Opened,
-    served: Served,
+    opened: AcceptedConnection,
+    served: ListenerServices,
     account: Arc<Account>,
-    kept: Kept,
+    kept: ConnectionScoped,
     options: Options,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -140,7 +144,7 @@ pub async fn serve(
     let rules = rules(&served, &options, tls);
     let dispatcher = Dispatcher::new(served, &opened, account.clone(), kept);
     let service = service_fn(move |request| dispatcher.clone().dispatch(request));
-    let (stream, outlet) = gather(opened.stream);
+    let (stream, flush_handle) = coalesce_writes(opened.stream);
     let stream = TokioIo::new(Guard::new(stream, &rules));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let mut unsent = account.hold(0);
@@ -148,13 +152,13 @@ pub async fn serve(
     let time_left = tokio::select! {
         // hyper reads first: a shutdown before that would drop a request that has begun to come.
         biased;
-        ended = drive(connection.as_mut(), &outlet, &mut unsent) => return log_end(&account, ended),
-        time_left = Aside::new(ending) => time_left,
+        ended = drive(connection.as_mut(), &flush_handle, &mut unsent) => return log_end(&account, ended),
+        time_left = PollOnWake::new(ending) => time_left,
     };
     let Some(time_left) = time_left else { return };
     connection.as_mut().graceful_shutdown();
     tokio::select! {
-        ended = drive(connection, &outlet, &mut unsent) => log_end(&account, ended),
+        ended = drive(connection, &flush_handle, &mut unsent) => log_end(&account, ended),
         () = after(time_left) => {}
         () = account.ended_now() => {}
     }

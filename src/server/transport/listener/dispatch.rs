@@ -15,29 +15,34 @@ use http_body_util::Either;
 use hyper::body::Incoming;
 use tower::Service as _;
 
-use super::Served;
+use super::ListenerServices;
 use crate::transport::budget::Account;
-use crate::transport::grpc::direct::Answer;
-use crate::transport::socket::{Kept, Opened, OverTls};
+use crate::transport::grpc::direct::GrpcBody;
+use crate::transport::socket::{AcceptedConnection, ConnectionScoped, OverTls};
 use crate::transport::{held, status};
 
-type Body = Either<held::Response<Answer>, held::Response<axum::body::Body>>;
+type Body = Either<held::MeteredResponse<GrpcBody>, held::MeteredResponse<axum::body::Body>>;
 /// Boxed, so that a long-lived stream does not keep the memory that its start needed.
 type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// Hands the requests of a connection to the services of its port.
 pub struct Dispatcher {
-    served: Served,
+    served: ListenerServices,
     account: Arc<Account>,
     tls: bool,
     /// What the services know about the connection. Frequent calls borrow it, which saves them its allocations.
     extensions: Extensions,
     /// The value that a request gets if it turns the connection into a WebSocket.
-    kept: Kept,
+    kept: ConnectionScoped,
 }
 
 impl Dispatcher {
-    pub fn new(served: Served, opened: &Opened, account: Arc<Account>, kept: Kept) -> Rc<Self> {
+    pub fn new(
+        served: ListenerServices,
+        opened: &AcceptedConnection,
+        account: Arc<Account>,
+        kept: ConnectionScoped,
+    ) -> Rc<Self> {
         let (mut extensions, tls) = (Extensions::new(), opened.is_tls());
         extensions.insert(account.clone());
         if let Some(client) = &opened.client {
@@ -55,7 +60,7 @@ impl Dispatcher {
         let for_grpc = self.is_for_grpc(&request);
         let Some(call) = account.call() else {
             return self.refuse(match for_grpc {
-                true => status::crowded().into_http(),
+                true => status::budget_exceeded().into_http(),
                 false => StatusCode::SERVICE_UNAVAILABLE.into_response(),
             });
         };
@@ -63,11 +68,11 @@ impl Dispatcher {
         match (&self.served.grpc, &self.served.http) {
             (Some(services), _) if for_grpc && has_grpc_content_type(&request) => {
                 let services = services.clone();
-                let request = request.map(|body| held::Request::new(body, account.clone()));
+                let request = request.map(|body| held::MeteredRequest::new(body, account.clone()));
                 Box::pin(async move {
                     let response = services.call(request, &self.extensions).await;
                     drop(headers);
-                    Ok(held::Response::of(response, account, Some(call)).map(Either::Left))
+                    Ok(held::MeteredResponse::of(response, account, Some(call)).map(Either::Left))
                 })
             }
             (_, Some(router)) if !for_grpc => {
@@ -76,12 +81,12 @@ impl Dispatcher {
                     request.extensions_mut().insert(self.kept.clone());
                 }
                 let waits = request.headers().contains_key(header::EXPECT);
-                let request = request.map(|body| held::ReadOut::new(body, waits));
+                let request = request.map(|body| held::DrainOnDrop::new(body, waits));
                 let mut router = router.clone();
                 Box::pin(async move {
                     let response = router.call(request).await?;
                     drop(headers);
-                    Ok(held::Response::of(response, account, Some(call)).map(Either::Right))
+                    Ok(held::MeteredResponse::of(response, account, Some(call)).map(Either::Right))
                 })
             }
             _ => self.refuse(not_grpc()),
@@ -97,7 +102,7 @@ impl Dispatcher {
     }
 
     fn refuse(&self, response: Response<axum::body::Body>) -> ResponseFuture {
-        let response = held::Response::of(response, self.account.clone(), None);
+        let response = held::MeteredResponse::of(response, self.account.clone(), None);
         Box::pin(ready(Ok(response.map(Either::Right))))
     }
 }

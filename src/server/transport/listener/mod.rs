@@ -24,12 +24,12 @@ use actix::ArbiterHandle;
 use axum::Router;
 use tokio::sync::watch;
 
-pub use self::bind::{BindError, Bound, bind};
+pub use self::bind::{BindError, BoundSocket, bind};
 pub use self::services::Services;
 use crate::actors::spawn::task;
 use crate::metrics::Metrics;
 use crate::transport::budget::{self, Account, Budget};
-use crate::transport::socket::{Detached, Kept, Security};
+use crate::transport::socket::{ConnectionScoped, DetachedSocket, Security};
 
 /// How a listener treats its connections.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +61,7 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// The services of a listener.
 #[derive(Clone)]
-pub struct Served {
+pub struct ListenerServices {
     /// `None` on a listener for HTTP alone.
     pub grpc: Option<Arc<Services>>,
     /// `None` on a listener for gRPC alone.
@@ -102,13 +102,13 @@ impl Workers {
     /// Serves `socket` on the next thread.
     fn serve(
         &self,
-        socket: Detached,
-        served: Served,
+        socket: DetachedSocket,
+        served: ListenerServices,
         security: Security,
         options: Options,
         stop: watch::Receiver<bool>,
     ) {
-        let held = Arc::new(Held::new(&self.connections));
+        let held = Arc::new(ConnectionGuard::new(&self.connections));
         // The share exceeds the largest request, so that no client is stopped in the middle of a request.
         let account = self.budget.open(socket.addresses(), options.receive_max.saturating_mul(2));
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
@@ -121,7 +121,7 @@ impl Workers {
                         // needs more memory than an idle connection and gives this memory back.
                         let opened = Box::pin(security.open(socket, remote, HANDSHAKE_TIMEOUT));
                         if let Some(opened) = unless_ended(opened, &account, stop.clone()).await {
-                            let kept = Kept(held.clone());
+                            let kept = ConnectionScoped(held.clone());
                             connection::serve(opened, served, account, kept, options, stop).await;
                         }
                     }
@@ -134,16 +134,16 @@ impl Workers {
 }
 
 /// Counts a connection for as long as it lives.
-struct Held(Arc<AtomicUsize>);
+struct ConnectionGuard(Arc<AtomicUsize>);
 
-impl Held {
+impl ConnectionGuard {
     fn new(counter: &Arc<AtomicUsize>) -> Self {
         counter.fetch_add(1, Ordering::AcqRel);
-        Held(counter.clone())
+        ConnectionGuard(counter.clone())
     }
 }
 
-impl Drop for Held {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
@@ -164,8 +164,8 @@ async fn unless_ended<T>(
 
 /// Accepts connections until `stop` turns true. Then the open connections are asked to end.
 pub async fn accept(
-    bound: Bound,
-    served: Served,
+    bound: BoundSocket,
+    served: ListenerServices,
     security: Security,
     workers: Workers,
     options: Options,
@@ -176,8 +176,8 @@ pub async fn accept(
         Unix(tokio::net::UnixListener, PathBuf),
     }
     let listener = match bound {
-        Bound::Tcp(listener) => Listener::Tcp(tokio::net::TcpListener::from_std(listener)?),
-        Bound::Unix(listener, path) => {
+        BoundSocket::Tcp(listener) => Listener::Tcp(tokio::net::TcpListener::from_std(listener)?),
+        BoundSocket::Unix(listener, path) => {
             Listener::Unix(tokio::net::UnixListener::from_std(listener)?, path)
         }
     };
@@ -198,11 +198,11 @@ pub async fn accept(
                         // The client has left already. Serving the connection notices that.
                         tracing::debug!(%error, "cannot set the options of a connection");
                     }
-                    Ok::<_, io::Error>(Detached::Tcp(stream.into_std()?, remote))
+                    Ok::<_, io::Error>(DetachedSocket::Tcp(stream.into_std()?, remote))
                 }
                 Listener::Unix(listener, _) => {
                     let (stream, _) = listener.accept().await?;
-                    Ok(Detached::Unix(stream.into_std()?))
+                    Ok(DetachedSocket::Unix(stream.into_std()?))
                 }
             }
         };

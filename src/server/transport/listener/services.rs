@@ -9,40 +9,40 @@ use tonic::metadata::MetadataMap;
 use tower::Service as _;
 
 use crate::metrics::Method;
-use crate::transport::grpc::direct::{Answer, Direct, is_plain, receive};
-use crate::transport::grpc::{Origin, ReadAhead, deadline};
+use crate::transport::grpc::direct::{GrpcBody, UnaryServices, is_plain, receive};
+use crate::transport::grpc::{ReadAhead, RequestContext, deadline};
 use crate::transport::{grpc, held, status};
 
 /// The gRPC services of the client port.
 #[derive(Clone)]
 pub struct Services {
-    direct: Direct,
-    all: grpc::All,
+    direct: UnaryServices,
+    all: grpc::TonicRoutes,
     reflection: Option<Router>,
 }
 
 impl Services {
     /// The services in `all`, and reflection.
-    pub fn new(all: grpc::All) -> Self {
-        let grpc::All { kv, lease, lock, .. } = all.clone();
-        Services { direct: Direct { kv, lease, lock }, all, reflection: reflection() }
+    pub fn new(all: grpc::TonicRoutes) -> Self {
+        let grpc::TonicRoutes { kv, lease, lock, .. } = all.clone();
+        Services { direct: UnaryServices { kv, lease, lock }, all, reflection: reflection() }
     }
 
     /// The same services for calls that come as JSON, so that their limits hold for both ways together.
-    pub fn all(&self) -> &grpc::All {
+    pub fn all(&self) -> &grpc::TonicRoutes {
         &self.all
     }
 
     /// Answers a gRPC request. `connection` has what the services may know about its connection.
     pub(super) async fn call(
         &self,
-        request: Request<held::Request>,
+        request: Request<held::MeteredRequest>,
         connection: &Extensions,
-    ) -> Response<Answer> {
+    ) -> Response<GrpcBody> {
         if let Some(refused) =
             deadline::malformed(request.headers()).or_else(|| not_post(request.method()))
         {
-            return refused.map(Answer::Library);
+            return refused.map(GrpcBody::Tonic);
         }
         let path = request.uri().path();
         let answered = match Method::from_path(path) {
@@ -51,27 +51,27 @@ impl Services {
             }
             Some(method) => self.call_single(method, request, connection).await,
             None if path.starts_with("/grpc.reflection.") => {
-                Ok(self.reflect(request).await.map(Answer::Library))
+                Ok(self.reflect(request).await.map(GrpcBody::Tonic))
             }
-            None => Ok(unknown(path).map(Answer::Library)),
+            None => Ok(unknown(path).map(GrpcBody::Tonic)),
         };
-        answered.unwrap_or_else(|status| in_etcds_words(status.into_http()).map(Answer::Library))
+        answered.unwrap_or_else(|status| in_etcds_words(status.into_http()).map(GrpcBody::Tonic))
     }
 
     /// Answers a call with a single request message.
     async fn call_single(
         &self,
         method: Method,
-        request: Request<held::Request>,
+        request: Request<held::MeteredRequest>,
         connection: &Extensions,
-    ) -> Result<Response<Answer>, Status> {
+    ) -> Result<Response<GrpcBody>, Status> {
         let (head, body) = request.into_parts();
         let message = receive(body, is_plain(&head.headers), self.all.receive_max);
         let mut metadata = MetadataMap::from_headers(head.headers);
         let message = deadline::await_message(&mut metadata, message).await?;
-        if Direct::answers(method, metadata.as_ref()) {
-            let origin = Origin { metadata: &metadata, extensions: connection };
-            return Ok(self.direct.call(method, origin, message).await?.map(Answer::Direct));
+        if UnaryServices::answers(method, metadata.as_ref()) {
+            let origin = RequestContext { metadata: &metadata, extensions: connection };
+            return Ok(self.direct.call(method, origin, message).await?.map(GrpcBody::Unary));
         }
         let mut request = Request::new(Body::new(Full::new(message)));
         *request.headers_mut() = metadata.into_headers();
@@ -85,24 +85,26 @@ impl Services {
         method: Method,
         mut request: Request<ReadAhead>,
         connection: &Extensions,
-    ) -> Result<Response<Answer>, Status> {
+    ) -> Result<Response<GrpcBody>, Status> {
         *request.extensions_mut() = connection.clone();
-        let grpc::All { watch, lease, receive_max, .. } = &self.all;
+        let grpc::TonicRoutes { watch, lease, receive_max, .. } = &self.all;
         Ok(if !is_plain(request.headers()) {
             self.call_tonic(method, request.map(Body::new)).await
         } else if method == Method::Watch {
-            watch.call_http(request, *receive_max)?.map(|feed| Answer::Feed(Box::pin(feed)))
+            watch.call_http(request, *receive_max)?.map(|feed| GrpcBody::Stream(Box::pin(feed)))
         } else {
-            lease.keep_alive_http(request, *receive_max)?.map(|feed| Answer::Feed(Box::pin(feed)))
+            lease
+                .keep_alive_http(request, *receive_max)?
+                .map(|feed| GrpcBody::Stream(Box::pin(feed)))
         })
     }
 
-    async fn call_tonic(&self, method: Method, request: Request<Body>) -> Response<Answer> {
+    async fn call_tonic(&self, method: Method, request: Request<Body>) -> Response<GrpcBody> {
         // Boxed, because all calls have as much room as the largest of them needs.
-        in_etcds_words(Box::pin(self.all.call(method, request)).await).map(Answer::Library)
+        in_etcds_words(Box::pin(self.all.call(method, request)).await).map(GrpcBody::Tonic)
     }
 
-    async fn reflect(&self, request: Request<held::Request>) -> Response<Body> {
+    async fn reflect(&self, request: Request<held::MeteredRequest>) -> Response<Body> {
         match self.reflection.clone() {
             Some(mut router) => match router.call(request).await {
                 Ok(response) => response.map(Body::new),
@@ -153,7 +155,7 @@ fn not_post(method: &http::Method) -> Option<Response<Body>> {
     })
 }
 
-/// Translates the errors of the gRPC library into errors that etcd's clients know.
+/// Translates the errors of tonic into errors that etcd's clients know.
 fn in_etcds_words(response: Response<Body>) -> Response<Body> {
     if !response.headers().contains_key("grpc-status") {
         return response;

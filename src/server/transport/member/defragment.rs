@@ -17,14 +17,14 @@ use crate::config::duration::GoDuration;
 use crate::transport::status;
 
 /// The result of a defragmentation, with the error as text. `None` while the defragmentation runs.
-type Defragmented = Option<Result<(), String>>;
+type DefragResult = Option<Result<(), String>>;
 
 /// The state of a member's last defragmentation.
 #[derive(Default)]
 pub(super) struct Defragmentation {
     is_running: AtomicBool,
     /// A call that comes before the end waits for this result.
-    result: Mutex<Option<watch::Receiver<Defragmented>>>,
+    result: Mutex<Option<watch::Receiver<DefragResult>>>,
 }
 
 impl Member {
@@ -60,9 +60,9 @@ impl Member {
 }
 
 /// The defragmentation under way, or a new one.
-fn running(member: &Arc<Member>) -> watch::Receiver<Defragmented> {
+fn running(member: &Arc<Member>) -> watch::Receiver<DefragResult> {
     let mut last = member.defragmentation.result.lock();
-    let goes_on = |last: &&watch::Receiver<Defragmented>| {
+    let goes_on = |last: &&watch::Receiver<DefragResult>| {
         last.has_changed().is_ok() && last.borrow().is_none()
     };
     if let Some(running) = last.as_ref().filter(goes_on) {
@@ -74,16 +74,16 @@ fn running(member: &Arc<Member>) -> watch::Receiver<Defragmented> {
     running
 }
 
-async fn begin(member: Arc<Member>, end: watch::Sender<Defragmented>) {
+async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     // Deletions free space only after they are in the engine.
     if member.checkpoint().await.is_err() {
         return;
     }
     let failed = end.clone();
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
-        // The pace of the copy leaves room for calls. With less than an equal share of a busy processor, the copy would
+        // The pace of the copy leaves room for calls. With less than an equal share of a busy CPU, the copy would
         // take longer than its clients wait.
-        priority::give_way(0);
+        priority::lower_priority(0);
         let ended = run(&member);
         end.send_replace(Some(ended));
     });

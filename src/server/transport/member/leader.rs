@@ -16,7 +16,7 @@ use crate::transport::status;
 pub const RETRY: Duration = Duration::from_millis(50);
 
 /// The leader's answer. `None`: this member leads by now, and has to answer itself.
-pub type Asking<'a, T> = BoxFuture<'a, Result<Option<T>, NoAnswer>>;
+pub type LeaderFuture<'a, T> = BoxFuture<'a, Result<Option<T>, NoAnswer>>;
 
 /// The leader's lessor and raft node. They know facts that are in no log entry.
 ///
@@ -24,14 +24,14 @@ pub type Asking<'a, T> = BoxFuture<'a, Result<Option<T>, NoAnswer>>;
 /// `deadline`.
 pub trait Leader: Send + Sync {
     /// Renews a lease; answers its TTL, 0 if there is no such lease.
-    fn renew(&self, id: LeaseId, deadline: Instant) -> Asking<'_, i64>;
+    fn renew(&self, id: LeaseId, deadline: Instant) -> LeaderFuture<'_, i64>;
 
     /// The time left of a lease, without a header. `None` if there is no such lease.
     fn time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
         deadline: Instant,
-    ) -> Asking<'_, Option<pb::LeaseTimeToLiveResponse>>;
+    ) -> LeaderFuture<'_, Option<pb::LeaseTimeToLiveResponse>>;
 
     /// Promotes a learner for a client that shows `token`; answers the members after that.
     fn promote<'a>(
@@ -39,7 +39,7 @@ pub trait Leader: Send + Sync {
         id: MemberId,
         token: Option<&'a str>,
         deadline: Instant,
-    ) -> Asking<'a, Result<Vec<MemberRecord>, ChangeError>>;
+    ) -> LeaderFuture<'a, Result<Vec<MemberRecord>, ChangeError>>;
 
     /// Whether `member`, which need not lead, reads the entries of a downgrade. `None` if it does not answer. It is asked
     /// once.

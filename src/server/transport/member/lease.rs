@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{Member, RETRY};
-use crate::actors::lease::{ListLeases, Remaining, Renewed, renew_now};
+use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, renew_now};
 use crate::actors::request::RequestError;
 use crate::core::lease::LessorError;
 use crate::core::types::LeaseId;
@@ -60,12 +60,12 @@ impl Member {
                     return Err(status::not_primary());
                 }
                 match self.renew_here(id).await? {
-                    Renewed::Ttl(ttl) => return Ok(ttl),
-                    Renewed::Gone => return Ok(0),
-                    Renewed::NotPrimary if Instant::now() + RETRY >= deadline => {
+                    RenewResult::Ttl(ttl) => return Ok(ttl),
+                    RenewResult::Gone => return Ok(0),
+                    RenewResult::NotPrimary if Instant::now() + RETRY >= deadline => {
                         return Err(status::no_leader());
                     }
-                    Renewed::NotPrimary => {
+                    RenewResult::NotPrimary => {
                         tokio::time::sleep(RETRY).await;
                         continue;
                     }
@@ -81,7 +81,7 @@ impl Member {
     ///
     /// # Errors
     /// `NotApplied`, `Stopped`.
-    pub async fn renew_here(self: &Arc<Self>, id: LeaseId) -> Result<Renewed, RequestError> {
+    pub async fn renew_here(self: &Arc<Self>, id: LeaseId) -> Result<RenewResult, RequestError> {
         let known =
             self.limits.fast_keep_alive && self.shared.published.load().leases.get(id).is_some();
         if !known {
@@ -133,7 +133,7 @@ impl Member {
     ) -> Result<Result<Option<pb::LeaseTimeToLiveResponse>, NotPrimary>, RequestError> {
         let id = LeaseId(request.id);
         failpoint!("beforeLookupWhenLeaseTimeToLive");
-        let left = self.actors.leases.send(Remaining(id)).await;
+        let left = self.actors.leases.send(GetTimeToLive(id)).await;
         let ttl = match left.map_err(|_| RequestError::Stopped)? {
             Ok(left) => left,
             Err(LessorError::Unknown(_)) => return Ok(Ok(None)),

@@ -26,7 +26,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-pub use self::leader::{Asking, Leader, NoAnswer, RETRY};
+pub use self::leader::{Leader, LeaderFuture, NoAnswer, RETRY};
 pub use self::lease::NotPrimary;
 pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
 pub use self::watch::WatchStream;
@@ -38,13 +38,13 @@ use crate::actors::lease::LeaseManager;
 use crate::actors::monitor;
 use crate::actors::raft::{GetStatus, RaftActor};
 use crate::actors::request::RequestError;
-use crate::actors::shared::{Published, Shared};
+use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::watch::WatchHub;
 use crate::core::downgrade::{self, DowngradeError};
 use crate::core::header;
 use crate::core::membership::{MemberRecord, Version, server_version};
 use crate::core::mvcc::hash::KvHash;
-use crate::core::mvcc::{ReadError, Values};
+use crate::core::mvcc::{ReadError, ValueReader};
 use crate::core::quota::Quota;
 use crate::core::raft::Status as RaftStatus;
 use crate::core::types::{Index, MemberId, Term};
@@ -86,7 +86,7 @@ pub struct Actors {
 }
 
 /// The parts that a member is connected to.
-pub struct Links {
+pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub actors: Actors,
     pub leader: Box<dyn Leader>,
@@ -121,9 +121,9 @@ pub struct Member {
 }
 
 impl Member {
-    /// The member behind `links`.
-    pub fn new(links: Links, limits: RequestLimits) -> Arc<Self> {
-        let Links { shared, actors, leader, exit, metrics } = links;
+    /// The member behind `deps`.
+    pub fn new(deps: Dependencies, limits: RequestLimits) -> Arc<Self> {
+        let Dependencies { shared, actors, leader, exit, metrics } = deps;
         Arc::new(Member {
             shared,
             limits,
@@ -150,7 +150,7 @@ impl Member {
     }
 
     /// The header of a reply that was read from `state`.
-    pub fn header_of(&self, state: &Published) -> Option<pb::ResponseHeader> {
+    pub fn header_of(&self, state: &PublishedState) -> Option<pb::ResponseHeader> {
         self.header_at(state.store.revision(), state.term)
     }
 
@@ -166,7 +166,7 @@ impl Member {
     /// The errors of `read`.
     pub fn read<T>(
         &self,
-        read: impl FnMut(&Published, &Values<'_>) -> Result<T, ReadError>,
+        read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         self.stop_if_failed(self.shared.read(read))
     }

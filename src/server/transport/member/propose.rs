@@ -21,20 +21,20 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Member;
-use super::waiting::{Ticket, Waiting};
+use super::waiting::{Ticket, WaitList};
 use crate::actors::inbox::{Inbox, Waiter};
-use crate::actors::lease::{Renewals, Renewed, renew_now};
+use crate::actors::lease::{RenewResult, Renewals, renew_now};
 use crate::actors::raft::{AwaitApplied, Requests};
-use crate::actors::request::{Answer, Answered, NoReadIndex, Proposal, RequestError};
+use crate::actors::request::{AppliedReply, NoReadIndex, Proposal, ProposalResult, RequestError};
 use crate::actors::spawn::task;
 use crate::core::auth::access::Caller;
-use crate::core::command::{Command, Logged};
+use crate::core::command::{Command, LoggedCommand};
 use crate::core::quota;
-use crate::core::reconfig::{self, Silence};
+use crate::core::reconfig::{self, TimeoutCause};
 use crate::core::types::LeaseId;
 use crate::metrics::RequestKind;
-use crate::spans::{self, Followed};
-use crate::transport::identity::Who;
+use crate::spans::{self, TracedProposal};
+use crate::transport::identity::Principal;
 
 /// Entries committed but not applied above which new proposals are refused.
 pub(super) const APPLY_LAG_MAX: u64 = 5000;
@@ -47,33 +47,33 @@ const PROPOSED_BYTES_MAX: usize = 256 << 20;
 const APPLIED_WAIT: Duration = Duration::from_secs(1);
 /// How often [`Member::wait_replayed`] looks.
 const REPLAY_POLL: Duration = Duration::from_millis(10);
-/// The pause before a turn that found the raft actor's mailbox full is handed over again.
+/// The pause before a batch that found the raft actor's mailbox full is handed over again.
 const RETRY_FULL: Duration = Duration::from_millis(1);
 
 /// A linearizable read that waits until this member is up to date.
 type Reader = oneshot::Sender<Result<(), RequestError>>;
 
 /// The requests that a thread has gathered in this turn of its loop.
-struct Turn {
+struct RequestBatch {
     /// Where the answers arrive.
     inbox: Inbox,
     /// Tells the task that hands the requests over.
     flushes: mpsc::UnboundedSender<Arc<Member>>,
     proposals: Vec<Proposal>,
     readers: Vec<Reader>,
-    renewals: Vec<(LeaseId, oneshot::Sender<Renewed>)>,
+    renewals: Vec<(LeaseId, oneshot::Sender<RenewResult>)>,
     flush_due: bool,
     /// Whether [`Member::keep_timer`] runs for this thread.
     has_timer: bool,
     /// Whether there were requests since the timer's last look.
     is_used: bool,
     /// The callers who wait for the result of a proposal since then.
-    waiting: Waiting,
+    waiting: WaitList,
 }
 
-impl Turn {
+impl RequestBatch {
     fn new(inbox: Inbox) -> Self {
-        Turn {
+        RequestBatch {
             inbox,
             flushes: start_flushes(),
             proposals: Vec::new(),
@@ -82,7 +82,7 @@ impl Turn {
             flush_due: false,
             has_timer: false,
             is_used: false,
-            waiting: Waiting::default(),
+            waiting: WaitList::default(),
         }
     }
 
@@ -92,12 +92,12 @@ impl Turn {
 }
 
 /// Counts a proposal until it is answered or its caller drops it: a client that cancels drops the call.
-struct Pending<'m> {
+struct PendingGuard<'m> {
     member: &'m Member,
     bytes: usize,
 }
 
-impl<'m> Pending<'m> {
+impl<'m> PendingGuard<'m> {
     /// `None` if too much waits already. A proposal that waits alone may have any size.
     fn new(member: &'m Member, bytes: usize) -> Option<Self> {
         let before = member.proposed_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -106,11 +106,11 @@ impl<'m> Pending<'m> {
             return None;
         }
         member.metrics.proposals_pending.increment(1.0);
-        Some(Pending { member, bytes })
+        Some(PendingGuard { member, bytes })
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         self.member.proposed_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         self.member.metrics.proposals_pending.decrement(1.0);
@@ -118,10 +118,10 @@ impl Drop for Pending<'_> {
 }
 
 /// A command that waits for its result.
-pub(super) struct Proposed<'m> {
-    pending: Pending<'m>,
-    answer: oneshot::Receiver<Answer>,
-    followed: Option<Followed<'m>>,
+pub(super) struct ProposalFuture<'m> {
+    pending: PendingGuard<'m>,
+    answer: oneshot::Receiver<ProposalResult>,
+    followed: Option<TracedProposal<'m>>,
     kind: RequestKind,
     started: Instant,
     timer: Timer,
@@ -134,16 +134,16 @@ enum Timer {
     Own(Pin<Box<Sleep>>),
 }
 
-impl Proposed<'_> {
+impl ProposalFuture<'_> {
     /// Ready when the time for the answer is over.
     fn poll_timeout(&mut self, cx: &mut std::task::Context<'_>) -> Poll<()> {
         if let Timer::Own(timer) = &mut self.timer {
             return timer.as_mut().poll(cx);
         }
         let member = self.pending.member;
-        let ticket = member.with_turn(|turn| match self.timer {
-            Timer::OfThread(ticket) => turn.waiting.renew(ticket, cx.waker()).then_some(ticket),
-            _ => turn.has_timer.then(|| turn.waiting.add(cx.waker().clone())),
+        let ticket = member.with_batch(|batch| match self.timer {
+            Timer::OfThread(ticket) => batch.waiting.renew(ticket, cx.waker()).then_some(ticket),
+            _ => batch.has_timer.then(|| batch.waiting.add(cx.waker().clone())),
         });
         if let Some(ticket) = ticket {
             self.timer = Timer::OfThread(ticket);
@@ -155,30 +155,30 @@ impl Proposed<'_> {
     }
 }
 
-impl Drop for Proposed<'_> {
+impl Drop for ProposalFuture<'_> {
     fn drop(&mut self) {
         let Timer::OfThread(ticket) = self.timer else { return };
-        let forget = |turns: &RefCell<Turns>| {
-            let mut turns = turns.borrow_mut();
-            let turn = turns.iter_mut().find(|(of, _)| *of == self.pending.member.number);
-            turn.and_then(|(_, turn)| turn.waiting.remove(ticket))
+        let forget = |batches: &RefCell<RequestBatches>| {
+            let mut batches = batches.borrow_mut();
+            let batch = batches.iter_mut().find(|(of, _)| *of == self.pending.member.number);
+            batch.and_then(|(_, batch)| batch.waiting.remove(ticket))
         };
-        // A thread that ends has dropped its turns already.
-        TURNS.try_with(forget).ok();
+        // A thread that ends has dropped its batches already.
+        BATCHES.try_with(forget).ok();
     }
 }
 
-impl Future for Proposed<'_> {
-    type Output = Answer;
+impl Future for ProposalFuture<'_> {
+    type Output = ProposalResult;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<Answer> {
+    fn poll(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> Poll<ProposalResult> {
         let member = self.pending.member;
         let result = match Pin::new(&mut self.answer).poll(cx) {
             Poll::Ready(answer) => answer.unwrap_or(Err(RequestError::Stopped)),
             Poll::Pending => {
                 ready!(self.poll_timeout(cx));
                 member.metrics.proposals_failed.increment(1);
-                Err(member.silence(self.started))
+                Err(member.timeout_cause(self.started))
             }
         };
         if let Some(followed) = self.followed.take() {
@@ -190,7 +190,9 @@ impl Future for Proposed<'_> {
 }
 
 /// The result of a command that was proposed, or the reason why it was not.
-fn answer(proposed: Result<Proposed<'_>, RequestError>) -> impl Future<Output = Answer> {
+fn answer(
+    proposed: Result<ProposalFuture<'_>, RequestError>,
+) -> impl Future<Output = ProposalResult> {
     match proposed {
         Ok(proposed) => Either::Left(proposed),
         Err(refusal) => Either::Right(std::future::ready(Err(refusal))),
@@ -206,10 +208,10 @@ fn start_flushes() -> mpsc::UnboundedSender<Arc<Member>> {
         while let Some(member) = due.recv().await {
             // All other tasks that are ready in this turn add to the batch first. That takes a system call, which a lone
             // client would wait for in vain.
-            if !is_lone || member.with_turn(|turn| turn.requests()) > 1 {
+            if !is_lone || member.with_batch(|batch| batch.requests()) > 1 {
                 tokio::task::yield_now().await;
             }
-            is_lone = member.with_turn(|turn| turn.requests()) == 1;
+            is_lone = member.with_batch(|batch| batch.requests()) == 1;
             member.flush();
         }
     });
@@ -217,40 +219,40 @@ fn start_flushes() -> mpsc::UnboundedSender<Arc<Member>> {
 }
 
 /// By the member's number: a process has one member as a rule.
-type Turns = SmallVec<[(u64, Turn); 1]>;
+type RequestBatches = SmallVec<[(u64, RequestBatch); 1]>;
 
 thread_local! {
-    static TURNS: RefCell<Turns> = RefCell::default();
+    static BATCHES: RefCell<RequestBatches> = RefCell::default();
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // A thread that ends has dropped its turns already.
-        TURNS.try_with(|turns| turns.borrow_mut().retain(|(of, _)| *of != self.number)).ok();
+        // A thread that ends has dropped its batches already.
+        BATCHES.try_with(|batches| batches.borrow_mut().retain(|(of, _)| *of != self.number)).ok();
     }
 }
 
 impl Member {
     /// Works on the requests that this thread gathers for this member.
-    fn with_turn<T>(&self, work: impl FnOnce(&mut Turn) -> T) -> T {
-        TURNS.with_borrow_mut(|turns| {
-            let at = turns.iter().position(|(of, _)| *of == self.number).unwrap_or_else(|| {
-                turns.push((self.number, Turn::new(Inbox::open())));
-                turns.len() - 1
+    fn with_batch<T>(&self, work: impl FnOnce(&mut RequestBatch) -> T) -> T {
+        BATCHES.with_borrow_mut(|batches| {
+            let at = batches.iter().position(|(of, _)| *of == self.number).unwrap_or_else(|| {
+                batches.push((self.number, RequestBatch::new(Inbox::open())));
+                batches.len() - 1
             });
-            work(&mut turns[at].1)
+            work(&mut batches[at].1)
         })
     }
 
-    fn gather(self: &Arc<Self>, add: impl FnOnce(&mut Turn)) {
-        let has_timer = self.with_turn(|turn| {
-            add(turn);
-            turn.is_used = true;
-            if !std::mem::replace(&mut turn.flush_due, true) {
+    fn add_to_batch(self: &Arc<Self>, add: impl FnOnce(&mut RequestBatch)) {
+        let has_timer = self.with_batch(|batch| {
+            add(batch);
+            batch.is_used = true;
+            if !std::mem::replace(&mut batch.flush_due, true) {
                 // This fails only at the thread's end.
-                turn.flushes.send(self.clone()).ok();
+                batch.flushes.send(self.clone()).ok();
             }
-            std::mem::replace(&mut turn.has_timer, true)
+            std::mem::replace(&mut batch.has_timer, true)
         });
         if !has_timer {
             self.keep_timer();
@@ -269,12 +271,12 @@ impl Member {
             while goes_on {
                 tokio::time::sleep(period).await;
                 let mut waiting = Vec::new();
-                goes_on = TURNS.with_borrow_mut(|turns| {
-                    let turn = turns.iter_mut().find(|(of, _)| *of == number);
-                    turn.is_some_and(|(_, turn)| {
-                        waiting = turn.waiting.take();
-                        turn.has_timer = std::mem::replace(&mut turn.is_used, false);
-                        turn.has_timer
+                goes_on = BATCHES.with_borrow_mut(|batches| {
+                    let batch = batches.iter_mut().find(|(of, _)| *of == number);
+                    batch.is_some_and(|(_, batch)| {
+                        waiting = batch.waiting.take();
+                        batch.has_timer = std::mem::replace(&mut batch.is_used, false);
+                        batch.has_timer
                     })
                 });
                 for caller in waiting {
@@ -285,13 +287,13 @@ impl Member {
     }
 
     fn flush(self: &Arc<Self>) {
-        let (proposals, readers, renewals) = self.with_turn(|turn| {
-            turn.flush_due = false;
-            // The next turn has about as many.
-            let next = Vec::with_capacity(turn.proposals.len());
-            let proposals = std::mem::replace(&mut turn.proposals, next);
-            let readers = std::mem::take(&mut turn.readers);
-            (proposals, readers, std::mem::take(&mut turn.renewals))
+        let (proposals, readers, renewals) = self.with_batch(|batch| {
+            batch.flush_due = false;
+            // The next batch has about as many.
+            let next = Vec::with_capacity(batch.proposals.len());
+            let proposals = std::mem::replace(&mut batch.proposals, next);
+            let readers = std::mem::take(&mut batch.readers);
+            (proposals, readers, std::mem::take(&mut batch.renewals))
         });
         if !renewals.is_empty() {
             self.actors.leases.do_send(Renewals(renewals));
@@ -329,7 +331,7 @@ impl Member {
         });
     }
 
-    /// Lets the reads of a turn go on when this member is up to date, or fails them.
+    /// Lets the reads of a batch go on when this member is up to date, or fails them.
     async fn tell(&self, readers: Vec<Reader>, known: oneshot::Receiver<Result<(), NoReadIndex>>) {
         let known = tokio::time::timeout(self.limits.request_timeout, known).await;
         if known.is_err() {
@@ -353,25 +355,25 @@ impl Member {
     /// Any [`RequestError`].
     pub fn propose(
         self: &Arc<Self>,
-        who: &Who,
+        principal: &Principal,
         request: Command,
-    ) -> impl Future<Output = Result<Answered, RequestError>> {
-        self.propose_in(who, request, Bytes::new())
+    ) -> impl Future<Output = Result<AppliedReply, RequestError>> {
+        self.propose_in(principal, request, Bytes::new())
     }
 
-    /// As [`Member::propose`], for a command that has come in `memory`, see [`Logged::encode_in`].
+    /// As [`Member::propose`], for a command that has come in `memory`, see [`LoggedCommand::encode_in`].
     ///
     /// # Errors
     /// Any [`RequestError`].
     pub fn propose_in(
         self: &Arc<Self>,
-        who: &Who,
+        principal: &Principal,
         request: Command,
         memory: Bytes,
-    ) -> impl Future<Output = Result<Answered, RequestError>> {
-        let caller = match who.is_nobody() {
+    ) -> impl Future<Output = Result<AppliedReply, RequestError>> {
+        let caller = match principal.is_nobody() {
             true => Caller::NOBODY,
-            false => who.at(&self.shared.published.load().auth),
+            false => principal.at(&self.shared.published.load().auth),
         };
         answer(self.begin(caller, request, |logged| logged.encode_in(memory)))
     }
@@ -383,7 +385,7 @@ impl Member {
     pub fn propose_own(
         self: &Arc<Self>,
         request: Command,
-    ) -> impl Future<Output = Result<Answered, RequestError>> {
+    ) -> impl Future<Output = Result<AppliedReply, RequestError>> {
         answer(self.begin(Caller::NOBODY, request, |logged| logged.encode()))
     }
 
@@ -394,8 +396,8 @@ impl Member {
     pub async fn propose_own_as(
         self: &Arc<Self>,
         request: Command,
-        encode: impl FnOnce(&Logged) -> Bytes,
-    ) -> Result<Answered, RequestError> {
+        encode: impl FnOnce(&LoggedCommand) -> Bytes,
+    ) -> Result<AppliedReply, RequestError> {
         answer(self.begin(Caller::NOBODY, request, |logged| encode(&logged))).await
     }
 
@@ -405,8 +407,8 @@ impl Member {
         self: &Arc<Self>,
         caller: Caller,
         request: Command,
-        encode: impl FnOnce(Logged) -> Bytes,
-    ) -> Result<Proposed<'_>, RequestError> {
+        encode: impl FnOnce(LoggedCommand) -> Bytes,
+    ) -> Result<ProposalFuture<'_>, RequestError> {
         if self.shared.is_fenced() {
             return Err(RequestError::Fenced);
         }
@@ -418,25 +420,25 @@ impl Member {
         let started = Instant::now();
         let id = self.shared.next_id();
         let (username, auth_revision) = (caller.username, caller.revision);
-        let data = encode(Logged { id, username, auth_revision, command: request });
+        let data = encode(LoggedCommand { id, username, auth_revision, command: request });
         if data.len() > self.limits.request_bytes_max {
             return Err(RequestError::TooLarge);
         }
         let (reply, answer) = oneshot::channel();
-        let pending = Pending::new(self, data.len()).ok_or(RequestError::TooManyRequests)?;
+        let pending = PendingGuard::new(self, data.len()).ok_or(RequestError::TooManyRequests)?;
         let followed = self.shared.tracer.as_ref().and_then(|tracer| tracer.follow(id));
-        self.gather(|turn| {
-            let reply = Waiter::at(turn.inbox.clone(), reply);
-            turn.proposals.push(Proposal { id, data, reply });
+        self.add_to_batch(|batch| {
+            let reply = Waiter::at(batch.inbox.clone(), reply);
+            batch.proposals.push(Proposal { id, data, reply });
         });
-        Ok(Proposed { pending, answer, followed, kind, started, timer: Timer::NotYet })
+        Ok(ProposalFuture { pending, answer, followed, kind, started, timer: Timer::NotYet })
     }
 
     /// Why a command that was proposed at `started` got no answer.
-    fn silence(&self, started: Instant) -> RequestError {
+    fn timeout_cause(&self, started: Instant) -> RequestError {
         let shared = &self.shared;
         let since = |id| shared.reachable.since(id).map(|at| shared.uptime_at(at).0);
-        let why = reconfig::silence(
+        let why = reconfig::timeout_cause(
             &shared.published.load().members,
             shared.leadership(),
             shared.uptime_at(started).0,
@@ -444,10 +446,10 @@ impl Member {
             since,
         );
         match why {
-            Silence::NeverProposed => RequestError::NoLeader,
-            Silence::LeaderFailed => RequestError::LeaderFailed,
-            Silence::ConnectionLost => RequestError::ConnectionLost,
-            Silence::Slow => RequestError::TimedOut,
+            TimeoutCause::NeverProposed => RequestError::NoLeader,
+            TimeoutCause::LeaderFailed => RequestError::LeaderFailed,
+            TimeoutCause::ConnectionLost => RequestError::ConnectionLost,
+            TimeoutCause::Slow => RequestError::TimedOut,
         }
     }
 
@@ -486,7 +488,7 @@ impl Member {
             return Ok(());
         }
         let (reply, known) = oneshot::channel();
-        self.gather(|turn| turn.readers.push(reply));
+        self.add_to_batch(|batch| batch.readers.push(reply));
         known.await.unwrap_or(Err(RequestError::Stopped))
     }
 
@@ -494,12 +496,12 @@ impl Member {
     ///
     /// # Errors
     /// `Stopped`.
-    pub(super) async fn renew(self: &Arc<Self>, id: LeaseId) -> Result<Renewed, RequestError> {
+    pub(super) async fn renew(self: &Arc<Self>, id: LeaseId) -> Result<RenewResult, RequestError> {
         if let Some(ttl) = renew_now(&self.shared, id) {
-            return Ok(Renewed::Ttl(ttl));
+            return Ok(RenewResult::Ttl(ttl));
         }
         let (reply, renewed) = oneshot::channel();
-        self.gather(|turn| turn.renewals.push((id, reply)));
+        self.add_to_batch(|batch| batch.renewals.push((id, reply)));
         renewed.await.map_err(|_| RequestError::Stopped)
     }
 
@@ -531,7 +533,7 @@ impl Member {
 /// The reads that this thread is about to ask raft for, taken away.
 #[cfg(test)]
 pub fn asked_reads() -> Vec<Reader> {
-    TURNS.with_borrow_mut(|turns| {
-        turns.iter_mut().flat_map(|(_, turn)| std::mem::take(&mut turn.readers)).collect()
+    BATCHES.with_borrow_mut(|batches| {
+        batches.iter_mut().flat_map(|(_, batch)| std::mem::take(&mut batch.readers)).collect()
     })
 }

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::{Member, NoAnswer};
-use crate::actors::raft::{Allowed, ChangeConf, TransferLeader};
+use crate::actors::raft::{ChangeConf, ConfChangeCheck, TransferLeader};
 use crate::actors::request::RequestError;
 use crate::actors::shared::Shared;
 use crate::config::Url;
@@ -133,7 +133,7 @@ impl Member {
     fn allowed(
         &self,
         strict: impl Fn(&Membership, &Shared) -> Result<(), ReconfigError> + Send + 'static,
-    ) -> Allowed {
+    ) -> ConfChangeCheck {
         let (shared, is_checked) = (self.shared.clone(), self.limits.strict_reconfig);
         Box::new(move || {
             if !is_checked {
@@ -191,7 +191,7 @@ impl Member {
     ) -> Result<(), ChangeError> {
         let member = MemberRecord { id: id.0, peer_urls, ..MemberRecord::default() };
         let context = ChangeContext { member, is_promote: false };
-        let allowed: Allowed = Box::new(|| Ok(()));
+        let allowed: ConfChangeCheck = Box::new(|| Ok(()));
         Ok(self.change_conf(change(Type::UpdateNode, id, Some(&context)), allowed).await?)
     }
 
@@ -251,7 +251,7 @@ impl Member {
     pub(super) async fn change_conf(
         &self,
         mut change: raftpb::ConfChange,
-        allowed: Allowed,
+        allowed: ConfChangeCheck,
     ) -> Result<(), RequestError> {
         allowed()?;
         if self.shared.is_fenced() {

@@ -7,11 +7,11 @@ use std::time::Duration;
 use arc_swap::Guard;
 
 use super::{Member, RequestLimits};
-use crate::actors::peers::V2Words;
-use crate::actors::shared::Published;
+use crate::actors::peers::V2Support;
+use crate::actors::shared::PublishedState;
 use crate::core::membership::Version;
 use crate::core::types::{ClusterId, Index, MemberId, Term};
-use crate::core::v2::Moment;
+use crate::core::v2::Timestamp;
 use crate::metrics::Metrics;
 use crate::spans::Tracer;
 
@@ -51,12 +51,12 @@ impl Member {
 /// The replicated state.
 impl Member {
     /// The state after the last applied batch, for a short look. [`Member::now`] answers a state that may be kept.
-    pub fn published(&self) -> Guard<Arc<Published>> {
+    pub fn published(&self) -> Guard<Arc<PublishedState>> {
         self.shared.published.load()
     }
 
     /// The state after the last applied batch.
-    pub fn now(&self) -> Arc<Published> {
+    pub fn now(&self) -> Arc<PublishedState> {
         self.shared.published.load_full()
     }
 
@@ -117,7 +117,7 @@ impl Member {
 /// Time.
 impl Member {
     /// When this member started.
-    pub fn started(&self) -> Moment {
+    pub fn started(&self) -> Timestamp {
         self.shared.started()
     }
 
@@ -132,7 +132,7 @@ impl Member {
     }
 
     /// The time for the deadlines of the v2 API.
-    pub fn moment(&self) -> Moment {
+    pub fn moment(&self) -> Timestamp {
         self.shared.moment()
     }
 }
@@ -145,8 +145,8 @@ impl Member {
     }
 
     /// The answers of the other members about requests of the v2 API.
-    pub fn v2_words(&self) -> V2Words {
-        self.shared.v2_words()
+    pub fn v2_support(&self) -> V2Support {
+        self.shared.v2_support()
     }
 
     /// Notes whether member `id` applies requests of the v2 API, as it has just said.

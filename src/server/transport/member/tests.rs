@@ -9,8 +9,8 @@ use quorate_proto::raftpb;
 pub use super::propose::asked_reads;
 use super::propose::{APPLY_LAG_MAX, PRIORITY_LAG_MAX};
 use super::*;
-use crate::actors::spawn::Seat;
-use crate::core::apply::Machine;
+use crate::actors::spawn::Mailbox;
+use crate::core::apply::StateMachine;
 use crate::core::command::Command;
 use crate::core::membership::{MemberRecord, Membership, Version};
 use crate::core::types::{ClusterId, LeaseId, MemberId};
@@ -18,9 +18,9 @@ use crate::core::types::{ClusterId, LeaseId, MemberId};
 /// A member whose actors never run, so that nothing sent to them is answered.
 pub struct Silent {
     pub member: Arc<Member>,
-    pub raft: Seat<RaftActor>,
-    pub leases: Seat<LeaseManager>,
-    _seats: (Seat<Applier>, Seat<WatchHub>, Seat<Compactor>),
+    pub raft: Mailbox<RaftActor>,
+    pub leases: Mailbox<LeaseManager>,
+    _mailboxes: (Mailbox<Applier>, Mailbox<WatchHub>, Mailbox<Compactor>),
 }
 
 impl Member {
@@ -34,7 +34,7 @@ impl Member {
 struct Leaderless;
 
 impl Leader for Leaderless {
-    fn renew(&self, _: LeaseId, _: Instant) -> Asking<'_, i64> {
+    fn renew(&self, _: LeaseId, _: Instant) -> LeaderFuture<'_, i64> {
         Box::pin(async { Err(NoAnswer::NoLeader) })
     }
 
@@ -42,7 +42,7 @@ impl Leader for Leaderless {
         &self,
         _: pb::LeaseTimeToLiveRequest,
         _: Instant,
-    ) -> Asking<'_, Option<pb::LeaseTimeToLiveResponse>> {
+    ) -> LeaderFuture<'_, Option<pb::LeaseTimeToLiveResponse>> {
         Box::pin(async { Err(NoAnswer::NoLeader) })
     }
 
@@ -51,7 +51,7 @@ impl Leader for Leaderless {
         _: MemberId,
         _: Option<&'a str>,
         _: Instant,
-    ) -> Asking<'a, Result<Vec<MemberRecord>, ChangeError>> {
+    ) -> LeaderFuture<'a, Result<Vec<MemberRecord>, ChangeError>> {
         Box::pin(async { Err(NoAnswer::NoLeader) })
     }
 
@@ -63,36 +63,36 @@ impl Leader for Leaderless {
 /// A silent member without a key.
 pub fn silent(request_timeout: Duration) -> Silent {
     let members = Membership::new(ClusterId(1), MemberId(1), 1);
-    let machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
+    let machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
     silent_over(&machine, request_timeout)
 }
 
 /// A silent member whose state is that of `machine`.
-pub fn silent_over(machine: &Machine, request_timeout: Duration) -> Silent {
+pub fn silent_over(machine: &StateMachine, request_timeout: Duration) -> Silent {
     silent_beside(machine, request_timeout, |_| Box::new(Leaderless))
 }
 
 /// As [`silent_over`], with a way to the leader.
 pub fn silent_beside(
-    machine: &Machine,
+    machine: &StateMachine,
     request_timeout: Duration,
     leader: impl FnOnce(&Arc<Shared>) -> Box<dyn Leader>,
 ) -> Silent {
-    let published = Published::of(machine, Arc::new(Memory::new()), None);
+    let published = PublishedState::of(machine, Arc::new(Memory::new()), None);
     let local = machine.members.local;
     let shared = Arc::new(Shared::new(machine.members.cluster_id, local, published));
-    let raft = Seat::new(16);
-    let leases = Seat::new(16);
-    let seats = (Seat::new(16), Seat::new(16), Seat::new(16));
-    let links = Links {
+    let raft = Mailbox::new(16);
+    let leases = Mailbox::new(16);
+    let mailboxes = (Mailbox::new(16), Mailbox::new(16), Mailbox::new(16));
+    let deps = Dependencies {
         leader: leader(&shared),
         shared,
         actors: Actors {
             raft: raft.addr(),
-            applier: seats.0.addr(),
+            applier: mailboxes.0.addr(),
             leases: leases.addr(),
-            watch: seats.1.addr(),
-            compactor: seats.2.addr(),
+            watch: mailboxes.1.addr(),
+            compactor: mailboxes.2.addr(),
         },
         exit: Exit::new().0,
         metrics: Box::leak(Box::new(Metrics::new())),
@@ -111,7 +111,7 @@ pub fn silent_beside(
         warning_unary: Duration::from_secs(1),
         warning_apply: Duration::from_secs(1),
     };
-    Silent { member: Member::new(links, limits), raft, leases, _seats: seats }
+    Silent { member: Member::new(deps, limits), raft, leases, _mailboxes: mailboxes }
 }
 
 fn put(bytes: usize) -> Command {

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::Member;
-use crate::actors::appends::Appends;
+use crate::actors::appends::AppendStats;
 use crate::actors::raft::GetAppends;
 use crate::actors::request::RequestError;
-use crate::actors::v2::{GetStats, Watch, Watching};
+use crate::actors::v2::{GetStats, StartedWatch, Watch};
 use crate::core::apply;
 use crate::core::command::{Command, V2Request};
 use crate::core::quota::Sizes;
@@ -28,7 +28,7 @@ impl Member {
     ) -> Result<v2::Reply, RequestError> {
         // Deletions, and new TTLs, need no room.
         if matches!(&*request.method, "PUT" | "POST") && request.refresh != Some(true) {
-            self.check_v2_room(NODE_OVERHEAD + (request.path.len() + request.value.len()) as u64)?;
+            self.check_v2_quota(NODE_OVERHEAD + (request.path.len() + request.value.len()) as u64)?;
         }
         match self.propose_own(Command::V2(request)).await?.reply {
             apply::Reply::V2(reply) => Ok(reply),
@@ -38,7 +38,7 @@ impl Member {
 
     /// Refuses a write that leaves the state of the v2 API larger than a snapshot may be, or, together with the engine,
     /// larger than the space quota.
-    fn check_v2_room(&self, cost: u64) -> Result<(), RequestError> {
+    fn check_v2_quota(&self, cost: u64) -> Result<(), RequestError> {
         let held = self.shared.published.load().v2.text_bytes();
         let Sizes { live, physical } = self.shared.sizes();
         let sizes = Sizes { live: live + held, physical };
@@ -53,7 +53,7 @@ impl Member {
     ///
     /// # Errors
     /// `Stopped`.
-    pub async fn appends(&self) -> Result<Appends, RequestError> {
+    pub async fn appends(&self) -> Result<AppendStats, RequestError> {
         let appends = self.actors.raft.send(GetAppends).await;
         Ok(appends.map_err(|_| RequestError::Stopped)?.unwrap_or_default())
     }
@@ -62,7 +62,7 @@ impl Member {
     ///
     /// # Errors
     /// `Stopped`; `Apply` if the history no longer has the index that the watch begins with.
-    pub async fn watch_v2(&self, watch: v2::Watch) -> Result<Watching, RequestError> {
+    pub async fn watch_v2(&self, watch: v2::Watch) -> Result<StartedWatch, RequestError> {
         let (reply, watching) = oneshot::channel();
         self.actors.applier.do_send(Watch { watch, reply });
         let watching = watching.await.map_err(|_| RequestError::Stopped)?;

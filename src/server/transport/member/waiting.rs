@@ -3,20 +3,20 @@
 use std::collections::VecDeque;
 use std::task::Waker;
 
-/// The place of a caller in [`Waiting`]. No other caller ever gets it.
+/// The place of a caller in [`WaitList`]. No other caller ever gets it.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticket(u64);
 
 /// Callers in the order in which they came.
 #[derive(Default)]
-pub struct Waiting {
+pub struct WaitList {
     /// `None` for one who has left before an earlier caller.
     callers: VecDeque<Option<Waker>>,
     /// The ticket of the first of them.
     first: u64,
 }
 
-impl Waiting {
+impl WaitList {
     /// Adds a caller.
     pub fn add(&mut self, waker: Waker) -> Ticket {
         self.callers.push_back(Some(waker));
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn a_ticket_finds_only_its_own_caller() {
-        let (mut waiting, waker) = (Waiting::default(), Waker::noop());
+        let (mut waiting, waker) = (WaitList::default(), Waker::noop());
         let [a, b, c] = [(); 3].map(|()| waiting.add(waker.clone()));
         assert!(waiting.remove(b).is_some() && !waiting.renew(b, waker));
         assert!(waiting.remove(a).is_some() && waiting.remove(a).is_none());

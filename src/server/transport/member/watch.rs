@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::WatchRequest;
 use tokio::sync::{mpsc, oneshot};
 
 use super::Member;
-use crate::actors::watch::{Ask, Close, Delivered, Open, WatchHub};
+use crate::actors::watch::{Close, Delivered, Open, StreamRequest, WatchHub};
 use crate::core::watch::{CancelReason, Response, StreamId};
 
 /// A stream of watchers at the hub.
@@ -33,9 +33,9 @@ impl WatchStream {
     /// `permission` says whether the client may have the watcher that the request creates. Answers false if the stream
     /// is closed.
     pub async fn ask(&self, request: WatchRequest, permission: Result<(), CancelReason>) -> bool {
-        let (room, has_room) = oneshot::channel();
-        let ask = Ask { stream: self.id, request, permission, room };
-        self.hub.send(ask).await.is_ok() && has_room.await.is_ok()
+        let (room, has_capacity) = oneshot::channel();
+        let ask = StreamRequest { stream: self.id, request, permission, room };
+        self.hub.send(ask).await.is_ok() && has_capacity.await.is_ok()
     }
 
     /// Gives the hub back the room of `count` responses, which the connection has taken.

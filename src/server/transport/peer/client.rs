@@ -31,9 +31,9 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
 
 /// A TLS stream with readable errors. A server may refuse this member's certificate only after the handshake, and then a
 /// read fails.
-struct Worded<S>(S);
+struct ReadableTlsErrors<S>(S);
 
-impl<S: AsyncRead + Unpin> AsyncRead for Worded<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ReadableTlsErrors<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -44,7 +44,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Worded<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Worded<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ReadableTlsErrors<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -74,10 +74,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Worded<S> {
     }
 }
 
-type Connecting = BoxFuture<'static, io::Result<Box<dyn Connection>>>;
+type ConnectFuture = BoxFuture<'static, io::Result<Box<dyn Connection>>>;
 
 /// A network that takes the place of the machine's, for the simulator.
-pub type Network = Arc<dyn Fn(&Url) -> Connecting + Send + Sync>;
+pub type Network = Arc<dyn Fn(&Url) -> ConnectFuture + Send + Sync>;
 
 /// Makes connections to peer URLs.
 #[derive(Clone)]
@@ -142,7 +142,7 @@ impl Dialer {
                 io::Error::new(io::ErrorKind::InvalidInput, why)
             })?;
             match tls.connect(name, stream).await {
-                Ok(stream) => Ok(Box::new(Worded(stream)) as Box<dyn Connection>),
+                Ok(stream) => Ok(Box::new(ReadableTlsErrors(stream)) as Box<dyn Connection>),
                 // The text of the original error, which the library only wraps.
                 Err(error) => {
                     let why = format!("TLS handshake failed: {}", tls::reason(&error));

@@ -86,7 +86,7 @@ fn decode_entry(bytes: Bytes) -> Result<Entry, CodecError> {
     Ok(entry)
 }
 
-/// The raft library knows no other types, and an accessor would take them for normal entries.
+/// raft-rs knows no other types, and an accessor would take them for normal entries.
 fn check_entry(entry: &Entry) -> Result<(), CodecError> {
     match EntryType::try_from(entry.r#type) {
         Ok(_) => Ok(()),
@@ -183,7 +183,7 @@ pub struct Decoder {
     local: MemberId,
     remote: MemberId,
     at: Position,
-    expects: Expects,
+    expects: DecodeState,
     /// Bytes of a part that is not whole yet, and how many make it whole.
     rest: BytesMut,
     needed: usize,
@@ -191,29 +191,29 @@ pub struct Decoder {
 
 /// The next part of a stream.
 #[derive(Debug)]
-enum Expects {
+enum DecodeState {
     /// The first byte on a msgapp stream, a length on a message stream.
     Start,
     /// A message of this many bytes.
     Message(usize),
     MessageLength,
     EntryCount,
-    EntryLength(Partial),
-    Entry(Partial, usize),
-    Commit(Partial),
+    EntryLength(PartialAppend),
+    Entry(PartialAppend, usize),
+    Commit(PartialAppend),
 }
 
 /// A `MsgApp` in the short form of which some entries are there.
 #[derive(Default, Debug)]
-struct Partial {
+struct PartialAppend {
     entries: Vec<Entry>,
     left: u64,
     bytes: usize,
 }
 
-impl Partial {
-    fn next(self) -> Expects {
-        if self.left == 0 { Expects::Commit(self) } else { Expects::EntryLength(self) }
+impl PartialAppend {
+    fn next(self) -> DecodeState {
+        if self.left == 0 { DecodeState::Commit(self) } else { DecodeState::EntryLength(self) }
     }
 }
 
@@ -225,7 +225,7 @@ impl Decoder {
             local,
             remote,
             at: Position::default(),
-            expects: Expects::Start,
+            expects: DecodeState::Start,
             rest: BytesMut::new(),
             needed: 0,
         };
@@ -267,27 +267,29 @@ impl Decoder {
     /// The length of the next part.
     fn size(&self) -> usize {
         match &self.expects {
-            Expects::Start if self.kind == StreamKind::MsgApp => 1,
-            Expects::Message(bytes) | Expects::Entry(_, bytes) => *bytes,
-            Expects::Start
-            | Expects::MessageLength
-            | Expects::EntryCount
-            | Expects::EntryLength(_)
-            | Expects::Commit(_) => 8,
+            DecodeState::Start if self.kind == StreamKind::MsgApp => 1,
+            DecodeState::Message(bytes) | DecodeState::Entry(_, bytes) => *bytes,
+            DecodeState::Start
+            | DecodeState::MessageLength
+            | DecodeState::EntryCount
+            | DecodeState::EntryLength(_)
+            | DecodeState::Commit(_) => 8,
         }
     }
 
     /// Takes a part that has come whole.
     fn take(&mut self, mut part: Bytes) -> Result<Option<Message>, CodecError> {
-        self.expects = match std::mem::replace(&mut self.expects, Expects::Start) {
-            Expects::Start if self.kind == StreamKind::MsgApp => match part[0] {
-                LINK_HEARTBEAT => Expects::Start,
-                ENTRIES => Expects::EntryCount,
-                MESSAGE => Expects::MessageLength,
+        self.expects = match std::mem::replace(&mut self.expects, DecodeState::Start) {
+            DecodeState::Start if self.kind == StreamKind::MsgApp => match part[0] {
+                LINK_HEARTBEAT => DecodeState::Start,
+                ENTRIES => DecodeState::EntryCount,
+                MESSAGE => DecodeState::MessageLength,
                 other => return Err(CodecError::UnknownForm(other)),
             },
-            Expects::Start | Expects::MessageLength => Expects::Message(length(&mut part, 0)?),
-            Expects::Message(_) => {
+            DecodeState::Start | DecodeState::MessageLength => {
+                DecodeState::Message(length(&mut part, 0)?)
+            }
+            DecodeState::Message(_) => {
                 let message = decode_message(part)?;
                 if self.kind == StreamKind::MsgApp {
                     if message.r#type != MSG_APP {
@@ -297,18 +299,20 @@ impl Decoder {
                 }
                 return Ok(Some(message));
             }
-            Expects::EntryCount => Partial { left: part.get_u64(), ..Partial::default() }.next(),
-            Expects::EntryLength(partial) => {
-                let bytes = length(&mut part, partial.bytes)?;
-                Expects::Entry(partial, bytes)
+            DecodeState::EntryCount => {
+                PartialAppend { left: part.get_u64(), ..PartialAppend::default() }.next()
             }
-            Expects::Entry(mut partial, bytes) => {
+            DecodeState::EntryLength(partial) => {
+                let bytes = length(&mut part, partial.bytes)?;
+                DecodeState::Entry(partial, bytes)
+            }
+            DecodeState::Entry(mut partial, bytes) => {
                 partial.entries.push(decode_entry(part)?);
                 partial.bytes += bytes;
                 partial.left -= 1;
                 partial.next()
             }
-            Expects::Commit(partial) => {
+            DecodeState::Commit(partial) => {
                 let message = Message {
                     r#type: MSG_APP,
                     to: self.local.0,

@@ -17,7 +17,7 @@ use quorate_proto::leasepb;
 
 use super::leader::PROTOBUF;
 use super::renewals;
-use crate::actors::lease::Renewed;
+use crate::actors::lease::RenewResult;
 use crate::actors::request::RequestError;
 use crate::core::types::{LeaseId, MemberId};
 use crate::transport::access::Access;
@@ -92,11 +92,11 @@ async fn renew(State(access): State<Arc<Access>>, request: Request<Body>) -> Res
     }
     failpoint!("beforeServeHTTPLeaseRenew");
     match member.renew_here(LeaseId(request.id)).await {
-        Ok(Renewed::Ttl(ttl)) => {
+        Ok(RenewResult::Ttl(ttl)) => {
             protobuf(&pb::LeaseKeepAliveResponse { header: None, id: request.id, ttl })
         }
-        Ok(Renewed::Gone) => text_error(StatusCode::NOT_FOUND, LEASE_NOT_FOUND),
-        Ok(Renewed::NotPrimary) => text_error(StatusCode::BAD_REQUEST, NOT_PRIMARY),
+        Ok(RenewResult::Gone) => text_error(StatusCode::NOT_FOUND, LEASE_NOT_FOUND),
+        Ok(RenewResult::NotPrimary) => text_error(StatusCode::BAD_REQUEST, NOT_PRIMARY),
         Err(error) => refused(&error),
     }
 }

@@ -19,7 +19,7 @@ use super::client::{self, Dialer};
 use crate::actors::integrity::Peers;
 use crate::actors::spawn::blocking;
 use crate::config::Url;
-use crate::core::integrity::{Hashed, NoHash};
+use crate::core::integrity::{MemberHash, NoHash};
 use crate::core::membership::{MemberRecord, Version};
 use crate::core::mvcc::ReadError;
 use crate::core::mvcc::hash::KvHash;
@@ -135,18 +135,18 @@ async fn answer(member: Arc<Member>, own: &HeaderValue, request: Request<Body>) 
 }
 
 /// Asks other members over their peer URLs.
-pub struct Asker {
+pub struct HashClient {
     pub cluster_id: ClusterId,
     /// The dialler. Its time limit holds for each URL.
     pub dialer: Dialer,
 }
 
-impl Peers for Asker {
+impl Peers for HashClient {
     fn hash(
         &self,
         peer: &MemberRecord,
         revision: i64,
-    ) -> BoxFuture<'static, Result<Hashed, NoHash>> {
+    ) -> BoxFuture<'static, Result<MemberHash, NoHash>> {
         let (cluster_id, dialer) = (self.cluster_id, self.dialer.clone());
         let (id, urls) = (MemberId(peer.id), ask::peer_urls(peer));
         Box::pin(async move {
@@ -192,7 +192,7 @@ async fn ask(
     url: &Url,
     cluster_id: ClusterId,
     revision: i64,
-) -> Result<Hashed, NoHash> {
+) -> Result<MemberHash, NoHash> {
     let question = serde_json::to_vec(&Question { revision }).expect("a number is always JSON");
     let request = Request::get(PATH)
         .header(header::CONTENT_TYPE, "application/json")
@@ -205,7 +205,7 @@ async fn ask(
     read_answer(answer.status(), answer.body(), revision)
 }
 
-fn read_answer(status: StatusCode, body: &[u8], asked: i64) -> Result<Hashed, NoHash> {
+fn read_answer(status: StatusCode, body: &[u8], asked: i64) -> Result<MemberHash, NoHash> {
     if status != StatusCode::OK {
         let text = String::from_utf8_lossy(body);
         return Err(match status {
@@ -229,7 +229,7 @@ fn read_answer(status: StatusCode, body: &[u8], asked: i64) -> Result<Hashed, No
     }
     let Answer { hash, compact_revision, .. } = answer;
     let hash = KvHash { hash, compact_revision, revision };
-    Ok(Hashed { hash, newest: answer.header.revision })
+    Ok(MemberHash { hash, newest: answer.header.revision })
 }
 
 #[cfg(test)]
@@ -263,7 +263,7 @@ mod tests {
             r#"{"header":{"revision":9},"hash":7}"#,
             r#"{"header":{"revision":9},"hash":7,"compact_revision":0,"hash_revision":5}"#,
         ] {
-            assert_eq!(read(200, body), Ok(Hashed { hash, newest: 9 }));
+            assert_eq!(read(200, body), Ok(MemberHash { hash, newest: 9 }));
         }
         assert_eq!(
             read(400, "mvcc: required revision has been compacted\n"),

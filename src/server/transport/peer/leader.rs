@@ -28,7 +28,7 @@ use crate::config::Url;
 use crate::core::membership::MemberRecord;
 use crate::core::types::{LeaseId, MemberId};
 use crate::logging::with_causes;
-use crate::transport::member::{Asking, ChangeError, Leader, NOT_LEARNER, NoAnswer, RETRY};
+use crate::transport::member::{ChangeError, Leader, LeaderFuture, NOT_LEARNER, NoAnswer, RETRY};
 use crate::transport::status;
 
 /// Most requests of a thread that are under way to leaders at once. Further requests wait.
@@ -238,7 +238,7 @@ impl LeaderClient {
 }
 
 impl Leader for LeaderClient {
-    fn renew(&self, id: LeaseId, deadline: Instant) -> Asking<'_, i64> {
+    fn renew(&self, id: LeaseId, deadline: Instant) -> LeaderFuture<'_, i64> {
         let read = move |answer: Option<Bytes>| {
             let Some(answer) = answer else { return Some(0) };
             let reply = pb::LeaseKeepAliveResponse::decode(answer).ok()?;
@@ -258,7 +258,7 @@ impl Leader for LeaderClient {
         &self,
         request: pb::LeaseTimeToLiveRequest,
         deadline: Instant,
-    ) -> Asking<'_, Option<pb::LeaseTimeToLiveResponse>> {
+    ) -> LeaderFuture<'_, Option<pb::LeaseTimeToLiveResponse>> {
         let wrapped = leasepb::LeaseInternalRequest { lease_time_to_live_request: Some(request) };
         let body = wrapped.encode_to_vec();
         Box::pin(self.post(deadline, "/leases/internal", body, move |answer| {
@@ -274,7 +274,7 @@ impl Leader for LeaderClient {
         id: MemberId,
         token: Option<&'a str>,
         deadline: Instant,
-    ) -> Asking<'a, Result<Vec<MemberRecord>, ChangeError>> {
+    ) -> LeaderFuture<'a, Result<Vec<MemberRecord>, ChangeError>> {
         let path = format!("/members/promote/{}", id.0);
         // The token came as a header, so it is a valid header.
         let authorization = token.and_then(|token| HeaderValue::from_str(token).ok());

@@ -32,7 +32,7 @@ use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 
-use self::server::Door;
+use self::server::PeerHandler;
 use super::access::Access;
 use super::http::member::HttpMember;
 use super::http::pages::version_page;
@@ -40,9 +40,9 @@ use super::http::response::{method_not_allowed, not_found, text_error};
 use super::member::Member;
 
 /// Answers every path of the peer port; others with 404.
-pub fn router(access: Arc<Access>, door: Arc<Door>) -> Router {
+pub fn router(access: Arc<Access>, peer_handler: Arc<PeerHandler>) -> Router {
     let admit = middleware::from_fn_with_state(access.member.clone(), v2::admit);
-    questions(access).merge(server::router(door).route_layer(admit))
+    questions(access).merge(server::router(peer_handler).route_layer(admit))
 }
 
 /// The paths that are not raft's.

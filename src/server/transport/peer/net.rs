@@ -40,13 +40,13 @@ pub struct Options {
 
 /// Raft, as the network sees it.
 #[derive(Clone)]
-pub struct RaftLink {
+pub struct RaftHandle {
     pub step: Recipient<Step>,
     pub unreachable: Recipient<Unreachable>,
     pub snapshot_done: Recipient<SnapshotDone>,
 }
 
-impl RaftLink {
+impl RaftHandle {
     /// Steps `messages`, waiting while raft's mailbox is full.
     pub async fn step(&self, messages: Vec<RaftMessage>) {
         let mut step = Step(messages);
@@ -57,7 +57,7 @@ impl RaftLink {
         // A closed mailbox belongs to a member that is stopping.
     }
 
-    /// As [`RaftLink::step`], but proposals do not wait here. Without a leader they may wait for long, and votes would wait
+    /// As [`RaftHandle::step`], but proposals do not wait here. Without a leader they may wait for long, and votes would wait
     /// behind them. Proposals go to `proposals`, or are dropped if that is full.
     pub async fn step_from_stream(
         &self,
@@ -85,12 +85,12 @@ impl RaftLink {
 }
 
 /// The part of the network that all peers and their connections share.
-pub struct Net {
+pub struct PeerContext {
     pub cluster_id: ClusterId,
     pub local: MemberId,
     pub options: Options,
     pub dialer: Dialer,
-    pub raft: RaftLink,
+    pub raft: RaftHandle,
     pub liveness: Arc<Liveness>,
     pub exit: Exit,
     pub metrics: &'static Metrics,
@@ -109,13 +109,13 @@ pub struct Net {
 }
 
 /// The parts that the network is connected to.
-pub struct Links {
+pub struct Dependencies {
     pub cluster_id: ClusterId,
     pub local: MemberId,
     /// The advertised peer URLs.
     pub own_urls: Vec<Url>,
     pub dialer: Dialer,
-    pub raft: RaftLink,
+    pub raft: RaftHandle,
     pub liveness: Arc<Liveness>,
     pub exit: Exit,
     pub metrics: &'static Metrics,
@@ -124,15 +124,15 @@ pub struct Links {
     pub members: Arc<Membership>,
 }
 
-impl Net {
-    /// The shared part of the network behind `links`.
-    pub fn new(links: Links, options: Options) -> Arc<Self> {
+impl PeerContext {
+    /// The shared part of the network behind `deps`.
+    pub fn new(deps: Dependencies, options: Options) -> Arc<Self> {
         let headers = [
-            ("X-Server-From", links.local.to_string()),
+            ("X-Server-From", deps.local.to_string()),
             ("X-Server-Version", ETCD_VERSION.to_string()),
             ("X-Min-Cluster-Version", MIN_CLUSTER_VERSION.to_string()),
-            ("X-Etcd-Cluster-ID", links.cluster_id.to_string()),
-            ("X-PeerURLs", url::join(&links.own_urls)),
+            ("X-Etcd-Cluster-ID", deps.cluster_id.to_string()),
+            ("X-PeerURLs", url::join(&deps.own_urls)),
             (v2::HEADER, "true".to_string()),
         ];
         let lines = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
@@ -140,17 +140,17 @@ impl Net {
         let header = |value: &str| {
             HeaderValue::from_bytes(value.as_bytes()).expect("a URL has no control characters")
         };
-        Arc::new(Net {
-            cluster_id: links.cluster_id,
-            local: links.local,
+        Arc::new(PeerContext {
+            cluster_id: deps.cluster_id,
+            local: deps.local,
             options,
-            dialer: links.dialer,
-            raft: links.raft,
-            liveness: links.liveness,
-            exit: links.exit,
-            metrics: links.metrics,
-            members: ArcSwap::new(links.members),
-            snapshots: links.snapshots,
+            dialer: deps.dialer,
+            raft: deps.raft,
+            liveness: deps.liveness,
+            exit: deps.exit,
+            metrics: deps.metrics,
+            members: ArcSwap::new(deps.members),
+            snapshots: deps.snapshots,
             strangers: Seldom::every(STRANGERS_TOLD_EVERY),
             held_back: Seldom::every(STRANGERS_TOLD_EVERY),
             unknown_peer: OnceLock::new(),

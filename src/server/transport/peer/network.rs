@@ -1,6 +1,6 @@
 //! The peer network: knows every other member, and has one [`Peer`] for each.
 //!
-//! in:  `Send` from actors/raft.rs, `Members` from actors/applier.rs, `Attach` and `Learn` from server.rs
+//! in:  `Send` from actors/raft.rs, `Members` from actors/applier.rs, `Attach` and `AddRemote` from server.rs
 //! out: `Deliver`, `Attach`, `Urls`, `Close` to peer.rs; `Unreachable` to actors/raft.rs
 //!
 //! The network, its peers and their sockets run on raft's thread, so a message between raft and a socket wakes no other
@@ -12,9 +12,9 @@ use std::sync::Arc;
 use actix::prelude::*;
 use quorate_proto::raftpb::Message as RaftMessage;
 
-use super::net::Net;
+use super::net::PeerContext;
 use super::peer::{self, Close, Deliver, Peer, PeerStatus, Urls};
-use super::stream::Outlet;
+use super::stream::StreamWriter;
 use super::urls;
 use crate::actors::peers::{Members, Send};
 use crate::config::{Url, url};
@@ -26,7 +26,7 @@ const REMOTES_MAX: usize = 64;
 
 /// The answer to [`Attach`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Attached {
+pub enum AttachResult {
     Yes,
     /// This member does not know the dialler as a member.
     Unknown,
@@ -36,19 +36,19 @@ pub enum Attached {
 
 /// A peer has dialled a stream. From now on its messages leave by that stream.
 #[derive(Message)]
-#[rtype(result = "Attached")]
+#[rtype(result = "AttachResult")]
 pub struct Attach {
     pub from: MemberId,
     /// Whether the dialler asked for this member by its ID.
     pub for_us: bool,
-    pub outlet: Outlet,
+    pub stream_writer: StreamWriter,
 }
 
 /// A sender has introduced itself. Messages for it can go to these URLs, even before this member has applied the entry
 /// that adds it.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Learn {
+pub struct AddRemote {
     pub from: MemberId,
     pub urls: String,
 }
@@ -60,7 +60,7 @@ pub struct GetPeer(pub MemberId);
 
 /// Owns the peers.
 pub struct Network {
-    net: Arc<Net>,
+    net: Arc<PeerContext>,
     initial: Vec<(MemberId, Vec<Url>)>,
     peers: HashMap<MemberId, Addr<Peer>>,
     /// The peers that are not known as members. They get messages, but are not dialled for streams.
@@ -69,7 +69,7 @@ pub struct Network {
 
 impl Network {
     /// `initial` are the members that this member learned of when it joined, before it has the log.
-    pub fn new(net: Arc<Net>, initial: Vec<(MemberId, Vec<Url>)>) -> Self {
+    pub fn new(net: Arc<PeerContext>, initial: Vec<(MemberId, Vec<Url>)>) -> Self {
         Network { net, initial, peers: HashMap::new(), remotes: HashSet::new() }
     }
 
@@ -188,15 +188,15 @@ impl Handler<Attach> for Network {
     type Result = MessageResult<Attach>;
 
     fn handle(&mut self, attach: Attach, _: &mut Self::Context) -> Self::Result {
-        let Attach { from, for_us, outlet } = attach;
+        let Attach { from, for_us, stream_writer } = attach;
         let peer = self.peers.get(&from).filter(|_| !self.remotes.contains(&from));
         // As in etcd, the dialler is checked before the member that it asked for.
         MessageResult(match peer {
-            None => Attached::Unknown,
-            Some(_) if !for_us => Attached::NotUs,
+            None => AttachResult::Unknown,
+            Some(_) if !for_us => AttachResult::NotUs,
             Some(peer) => {
-                peer.do_send(peer::Attach(outlet));
-                Attached::Yes
+                peer.do_send(peer::Attach(stream_writer));
+                AttachResult::Yes
             }
         })
     }
@@ -211,10 +211,10 @@ impl Handler<GetPeer> for Network {
     }
 }
 
-impl Handler<Learn> for Network {
+impl Handler<AddRemote> for Network {
     type Result = ();
 
-    fn handle(&mut self, Learn { from, urls }: Learn, _: &mut Self::Context) {
+    fn handle(&mut self, AddRemote { from, urls }: AddRemote, _: &mut Self::Context) {
         if from == self.net.local
             || from.0 == 0
             || self.peers.contains_key(&from)

@@ -15,10 +15,10 @@ use quorate_proto::raftpb::Message as RaftMessage;
 use tokio::sync::mpsc;
 
 use super::codec::StreamKind;
-use super::net::Net;
+use super::net::PeerContext;
 use super::pipeline::Pipeline;
 use super::prober::{self, Prober};
-use super::stream::{Outlet, Reader, StreamError};
+use super::stream::{Reader, StreamError, StreamWriter};
 use super::urls::SharedUrls;
 use super::v2;
 use crate::actors::raft::{SnapshotDone, Unreachable};
@@ -44,7 +44,7 @@ pub struct Deliver(pub Vec<RaftMessage>);
 /// The peer has dialled a stream, which replaces its earlier stream.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Attach(pub Outlet);
+pub struct Attach(pub StreamWriter);
 
 /// The peer's URLs, and whether it is a member: then this member dials its streams.
 #[derive(Message)]
@@ -112,7 +112,7 @@ impl Drop for Task {
 }
 
 /// Reports `messages` to raft as lost.
-pub fn undelivered(net: &Net, to: MemberId, messages: &[RaftMessage]) {
+pub fn undelivered(net: &PeerContext, to: MemberId, messages: &[RaftMessage]) {
     if messages.iter().any(|message| message.r#type == MSG_SNAP) {
         net.raft.snapshot_done.do_send(SnapshotDone { to, ok: false });
     }
@@ -123,33 +123,33 @@ pub fn undelivered(net: &Net, to: MemberId, messages: &[RaftMessage]) {
 
 /// The two streams of a kind: the peer dials the stream to the peer, this member dials the stream from it.
 #[derive(Default)]
-struct Side {
+struct StreamPair {
     /// The stream to the peer, if the peer has dialled it.
-    outlet: Option<Outlet>,
+    stream_writer: Option<StreamWriter>,
     /// Whether the stream from the peer is connected.
     up: bool,
     /// The last logged reason why it is not.
-    complaint: String,
+    last_error: String,
 }
 
 /// Owns all connections to another member.
 pub struct Peer {
-    pub(super) net: Arc<Net>,
+    pub(super) net: Arc<PeerContext>,
     pub(super) id: MemberId,
     pub(super) urls: SharedUrls,
     pub(super) metrics: PeerMetrics,
     pub(super) pipeline: Pipeline,
     pub(super) sending_snapshot: bool,
     dial: bool,
-    message: Side,
-    msgapp: Side,
+    message: StreamPair,
+    msgapp: StreamPair,
     active: bool,
     tasks: Vec<Task>,
 }
 
 impl Peer {
     /// With `dial`, the peer is a member, and this member dials its streams.
-    pub fn new(net: Arc<Net>, id: MemberId, urls: Vec<Url>, dial: bool) -> Self {
+    pub fn new(net: Arc<PeerContext>, id: MemberId, urls: Vec<Url>, dial: bool) -> Self {
         let metrics = net.metrics.peer(&net.local.to_string(), &id.to_string());
         Peer {
             net,
@@ -159,14 +159,14 @@ impl Peer {
             pipeline: Pipeline::default(),
             sending_snapshot: false,
             dial,
-            message: Side::default(),
-            msgapp: Side::default(),
+            message: StreamPair::default(),
+            msgapp: StreamPair::default(),
             active: false,
             tasks: Vec::new(),
         }
     }
 
-    fn side(&mut self, kind: StreamKind) -> &mut Side {
+    fn side(&mut self, kind: StreamKind) -> &mut StreamPair {
         match kind {
             StreamKind::Message => &mut self.message,
             StreamKind::MsgApp => &mut self.msgapp,
@@ -210,15 +210,20 @@ impl Peer {
     fn heartbeat(&mut self) {
         for kind in StreamKind::ALL {
             self.drop_if_closed(kind);
-            if let Some(outlet) = &mut self.side(kind).outlet {
-                let bytes = outlet.heartbeat();
+            if let Some(stream_writer) = &mut self.side(kind).stream_writer {
+                let bytes = stream_writer.heartbeat();
                 self.metrics.sent_bytes.increment(bytes as u64);
             }
         }
     }
 
     fn drop_if_closed(&mut self, kind: StreamKind) {
-        if self.side(kind).outlet.take_if(|outlet| outlet.is_closed()).is_some() {
+        if self
+            .side(kind)
+            .stream_writer
+            .take_if(|stream_writer| stream_writer.is_closed())
+            .is_some()
+        {
             tracing::warn!(
                 "stream-writer-type" = kind.label(),
                 "local-member-id" = %self.net.local,
@@ -229,13 +234,15 @@ impl Peer {
     }
 
     /// The stream that messages of `kind` leave by, if there is one.
-    fn outlet(&mut self, kind: StreamKind) -> Option<&mut Outlet> {
+    fn stream_writer(&mut self, kind: StreamKind) -> Option<&mut StreamWriter> {
         self.drop_if_closed(kind);
         match kind {
-            StreamKind::MsgApp if self.msgapp.outlet.is_some() => self.msgapp.outlet.as_mut(),
+            StreamKind::MsgApp if self.msgapp.stream_writer.is_some() => {
+                self.msgapp.stream_writer.as_mut()
+            }
             // Without a msgapp stream, the message stream takes all messages.
-            StreamKind::MsgApp => self.outlet(StreamKind::Message),
-            StreamKind::Message => self.message.outlet.as_mut(),
+            StreamKind::MsgApp => self.stream_writer(StreamKind::Message),
+            StreamKind::Message => self.message.stream_writer.as_mut(),
         }
     }
 
@@ -246,13 +253,13 @@ impl Peer {
         mut batch: Vec<RaftMessage>,
         ctx: &mut Context<Self>,
     ) -> Vec<RaftMessage> {
-        if let Some(outlet) = self.outlet(kind) {
-            if !outlet.applies_v2 {
+        if let Some(stream_writer) = self.stream_writer(kind) {
+            if !stream_writer.applies_v2 {
                 let held = v2::take_requests(&mut batch);
                 self.hold_back(&held);
             }
-            let Some(outlet) = self.outlet(kind) else { return batch };
-            let (sent, bytes) = outlet.send(batch.iter());
+            let Some(stream_writer) = self.stream_writer(kind) else { return batch };
+            let (sent, bytes) = stream_writer.send(batch.iter());
             self.metrics.sent_bytes.increment(bytes as u64);
             return batch.split_off(sent);
         }
@@ -376,9 +383,9 @@ impl Handler<Deliver> for Peer {
 impl Handler<Attach> for Peer {
     type Result = ();
 
-    fn handle(&mut self, Attach(outlet): Attach, _: &mut Self::Context) {
-        let kind = outlet.kind;
-        if self.side(kind).outlet.replace(outlet).is_some() {
+    fn handle(&mut self, Attach(stream_writer): Attach, _: &mut Self::Context) {
+        let kind = stream_writer.kind;
+        if self.side(kind).stream_writer.replace(stream_writer).is_some() {
             tracing::warn!(
                 "stream-writer-type" = kind.label(),
                 "local-member-id" = %self.net.local,
@@ -427,7 +434,7 @@ impl Handler<StreamUp> for Peer {
     fn handle(&mut self, StreamUp(kind): StreamUp, _: &mut Self::Context) {
         let side = self.side(kind);
         side.up = true;
-        side.complaint.clear();
+        side.last_error.clear();
         tracing::info!(
             "stream-reader-type" = kind.label(),
             "local-member-id" = %self.net.local,
@@ -453,7 +460,7 @@ impl Handler<StreamDown> for Peer {
                 %error,
                 "lost TCP streaming connection with remote peer"
             );
-        } else if side.complaint != error {
+        } else if side.last_error != error {
             // This member dials ten times a second. A failure that repeats is logged once.
             tracing::warn!(
                 "stream-reader-type" = kind.label(),
@@ -462,7 +469,7 @@ impl Handler<StreamDown> for Peer {
                 %error,
                 "failed to dial remote peer"
             );
-            side.complaint.clone_from(&error);
+            side.last_error.clone_from(&error);
         }
         if !self.message.up && !self.msgapp.up {
             self.unreached(&error);
@@ -474,7 +481,9 @@ impl Handler<GetStatus> for Peer {
     type Result = MessageResult<GetStatus>;
 
     fn handle(&mut self, _: GetStatus, _: &mut Self::Context) -> Self::Result {
-        let attached = |side: &Side| side.outlet.as_ref().is_some_and(|outlet| !outlet.is_closed());
+        let attached = |side: &StreamPair| {
+            side.stream_writer.as_ref().is_some_and(|stream_writer| !stream_writer.is_closed())
+        };
         MessageResult(PeerStatus {
             attached: Streams { message: attached(&self.message), msgapp: attached(&self.msgapp) },
             dialled: Streams { message: self.message.up, msgapp: self.msgapp.up },

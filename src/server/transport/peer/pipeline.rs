@@ -16,7 +16,7 @@ use prost::Message as _;
 use quorate_proto::raftpb::Message as RaftMessage;
 
 use super::client;
-use super::net::Net;
+use super::net::PeerContext;
 use super::peer::{Peer, Task};
 use super::v2;
 use crate::config::Url;
@@ -64,7 +64,7 @@ impl Connection {
     ///
     /// # Errors
     /// `Connect`, `Http`.
-    pub async fn open(net: &Net, url: &Url) -> Result<Self, PostError> {
+    pub async fn open(net: &PeerContext, url: &Url) -> Result<Self, PostError> {
         let stream = net.dialer.connect(url).await.map_err(PostError::Connect)?;
         let (sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -98,7 +98,7 @@ impl Connection {
     /// `Http`, `Refused`, `Removed`.
     pub async fn post(
         &mut self,
-        net: &Net,
+        net: &PeerContext,
         url: &Url,
         path: &str,
         content_type: &'static str,
@@ -155,14 +155,19 @@ impl Pipeline {
 }
 
 /// The result of posting a message.
-struct Posted {
+struct PostResult {
     message: RaftMessage,
     url: Url,
     bytes: usize,
     result: Result<Connection, PostError>,
 }
 
-async fn post(net: Arc<Net>, url: Url, kept: Option<Connection>, message: RaftMessage) -> Posted {
+async fn post(
+    net: Arc<PeerContext>,
+    url: Url,
+    kept: Option<Connection>,
+    message: RaftMessage,
+) -> PostResult {
     let body: Bytes = message.encode_to_vec().into();
     let bytes = body.len();
     let posting = async {
@@ -187,7 +192,7 @@ async fn post(net: Arc<Net>, url: Url, kept: Option<Connection>, message: RaftMe
         }
         result => result,
     };
-    Posted { message, url, bytes, result }
+    PostResult { message, url, bytes, result }
 }
 
 impl Peer {
@@ -204,7 +209,7 @@ impl Peer {
         }
     }
 
-    fn posted(&mut self, posted: Posted, ctx: &mut Context<Self>) {
+    fn posted(&mut self, posted: PostResult, ctx: &mut Context<Self>) {
         self.pipeline.busy -= 1;
         match posted.result {
             Ok(connection) => {

@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::client;
-use super::net::Net;
+use super::net::PeerContext;
 use super::pipeline::{Connection, PostError};
 use super::urls::SharedUrls;
 use crate::config::Url;
@@ -44,7 +44,7 @@ struct Answer {
 
 /// Probes a peer in one of the two ways until it is dropped.
 pub struct Prober {
-    pub net: Arc<Net>,
+    pub net: Arc<PeerContext>,
     pub remote: MemberId,
     pub name: &'static str,
     pub urls: SharedUrls,

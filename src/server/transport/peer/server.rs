@@ -14,10 +14,10 @@ use http_body_util::{BodyExt, Limited};
 use prost::Message as _;
 
 use super::codec::{self, MESSAGE_BYTES_MAX, StreamKind};
-use super::net::{MIN_CLUSTER_VERSION, Net};
-use super::network::{Attach, Attached, Learn, Network};
+use super::net::{MIN_CLUSTER_VERSION, PeerContext};
+use super::network::{AddRemote, Attach, AttachResult, Network};
 use super::snapshot::Incoming;
-use super::stream::outlet;
+use super::stream::stream_writer;
 use super::v2;
 use crate::config::duration::GoDuration;
 use crate::core::membership::ETCD_VERSION;
@@ -31,18 +31,18 @@ use crate::transport::http::response::{method_not_allowed, text_error};
 const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";
 
 /// The network behind these paths.
-pub struct Door {
-    pub net: Arc<Net>,
+pub struct PeerHandler {
+    pub net: Arc<PeerContext>,
     pub network: Addr<Network>,
 }
 
 /// Answers raft's paths.
-pub fn router(door: Arc<Door>) -> Router {
+pub fn router(peer_handler: Arc<PeerHandler>) -> Router {
     Router::new()
         .route("/raft", any(message))
         .route("/raft/snapshot", any(snapshot))
         .route("/raft/stream/{kind}/{from}", any(stream))
-        .with_state(door)
+        .with_state(peer_handler)
 }
 
 /// Whether this release works with a server of `version`. The patch does not count.
@@ -63,18 +63,18 @@ pub fn parse_version(text: &str) -> Option<Version> {
 }
 
 /// A refusal with the ID of this cluster.
-fn refuse(net: &Net, status: StatusCode, text: &str) -> Response {
+fn refuse(net: &PeerContext, status: StatusCode, text: &str) -> Response {
     with_cluster(net, text_error(status, text))
 }
 
-fn with_cluster(net: &Net, mut response: Response) -> Response {
+fn with_cluster(net: &PeerContext, mut response: Response) -> Response {
     let id = HeaderValue::from_str(&net.cluster_id.to_string()).expect("hex is a header value");
     response.headers_mut().insert("X-Etcd-Cluster-ID", id);
     response
 }
 
 /// Refuses a sender that cannot be a member of this cluster: it has another cluster ID or an incompatible release.
-fn refuse_cluster(net: &Net, headers: &HeaderMap) -> Option<Response> {
+fn refuse_cluster(net: &PeerContext, headers: &HeaderMap) -> Option<Response> {
     let ours = Version::parse(ETCD_VERSION).expect("a constant version parses");
     let sender = version(headers, "X-Server-Version");
     let demanded = version(headers, "X-Min-Cluster-Version");
@@ -122,30 +122,33 @@ fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// Remembers where the sender of a request can be reached.
-fn learn(door: &Door, headers: &HeaderMap) {
+fn learn(peer_handler: &PeerHandler, headers: &HeaderMap) {
     let from = text_of(headers, "X-Server-From").and_then(member_id);
     if let (Some(from), Some(urls)) = (from, text_of(headers, "X-PeerURLs")) {
-        door.network.do_send(Learn { from, urls: urls.to_string() });
+        peer_handler.network.do_send(AddRemote { from, urls: urls.to_string() });
     }
 }
 
 /// Checks a POST to raft; answers the ID that the sender gives itself. Any other text is left out, because the answer
 /// becomes a label of metrics.
-fn admit_post(door: &Door, request: &Request<Body>) -> Result<String, Box<Response>> {
-    let net = &door.net;
+fn admit_post(
+    peer_handler: &PeerHandler,
+    request: &Request<Body>,
+) -> Result<String, Box<Response>> {
+    let net = &peer_handler.net;
     if request.method() != Method::POST {
         return Err(Box::new(with_cluster(net, method_not_allowed("POST"))));
     }
     if let Some(response) = refuse_cluster(net, request.headers()) {
         return Err(Box::new(response));
     }
-    learn(door, request.headers());
+    learn(peer_handler, request.headers());
     let from = text_of(request.headers(), "X-Server-From").and_then(member_id);
     Ok(from.map(|from| from.to_string()).unwrap_or_default())
 }
 
 /// 403 with etcd's text. A sender that reads it concludes that it was removed, and stops. So only removed members get it.
-fn forbidden(net: &Net) -> Response {
+fn forbidden(net: &PeerContext) -> Response {
     let json = "{\"message\":\"cannot process message from removed member\"}";
     let json_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     with_cluster(net, (StatusCode::FORBIDDEN, [json_type], json).into_response())
@@ -153,7 +156,7 @@ fn forbidden(net: &Net) -> Response {
 
 /// Refuses a message from a removed member, and a message for another member. `sender` is the ID that the sender gives
 /// itself.
-pub fn refuse_message(net: &Net, sender: &str, from: u64, to: u64) -> Option<Response> {
+pub fn refuse_message(net: &PeerContext, sender: &str, from: u64, to: u64) -> Option<Response> {
     if net.is_removed(MemberId(from)) {
         tracing::warn!(
             "local-member-id" = %net.local,
@@ -181,9 +184,9 @@ pub fn refuse_message(net: &Net, sender: &str, from: u64, to: u64) -> Option<Res
     None
 }
 
-async fn message(State(door): State<Arc<Door>>, request: Request<Body>) -> Response {
-    let net = &door.net;
-    let remote = match admit_post(&door, &request) {
+async fn message(State(peer_handler): State<Arc<PeerHandler>>, request: Request<Body>) -> Response {
+    let net = &peer_handler.net;
+    let remote = match admit_post(&peer_handler, &request) {
         Ok(remote) => remote,
         Err(response) => return *response,
     };
@@ -218,9 +221,12 @@ async fn message(State(door): State<Arc<Door>>, request: Request<Body>) -> Respo
     with_cluster(net, StatusCode::NO_CONTENT.into_response())
 }
 
-async fn snapshot(State(door): State<Arc<Door>>, request: Request<Body>) -> Response {
-    let net = &door.net;
-    let remote = match admit_post(&door, &request) {
+async fn snapshot(
+    State(peer_handler): State<Arc<PeerHandler>>,
+    request: Request<Body>,
+) -> Response {
+    let net = &peer_handler.net;
+    let remote = match admit_post(&peer_handler, &request) {
         Ok(remote) => remote,
         Err(response) => return *response,
     };
@@ -290,12 +296,12 @@ async fn snapshot(State(door): State<Arc<Door>>, request: Request<Body>) -> Resp
 }
 
 async fn stream(
-    State(door): State<Arc<Door>>,
+    State(peer_handler): State<Arc<PeerHandler>>,
     Path((kind, from)): Path<(String, String)>,
     method: Method,
     headers: HeaderMap,
 ) -> Response {
-    let net = &door.net;
+    let net = &peer_handler.net;
     let introduced = |mut response: Response| {
         let version = HeaderValue::from_static(ETCD_VERSION);
         response.headers_mut().insert("X-Server-Version", version);
@@ -325,11 +331,11 @@ async fn stream(
     }
     let to = text_of(&headers, "X-Raft-To").unwrap_or_default();
     let for_us = to == net.local.to_string();
-    let (mut outlet, outflow) = outlet(kind);
-    outlet.applies_v2 = v2::applies(&headers);
-    let applies_v2 = outlet.applies_v2;
-    match door.network.send(Attach { from, for_us, outlet }).await {
-        Ok(Attached::NotUs) => {
+    let (mut stream_writer, stream_body) = stream_writer(kind);
+    stream_writer.applies_v2 = v2::applies(&headers);
+    let applies_v2 = stream_writer.applies_v2;
+    match peer_handler.network.send(Attach { from, for_us, stream_writer }).await {
+        Ok(AttachResult::NotUs) => {
             tracing::warn!(
                 "local-member-id" = %net.local,
                 "remote-peer-id-from" = %from,
@@ -338,11 +344,11 @@ async fn stream(
             );
             refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch")
         }
-        Ok(Attached::Yes) => {
+        Ok(AttachResult::Yes) => {
             net.liveness.heard_v2(from, applies_v2);
-            introduced(with_cluster(net, Response::new(Body::new(outflow))))
+            introduced(with_cluster(net, Response::new(Body::new(stream_body))))
         }
-        Ok(Attached::Unknown) => {
+        Ok(AttachResult::Unknown) => {
             if for_us {
                 net.unknown_peer.get_or_init(|| from);
             }
@@ -353,7 +359,7 @@ async fn stream(
                 "failed to find remote peer in cluster"
             );
             if let Some(urls) = text_of(&headers, "X-PeerURLs") {
-                door.network.do_send(Learn { from, urls: urls.to_string() });
+                peer_handler.network.do_send(AddRemote { from, urls: urls.to_string() });
             }
             refuse(StatusCode::NOT_FOUND, "error sender not found")
         }

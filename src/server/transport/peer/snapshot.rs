@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use axum::body::Body;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use engine_shared::last::LastHandle;
+use engine_shared::last::DeferredDelete;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -22,7 +22,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 
 use super::codec::{CodecError, MESSAGE_BYTES_MAX, decode_message};
-use super::net::Net;
+use super::net::PeerContext;
 use super::peer::{Peer, undelivered};
 use super::pipeline::{Connection, PostError};
 use super::v2;
@@ -35,7 +35,7 @@ use crate::config::duration::GoDuration;
 use crate::core::raft::MSG_SNAP;
 use crate::core::types::MemberId;
 use crate::logging::with_causes;
-use crate::storage::export::{ExportError, Exported};
+use crate::storage::export::{ExportError, ExportedSnapshot};
 
 use crate::storage::snap_dir::{SnapDir, SnapError};
 
@@ -53,7 +53,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 /// Makes snapshots for other members.
 pub trait Export: Send + Sync {
     /// The database with everything that is applied when this is called, or more.
-    fn export(&self) -> Pin<Box<dyn Future<Output = Result<Exported, ExportError>> + Send>>;
+    fn export(&self)
+    -> Pin<Box<dyn Future<Output = Result<ExportedSnapshot, ExportError>> + Send>>;
 }
 
 /// Makes the database from the engine of a running member.
@@ -64,7 +65,9 @@ pub struct FromEngine {
 }
 
 impl Export for FromEngine {
-    fn export(&self) -> Pin<Box<dyn Future<Output = Result<Exported, ExportError>> + Send>> {
+    fn export(
+        &self,
+    ) -> Pin<Box<dyn Future<Output = Result<ExportedSnapshot, ExportError>> + Send>> {
         let (shared, applier) = (self.shared.clone(), self.applier.clone());
         let dir = self.snapshots.dir().to_path_buf();
         Box::pin(async move { export::export(&shared, &applier, &dir).await })
@@ -116,7 +119,7 @@ fn body(
     envelope.put_u64(bytes as u64);
     message.encode_raw(&mut envelope);
     // This handle is dropped after the file.
-    let last = db.try_clone().map(LastHandle::new);
+    let last = db.try_clone().map(DeferredDelete::new);
     let mut file = tokio::fs::File::from_std(db);
     file.set_max_buf_size(READ_BYTES);
     let chunks = stream::try_unfold((file, last), |(mut file, last)| async move {
@@ -150,12 +153,13 @@ async fn watch(sent: &AtomicUsize, whole: usize) -> SendError {
 }
 
 async fn send(
-    net: Arc<Net>,
+    net: Arc<PeerContext>,
     to: MemberId,
     url: Url,
     mut message: RaftMessage,
 ) -> Result<usize, SendError> {
-    let Exported { snapshot, db, size, has_v2_keys } = net.snapshots.export.export().await?;
+    let ExportedSnapshot { snapshot, db, size, has_v2_keys } =
+        net.snapshots.export.export().await?;
     tracing::info!(
         "snapshot-index" = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index),
         "remote-peer-id" = %to,
@@ -346,8 +350,12 @@ impl Incoming {
     ///
     /// # Errors
     /// Anything but `TooLarge` and `Codec`. No file is left then.
-    pub async fn database(&mut self, net: &Arc<Net>, index: u64) -> Result<u64, ReceiveError> {
-        let held = Held::new(net, index).ok_or(ReceiveError::Twice(index))?;
+    pub async fn database(
+        &mut self,
+        net: &Arc<PeerContext>,
+        index: u64,
+    ) -> Result<u64, ReceiveError> {
+        let held = ReceiveGuard::new(net, index).ok_or(ReceiveError::Twice(index))?;
         let (to_disk, mut parts) = mpsc::channel::<Part>(UNWRITTEN_CHUNKS);
         let writing = tokio::task::spawn_blocking(move || {
             // The index is free again after the file is closed, even if the sender has left meanwhile.
@@ -390,19 +398,19 @@ enum Part {
 }
 
 /// The right to write the file of an index.
-struct Held {
-    net: Arc<Net>,
+struct ReceiveGuard {
+    net: Arc<PeerContext>,
     index: u64,
 }
 
-impl Held {
-    fn new(net: &Arc<Net>, index: u64) -> Option<Self> {
+impl ReceiveGuard {
+    fn new(net: &Arc<PeerContext>, index: u64) -> Option<Self> {
         let free = net.snapshots.receiving.lock().insert(index);
-        free.then(|| Held { net: net.clone(), index })
+        free.then(|| ReceiveGuard { net: net.clone(), index })
     }
 }
 
-impl Drop for Held {
+impl Drop for ReceiveGuard {
     fn drop(&mut self) {
         self.net.snapshots.receiving.lock().remove(&self.index);
     }

@@ -1,5 +1,5 @@
 //! The streams between two members: endless HTTP responses with raft messages. The receiver of the messages dials. The
-//! sender writes into an [`Outlet`], the receiver has a [`Reader`].
+//! sender writes into a [`StreamWriter`], the receiver has a [`Reader`].
 
 use std::io;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::client::Connection;
 use super::codec::{CodecError, Decoder, Encoder, StreamKind};
-use super::net::Net;
+use super::net::PeerContext;
 use super::peer::{Peer, StreamDown, StreamUp};
 use super::server;
 use super::urls::SharedUrls;
@@ -53,7 +53,7 @@ struct Chunk {
 }
 
 /// The sending end of a stream that another member has dialled.
-pub struct Outlet {
+pub struct StreamWriter {
     pub kind: StreamKind,
     /// Whether the other side applies requests of the v2 API, as it said when it dialled.
     pub applies_v2: bool,
@@ -62,28 +62,28 @@ pub struct Outlet {
     queued: Arc<AtomicUsize>,
 }
 
-/// The response body that an [`Outlet`] feeds. Both run on the same thread, so no message changes threads here.
-pub struct Outflow {
+/// The response body that a [`StreamWriter`] feeds. Both run on the same thread, so no message changes threads here.
+pub struct StreamBody {
     chunks: mpsc::UnboundedReceiver<Chunk>,
     queued: Arc<AtomicUsize>,
 }
 
 /// A new stream.
-pub fn outlet(kind: StreamKind) -> (Outlet, Outflow) {
+pub fn stream_writer(kind: StreamKind) -> (StreamWriter, StreamBody) {
     // Bounded by `queued`, which counts messages and not chunks.
     let (sender, receiver) = mpsc::unbounded_channel();
     let queued = Arc::<AtomicUsize>::default();
-    let outlet = Outlet {
+    let stream_writer = StreamWriter {
         kind,
         applies_v2: true,
         encoder: Encoder::new(kind),
         chunks: sender,
         queued: queued.clone(),
     };
-    (outlet, Outflow { chunks: receiver, queued })
+    (stream_writer, StreamBody { chunks: receiver, queued })
 }
 
-impl Outlet {
+impl StreamWriter {
     /// Whether the other side has gone.
     pub fn is_closed(&self) -> bool {
         self.chunks.is_closed()
@@ -132,7 +132,7 @@ impl Outlet {
     }
 }
 
-impl hyper::body::Body for Outflow {
+impl hyper::body::Body for StreamBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 
@@ -179,7 +179,7 @@ pub enum StreamError {
 
 /// Decodes a chunked HTTP body.
 #[derive(Default, Debug)]
-pub enum Chunked {
+pub enum ChunkedDecoder {
     /// The line with a chunk's size is next.
     #[default]
     Size,
@@ -194,7 +194,7 @@ pub enum Chunked {
 /// A chunk's size with its extensions.
 const SIZE_LINE_MAX: usize = 256;
 
-impl Chunked {
+impl ChunkedDecoder {
     /// The next bytes of the body in `input`. `None` if more input is needed.
     ///
     /// # Errors
@@ -203,7 +203,7 @@ impl Chunked {
         let bad = |what| Err(StreamError::NotStream(what));
         loop {
             match self {
-                Chunked::Size => {
+                ChunkedDecoder::Size => {
                     let Some(end) = input.iter().take(SIZE_LINE_MAX).position(|b| *b == b'\n')
                     else {
                         if input.len() >= SIZE_LINE_MAX {
@@ -221,20 +221,21 @@ impl Chunked {
                         return bad("a chunk's size is not a number");
                     };
                     input.advance(end + 1);
-                    *self = if size == 0 { Chunked::End } else { Chunked::Data(size) };
+                    *self =
+                        if size == 0 { ChunkedDecoder::End } else { ChunkedDecoder::Data(size) };
                 }
-                Chunked::Data(left) => {
+                ChunkedDecoder::Data(left) => {
                     if input.is_empty() {
                         return Ok(None);
                     }
                     let data = input.split_to(input.len().min(*left)).freeze();
                     *left -= data.len();
                     if *left == 0 {
-                        *self = Chunked::DataEnd;
+                        *self = ChunkedDecoder::DataEnd;
                     }
                     return Ok(Some(data));
                 }
-                Chunked::DataEnd => {
+                ChunkedDecoder::DataEnd => {
                     if input.len() < 2 {
                         return Ok(None);
                     }
@@ -242,9 +243,9 @@ impl Chunked {
                         return bad("a chunk is longer than its size");
                     }
                     input.advance(2);
-                    *self = Chunked::Size;
+                    *self = ChunkedDecoder::Size;
                 }
-                Chunked::End => return Err(StreamError::Closed),
+                ChunkedDecoder::End => return Err(StreamError::Closed),
             }
         }
     }
@@ -252,7 +253,7 @@ impl Chunked {
 
 /// Reads a stream from a peer, and dials again whenever the stream ends.
 pub struct Reader {
-    pub net: Arc<Net>,
+    pub net: Arc<PeerContext>,
     pub remote: MemberId,
     pub kind: StreamKind,
     pub urls: SharedUrls,
@@ -262,7 +263,7 @@ pub struct Reader {
 }
 
 /// A stream whose head was read.
-struct Open {
+struct OpenStream {
     stream: Box<dyn Connection>,
     /// Bytes that came behind the head.
     buffer: BytesMut,
@@ -295,7 +296,7 @@ impl Reader {
         }
     }
 
-    async fn dial(&self, url: &Url) -> Result<Open, StreamError> {
+    async fn dial(&self, url: &Url) -> Result<OpenStream, StreamError> {
         let dialling = async {
             let connected = self.net.dialer.connect(url).await;
             let mut stream = connected.map_err(StreamError::Connect)?;
@@ -308,7 +309,7 @@ impl Reader {
                 self.remote
             );
             stream.write_all(head.as_bytes()).await?;
-            // The TLS library may still buffer a part of the request.
+            // rustls may still buffer a part of the request.
             stream.flush().await?;
             let mut buffer = BytesMut::with_capacity(READ_BYTES);
             loop {
@@ -337,7 +338,7 @@ impl Reader {
                 if !head.chunked {
                     return Err(StreamError::NotStream("it is not chunked"));
                 }
-                Ok(Open { stream, buffer })
+                Ok(OpenStream { stream, buffer })
             }
             410 => Err(StreamError::Removed { url: url.to_string() }),
             status => {
@@ -363,10 +364,10 @@ impl Reader {
     }
 
     /// Reads until the stream ends; answers the reason.
-    async fn read(&self, open: Open) -> StreamError {
-        let Open { mut stream, mut buffer } = open;
+    async fn read(&self, open: OpenStream) -> StreamError {
+        let OpenStream { mut stream, mut buffer } = open;
         let mut decoder = Decoder::new(self.kind, self.net.local, self.remote);
-        let (mut chunked, mut messages) = (Chunked::default(), Vec::new());
+        let (mut chunked, mut messages) = (ChunkedDecoder::default(), Vec::new());
         let patience = self.net.options.read_timeout;
         let silence = tokio::time::sleep(patience);
         let mut silence = std::pin::pin!(silence);
@@ -398,7 +399,7 @@ impl Reader {
 
     async fn decode(
         &self,
-        chunked: &mut Chunked,
+        chunked: &mut ChunkedDecoder,
         decoder: &mut Decoder,
         buffer: &mut BytesMut,
         messages: &mut Vec<Message>,
@@ -473,8 +474,9 @@ impl Head {
 mod tests {
     use super::*;
 
-    fn take_apart(body: &[u8], step: usize) -> Result<(Vec<u8>, Chunked), StreamError> {
-        let (mut chunked, mut input, mut data) = (Chunked::default(), BytesMut::new(), Vec::new());
+    fn take_apart(body: &[u8], step: usize) -> Result<(Vec<u8>, ChunkedDecoder), StreamError> {
+        let (mut chunked, mut input, mut data) =
+            (ChunkedDecoder::default(), BytesMut::new(), Vec::new());
         for part in body.chunks(step) {
             input.extend_from_slice(part);
             while let Some(part) = chunked.next(&mut input)? {
@@ -490,7 +492,7 @@ mod tests {
         for step in 1..=body.len() {
             let (data, state) = take_apart(body, step).unwrap();
             assert_eq!(data, b"abc0123456789", "by {step}");
-            assert!(matches!(state, Chunked::Size));
+            assert!(matches!(state, ChunkedDecoder::Size));
         }
         let end = take_apart(b"1\r\na\r\n0\r\n\r\n", 100).unwrap_err();
         assert!(matches!(end, StreamError::Closed));
@@ -502,21 +504,21 @@ mod tests {
 
     #[test]
     fn a_full_queue_takes_no_more_until_it_is_read() {
-        let (mut outlet, mut outflow) = outlet(StreamKind::Message);
+        let (mut stream_writer, mut stream_body) = stream_writer(StreamKind::Message);
         let message = Message { r#type: 8, to: 1, from: 2, ..Message::default() };
         let many = || std::iter::repeat(&message);
-        assert_eq!(outlet.send(many().take(4000)).0, 4000);
-        assert_eq!(outlet.send(many().take(100)).0, 96);
-        assert_eq!(outlet.send(many().take(100)), (0, 0));
+        assert_eq!(stream_writer.send(many().take(4000)).0, 4000);
+        assert_eq!(stream_writer.send(many().take(100)).0, 96);
+        assert_eq!(stream_writer.send(many().take(100)), (0, 0));
         // A heartbeat of the link always finds room: it shows that the stream is there.
-        assert!(outlet.heartbeat() > 0);
+        assert!(stream_writer.heartbeat() > 0);
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        let polled = hyper::body::Body::poll_frame(Pin::new(&mut outflow), &mut cx);
+        let polled = hyper::body::Body::poll_frame(Pin::new(&mut stream_body), &mut cx);
         assert!(matches!(polled, Poll::Ready(Some(Ok(_)))));
-        assert_eq!(outlet.queued(), 96);
-        assert_eq!(outlet.send(many().take(100)).0, 100);
-        assert!(!outlet.is_closed());
-        drop(outflow);
-        assert!(outlet.is_closed());
+        assert_eq!(stream_writer.queued(), 96);
+        assert_eq!(stream_writer.send(many().take(100)).0, 100);
+        assert!(!stream_writer.is_closed());
+        drop(stream_body);
+        assert!(stream_writer.is_closed());
     }
 }

@@ -8,7 +8,7 @@
 //! - Even after an agreement, a member that does not apply them gets no message with such an entry, and no snapshot
 //!   with keys. A stream belongs to the process that has dialled it. Before a POST, the sender asks the process at the
 //!   other end of the same connection ([`check`]).
-//! - While there are keys, such a member is refused at the door ([`admit`]), so that its own log tells the operator.
+//! - While there are keys, such a member is refused when it connects ([`admit`]), so that its own log tells the operator.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,10 +29,10 @@ use tokio::time::Instant;
 
 use super::ask::{self, Versions};
 use super::client::{self, Dialer};
-use super::net::Net;
+use super::net::PeerContext;
 use super::pipeline::{Connection, PostError};
 use super::server::parse_version;
-use crate::actors::peers::V2Words;
+use crate::actors::peers::V2Support;
 use crate::config::Url;
 use crate::core::command::V2Request;
 use crate::core::membership::{MemberRecord, Version};
@@ -60,14 +60,14 @@ const ANSWER_MAX: usize = 64 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Count {
     pub index: u64,
-    /// See [`v2::Shown::is_counted`].
+    /// See [`v2::PublishedTree::is_counted`].
     pub counted: bool,
-    /// See [`v2::Shown::has_begun`].
+    /// See [`v2::PublishedTree::has_begun`].
     pub begun: bool,
 }
 
 impl Count {
-    fn of(now: &v2::Shown) -> Self {
+    fn of(now: &v2::PublishedTree) -> Self {
         Count { index: now.tree().index(), counted: now.is_counted(), begun: now.has_begun() }
     }
 }
@@ -121,7 +121,11 @@ pub fn take_requests(messages: &mut Vec<RaftMessage>) -> Vec<RaftMessage> {
 ///
 /// # Errors
 /// `HeldBack` if it does not; `Http`.
-pub async fn check(connection: &mut Connection, net: &Net, url: &Url) -> Result<(), PostError> {
+pub async fn check(
+    connection: &mut Connection,
+    net: &PeerContext,
+    url: &Url,
+) -> Result<(), PostError> {
     let applies = match connection.applies_v2 {
         Some(applies) => applies,
         None => {
@@ -140,7 +144,7 @@ pub async fn check(connection: &mut Connection, net: &Net, url: &Url) -> Result<
 
 async fn get(
     connection: &mut Connection,
-    net: &Net,
+    net: &PeerContext,
     url: &Url,
     path: &str,
 ) -> Result<(StatusCode, Bytes), PostError> {
@@ -154,7 +158,7 @@ async fn get(
 
 /// The answer of another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Told {
+enum PeerStatus {
     /// A member of this server.
     Counts(Count),
     /// An etcd up to 3.5, whose tree always counts.
@@ -163,19 +167,19 @@ enum Told {
     Nothing,
 }
 
-async fn ask(dialer: &Dialer, record: &MemberRecord) -> Told {
+async fn ask(dialer: &Dialer, record: &MemberRecord) -> PeerStatus {
     let id = MemberId(record.id);
     let urls: Vec<Url> = record.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
     match ask::v2_count(dialer, id, &urls).await {
-        None => return Told::Nothing,
-        Some(Some(count)) => return Told::Counts(count),
+        None => return PeerStatus::Nothing,
+        Some(Some(count)) => return PeerStatus::Counts(count),
         Some(None) => {}
     }
     let versions = ask::versions(dialer, id, &urls).await;
     match versions.and_then(|versions| parse_version(&versions.server)) {
-        None => Told::Nothing,
-        Some(version) if version < FIRST_WITHOUT => Told::Etcd,
-        Some(_) => Told::DoesNotApply,
+        None => PeerStatus::Nothing,
+        Some(version) if version < FIRST_WITHOUT => PeerStatus::Etcd,
+        Some(_) => PeerStatus::DoesNotApply,
     }
 }
 
@@ -185,30 +189,30 @@ fn names(ids: &[MemberId]) -> String {
 
 /// Refuses members that do not apply the API. Members that say nothing count only before the API is used: after that,
 /// they have lived with its entries.
-fn judge(words: &V2Words, is_used: bool) -> Result<(), String> {
-    if !words.refusing.is_empty() {
+fn judge(support: &V2Support, is_used: bool) -> Result<(), String> {
+    if !support.refusing.is_empty() {
         return Err(format!(
             "members that do not apply the v2 API: {}; upgrade them, or start members without --enable-v2",
-            names(&words.refusing)
+            names(&support.refusing)
         ));
     }
-    if !words.silent.is_empty() && !is_used {
+    if !support.silent.is_empty() && !is_used {
         return Err(format!(
             "members that do not tell whether they apply the v2 API: {}",
-            names(&words.silent)
+            names(&support.silent)
         ));
     }
     Ok(())
 }
 
 /// The step that is needed before clients may write: nothing, or a new index for all trees.
-fn number(local: Count, others: &[(MemberId, Told)]) -> Result<Option<u64>, String> {
-    let who = |wanted: fn(&Told) -> bool| {
+fn number(local: Count, others: &[(MemberId, PeerStatus)]) -> Result<Option<u64>, String> {
+    let who = |wanted: fn(&PeerStatus) -> bool| {
         let found = others.iter().filter(|(_, told)| wanted(told));
         found.map(|(id, _)| *id).collect::<Vec<_>>()
     };
     let counts = others.iter().filter_map(|(_, told)| match told {
-        Told::Counts(count) => Some(*count),
+        PeerStatus::Counts(count) => Some(*count),
         _ => None,
     });
     let counts: Vec<Count> = counts.chain([local]).collect();
@@ -216,14 +220,14 @@ fn number(local: Count, others: &[(MemberId, Told)]) -> Result<Option<u64>, Stri
         return Ok(None);
     }
     if counts.iter().any(|count| count.begun) {
-        let behind = who(|told| matches!(told, Told::Counts(count) if !count.counted));
+        let behind = who(|told| matches!(told, PeerStatus::Counts(count) if !count.counted));
         return Err(format!(
             "members have missed writes of the v2 API: {}; if this lasts, remove them from the cluster and add them \
              again with empty directories",
             if local.counted { names(&behind) } else { "this member".to_owned() }
         ));
     }
-    let etcd = who(|told| *told == Told::Etcd);
+    let etcd = who(|told| *told == PeerStatus::Etcd);
     if !etcd.is_empty() {
         return Err(format!(
             "members of etcd ({}) count changes since the cluster was founded, and others do not know that number: \
@@ -264,11 +268,11 @@ impl Agreement {
                              with an empty directory"
                 .to_owned()));
         }
-        let words = self.member.v2_words();
+        let support = self.member.v2_support();
         let is_numbered = now.v2.has_begun() || self.is_numbered.load(Ordering::Acquire);
-        let knows_all = words.silent.is_empty() || now.v2.is_used();
-        let is_enough = !words.refusing.is_empty() || knows_all && is_numbered;
-        is_enough.then(|| judge(&words, now.v2.is_used()))
+        let knows_all = support.silent.is_empty() || now.v2.is_used();
+        let is_enough = !support.refusing.is_empty() || knows_all && is_numbered;
+        is_enough.then(|| judge(&support, now.v2.is_used()))
     }
 
     /// Whether all members apply the API, as they said last. Members that have said nothing are asked.
@@ -307,11 +311,11 @@ impl Agreement {
             others.map(|record| async move { (MemberId(record.id), ask(dialer, record).await) });
         let told = join_all(asking).await;
         for (id, told) in &told {
-            if *told != Told::Nothing {
-                self.member.heard_v2(*id, *told != Told::DoesNotApply);
+            if *told != PeerStatus::Nothing {
+                self.member.heard_v2(*id, *told != PeerStatus::DoesNotApply);
             }
         }
-        judge(&self.member.v2_words(), now.v2.is_used())?;
+        judge(&self.member.v2_support(), now.v2.is_used())?;
         if !now.v2.has_begun()
             && let Some(index) = number(Count::of(&now.v2), &told)?
         {
@@ -341,17 +345,17 @@ mod tests {
     #[test]
     fn all_members_have_to_apply_it() {
         let (ids, none) = (vec![MemberId(0xab), MemberId(0xcd)], vec![]);
-        let words = |refusing: &Vec<_>, silent: &Vec<_>| V2Words {
+        let support = |refusing: &Vec<_>, silent: &Vec<_>| V2Support {
             refusing: refusing.clone(),
             silent: silent.clone(),
         };
-        assert_eq!(judge(&words(&none, &none), false), Ok(()));
-        assert_eq!(judge(&words(&none, &ids), true), Ok(()));
-        for (words, is_used, text) in [
-            (words(&ids, &none), true, "do not apply the v2 API: ab, cd;"),
-            (words(&none, &ids), false, "do not tell whether they apply the v2 API: ab, cd"),
+        assert_eq!(judge(&support(&none, &none), false), Ok(()));
+        assert_eq!(judge(&support(&none, &ids), true), Ok(()));
+        for (support, is_used, text) in [
+            (support(&ids, &none), true, "do not apply the v2 API: ab, cd;"),
+            (support(&none, &ids), false, "do not tell whether they apply the v2 API: ab, cd"),
         ] {
-            let why = judge(&words, is_used).unwrap_err();
+            let why = judge(&support, is_used).unwrap_err();
             assert!(why.contains(text), "{why}");
         }
     }
@@ -361,9 +365,9 @@ mod tests {
         let count = |index, counted| Count { index, counted, begun: false };
         let told = |told| (MemberId(0xab), told);
         let (same, other) =
-            (told(Told::Counts(count(9, true))), told(Told::Counts(count(9, false))));
-        let begun = told(Told::Counts(Count { begun: true, ..count(9, true) }));
-        let etcd = told(Told::Etcd);
+            (told(PeerStatus::Counts(count(9, true))), told(PeerStatus::Counts(count(9, false))));
+        let begun = told(PeerStatus::Counts(Count { begun: true, ..count(9, true) }));
+        let etcd = told(PeerStatus::Etcd);
         assert_eq!(number(count(5, true), &[]), Ok(None));
         assert_eq!(number(count(5, true), &[same, etcd, begun]), Ok(None));
         assert_eq!(number(count(5, false), &[]), Ok(Some(6)));

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use quorate_tls::{Allowed, ClientSettings, Observer, Pair, Policy, ServerSettings, Source, Trust};
+use quorate_tls::{
+    AllowedNames, ClientSettings, Observer, Pair, Policy, ServerSettings, Source, Trust,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use quorate_tls::{
-    Accepted, Client, HANDSHAKE_TIMEOUT, Handshakes, Refused, TlsError, common_name, reason,
+    AcceptedTls, Client, HANDSHAKE_TIMEOUT, HandshakeFailure, Handshakes, TlsError, common_name,
+    reason,
 };
 
 use crate::config::{self, Config, Url};
@@ -22,32 +25,32 @@ const SESSIONS_MAX: usize = 1024;
 
 /// The kind of connections: with clients, or between members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Side {
+pub enum TlsRole {
     Client,
     Peer,
 }
 
-impl Side {
+impl TlsRole {
     /// The word in metrics, directories and log lines.
     pub const fn name(self) -> &'static str {
         match self {
-            Side::Client => "client",
-            Side::Peer => "peer",
+            TlsRole::Client => "client",
+            TlsRole::Peer => "peer",
         }
     }
 
     const fn flags(self) -> Flags {
         match self {
-            Side::Client => Flags {
+            TlsRole::Client => Flags {
                 certificate: "--cert-file",
                 client_certificate: "--client-cert-file",
-                authorities: "--trusted-ca-file",
+                ca_certs: "--trusted-ca-file",
                 revoked: "--client-crl-file",
             },
-            Side::Peer => Flags {
+            TlsRole::Peer => Flags {
                 certificate: "--peer-cert-file",
                 client_certificate: "--peer-client-cert-file",
-                authorities: "--peer-trusted-ca-file",
+                ca_certs: "--peer-trusted-ca-file",
                 revoked: "--peer-crl-file",
             },
         }
@@ -58,7 +61,7 @@ impl Side {
 struct Flags {
     certificate: &'static str,
     client_certificate: &'static str,
-    authorities: &'static str,
+    ca_certs: &'static str,
     revoked: &'static str,
 }
 
@@ -67,14 +70,14 @@ fn given(path: &Path) -> bool {
 }
 
 /// Logs and counts the reloads of the files of one end.
-struct Observed {
-    side: Side,
+struct ReloadObserver {
+    side: TlsRole,
     metrics: &'static Metrics,
     /// The kinds of files that cannot be used now. The ends of a side may differ: each looks when it gets a connection.
     unusable: Mutex<BTreeSet<&'static str>>,
 }
 
-impl Observer for Observed {
+impl Observer for ReloadObserver {
     fn reloaded(&self, file: &'static str, result: Result<(), String>) {
         let side = self.side.name();
         let count = |result| self.metrics.tls_reloads.with(&[side, file, result]).increment(1);
@@ -109,9 +112,9 @@ impl Observer for Observed {
 
 /// A side's configuration, checked.
 struct Settings {
-    side: Side,
+    side: TlsRole,
     tls: config::Tls,
-    allowed: Allowed,
+    allowed: AllowedNames,
     policy: Policy,
     /// Certificate and key were made by the member, now or at an earlier start.
     self_signed: bool,
@@ -122,13 +125,13 @@ impl Settings {
     /// The settings of a side. Makes a certificate for the hosts of `urls` if the configuration asks for it.
     fn of(
         config: &Config,
-        side: Side,
+        side: TlsRole,
         urls: &[&[Url]],
         metrics: &'static Metrics,
     ) -> Result<Self, TlsError> {
         let mut tls = match side {
-            Side::Client => config.client_tls.clone(),
-            Side::Peer => config.peer_tls.clone(),
+            TlsRole::Client => config.client_tls.clone(),
+            TlsRole::Peer => config.peer_tls.clone(),
         };
         if given(&tls.cert_file) != given(&tls.key_file) {
             return Err(TlsError::HalfPair { key: tls.key_file, cert: tls.cert_file });
@@ -139,7 +142,7 @@ impl Settings {
                 cert: tls.client_cert_file,
             });
         }
-        let allowed = Allowed::of(&tls.allowed_cn, &tls.allowed_hostname)?;
+        let allowed = AllowedNames::of(&tls.allowed_cn, &tls.allowed_hostname)?;
         let mut self_signed = false;
         if tls.auto {
             if given(&tls.cert_file) {
@@ -159,7 +162,11 @@ impl Settings {
     }
 
     fn observer(&self) -> Arc<dyn Observer> {
-        Arc::new(Observed { side: self.side, metrics: self.metrics, unusable: Mutex::default() })
+        Arc::new(ReloadObserver {
+            side: self.side,
+            metrics: self.metrics,
+            unusable: Mutex::default(),
+        })
     }
 
     /// The certificate that this member shows where it accepts.
@@ -180,11 +187,11 @@ impl Settings {
         })
     }
 
-    fn authorities(&self) -> Source {
-        Source { flag: self.side.flags().authorities, path: self.tls.trusted_ca_file.clone() }
+    fn ca_certs(&self) -> Source {
+        Source { flag: self.side.flags().ca_certs, path: self.tls.trusted_ca_file.clone() }
     }
 
-    /// Whether a client must show a certificate. A file of authorities is enough to ask for it.
+    /// Whether a client must show a certificate. A file of CAs is enough to ask for it.
     fn demands_certificates(&self) -> bool {
         self.tls.client_cert_auth || given(&self.tls.trusted_ca_file)
     }
@@ -196,11 +203,11 @@ pub struct Server {
     tls: quorate_tls::Server,
     demands_certificates: bool,
     client_cert_auth: bool,
-    handshakes: Arc<Counted>,
+    handshakes: Arc<HandshakeCounters>,
 }
 
 /// How handshakes ended.
-struct Counted {
+struct HandshakeCounters {
     done: metrics::Counter,
     failed: metrics::Counter,
     cut_off: metrics::Counter,
@@ -217,7 +224,7 @@ impl Server {
     ) -> Result<Option<Server>, TlsError> {
         let listen = &config.listen;
         let urls: [&[Url]; 2] = [&listen.client_urls, &listen.client_http_urls];
-        let settings = Settings::of(config, Side::Client, &urls, metrics)?;
+        let settings = Settings::of(config, TlsRole::Client, &urls, metrics)?;
         if let Some(unused) = settings.client_certificate() {
             // The gateway never shows this certificate, because it calls its services without a connection.
             unused.check(&settings.policy)?;
@@ -239,27 +246,27 @@ impl Server {
         metrics: &'static Metrics,
     ) -> Result<Option<Server>, TlsError> {
         let urls: [&[Url]; 1] = [&config.listen.peer_urls];
-        Self::with(&Settings::of(config, Side::Peer, &urls, metrics)?)
+        Self::with(&Settings::of(config, TlsRole::Peer, &urls, metrics)?)
     }
 
     fn with(settings: &Settings) -> Result<Option<Server>, TlsError> {
         let Some(identity) = settings.certificate() else { return Ok(None) };
         let (side, crl) = (settings.side, &settings.tls.crl_file);
         let counted = |result: &str| settings.metrics.tls_handshakes.with(&[side.name(), result]);
-        let handshakes = Counted {
+        let handshakes = HandshakeCounters {
             done: counted("done"),
             failed: counted("failed"),
             cut_off: counted("cut_off"),
         };
         let demands_certificates = settings.demands_certificates();
         let (protocols, sessions_max): (&[&str], _) = match side {
-            Side::Client => (&["h2", "http/1.1"], SESSIONS_MAX),
+            TlsRole::Client => (&["h2", "http/1.1"], SESSIONS_MAX),
             // Members keep their connections and do not ask for their sessions.
-            Side::Peer => (&["http/1.1"], 0),
+            TlsRole::Peer => (&["http/1.1"], 0),
         };
         let tls = quorate_tls::Server::new(ServerSettings {
             identity,
-            authorities: demands_certificates.then(|| settings.authorities()),
+            ca_certs: demands_certificates.then(|| settings.ca_certs()),
             allowed: settings.allowed.clone(),
             revoked: given(crl).then(|| Source { flag: side.flags().revoked, path: crl.clone() }),
             policy: settings.policy.clone(),
@@ -289,7 +296,7 @@ impl Server {
     ///
     /// # Errors
     /// Why the other side is refused. The other side has got an alert.
-    pub async fn accept<IO>(&self, io: IO) -> Result<Accepted<IO>, Refused>
+    pub async fn accept<IO>(&self, io: IO) -> Result<AcceptedTls<IO>, HandshakeFailure>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
@@ -305,20 +312,20 @@ impl Server {
     }
 }
 
-/// TLS for dialling members. It exists without any setting, too. The system's authorities are read when the first
+/// TLS for dialling members. It exists without any setting, too. The system's CAs are read when the first
 /// member is dialled.
 ///
 /// # Errors
 /// The first fault in the configuration or its files.
 pub fn client_for_peers(config: &Config, metrics: &'static Metrics) -> Result<Client, TlsError> {
     let urls: [&[Url]; 1] = [&config.listen.peer_urls];
-    let settings = Settings::of(config, Side::Peer, &urls, metrics)?;
+    let settings = Settings::of(config, TlsRole::Peer, &urls, metrics)?;
     Client::new(ClientSettings {
         identity: settings.client_certificate().or_else(|| settings.certificate()),
-        // Members that have made their certificates themselves know no authority.
+        // Members that have made their certificates themselves know no CA.
         trust: match settings.self_signed {
             true => Trust::Everybody,
-            false => Trust::Authorities(settings.authorities()),
+            false => Trust::CaCerts(settings.ca_certs()),
         },
         allowed: settings.allowed.clone(),
         policy: settings.policy.clone(),

@@ -37,7 +37,7 @@ fn metrics() -> &'static Metrics {
     Box::leak(Box::new(Metrics::new()))
 }
 
-/// A directory with the files of a member, and the authority that signed them.
+/// A directory with the files of a member, and the CA that signed them.
 struct Rig {
     dir: TempDir,
     ca: Authority,
@@ -61,7 +61,7 @@ impl Rig {
         Rig { dir, ca, config, metrics: metrics() }
     }
 
-    /// A member that demands certificates of its authority.
+    /// A member that demands certificates of its CA.
     fn demanding() -> Rig {
         let mut rig = Rig::new();
         let path = rig.path("ca.crt");
@@ -125,7 +125,7 @@ fn client_speaking(
         Some(issued) => {
             let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap();
             let key = aws_lc_rs::sign::any_supported_type(&key).unwrap();
-            // The library looks at nothing here: it would not take all of them.
+            // rustls looks at nothing here: it would not take all of them.
             let certified = rustls::sign::CertifiedKey::new(chain(issued), key);
             builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)))
         }
@@ -138,7 +138,7 @@ fn chain(issued: &Issued) -> Vec<CertificateDer<'static>> {
 
 /// A connection, as its two ends see it once each has read a byte of the other.
 struct Stands {
-    server: Accepted<DuplexStream>,
+    server: AcceptedTls<DuplexStream>,
     client: tokio_rustls::client::TlsStream<DuplexStream>,
 }
 
@@ -281,7 +281,7 @@ async fn a_refusal_is_told_as_go_tells_it() {
 }
 
 #[tokio::test]
-async fn authorities_alone_demand_certificates_but_name_no_users() {
+async fn cas_alone_demand_certificates_but_name_no_users() {
     let mut rig = Rig::demanding();
     rig.config.client_tls.client_cert_auth = false;
     let server = rig.server();
@@ -481,7 +481,7 @@ async fn revoked_certificates_are_refused_wherever_they_stand() {
     rig.revoke(&Authority::new("another root").revoke(&[&bob]));
     assert_eq!(outcome(&rig.server(), client(&rig.ca, Some(&bob))).await, Err(text));
 
-    // The revoked authority vouches for the leaf and is sent along with it.
+    // The revoked CA vouches for the leaf and is sent along with it.
     let taken = Issued { serial: middle_serial.clone(), ..bob.clone() };
     rig.revoke(crl_pem(&rig.ca.revoke(&[&taken])).as_bytes());
     let server = rig.server();
@@ -491,7 +491,7 @@ async fn revoked_certificates_are_refused_wherever_they_stand() {
         Err(format!("transport: certificate serial {} revoked", hex(&middle_serial)))
     );
 
-    // The revoked authority is trusted itself, and therefore need not be sent.
+    // The revoked CA is trusted itself, and therefore need not be sent.
     let alone = Issued {
         chain: below
             .chain
@@ -542,13 +542,13 @@ async fn the_revocation_list_is_read_again_and_nobody_passes_without_it() {
 }
 
 #[tokio::test]
-async fn nobody_passes_once_the_only_authority_is_revoked() {
+async fn nobody_passes_once_the_only_ca_is_revoked() {
     let mut rig = Rig::demanding();
     let middle = rig.ca.intermediate("between");
     let carol = middle.issue(&Leaf::client("carol"));
     let middle_der = CertificateDer::from_pem_slice(middle.pem.as_bytes()).unwrap();
     let serial = X509Certificate::from_der(&middle_der).unwrap().1.raw_serial().to_vec();
-    // Only the leaf is sent, so that the authority is nowhere but among the trusted.
+    // Only the leaf is sent, so that the CA is nowhere but among the trusted.
     let leaf = carol.chain.split_inclusive("-----END CERTIFICATE-----\n").next().unwrap();
     let carol = Issued { chain: leaf.to_owned(), ..carol };
     replace(&rig.path("middle.crt"), middle.pem.as_bytes());
@@ -653,7 +653,7 @@ async fn a_file_is_unusable_until_the_old_one_is_back() {
 }
 
 #[tokio::test]
-async fn authorities_are_replaced_while_connections_stand() {
+async fn cas_are_replaced_while_connections_stand() {
     let rig = Rig::demanding();
     let server = rig.server();
     let new = Authority::new("the next root");
@@ -767,7 +767,7 @@ async fn members_verify_each_other() {
         "client certificate authentication failed",
     );
 
-    // Members of different authorities do not trust each other.
+    // Members of different CAs do not trust each other.
     let (stranger, elsewhere) = peers(&Rig::demanding());
     assert_refused(dial(&stranger, &server, "localhost").await, UNKNOWN);
     assert_refused(dial(&client, &elsewhere, "localhost").await, UNKNOWN);
@@ -838,8 +838,8 @@ async fn a_member_makes_its_own_certificate_and_keeps_it() {
     // own certificates are given.
     let trusting = Client::new(ClientSettings {
         identity: None,
-        trust: Trust::Authorities(Source { flag: "--cacert", path: dir.join("cert.pem") }),
-        allowed: Allowed::Any,
+        trust: Trust::CaCerts(Source { flag: "--cacert", path: dir.join("cert.pem") }),
+        allowed: AllowedNames::Any,
         policy: Policy::default(),
         protocols: &["h2"],
         observer: Arc::new(()),

@@ -59,14 +59,14 @@ struct Header {
 
 /// Fields in the order in which etcd writes them.
 #[derive(Serialize)]
-struct Signed<'a> {
+struct ClaimsOut<'a> {
     exp: u64,
     revision: u64,
     username: &'a str,
 }
 
 #[derive(Deserialize)]
-struct Told {
+struct ClaimsIn {
     username: String,
     /// JSON of other writers may have a fraction or an exponent.
     revision: f64,
@@ -262,7 +262,7 @@ impl Jwt {
         let key = self.signing.as_ref().ok_or(IssueError::VerifyOnly)?;
         // As in etcd, a second that has begun counts as over.
         let exp = unix_s + self.ttl.as_secs();
-        let claims = serde_json::to_vec(&Signed { exp, revision, username: user })
+        let claims = serde_json::to_vec(&ClaimsOut { exp, revision, username: user })
             .expect("a name and numbers are always JSON");
         let mut token = format!("{}.{}", self.header, URL_SAFE_NO_PAD.encode(claims));
         let signed = key.sign(token.as_bytes())?;
@@ -283,7 +283,7 @@ impl Jwt {
         if !self.verifying.verify(message.as_bytes(), &signed) {
             return None;
         }
-        let told: Told = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
+        let told: ClaimsIn = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
         Some(Claims {
             user: told.username.into(),
             revision: told.revision as u64,

@@ -21,7 +21,7 @@ use crate::core::types::{Index, Uptime};
 
 pub use jwt::KeyError;
 use jwt::{Claims, Jwt};
-use simple::{Simple, Stored};
+use simple::{SimpleTokens, TokenEntry};
 
 /// The clocks by which tokens expire.
 pub trait Clock: Send + Sync {
@@ -80,7 +80,7 @@ pub enum IssueError {
 
 enum Provider {
     None,
-    Simple(Simple),
+    Simple(SimpleTokens),
     Jwt(Box<Jwt>),
 }
 
@@ -98,27 +98,27 @@ static GENERATIONS: AtomicU64 = AtomicU64::new(1);
 /// Tokens that a thread remembers. At this number it forgets them all.
 const REMEMBERED_MAX: usize = 4096;
 
-enum Known {
-    Simple(Arc<Stored>),
+enum TokenKind {
+    Simple(Arc<TokenEntry>),
     Jwt(Claims),
 }
 
-struct Found {
+struct CachedToken {
     bearer: Bearer,
-    known: Known,
+    known: TokenKind,
 }
 
 type Map<V> = std::collections::HashMap<Box<str>, V, BuildHasherDefault<FxHasher>>;
 
 #[derive(Default)]
-struct Remembered {
+struct TokenCache {
     generation: u64,
     // Only valid tokens come in, so an attacker cannot choose the keys.
-    tokens: Map<Found>,
+    tokens: Map<CachedToken>,
 }
 
 thread_local! {
-    static REMEMBERED: RefCell<Remembered> = RefCell::default();
+    static REMEMBERED: RefCell<TokenCache> = RefCell::default();
 }
 
 fn next_generation() -> u64 {
@@ -133,7 +133,7 @@ impl Tokens {
     pub fn new(config: &AuthToken, ttl: Duration, clock: Box<dyn Clock>) -> Result<Self, KeyError> {
         let provider = match config {
             AuthToken::None => Provider::None,
-            AuthToken::Simple => Provider::Simple(Simple::new(ttl)),
+            AuthToken::Simple => Provider::Simple(SimpleTokens::new(ttl)),
             AuthToken::Jwt(options) => Provider::Jwt(Box::new(Jwt::open(options)?)),
         };
         Ok(Tokens { provider, clock, generation: AtomicU64::new(next_generation()) })
@@ -163,8 +163,8 @@ impl Tokens {
             }
             None => match &self.provider {
                 Provider::None => return None,
-                Provider::Simple(simple) => Known::Simple(simple.get(token)?),
-                Provider::Jwt(jwt) => Known::Jwt(jwt.verify(token)?),
+                Provider::Simple(simple) => TokenKind::Simple(simple.get(token)?),
+                Provider::Jwt(jwt) => TokenKind::Jwt(jwt.verify(token)?),
             },
         };
         if !self.holds(&known) {
@@ -173,8 +173,8 @@ impl Tokens {
         }
         // Each thread keeps its own copy of the name: the reference count of a shared name would be contended.
         let bearer = match &known {
-            Known::Simple(stored) => Bearer { user: Arc::from(&*stored.user), revision: None },
-            Known::Jwt(claims) => {
+            TokenKind::Simple(stored) => Bearer { user: Arc::from(&*stored.user), revision: None },
+            TokenKind::Jwt(claims) => {
                 Bearer { user: claims.user.clone(), revision: Some(claims.revision) }
             }
         };
@@ -182,24 +182,24 @@ impl Tokens {
             if remembered.tokens.len() >= REMEMBERED_MAX {
                 remembered.tokens.clear();
             }
-            remembered.tokens.insert(token.into(), Found { bearer: bearer.clone(), known });
+            remembered.tokens.insert(token.into(), CachedToken { bearer: bearer.clone(), known });
         });
         Some(bearer)
     }
 
     /// Whether a token is valid at this time. Showing a simple token renews its life.
-    fn holds(&self, known: &Known) -> bool {
+    fn holds(&self, known: &TokenKind) -> bool {
         match (known, &self.provider) {
-            (Known::Simple(stored), Provider::Simple(simple)) => {
+            (TokenKind::Simple(stored), Provider::Simple(simple)) => {
                 simple.renew(stored, self.clock.uptime())
             }
-            (Known::Jwt(claims), _) => claims.hold(self.clock.unix_s()),
-            (Known::Simple(_), _) => false,
+            (TokenKind::Jwt(claims), _) => claims.hold(self.clock.unix_s()),
+            (TokenKind::Simple(_), _) => false,
         }
     }
 
-    fn forget_ended(&self, token: &str, known: &Known) {
-        if let (Provider::Simple(simple), Known::Simple(stored)) = (&self.provider, known) {
+    fn forget_ended(&self, token: &str, known: &TokenKind) {
+        if let (Provider::Simple(simple), TokenKind::Simple(stored)) = (&self.provider, known) {
             simple.forget(token, stored);
         }
     }

@@ -18,20 +18,20 @@ const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 const SHARDS: usize = 16;
 
 /// A token's user and end.
-pub(super) struct Stored {
+pub(super) struct TokenEntry {
     pub user: Box<str>,
     /// Milliseconds of uptime.
     ends: AtomicU64,
 }
 
 struct Shard {
-    tokens: Map<Arc<Stored>>,
+    tokens: Map<Arc<TokenEntry>>,
     /// When expired tokens are removed next. Otherwise a token is removed only if a client shows it after its end.
     sweep_at: Uptime,
 }
 
 /// All simple tokens of a member.
-pub(super) struct Simple {
+pub(super) struct SimpleTokens {
     ttl_ms: u64,
     shards: Box<[RwLock<Shard>]>,
 }
@@ -58,10 +58,13 @@ pub(super) fn index(token: &str) -> Option<Index> {
     index.parse().ok().filter(|_| digits).map(Index)
 }
 
-impl Simple {
+impl SimpleTokens {
     pub fn new(ttl: Duration) -> Self {
         let shard = || RwLock::new(Shard { tokens: Map::default(), sweep_at: Uptime(0) });
-        Simple { ttl_ms: ttl.as_millis() as u64, shards: (0..SHARDS).map(|_| shard()).collect() }
+        SimpleTokens {
+            ttl_ms: ttl.as_millis() as u64,
+            shards: (0..SHARDS).map(|_| shard()).collect(),
+        }
     }
 
     fn shard(&self, token: &str) -> &RwLock<Shard> {
@@ -70,12 +73,12 @@ impl Simple {
         &self.shards[(hash >> 32) as usize % self.shards.len()]
     }
 
-    pub fn get(&self, token: &str) -> Option<Arc<Stored>> {
+    pub fn get(&self, token: &str) -> Option<Arc<TokenEntry>> {
         self.shard(token).read().tokens.get(token).cloned()
     }
 
     /// Renews the life of a token; answers false if the token has expired.
-    pub fn renew(&self, stored: &Stored, now: Uptime) -> bool {
+    pub fn renew(&self, stored: &TokenEntry, now: Uptime) -> bool {
         let ends = now.0 + self.ttl_ms;
         let renewed = stored.ends.fetch_update(Ordering::AcqRel, Ordering::Acquire, |was| {
             // Of all uses within a millisecond, only the first writes.
@@ -88,7 +91,7 @@ impl Simple {
     }
 
     /// Removes a token that has expired. A thread that read the clock earlier cannot revive it.
-    pub fn forget(&self, token: &str, stored: &Arc<Stored>) {
+    pub fn forget(&self, token: &str, stored: &Arc<TokenEntry>) {
         stored.ends.store(0, Ordering::Release);
         let mut shard = self.shard(token).write();
         if shard.tokens.get(token).is_some_and(|held| Arc::ptr_eq(held, stored)) {
@@ -107,7 +110,7 @@ impl Simple {
             return;
         }
         let ends = AtomicU64::new(now.0 + self.ttl_ms);
-        let stored = Arc::new(Stored { user: user.into(), ends });
+        let stored = Arc::new(TokenEntry { user: user.into(), ends });
         let mut shard = self.shard(token).write();
         if shard.sweep_at <= now {
             // So a token takes memory for at most twice its life.

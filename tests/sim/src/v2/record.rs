@@ -70,7 +70,7 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
-    use quorate::core::v2::{Expiry, Moment, Store};
+    use quorate::core::v2::{Expiry, Store, Timestamp};
 
     use super::*;
 
@@ -78,7 +78,7 @@ mod tests {
     fn stale_lost_and_skipped_changes_are_noticed() {
         let (mut store, path) = (Store::new(), Path::new("/1/a"));
         let [one, two, three] = [b"1", b"2", b"3"].map(|value| {
-            store.set(&path, Some(value[..].into()), Expiry::default(), Moment(0)).unwrap()
+            store.set(&path, Some(value[..].into()), Expiry::default(), Timestamp(0)).unwrap()
         });
         let mut record = Record::default();
         record.written(&one, 0).unwrap();

@@ -1,9 +1,9 @@
 //! Applies the responses of a member to feeds and watchers.
 
-use super::super::wire::{Reply, Response, Told};
-use super::{Effect, FeedId, Sharing, Watcher};
+use super::super::wire::{Reply, ReplyKind, Response};
+use super::{Coalescer, Effect, FeedId, Watcher};
 
-impl Sharing {
+impl Coalescer {
     pub(super) fn created(&mut self, id: FeedId, response: &Response) {
         let Some(feed) = self.feeds.get_mut(&id) else {
             // Its watchers have gone meanwhile.
@@ -24,7 +24,7 @@ impl Sharing {
             let start = watcher_state.from;
             watcher_state.from = start.max(next);
             if !std::mem::replace(&mut watcher_state.is_announced, true) {
-                self.reply(watcher, response.header.clone(), Told::Created);
+                self.reply(watcher, response.header.clone(), ReplyKind::Created);
                 self.watchers[watcher].shown = response.revision.max(start);
                 self.answered(watcher);
             }
@@ -38,11 +38,11 @@ impl Sharing {
         let reason = response.reason.clone();
         for watcher in feed.watchers.clone() {
             if self.watchers[watcher].is_announced {
-                let told = Told::Canceled { compact_revision: 0, reason: reason.clone() };
+                let told = ReplyKind::Canceled { compact_revision: 0, reason: reason.clone() };
                 self.reply(watcher, response.header.clone(), told);
             } else {
                 let stream = self.watchers[watcher].stream;
-                let told = Told::Refused { reason: reason.clone() };
+                let told = ReplyKind::Refused { reason: reason.clone() };
                 let reply =
                     Reply { header: response.header.clone(), watch_id: Reply::NO_WATCHER, told };
                 self.effects.push(Effect::Reply { stream, reply });
@@ -65,7 +65,11 @@ impl Sharing {
                 continue;
             }
             let (header, reason) = (response.header.clone(), response.reason.clone());
-            self.reply(watcher, header, Told::Canceled { compact_revision: compacted, reason });
+            self.reply(
+                watcher,
+                header,
+                ReplyKind::Canceled { compact_revision: compacted, reason },
+            );
             self.remove(watcher);
         }
     }
@@ -90,7 +94,7 @@ impl Sharing {
             }
             watcher.from = events.last + 1;
             watcher.shown = watcher.shown.max(response.revision);
-            let told = Told::Events { events: wanted, part_max: watcher.part_max };
+            let told = ReplyKind::Events { events: wanted, part_max: watcher.part_max };
             let (header, watch_id) = (response.header.clone(), watcher.watch_id);
             let reply = Reply { header, watch_id, told };
             self.effects.push(Effect::Reply { stream: watcher.stream, reply });
@@ -117,7 +121,7 @@ impl Sharing {
             if watcher.progress && !is_full && response.revision >= watcher.shown {
                 watcher.shown = response.revision;
                 let (header, watch_id) = (response.header.clone(), watcher.watch_id);
-                let reply = Reply { header, watch_id, told: Told::Progress };
+                let reply = Reply { header, watch_id, told: ReplyKind::Progress };
                 self.effects.push(Effect::Reply { stream: watcher.stream, reply });
             }
         }
@@ -152,7 +156,8 @@ impl Sharing {
                     self.watchers[*at].shown = response.revision;
                 }
                 let header = response.header.clone();
-                let reply = Reply { header, watch_id: Reply::NO_WATCHER, told: Told::Progress };
+                let reply =
+                    Reply { header, watch_id: Reply::NO_WATCHER, told: ReplyKind::Progress };
                 self.effects.push(Effect::Reply { stream: *id, reply });
             }
         }

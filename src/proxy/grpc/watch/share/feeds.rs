@@ -1,8 +1,8 @@
 //! The life of feeds: they begin for a watcher, join each other, and end with their last watcher.
 
-use super::{Effect, Feed, FeedId, Sharing};
+use super::{Coalescer, Effect, Feed, FeedId};
 
-impl Sharing {
+impl Coalescer {
     /// Joins a feed with another feed of its scope, if none of their watchers loses an event by it.
     pub(super) fn merge(&mut self, id: FeedId) {
         let Some(feed) = self.feeds.get(&id) else { return };

@@ -1,4 +1,4 @@
-//! Random clients, members and failures around [`Sharing`]. Each client checks what a member promises its watchers.
+//! Random clients, members and failures around [`Coalescer`]. Each client checks what a member promises its watchers.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ struct World {
     random: fastrand::Rng,
     store: Store,
     member: Option<Member>,
-    sharing: Sharing,
+    sharing: Coalescer,
     clients: BTreeMap<(StreamId, i64), Client>,
     /// Requests that are not answered, in their order.
     asked: BTreeMap<StreamId, VecDeque<(i64, Client)>>,
@@ -77,7 +77,7 @@ impl World {
             random: fastrand::Rng::with_seed(seed),
             store: Store { revision: 1, ..Store::default() },
             member: None,
-            sharing: Sharing::default(),
+            sharing: Coalescer::default(),
             clients: BTreeMap::new(),
             asked: BTreeMap::new(),
             full: Vec::new(),
@@ -166,7 +166,7 @@ impl World {
         let client =
             Client { scope: scope.clone(), start, from: None, shown: 0, is_cancelled: false };
         self.asked.get_mut(&stream).expect("it is open").push_back((watch_id, client));
-        let asked = Asked { scope, watch_id, start, progress, part_max: 0 };
+        let asked = WatchSpec { scope, watch_id, start, progress, part_max: 0 };
         self.sharing.create(stream, asked);
     }
 
@@ -271,7 +271,7 @@ impl World {
     fn receive(&mut self, stream: StreamId, reply: &Reply) {
         let revision = pb::ResponseHeader::decode(reply.header.clone()).expect("a header").revision;
         match &reply.told {
-            Told::Created => {
+            ReplyKind::Created => {
                 let asked = self.asked.get_mut(&stream).expect("it is open");
                 let (wanted, mut client) = asked.pop_front().expect("it was asked for");
                 assert!(wanted == 0 || wanted == reply.watch_id, "another number");
@@ -280,7 +280,7 @@ impl World {
                 let known = self.clients.insert((stream, reply.watch_id), client);
                 assert!(known.is_none(), "the number is taken");
             }
-            Told::Refused { .. } => {
+            ReplyKind::Refused { .. } => {
                 let asked = self.asked.get_mut(&stream).expect("it is open");
                 assert_ne!(
                     asked.pop_front().expect("it was asked for").0,
@@ -288,7 +288,7 @@ impl World {
                     "refused without reason"
                 );
             }
-            Told::Canceled { compact_revision, .. } => {
+            ReplyKind::Canceled { compact_revision, .. } => {
                 let client = self.clients.remove(&(stream, reply.watch_id)).expect("it is known");
                 if !client.is_cancelled {
                     self.cancelled_by_compaction += 1;
@@ -296,7 +296,7 @@ impl World {
                     assert!(from < *compact_revision, "{client:?} cancelled at {compact_revision}");
                 }
             }
-            Told::Events { events, .. } => {
+            ReplyKind::Events { events, .. } => {
                 let client = self.clients.get_mut(&(stream, reply.watch_id)).expect("it is known");
                 let from = client.from.expect("it is created");
                 let found: Vec<(i64, u8)> = events
@@ -312,7 +312,7 @@ impl World {
                 client.from = Some(last + 1);
                 client.shown = client.shown.max(revision);
             }
-            Told::Progress => {
+            ReplyKind::Progress => {
                 self.told_progress += 1;
                 let all = reply.watch_id == Reply::NO_WATCHER;
                 for ((of, id), client) in &mut self.clients {
@@ -465,13 +465,13 @@ fn watchers_get_what_a_member_promises() {
 
 #[test]
 fn a_client_that_asks_for_progress_gets_an_answer() {
-    let mut sharing = Sharing::default();
-    let answer = |sharing: &mut Sharing, watch_id: i64, created: bool| {
+    let mut sharing = Coalescer::default();
+    let answer = |sharing: &mut Coalescer, watch_id: i64, created: bool| {
         sharing.response(Response { revision: 5, watch_id, created, ..Response::default() });
     };
-    let told = |sharing: &mut Sharing| -> Vec<StreamId> {
+    let told = |sharing: &mut Coalescer| -> Vec<StreamId> {
         let told = sharing.effects().filter_map(|effect| match effect {
-            Effect::Reply { stream, reply } if reply.told == Told::Progress => Some(stream),
+            Effect::Reply { stream, reply } if reply.told == ReplyKind::Progress => Some(stream),
             _ => None,
         });
         told.collect()
@@ -480,7 +480,7 @@ fn a_client_that_asks_for_progress_gets_an_answer() {
     for (stream, key) in [(1, "a"), (2, "b")] {
         sharing.open(stream);
         let scope = Arc::new(Scope { key: key.into(), ..Scope::default() });
-        sharing.create(stream, Asked { scope, ..Asked::default() });
+        sharing.create(stream, WatchSpec { scope, ..WatchSpec::default() });
         sharing.ask_progress(stream);
     }
     answer(&mut sharing, 1, true);
@@ -506,11 +506,11 @@ fn a_client_that_asks_for_progress_gets_an_answer() {
 /// etcd answers no question about progress while it has a watcher that a compaction has ended.
 #[test]
 fn a_feed_that_a_compaction_has_ended_is_cancelled_at_the_member() {
-    let mut sharing = Sharing::default();
+    let mut sharing = Coalescer::default();
     sharing.connected();
     sharing.open(1);
     let scope = Arc::new(Scope { key: "a".into(), ..Scope::default() });
-    sharing.create(1, Asked { scope, start: 2, ..Asked::default() });
+    sharing.create(1, WatchSpec { scope, start: 2, ..WatchSpec::default() });
     sharing.response(Response { revision: 9, watch_id: 1, created: true, ..Response::default() });
     let compacted = Response { watch_id: 1, canceled: true, ..Response::default() };
     sharing.response(Response { compact_revision: 5, ..compacted });
@@ -520,11 +520,11 @@ fn a_feed_that_a_compaction_has_ended_is_cancelled_at_the_member() {
 
 #[test]
 fn a_watcher_that_has_not_begun_is_told_no_progress() {
-    let mut sharing = Sharing::default();
-    let told = |sharing: &mut Sharing, revision: i64, watch_id: i64, created: bool| -> usize {
+    let mut sharing = Coalescer::default();
+    let told = |sharing: &mut Coalescer, revision: i64, watch_id: i64, created: bool| -> usize {
         sharing.response(Response { revision, watch_id, created, ..Response::default() });
         let told = sharing.effects().filter(|effect| match effect {
-            Effect::Reply { reply, .. } => reply.told == Told::Progress,
+            Effect::Reply { reply, .. } => reply.told == ReplyKind::Progress,
             _ => false,
         });
         told.count()
@@ -533,7 +533,8 @@ fn a_watcher_that_has_not_begun_is_told_no_progress() {
     sharing.open(1);
     let scope = Arc::new(Scope { key: "a".into(), ..Scope::default() });
     for (watch_id, start) in [(1, 0), (2, 8)] {
-        let asked = Asked { scope: scope.clone(), start, progress: true, ..Asked::default() };
+        let asked =
+            WatchSpec { scope: scope.clone(), start, progress: true, ..WatchSpec::default() };
         sharing.create(1, asked);
         assert_eq!(told(&mut sharing, 5, watch_id, true), 0);
     }

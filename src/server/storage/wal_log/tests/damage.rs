@@ -31,11 +31,11 @@ fn zeros_or_a_cut_anywhere_in_synced_records_are_refused() {
     for at in (0..end).step_by(8) {
         for zeros in [512, 4096] {
             let mem = sound.crash(1);
-            mem.open(&path, Open::Write).unwrap().write_at(&vec![0; zeros], at).unwrap();
+            mem.open(&path, OpenMode::Write).unwrap().write_at(&vec![0; zeros], at).unwrap();
             refused(&mem);
         }
         let mem = sound.crash(1);
-        mem.open(&path, Open::Write).unwrap().set_size(at).unwrap();
+        mem.open(&path, OpenMode::Write).unwrap().set_size(at).unwrap();
         refused(&mem);
     }
 }
@@ -44,7 +44,7 @@ fn zeros_or_a_cut_anywhere_in_synced_records_are_refused() {
 fn a_flipped_bit_in_a_value_of_zeros_is_refused() {
     let zeros = raftpb::Entry { data: vec![0; 1100].into(), ..entry(1, 1, 0) };
     let (mem, path, end) = killed([zeros, entry(1, 2, 10)]);
-    mem.open(&path, Open::Write).unwrap().write_at(&[1], 200).unwrap();
+    mem.open(&path, OpenMode::Write).unwrap().write_at(&[1], 200).unwrap();
     assert!(matches!(refused(&mem), WalError::Truncated { synced, .. } if synced.offset == end));
 }
 
@@ -69,14 +69,14 @@ fn the_mark_costs_no_sync_before_an_orderly_stop() {
 fn a_log_without_a_sound_mark_opens_and_gets_one() {
     let (mem, path, _) = killed([entry(1, 1, 900)]);
     let mark = dir().join(SYNC_MARK);
-    mem.open(&mark, Open::Write).unwrap().write_at(&[0xff], 30).unwrap();
+    mem.open(&mark, OpenMode::Write).unwrap().write_at(&[0xff], 30).unwrap();
     assert_eq!(reopen(&mem).unwrap().1.last_index, 1);
     mem.remove_file(&mark).unwrap();
     mem.fail_from(mem.changes(), Fault::NoSpace);
     assert_eq!(reopen(&mem).unwrap().1.last_index, 1);
     mem.heal();
     assert_eq!(reopen(&mem).unwrap().1.last_index, 1);
-    mem.open(&path, Open::Write).unwrap().set_size(512).unwrap();
+    mem.open(&path, OpenMode::Write).unwrap().set_size(512).unwrap();
     refused(&mem);
 }
 

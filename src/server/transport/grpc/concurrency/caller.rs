@@ -19,7 +19,7 @@ use super::contender::{Contender, Entry, Lease};
 use super::queue::{Queue, created_at, op};
 use crate::actors::spawn::task;
 use crate::transport::access::Access;
-use crate::transport::grpc::{Origin, Responses, Step, kv, lease, watch};
+use crate::transport::grpc::{InternalCall, RequestContext, Responses, kv, lease, watch};
 use crate::transport::status;
 
 /// The life in seconds of a lease that was granted for a caller without a lease. The lease is not renewed.
@@ -60,14 +60,14 @@ pub struct Caller {
 
 impl Caller {
     /// The caller of a call that comes with `origin`.
-    pub fn of(access: &Arc<Access>, origin: Origin<'_>) -> Caller {
+    pub fn of(access: &Arc<Access>, origin: RequestContext<'_>) -> Caller {
         let mut metadata = origin.metadata.clone();
         // The deadline and `hasleader` concern the client's call as a whole, and not the work that is left after its
         // end.
         metadata.remove("grpc-timeout");
         metadata.remove("hasleader");
         let mut extensions = origin.extensions.clone();
-        extensions.insert(Step);
+        extensions.insert(InternalCall);
         Caller { access: access.clone(), identity: Arc::new((metadata, extensions)) }
     }
 
@@ -82,9 +82,9 @@ impl Caller {
     }
 
     /// What the steps that need no request of their own come with.
-    fn origin(&self) -> Origin<'_> {
+    fn origin(&self) -> RequestContext<'_> {
         let (metadata, extensions) = &*self.identity;
-        Origin { metadata, extensions }
+        RequestContext { metadata, extensions }
     }
 
     /// `KV.Txn`.
@@ -206,7 +206,7 @@ impl Caller {
             let lease = caller.lease(lease).await?;
             Contender::enter(caller, queue, lease, value).await
         };
-        Entering(Some(Box::pin(entering))).await
+        PendingEnqueue(Some(Box::pin(entering))).await
     }
 
     /// Puts a new value under a contender's key, created at `created`. `None` if the key is gone.
@@ -284,9 +284,9 @@ impl Caller {
 
 /// The way into a queue. If the client leaves meanwhile, this goes on in the background, because only its end shows what has
 /// to be undone. A task from the start would cost each lock two more turns of the thread's loop.
-struct Entering(Option<BoxFuture<'static, Result<Entry, Status>>>);
+struct PendingEnqueue(Option<BoxFuture<'static, Result<Entry, Status>>>);
 
-impl Future for Entering {
+impl Future for PendingEnqueue {
     type Output = Result<Entry, Status>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -297,7 +297,7 @@ impl Future for Entering {
     }
 }
 
-impl Drop for Entering {
+impl Drop for PendingEnqueue {
     fn drop(&mut self) {
         if let Some(work) = self.0.take() {
             task(async { drop(work.await) });
@@ -346,7 +346,7 @@ mod tests {
                 tell.send(()).ok();
                 Err::<Entry, _>(status::stopped())
             };
-            let mut entering = Entering(Some(Box::pin(work)));
+            let mut entering = PendingEnqueue(Some(Box::pin(work)));
             assert!((&mut entering).now_or_never().is_none());
             drop(entering);
             enter.send(()).expect("it goes on");

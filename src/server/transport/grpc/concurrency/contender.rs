@@ -54,7 +54,7 @@ impl Drop for Lease {
 }
 
 /// The key before a contender's own.
-enum Ahead {
+enum Predecessor {
     /// There is no such key: the contender is at the head.
     Nobody,
     /// The key, and a revision at which it was the last before the contender's own.
@@ -72,7 +72,7 @@ pub struct Entry {
 }
 
 /// The result of waiting.
-pub enum Turn {
+pub enum WaitOutcome {
     /// At the head, as a read with this header saw it; `None` if the contender entered at the head.
     Head(Option<pb::ResponseHeader>),
     /// The contender's key is gone: its lease has ended, or a client deleted the key.
@@ -93,7 +93,7 @@ pub struct Contender {
     pub key: Bytes,
     pub created: i64,
     lease: Lease,
-    ahead: Ahead,
+    ahead: Predecessor,
     /// The key is deleted when this is dropped.
     abandoned: bool,
 }
@@ -133,14 +133,14 @@ impl Contender {
             key,
             created: at,
             lease,
-            ahead: Ahead::Unknown,
+            ahead: Predecessor::Unknown,
             abandoned: true,
         };
         let mut found = None;
         if reply.succeeded {
             contender.ahead = match kvs_of(reply.responses.get(1)) {
-                [_, before] => Ahead::Key(parse(before)?.key, at),
-                _ => Ahead::Nobody,
+                [_, before] => Predecessor::Key(parse(before)?.key, at),
+                _ => Predecessor::Nobody,
             };
         } else {
             let own = first_of(reply.responses.first())?;
@@ -148,7 +148,7 @@ impl Contender {
             contender.created = own.create_revision;
             let head = first_of(reply.responses.get(1))?;
             if head.is_none_or(|head| head.create_revision == own.create_revision) {
-                contender.ahead = Ahead::Nobody;
+                contender.ahead = Predecessor::Nobody;
                 contender.abandoned = false;
             }
             found = Some(own.value);
@@ -165,12 +165,12 @@ impl Contender {
     ///
     /// # Errors
     /// The errors of reading and watching, except for passing errors.
-    pub async fn turn(&mut self) -> Result<Turn, Status> {
+    pub async fn turn(&mut self) -> Result<WaitOutcome, Status> {
         loop {
-            match std::mem::replace(&mut self.ahead, Ahead::Unknown) {
-                Ahead::Nobody => return Ok(Turn::Head(None)),
-                Ahead::Key(key, seen) => self.caller.deletion(key, seen).await?,
-                Ahead::Unknown => {}
+            match std::mem::replace(&mut self.ahead, Predecessor::Unknown) {
+                Predecessor::Nobody => return Ok(WaitOutcome::Head(None)),
+                Predecessor::Key(key, seen) => self.caller.deletion(key, seen).await?,
+                Predecessor::Unknown => {}
             }
             // A single transaction reads both keys, so that they are of the same revision.
             let look = pb::TxnRequest {
@@ -185,11 +185,11 @@ impl Contender {
             // A key of the same name with a later create revision is another place in the queue.
             if own.is_none_or(|own| own.create_revision != self.created) {
                 self.abandoned = false;
-                return Ok(Turn::Lost);
+                return Ok(WaitOutcome::Lost);
             }
             match first_of(reply.responses.first())? {
-                None => return Ok(Turn::Head(reply.header)),
-                Some(before) => self.ahead = Ahead::Key(before.key, revision(&reply.header)),
+                None => return Ok(WaitOutcome::Head(reply.header)),
+                Some(before) => self.ahead = Predecessor::Key(before.key, revision(&reply.header)),
             }
         }
     }

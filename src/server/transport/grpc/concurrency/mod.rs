@@ -23,5 +23,5 @@ mod contender;
 mod queue;
 
 pub use self::caller::{Caller, Changes, told};
-pub use self::contender::Turn;
+pub use self::contender::WaitOutcome;
 pub use self::queue::{Queue, parse};

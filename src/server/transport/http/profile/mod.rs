@@ -66,9 +66,9 @@ pub fn threads(encoding: Encoding) -> Option<Vec<u8>> {
 /// The text for a thread that did not answer a signal.
 const HELD: &str = "[in the kernel, and not to be interrupted]";
 
-type Found = (i32, Option<Vec<u64>>);
+type ThreadStack = (i32, Option<Vec<u64>>);
 
-fn listed(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Vec<u8> {
+fn listed(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[ThreadStack]) -> Vec<u8> {
     let mut text = String::new();
     for (thread, addresses) in found {
         let name = names.get(thread).map_or("", String::as_str);
@@ -86,7 +86,7 @@ fn listed(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Ve
     text.into_bytes()
 }
 
-fn counted(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[Found]) -> Vec<u8> {
+fn counted(stacks: &Stacks, names: &BTreeMap<i32, String>, found: &[ThreadStack]) -> Vec<u8> {
     let mut builder = Builder::new(&[("goroutine", "count")]);
     builder.comment("Threads: a Rust process has no goroutines.");
     builder.taken(unix_nanos(), 0, 1);

@@ -5,7 +5,7 @@
 //! interprets the copy later (stacks.rs). So this thread reads no stack that is in use, and cannot crash over a stack
 //! that it misreads.
 //!
-//! For a profile of the processor, each thread has a timer that counts its running time. The kernel sends the signal to
+//! For a profile of the CPU, each thread has a timer that counts its running time. The kernel sends the signal to
 //! the timer's thread.
 
 use std::cell::UnsafeCell;
@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub const PERIOD: Duration = Duration::from_millis(10);
 /// The pause between two looks at the slots and at the list of threads.
 const COLLECT: Duration = Duration::from_millis(50);
-/// Samples that may wait for such a look: enough for 25 processors. A sample without a free slot is not counted.
+/// Samples that may wait for such a look: enough for 25 CPUs. A sample without a free slot is not counted.
 const SLOTS: usize = 128;
 /// Most bytes that are copied of a stack.
 const STACK_BYTES: usize = 32 << 10;
@@ -31,19 +31,19 @@ const PAGE: usize = 4096;
 const ANSWER_WITHIN: Duration = Duration::from_millis(50);
 
 /// Registers and stack of a thread.
-pub struct Copied {
+pub struct StackSample {
     pub thread: i32,
     pub pc: u64,
     pub sp: u64,
     pub fp: u64,
-    /// The return address, where the processor keeps it in a register.
+    /// The return address, where the CPU keeps it in a register.
     #[cfg_attr(target_arch = "x86_64", allow(dead_code, reason = "it is on the stack there"))]
     pub lr: u64,
     length: usize,
     stack: [u8; STACK_BYTES],
 }
 
-impl Copied {
+impl StackSample {
     /// The eight bytes at `address`, if they were copied.
     pub fn word(&self, address: u64) -> Option<u64> {
         let at = usize::try_from(address.checked_sub(self.sp)?).ok()?;
@@ -58,7 +58,7 @@ const FULL: u8 = 2;
 
 struct Slot {
     state: AtomicU8,
-    copied: UnsafeCell<Copied>,
+    copied: UnsafeCell<StackSample>,
 }
 
 // SAFETY: the thread that turns `state` from free to written is the only user of `copied` until the slot is full.
@@ -94,7 +94,7 @@ extern "C" fn on_signal(_: c_int, _: *mut libc::siginfo_t, context: *mut c_void)
     slot.state.store(FULL, Ordering::Release);
 }
 
-fn copy(copied: &mut Copied, context: &libc::ucontext_t) {
+fn copy(copied: &mut StackSample, context: &libc::ucontext_t) {
     let machine = &context.uc_mcontext;
     #[cfg(target_arch = "x86_64")]
     {
@@ -178,7 +178,7 @@ impl Sampler {
         let slots = ALL.get_or_init(|| {
             let slot = || Slot {
                 state: AtomicU8::new(FREE),
-                copied: UnsafeCell::new(Copied {
+                copied: UnsafeCell::new(StackSample {
                     thread: 0,
                     pc: 0,
                     sp: 0,
@@ -204,7 +204,7 @@ impl Sampler {
         Some(Sampler { slots, _turn: turn })
     }
 
-    fn collect(&self, mut each: impl FnMut(&Copied)) {
+    fn collect(&self, mut each: impl FnMut(&StackSample)) {
         for slot in self.slots {
             if slot.state.load(Ordering::Acquire) == FULL {
                 // SAFETY: a full slot belongs to the collector (see `Slot`), and there is a single collector.
@@ -220,7 +220,7 @@ impl Sampler {
         &self,
         duration: Duration,
         enough: impl Fn() -> bool,
-        mut each: impl FnMut(&Copied),
+        mut each: impl FnMut(&StackSample),
     ) {
         let end = Instant::now() + duration;
         let mut timers = BTreeMap::new();
@@ -241,7 +241,7 @@ impl Sampler {
     }
 
     /// Hands out the stack of each thread. `None` for a thread that does not answer. This thread is left out.
-    pub fn everywhere(&self, mut each: impl FnMut(i32, Option<&Copied>)) {
+    pub fn everywhere(&self, mut each: impl FnMut(i32, Option<&StackSample>)) {
         self.collect(|_| {});
         for thread in other_threads().into_keys() {
             // SAFETY: a system call; a thread that has ended is no other's.

@@ -14,7 +14,7 @@ use framehop::{
     UnwinderNative,
 };
 
-use super::sampler::Copied;
+use super::sampler::StackSample;
 
 /// The largest number of calls that are shown of a stack: a recursion may be deeper.
 const DEPTH_MAX: usize = 256;
@@ -76,7 +76,7 @@ impl Stacks {
     }
 
     /// The addresses of the calls under way, the innermost first. Each address is within its call instruction.
-    pub fn unwind(&mut self, copied: &Copied) -> Vec<u64> {
+    pub fn unwind(&mut self, copied: &StackSample) -> Vec<u64> {
         #[cfg(target_arch = "x86_64")]
         let registers = UnwindRegsNative::new(copied.pc, copied.sp, copied.fp);
         #[cfg(target_arch = "aarch64")]

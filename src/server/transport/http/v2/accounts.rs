@@ -16,8 +16,8 @@ use crate::actors::request::RequestError;
 use crate::core::apply::ApplyError;
 use crate::core::command::V2Request;
 use crate::core::v2::{
-    Accounts, Code, GUEST, Permissions, ROOT, Refusal, Role, Tree, User, delete_role, delete_user,
-    directories, put_enabled, put_role, put_user,
+    AccountError, Accounts, Code, GUEST, Permissions, ROOT, Role, Tree, User, delete_role,
+    delete_user, directories, put_enabled, put_role, put_user,
 };
 use crate::transport::access::Access;
 use crate::transport::http::response::{json_string, method_not_allowed, not_found};
@@ -26,39 +26,39 @@ use crate::transport::member::Member;
 const BODY_MAX: usize = 1 << 20;
 
 /// Why a call about users and roles is not done.
-enum Fault {
-    Refused(Refusal),
+enum HandlerError {
+    Refused(AccountError),
     /// The request itself is wrong.
     Request(&'static str),
     Failed(String),
 }
 
-impl From<Refusal> for Fault {
-    fn from(refusal: Refusal) -> Self {
-        Fault::Refused(refusal)
+impl From<AccountError> for HandlerError {
+    fn from(refusal: AccountError) -> Self {
+        HandlerError::Refused(refusal)
     }
 }
 
-impl From<RequestError> for Fault {
+impl From<RequestError> for HandlerError {
     fn from(error: RequestError) -> Self {
-        Fault::Failed(error.to_string())
+        HandlerError::Failed(error.to_string())
     }
 }
 
-impl Fault {
+impl HandlerError {
     fn response(self) -> Response {
         match self {
-            Fault::Refused(refusal) => {
+            HandlerError::Refused(refusal) => {
                 let status = StatusCode::from_u16(refusal.status());
                 message(status.expect("every refusal has a status"), &refusal.to_string())
             }
-            Fault::Request(text) => message(StatusCode::BAD_REQUEST, text),
-            Fault::Failed(error) => failed(&error),
+            HandlerError::Request(text) => message(StatusCode::BAD_REQUEST, text),
+            HandlerError::Failed(error) => failed(&error),
         }
     }
 }
 
-type Answer = Result<Response, Fault>;
+type Answer = Result<Response, HandlerError>;
 
 /// A user as a client sends it.
 #[derive(Deserialize, Default)]
@@ -120,7 +120,7 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
         (_, None) => Ok(roles(&tree(member))),
         (_, Some(name)) => role(member, &head.method, name, body).await,
     };
-    with_cluster(member, answer.unwrap_or_else(Fault::response))
+    with_cluster(member, answer.unwrap_or_else(HandlerError::response))
 }
 
 /// The tree as this member has it.
@@ -139,8 +139,8 @@ async fn change(
     member: &Arc<Member>,
     request: V2Request,
     expected: Code,
-    refusal: Refusal,
-) -> Result<(), Fault> {
+    refusal: AccountError,
+) -> Result<(), HandlerError> {
     let directories = if Accounts(&tree(member)).have_directories() {
         Vec::new()
     } else {
@@ -165,8 +165,8 @@ async fn change(
     }
 }
 
-async fn body<T: DeserializeOwned>(body: Body) -> Result<T, Fault> {
-    let invalid = Fault::Request("Invalid JSON in request body.");
+async fn body<T: DeserializeOwned>(body: Body) -> Result<T, HandlerError> {
+    let invalid = HandlerError::Request("Invalid JSON in request body.");
     let Ok(read) = Limited::new(body, BODY_MAX).collect().await else { return Err(invalid) };
     // As Go's decoder, which stops behind the first value.
     let bytes = read.to_bytes();
@@ -184,13 +184,13 @@ async fn enable(member: &Arc<Member>, method: &Method) -> Answer {
         }
         Method::PUT => {
             if accounts.are_enabled() {
-                return Err(Refusal::Enabled.into());
+                return Err(AccountError::Enabled.into());
             }
             // Without a quorum, the member does not know whether a user exists.
-            let newest = newest(member).await.map_err(|_| Refusal::NoRootUser)?;
+            let newest = newest(member).await.map_err(|_| AccountError::NoRootUser)?;
             if Accounts(&newest).check_enable()? {
                 let guest = put_role(&Role::unlimited(GUEST), false);
-                let exists = Refusal::RoleExists(GUEST.to_owned());
+                let exists = AccountError::RoleExists(GUEST.to_owned());
                 change(member, guest, Code::KeyExists, exists).await?;
             }
             true
@@ -200,7 +200,7 @@ async fn enable(member: &Arc<Member>, method: &Method) -> Answer {
             false
         }
     };
-    change(member, put_enabled(is_on), Code::KeyNotFound, Refusal::NoRootUser).await?;
+    change(member, put_enabled(is_on), Code::KeyNotFound, AccountError::NoRootUser).await?;
     Ok(json(StatusCode::OK, ""))
 }
 
@@ -252,7 +252,7 @@ async fn user(access: &Arc<Access>, method: &Method, name: &str, sent: Body) -> 
         }
         _ => {
             Accounts(&tree(member)).check_delete_user(name)?;
-            let missing = Refusal::NoUserToDelete(name.to_owned());
+            let missing = AccountError::NoUserToDelete(name.to_owned());
             change(member, delete_user(name), Code::KeyNotFound, missing).await?;
             Ok(json(StatusCode::OK, ""))
         }
@@ -262,12 +262,12 @@ async fn user(access: &Arc<Access>, method: &Method, name: &str, sent: Body) -> 
 async fn put_a_user(access: &Arc<Access>, name: &str, sent: SentUser) -> Answer {
     let SentUser { user, password, roles, grant, revoke } = sent;
     if user != name {
-        return Err(Fault::Request("User JSON name does not match the name in the URL"));
+        return Err(HandlerError::Request("User JSON name does not match the name in the URL"));
     }
     let [roles, grant, revoke] = [roles, grant, revoke].map(Option::unwrap_or_default);
     let is_update = !grant.is_empty() || !revoke.is_empty();
     if is_update && !roles.is_empty() {
-        return Err(Fault::Request("User JSON contains both roles and grant/revoke"));
+        return Err(HandlerError::Request("User JSON contains both roles and grant/revoke"));
     }
     let member = &access.member;
     let known = Accounts(&newest(member).await?).user(name);
@@ -275,7 +275,7 @@ async fn put_a_user(access: &Arc<Access>, name: &str, sent: SentUser) -> Answer 
         true => None,
         false => {
             let hash = access.hash_v2(password).await;
-            Some(hash.map_err(|error| Fault::Failed(error.message().to_owned()))?)
+            Some(hash.map_err(|error| HandlerError::Failed(error.message().to_owned()))?)
         }
     };
     let (user, exists, status) = match known {
@@ -291,8 +291,8 @@ async fn put_a_user(access: &Arc<Access>, name: &str, sent: SentUser) -> Answer 
         }
     };
     let (code, refusal) = match exists {
-        true => (Code::KeyNotFound, Refusal::NoUser(name.to_owned())),
-        false => (Code::KeyExists, Refusal::UserExists(name.to_owned())),
+        true => (Code::KeyNotFound, AccountError::NoUser(name.to_owned())),
+        false => (Code::KeyExists, AccountError::UserExists(name.to_owned())),
     };
     change(member, put_user(&user, exists), code, refusal).await?;
     let shown = User { password: String::new(), ..user };
@@ -309,9 +309,9 @@ async fn role(member: &Arc<Member>, method: &Method, name: &str, sent: Body) -> 
             let sent: SentRole = body(sent).await?;
             put_a_role(member, name, sent).await
         }
-        _ if name == ROOT => Err(Refusal::RootRole.into()),
+        _ if name == ROOT => Err(AccountError::RootRole.into()),
         _ => {
-            let missing = Refusal::NoRoleToDelete(name.to_owned());
+            let missing = AccountError::NoRoleToDelete(name.to_owned());
             change(member, delete_role(name), Code::KeyNotFound, missing).await?;
             Ok(json(StatusCode::OK, ""))
         }
@@ -321,14 +321,14 @@ async fn role(member: &Arc<Member>, method: &Method, name: &str, sent: Body) -> 
 async fn put_a_role(member: &Arc<Member>, name: &str, sent: SentRole) -> Answer {
     let SentRole { role, permissions, grant, revoke } = sent;
     if role != name {
-        return Err(Fault::Request("Role JSON name does not match the name in the URL"));
+        return Err(HandlerError::Request("Role JSON name does not match the name in the URL"));
     }
     let is_update = [&grant, &revoke].into_iter().flatten().any(has_patterns);
     if is_update && has_patterns(&permissions) {
-        return Err(Fault::Request("Role JSON contains both permissions and grant/revoke"));
+        return Err(HandlerError::Request("Role JSON contains both permissions and grant/revoke"));
     }
     if name == ROOT {
-        return Err(Refusal::RootRole.into());
+        return Err(AccountError::RootRole.into());
     }
     let (role, status) = if is_update {
         let known = Accounts(&newest(member).await?).role(name)?;
@@ -337,8 +337,8 @@ async fn put_a_role(member: &Arc<Member>, name: &str, sent: SentRole) -> Answer 
         (Role { name: name.to_owned(), permissions }, StatusCode::CREATED)
     };
     let (code, refusal) = match is_update {
-        true => (Code::KeyNotFound, Refusal::NoRole(name.to_owned())),
-        false => (Code::KeyExists, Refusal::RoleExists(name.to_owned())),
+        true => (Code::KeyNotFound, AccountError::NoRole(name.to_owned())),
+        false => (Code::KeyExists, AccountError::RoleExists(name.to_owned())),
     };
     change(member, put_role(&role, is_update), code, refusal).await?;
     Ok(json(status, text(role.to_json()) + "\n"))

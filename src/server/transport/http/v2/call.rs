@@ -5,7 +5,7 @@ use http::Method;
 
 use super::form::Form;
 use crate::core::command::V2Request;
-use crate::core::v2::{Code, Deadline, Error, Moment, Path};
+use crate::core::v2::{Code, Deadline, Error, Path, Timestamp};
 
 /// A request for keys that is well formed.
 #[derive(Debug)]
@@ -37,7 +37,12 @@ impl Call {
     ///
     /// # Errors
     /// What etcd says of the first parameter that is wrong.
-    pub fn parse(method: &Method, key: &[u8], form: &Form<'_>, now: Moment) -> Result<Self, Error> {
+    pub fn parse(
+        method: &Method,
+        key: &[u8],
+        form: &Form<'_>,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
         let path = Path::of_client(key);
         // A POST goes a level further down. What it has made there, or etcd deeper still, can be read and deleted.
         let is_too_deep =
@@ -148,7 +153,7 @@ fn flag(
 mod tests {
     use super::*;
 
-    const NOW: Moment = Moment(1_800_000_000_000_000_000);
+    const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
     fn parse(method: &str, query: &str) -> Result<Call, (u16, String)> {
         let method: Method = method.parse().unwrap();

@@ -16,18 +16,19 @@ const METHODS: [&str; 6] = ["GET", "QGET", "HEAD", "PUT", "POST", "DELETE"];
 const STATUSES: [u16; 5] = [400, 403, 404, 412, 500];
 
 /// The counters of a method.
-pub struct Handled {
+pub struct MethodCounters {
     received: Counter,
     failed: [Counter; STATUSES.len()],
     seconds: Histogram,
 }
 
-static HANDLED: LazyLock<[Handled; METHODS.len()]> = LazyLock::new(|| METHODS.map(Handled::new));
+static HANDLED: LazyLock<[MethodCounters; METHODS.len()]> =
+    LazyLock::new(|| METHODS.map(MethodCounters::new));
 
-impl Handled {
+impl MethodCounters {
     fn new(method: &str) -> Self {
         let metrics = Metrics::global();
-        Handled {
+        MethodCounters {
             received: metrics.http_received.with(&[method]),
             failed: STATUSES.map(|code| metrics.http_failed.with(&[method, &code.to_string()])),
             seconds: metrics.http_seconds.with(&[method]),
@@ -35,7 +36,7 @@ impl Handled {
     }
 
     /// The counters for a request with this method.
-    pub fn of(method: &Method, operation: &Operation) -> &'static Handled {
+    pub fn of(method: &Method, operation: &Operation) -> &'static MethodCounters {
         let method = match operation {
             Operation::Get { with_quorum: true } => "QGET",
             _ => method.as_str(),

@@ -17,17 +17,17 @@ use metrics::Counter;
 
 use super::call::{Call, Operation};
 use super::form::Form;
-use super::handled::Handled;
+use super::handled::MethodCounters;
 use super::reply::{of_keys, of_request, refused, with_cluster};
 use crate::actors::request::RequestError;
 use crate::actors::spawn::blocking;
 use crate::actors::v2::Events;
 use crate::core::command::V2Request;
-use crate::core::v2::{self, Code, Error, Guard, Listing, Path, Reply, Watch};
+use crate::core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
 use crate::metrics::Metrics;
 use crate::transport::access::Access;
 use crate::transport::budget::Account;
-use crate::transport::held::Unfinished;
+use crate::transport::held::PartialCharge;
 use crate::transport::member::Member;
 
 /// Go's limit on a form.
@@ -40,7 +40,7 @@ static GETS: LazyLock<Counter> = LazyLock::new(|| Metrics::global().store_reads.
 
 /// An extension of requests that this process makes itself: watchers get no event of the write.
 #[derive(Clone, Copy, Debug)]
-pub struct Unseen;
+pub struct SuppressEvents;
 
 /// Answers a request whose path behind `/v2/keys` is `key`.
 pub async fn serve(access: &Arc<Access>, request: Request, key: &[u8]) -> Response {
@@ -66,13 +66,13 @@ async fn respond(
     let form = form.map_err(|cause| Error::of_request(Code::InvalidForm, cause))?;
     let mut call = Call::parse(&head.method, key, &form, member.moment())?;
     if let Operation::Write(request) = &mut call.operation
-        && head.extensions.get::<Unseen>().is_some()
+        && head.extensions.get::<SuppressEvents>().is_some()
     {
         request.refresh = Some(true);
     }
-    if guard(member) == Guard::On {
+    if guard(member) == AuthMode::On {
         let write = matches!(call.operation, Operation::Write(_));
-        let needs = v2::Need { key, write, recursive: call.recursive };
+        let needs = v2::RequiredPermission { key, write, recursive: call.recursive };
         let permitted = access.permit_v2(head, needs).await;
         if !permitted.map_err(|error| Error::of_request(Code::RaftInternal, error.message()))? {
             return Err(Error::of_request(Code::Unauthorized, "Insufficient credentials"));
@@ -81,11 +81,12 @@ async fn respond(
     if !matches!(call.operation, Operation::Write(_))
         && let Some(account) = head.extensions.get::<Arc<Account>>()
     {
-        let crowded = |_| Error::of_request(Code::RaftInternal, "etcdserver: too many requests");
-        account.room().await.map_err(crowded)?;
+        let budget_exceeded =
+            |_| Error::of_request(Code::RaftInternal, "etcdserver: too many requests");
+        account.wait_for_capacity().await.map_err(budget_exceeded)?;
     }
     let Call { operation, path, recursive, is_short } = call;
-    let handled = Handled::of(&head.method, &operation);
+    let handled = MethodCounters::of(&head.method, &operation);
     match operation {
         Operation::Watch { since, is_stream } => {
             watch(member, Watch { path, recursive, stream: is_stream, since }).await
@@ -98,10 +99,10 @@ async fn respond(
 }
 
 /// Whether a request for keys has to be permitted. As in etcd, the question counts as a get if it is answered here.
-fn guard(member: &Member) -> Guard {
+fn guard(member: &Member) -> AuthMode {
     let guard = member.published().v2.guard();
-    if guard != Guard::On {
-        member.count_v2_get(guard == Guard::Off);
+    if guard != AuthMode::On {
+        member.count_v2_get(guard == AuthMode::Off);
     }
     guard
 }
@@ -135,7 +136,7 @@ async fn posted(head: &Parts, mut body: Body) -> Result<Vec<u8>, Error> {
         && media_type.trim().eq_ignore_ascii_case("application/x-www-form-urlencoded")
     {
         let account = head.extensions.get::<Arc<Account>>();
-        let mut held = account.map(|account| Unfinished::new(account.clone()));
+        let mut held = account.map(|account| PartialCharge::new(account.clone()));
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| refuse(error.to_string()))?;
             bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
@@ -144,7 +145,7 @@ async fn posted(head: &Parts, mut body: Body) -> Result<Vec<u8>, Error> {
             }
             if let Some(held) = &mut held {
                 held.set(Some(bytes.len()));
-                poll_fn(|cx| held.poll_room(cx)).await;
+                poll_fn(|cx| held.poll_capacity(cx)).await;
             }
         }
     }
@@ -170,7 +171,7 @@ pub async fn catch_up(member: &Arc<Member>) -> Result<(), RequestError> {
 }
 
 /// What a get has found.
-enum Found {
+enum GetResult {
     /// With the tree's index and the body of the reply.
     File(u64, Vec<u8>),
     Directory(Listing),
@@ -192,16 +193,16 @@ async fn get(
             Some(file) => {
                 let mut body = Vec::new();
                 file.write_json(now, &mut body);
-                Ok(Found::File(tree.index(), body))
+                Ok(GetResult::File(tree.index(), body))
             }
-            None => tree.get(path, recursive, now).map(Found::Directory),
+            None => tree.get(path, recursive, now).map(GetResult::Directory),
         }
     };
     member.count_v2_get(found.is_ok());
     GETS.increment(found.is_ok().into());
     let (index, body) = match found? {
-        Found::File(index, body) => (index, body),
-        Found::Directory(listing) => (listing.index(), list(member, listing).await?),
+        GetResult::File(index, body) => (index, body),
+        GetResult::Directory(listing) => (listing.index(), list(member, listing).await?),
     };
     Ok(of_keys(member, StatusCode::OK, index, body))
 }

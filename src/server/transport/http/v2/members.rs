@@ -63,13 +63,13 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
                 let content_type = String::from_utf8_lossy(content_type.unwrap_or_default());
                 match method {
                     Method::POST => add(member, &content_type, body).await,
-                    _ if rest.is_empty() => Err(Refusal::NoId),
+                    _ if rest.is_empty() => Err(MemberError::NoId),
                     Method::DELETE => remove(member, &rest).await,
                     _ => update(member, &rest, &content_type, body).await,
                 }
             });
             match changed.await {
-                Ok(done) => done.unwrap_or_else(Refusal::response),
+                Ok(done) => done.unwrap_or_else(MemberError::response),
                 Err(_) => failed(&RequestError::TimedOut),
             }
         }
@@ -106,7 +106,7 @@ fn record(member: &MemberRecord) -> String {
 }
 
 /// Why the members stay as they are.
-enum Refusal {
+enum MemberError {
     Message(StatusCode, String),
     /// The request names no member. Unlike others with its status, the response names no methods.
     NoId,
@@ -114,17 +114,17 @@ enum Refusal {
     Failed(String),
 }
 
-impl Refusal {
+impl MemberError {
     fn response(self) -> Response {
         match self {
-            Refusal::Message(status, text) => message(status, &text),
-            Refusal::NoId => text_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
-            Refusal::Failed(error) => failed(&error),
+            MemberError::Message(status, text) => message(status, &text),
+            MemberError::NoId => text_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"),
+            MemberError::Failed(error) => failed(&error),
         }
     }
 }
 
-async fn add(member: &Member, content_type: &str, body: Body) -> Result<Response, Refusal> {
+async fn add(member: &Member, content_type: &str, body: Body) -> Result<Response, MemberError> {
     let urls = peer_urls(content_type, body).await?;
     match member.add_member(urls, false).await {
         Ok(added) => Ok(json(StatusCode::CREATED, record(&added) + "\n")),
@@ -132,11 +132,11 @@ async fn add(member: &Member, content_type: &str, body: Body) -> Result<Response
     }
 }
 
-async fn remove(member: &Member, id: &str) -> Result<Response, Refusal> {
+async fn remove(member: &Member, id: &str) -> Result<Response, MemberError> {
     let known = member_id(id)?;
     if member.now().members.removed().any(|gone| gone == known) {
         let text = format!("Member permanently removed: {known}");
-        return Err(Refusal::Message(StatusCode::GONE, text));
+        return Err(MemberError::Message(StatusCode::GONE, text));
     }
     match member.remove_member(known).await {
         Ok(()) => Ok(no_content()),
@@ -149,11 +149,11 @@ async fn update(
     id: &str,
     content_type: &str,
     body: Body,
-) -> Result<Response, Refusal> {
+) -> Result<Response, MemberError> {
     let known = member_id(id)?;
     let urls = peer_urls(content_type, body).await?;
     if member.now().members.removed().any(|gone| gone == known) {
-        return Err(Refusal::Failed(MembershipError::Removed(known).to_string()));
+        return Err(MemberError::Failed(MembershipError::Removed(known).to_string()));
     }
     match member.update_member(known, urls).await {
         Ok(()) => Ok(no_content()),
@@ -167,19 +167,19 @@ fn no_content() -> Response {
     response
 }
 
-fn member_id(text: &str) -> Result<MemberId, Refusal> {
+fn member_id(text: &str) -> Result<MemberId, MemberError> {
     let are_digits = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let id = u64::from_str_radix(text, 16).ok().filter(|_| are_digits);
     id.map(MemberId).ok_or_else(|| no_member(text))
 }
 
-fn no_member(id: &str) -> Refusal {
-    Refusal::Message(StatusCode::NOT_FOUND, format!("No such member: {id}"))
+fn no_member(id: &str) -> MemberError {
+    MemberError::Message(StatusCode::NOT_FOUND, format!("No such member: {id}"))
 }
 
-fn refusal(error: ChangeError, id: &str) -> Refusal {
+fn refusal(error: ChangeError, id: &str) -> MemberError {
     use MembershipError::{IdExists, PeerUrlExists};
-    let conflict = |text: &str| Refusal::Message(StatusCode::CONFLICT, text.to_owned());
+    let conflict = |text: &str| MemberError::Message(StatusCode::CONFLICT, text.to_owned());
     match error {
         ChangeError::NotFound => no_member(id),
         ChangeError::Request(RequestError::Apply(ApplyError::Membership(PeerUrlExists(_)))) => {
@@ -188,7 +188,7 @@ fn refusal(error: ChangeError, id: &str) -> Refusal {
         ChangeError::Request(RequestError::Apply(ApplyError::Membership(IdExists(_)))) => {
             conflict("membership: ID exists")
         }
-        error => Refusal::Failed(error.to_string()),
+        error => MemberError::Failed(error.to_string()),
     }
 }
 
@@ -200,16 +200,16 @@ struct MemberChange {
 }
 
 /// The URLs in a request, sorted.
-async fn peer_urls(content_type: &str, body: Body) -> Result<Vec<String>, Refusal> {
+async fn peer_urls(content_type: &str, body: Body) -> Result<Vec<String>, MemberError> {
     let media_type = match content_type.split_once(';') {
         Some((media_type, _)) => media_type.trim().to_ascii_lowercase(),
         None => content_type.to_owned(),
     };
     if media_type != "application/json" {
         let text = format!("Bad Content-Type {media_type}, accept application/json");
-        return Err(Refusal::Message(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
+        return Err(MemberError::Message(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
-    let bad = |text: String| Refusal::Message(StatusCode::BAD_REQUEST, text);
+    let bad = |text: String| MemberError::Message(StatusCode::BAD_REQUEST, text);
     let body = Limited::new(body, BODY_MAX).collect().await;
     let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
     let asked: MemberChange =
@@ -281,7 +281,10 @@ mod tests {
         ];
         for (content_type, body, text) in cases {
             let refused = peer_urls(content_type, Body::from(body)).await;
-            assert!(matches!(refused, Err(Refusal::Message(_, said)) if said == text), "{text}");
+            assert!(
+                matches!(refused, Err(MemberError::Message(_, said)) if said == text),
+                "{text}"
+            );
         }
         let body = Body::from(r#"{"peerURLs":["http://b:1","http://a:1"]}"#);
         let urls = peer_urls("application/json", body).await.unwrap_or_default();

@@ -24,7 +24,7 @@ use axum::routing::any;
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 
-pub use self::keys::Unseen;
+pub use self::keys::SuppressEvents;
 
 use super::response::{method_not_allowed, not_found, text_error};
 use crate::core::v2::{Code, Error};

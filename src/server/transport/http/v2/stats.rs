@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use super::reply::{failed, json, message};
 use crate::config::duration::GoDuration;
 use crate::core::types::MemberId;
-use crate::core::v2::{Deadline, Moment};
+use crate::core::v2::{Deadline, Timestamp};
 use crate::transport::http::response::{json_string, method_not_allowed};
 use crate::transport::member::Member;
 
@@ -54,7 +54,7 @@ pub async fn of_member(member: &Arc<Member>, method: &Method) -> Response {
 }
 
 /// A moment some time after the member's start, as JSON has it.
-fn time(start: Moment, after: Duration) -> String {
+fn time(start: Timestamp, after: Duration) -> String {
     let nanos = i64::try_from(after.as_nanos()).unwrap_or(i64::MAX);
     Deadline::new(start.0.saturating_add(nanos)).map(|at| at.to_string()).unwrap_or_default()
 }

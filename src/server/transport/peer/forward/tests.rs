@@ -15,14 +15,14 @@ use super::*;
 use crate::actors::lease::{LeaseManager, Promoted};
 use crate::actors::raft::RaftActor;
 use crate::actors::shared::Shared;
-use crate::actors::spawn::Seat;
+use crate::actors::spawn::Mailbox;
 use crate::config::Url;
-use crate::core::apply::Machine;
+use crate::core::apply::StateMachine;
 use crate::core::lease::LessorOptions;
 use crate::core::membership::{MemberRecord, Membership, Version};
 use crate::core::types::{ClusterId, Term};
-use crate::transport::access::tests::door;
-use crate::transport::listener::{self, Bound, Served, Workers, accept};
+use crate::transport::access::tests::test_access;
+use crate::transport::listener::{self, BoundSocket, ListenerServices, Workers, accept};
 use crate::transport::member::tests::{Silent, silent_beside};
 use crate::transport::member::{Leader as _, Member, NoAnswer};
 use crate::transport::socket::Security;
@@ -53,7 +53,7 @@ fn member(id: u64, urls: &[&str], timeout: Duration) -> Silent {
         ..MemberRecord::default()
     });
     members.restore(records.collect::<Vec<_>>(), []);
-    let mut machine = Machine::new(members, 2, Version::parse("3.7.1").unwrap());
+    let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
     machine.leases.grant(LEASE, 60).unwrap();
     machine.leases.attach(b"key", LEASE).unwrap();
     silent_beside(&machine, timeout, |shared| Box::new(asking(shared)))
@@ -94,8 +94,8 @@ fn lead_with(
     };
     let workers = Workers::new(vec![Arbiter::current()], 16);
     let stop = watch::Sender::new(false);
-    let served = Served { grpc: None, http: Some(change(router(door(member)))) };
-    let bound = Bound::Tcp(listener);
+    let served = ListenerServices { grpc: None, http: Some(change(router(test_access(member)))) };
+    let bound = BoundSocket::Tcp(listener);
     let accepting =
         accept(bound, served, Security::Clear, workers.clone(), options, stop.subscribe());
     actix::spawn(async move { accepting.await.expect("a listener on the loopback accepts") });
@@ -106,7 +106,7 @@ fn lead_with(
 struct Serving {
     workers: Workers,
     _stop: watch::Sender<bool>,
-    _raft: Seat<RaftActor>,
+    _raft: Mailbox<RaftActor>,
 }
 
 fn asks(id: i64, keys: bool) -> pb::LeaseTimeToLiveRequest {
