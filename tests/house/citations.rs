@@ -236,7 +236,7 @@ fn every_kind_of_fault_is_found() {
         "// docs/page.md, \"Same\"",
         "/// as docs/page.md,\n    /// \"Two words,\n    /// code\" says",
         "# docs/page.md.",
-        "// 300 operations 5 times; https://host/docs/other.md; cli.rs",
+        "// 300 operations 5 times; https://host/docs/other.md; quorate/cli.rs",
     ] {
         assert_eq!(found("src/a.rs", good), "", "{good}");
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `src/server/lib.rs` and `src/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
+/// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
 const LAYERS: [&str; 16] = [
     "core",
     "engines",
@@ -44,8 +44,7 @@ fn crates(folder: &Path, found: &mut Vec<PathBuf>) {
         let path = entry.expect("an entry").path();
         if path.is_dir() && !path.ends_with("target") {
             if is_crate(&path) {
-                let src = path.join("src");
-                found.push(if src.is_dir() { src } else { path.clone() });
+                found.push(path.clone());
             }
             crates(&path, found);
         }
@@ -144,7 +143,7 @@ fn no_import_points_upward() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let layer = |module: &str| LAYERS.iter().position(|layer| *layer == module);
     let mut faults = Vec::new();
-    let imports = ["src", "src/server"].map(|src| imports(root, &root.join(src)));
+    let imports = ["src/quorate", "src/server"].map(|src| imports(root, &root.join(src)));
     let imports: Vec<Import> = imports.into_iter().flatten().collect();
     assert!(imports.len() > 1000, "only {} imports", imports.len());
     for Import { module, path, place } in &imports {
@@ -174,7 +173,7 @@ fn part(src: &Path, one: &[String], other: &[String]) -> Option<(PathBuf, PathBu
 #[test]
 fn no_two_folders_import_each_other() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut roots = vec![root.join("src")];
+    let mut roots = vec![root.join("src/quorate")];
     ["src", "engines", "tests"].iter().for_each(|folder| crates(&root.join(folder), &mut roots));
     assert!(roots.len() > 20, "only {} crates", roots.len());
     let mut faults = Vec::new();

@@ -1,7 +1,7 @@
 //! The batch committer: the only writer to the engine.
 //!
-//! in:  `Commit` from actors/applier.rs, one at a time
-//! out: `Committed` to actors/applier.rs
+//! in:  `Commit` from actors/applier/mod.rs, one at a time
+//! out: `Committed` to actors/applier/mod.rs
 //!
 //! The committer is alone on its thread, because an engine commit blocks.
 

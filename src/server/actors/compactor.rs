@@ -1,7 +1,7 @@
 //! The compactor: drops superseded revisions in slices, and starts automatic compactions.
 //!
-//! in:  `Compacted`, `StoreReplaced` from actors/applier.rs, `AwaitCompaction` from transport/member/mod.rs
-//! out: `CompactSlice` to actors/applier.rs, `Requests` (a compaction) to actors/raft.rs
+//! in:  `Compacted`, `StoreReplaced` from actors/applier/mod.rs, `AwaitCompaction` from transport/member/mod.rs
+//! out: `CompactSlice` to actors/applier/mod.rs, `Requests` (a compaction) to actors/raft/mod.rs
 //!
 //! Before the first slice of a compaction, the revisions that it covers are hashed. Compactions run one after the
 //! other, so nothing is dropped meanwhile, and the entries to hash are history. So the hash is computed beside all

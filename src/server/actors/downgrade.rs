@@ -1,7 +1,7 @@
 //! Ends a downgrade when all members run its target.
 //!
 //! in:  nothing but the clock
-//! out: `Requests` to actors/raft.rs; questions to the other members, by [`Peers`]
+//! out: `Requests` to actors/raft/mod.rs; questions to the other members, by [`Peers`]
 //!
 //! Only a leader that runs the target release can see this. So it happens where Quorate replaces servers of a later
 //! release.

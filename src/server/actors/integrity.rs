@@ -1,7 +1,7 @@
 //! Integrity: the leader compares the data of all members.
 //!
 //! in:  nothing but the clock
-//! out: `Requests` (alarms, a read index) to actors/raft.rs; questions to the other members, by [`Peers`]
+//! out: `Requests` (alarms, a read index) to actors/raft/mod.rs; questions to the other members, by [`Peers`]
 //!
 //! core/integrity.rs decides from the hashes. A round has no time limit. The next round of its kind begins an interval
 //! after its end.

@@ -1,8 +1,8 @@
 //! The lease manager: drives [`Lessor`] by the clock while this member leads.
 //!
-//! in:  `LeaseChanges`, `LeasesReplaced` and `Promoted` from actors/applier.rs, `LeaderChanged` from actors/raft.rs,
+//! in:  `LeaseChanges`, `LeasesReplaced` and `Promoted` from actors/applier/mod.rs, `LeaderChanged` from actors/raft/mod.rs,
 //!      `Renewals`, `GetTimeToLive`, `ListLeases` from transport/member/
-//! out: `LeaderProposals` (revokes, checkpoints) to actors/raft.rs
+//! out: `LeaderProposals` (revokes, checkpoints) to actors/raft/mod.rs
 //!
 //! A keep-alive never enters the log. The thread that receives it puts the deadline off by itself, see [`renew_now`].
 //! Only the keep-alives of unknown, expired and checkpointed leases come to this actor.

@@ -1,7 +1,7 @@
 //! The monitor: the work that a member does regularly, without a request.
 //!
 //! in:  nothing but the clock
-//! out: `Requests` (the cluster version, the end of a NOSPACE alarm, the time for the v2 API) to actors/raft.rs; gauges
+//! out: `Requests` (the cluster version, the end of a NOSPACE alarm, the time for the v2 API) to actors/raft/mod.rs; gauges
 //!      that no event sets; questions to the other members, by [`Peers`]
 //!
 //! While this member leads and the cluster's version may have to change, it asks the others for their versions. It

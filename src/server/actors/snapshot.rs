@@ -1,6 +1,6 @@
 //! The snapshotter: records that the engine has reached an index, so that the log before this index can go.
 //!
-//! in:  `TakeSnapshot` from actors/applier.rs, after the engine has that index on disk; `Installed` from there, after
+//! in:  `TakeSnapshot` from actors/applier/mod.rs, after the engine has that index on disk; `Installed` from there, after
 //!      it has taken over a received database
 //! out: `SaveSnapshot` and `Release` to actors/wal.rs
 //!

@@ -1,7 +1,7 @@
 //! The WAL writer: appends the entries from raft, and syncs all waiting entries together.
 //!
-//! in:  `Append`, `SyncCommit` from actors/raft.rs, `SaveSnapshot` and `Release` from actors/snapshot.rs
-//! out: `Persisted` to actors/raft.rs
+//! in:  `Append`, `SyncCommit` from actors/raft/mod.rs, `SaveSnapshot` and `Release` from actors/snapshot.rs
+//! out: `Persisted` to actors/raft/mod.rs
 //!
 //! The writer is alone on its thread, because it blocks in fdatasync. Entries that arrive during a sync are written
 //! and synced together afterwards: group commit without a cap.

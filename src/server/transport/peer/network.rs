@@ -1,7 +1,7 @@
 //! The peer network: knows every other member, and has one [`Peer`] for each.
 //!
-//! in:  `Send` from actors/raft.rs, `Members` from actors/applier.rs, `Attach` and `AddRemote` from server.rs
-//! out: `Deliver`, `Attach`, `Urls`, `Close` to peer.rs; `Unreachable` to actors/raft.rs
+//! in:  `Send` from actors/raft/mod.rs, `Members` from actors/applier/mod.rs, `Attach` and `AddRemote` from server.rs
+//! out: `Deliver`, `Attach`, `Urls`, `Close` to peer.rs; `Unreachable` to actors/raft/mod.rs
 //!
 //! The network, its peers and their sockets run on raft's thread, so a message between raft and a socket wakes no other
 //! thread.

@@ -1,7 +1,7 @@
 //! Another member of the cluster: the way that messages take to it, and whether it can be reached.
 //!
 //! in:  `Deliver`, `Attach`, `Urls`, `Close` from network.rs, `StreamUp` and `StreamDown` from stream.rs
-//! out: `Step`, `Unreachable`, `SnapshotDone` to actors/raft.rs
+//! out: `Step`, `Unreachable`, `SnapshotDone` to actors/raft/mod.rs
 //!
 //! `MsgApp` goes over the msgapp stream, all other messages over the message stream. Without a stream, messages are posted.
 //! A snapshot is posted with its database. A message that finds no room is dropped and reported to raft, which would

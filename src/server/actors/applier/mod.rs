@@ -1,9 +1,9 @@
 //! The applier: applies committed entries once, in index order. It makes replies, events and engine batches.
 //!
-//! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft.rs, `Committed` from
+//! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft/mod.rs, `Committed` from
 //!      actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and the daemon,
 //!      `Flush` from actors/export.rs, `SaveIndex` from the daemon
-//! out: `Applied`, `ConfChanged` to actors/raft.rs; `Events` to actors/watch.rs; `LeaseChanges` to actors/lease.rs;
+//! out: `Applied`, `ConfChanged` to actors/raft/mod.rs; `Events` to actors/watch.rs; `LeaseChanges` to actors/lease.rs;
 //!      `Members` to the peer network; `Commit` to actors/committer.rs; `Compacted` to actors/compactor.rs;
 //!      `TakeSnapshot` to actors/snapshot.rs; logins and revoked tokens to a [`TokenSink`]
 //!

@@ -205,5 +205,4 @@ impl Registry {
 }
 
 #[cfg(test)]
-#[path = "v2_tests.rs"]
 mod tests;

@@ -1,4 +1,4 @@
-//! Compiles the .proto files into `quorate-proto`'s `src/generated/`.
+//! Compiles the .proto files into `quorate-proto`'s `generated/`.
 //!
 //! The generated code is committed, so that building the server compiles no generator. After a change of a .proto
 //! file: `REWRITE_GENERATED=1 cargo test -p quorate-proto-generator`.
@@ -37,7 +37,7 @@ pub fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
     fs::write(out.join("json.rs"), json::generate(&descriptors))?;
     tonic_prost_build::configure()
         .bytes(".")
-        // `src/connect.rs` has it, as a feature.
+        // `connect.rs` has it, as a feature.
         .build_transport(false)
         // A range reply is the stored bytes, passed through unparsed: see `KeyValueBytes`.
         .extern_path(".mvccpb.KeyValue", "crate::KeyValueBytes")
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn committed_code_is_what_the_proto_files_say() {
-        let (proto, committed) = (Path::new("../proto"), Path::new("../src/generated"));
+        let (proto, committed) = (Path::new("../proto/proto"), Path::new("../proto/generated"));
         if env::var_os("REWRITE_GENERATED").is_some() {
             for name in names(committed) {
                 fs::remove_file(committed.join(name)).expect("removed");
@@ -74,12 +74,12 @@ mod tests {
         }
         let fresh = tempfile::tempdir().expect("a folder");
         generate(proto, fresh.path()).expect("generated");
-        assert_eq!(names(fresh.path()), names(committed), "files of src/generated");
+        assert_eq!(names(fresh.path()), names(committed), "files of generated");
         for name in names(committed) {
             let [made, kept] = [fresh.path(), committed].map(|dir| fs::read(dir.join(&name)).ok());
             assert!(
                 made == kept,
-                "src/proto/src/generated/{name} is not what the .proto files say: run\n\
+                "src/proto/generated/{name} is not what the .proto files say: run\n\
                  REWRITE_GENERATED=1 cargo test -p quorate-proto-generator"
             );
         }

@@ -3,9 +3,9 @@
 //! in:  `Requests`, `ChangeConf`, `TransferLeader`, `AwaitApplied` from transport, `LeaderProposals` from actors/lease.rs,
 //!      `DropWaiters`, `AdvanceTicks`, `EndQuarantine`, `SaveCommit` from the daemon,
 //!      `Step`, `Unreachable`, `SnapshotDone` from the peer network,
-//!      `Persisted` from actors/wal.rs, `Applied` and `ConfChanged` from actors/applier.rs; the requests of clients in
+//!      `Persisted` from actors/wal.rs, `Applied` and `ConfChanged` from actors/applier/mod.rs; the requests of clients in
 //!      a `ProposalQueue`
-//! out: `Append`, `SyncCommit` to actors/wal.rs, `Apply` to actors/applier.rs, `Send` to the peer network,
+//! out: `Append`, `SyncCommit` to actors/wal.rs, `Apply` to actors/applier/mod.rs, `Send` to the peer network,
 //!      `LeaderChanged` to actors/lease.rs
 //!
 //! A message only adds work. When the mailbox is empty, `drive` does the work of all messages together:
