@@ -18,7 +18,7 @@ use prost::Message as _;
 use quorate::core::membership::{cluster_id, member_id};
 use quorate::daemon::NOT_STARTED;
 use quorate::storage::disk::OsDisk;
-use quorate::storage::wal_log::{self, RecoveredWal};
+use quorate::storage::wal::{self, RecoveredWal};
 use quorate_proto::{raftpb, walpb};
 
 /// How long anything may take before a test gives up: far more than it takes on a busy machine.
@@ -182,7 +182,7 @@ impl Setup {
 /// What the log in a data directory holds; `None` before there is a sound one.
 fn read_wal(data: &Path) -> Option<RecoveredWal> {
     let beginning = |_: &[walpb::Snapshot]| walpb::Snapshot::default();
-    wal_log::read(&OsDisk, &data.join("member").join("wal"), beginning).ok()
+    wal::read(&OsDisk, &data.join("member").join("wal"), beginning).ok()
 }
 
 fn change(entry: &raftpb::Entry) -> (u64, u64, i32, u64, String) {

@@ -6,8 +6,8 @@ mod ports;
 #[path = "kit/scripts.rs"]
 mod scripts;
 
-mod house;
-mod known;
+mod lints;
+mod mutants;
 mod mvcc;
 mod raft_cluster;
 mod released;

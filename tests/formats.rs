@@ -21,7 +21,7 @@ use quorate::core::wal::RecordKind;
 use quorate::storage::disk::{Disk, DiskFile, OpenMode, OsDisk, SharedDisk};
 use quorate::storage::lock::{DataDirLock, LockError};
 use quorate::storage::snap_dir::SnapDir;
-use quorate::storage::wal_log::{self, InspectedWal, RecoveredWal, WalError, WalLog, WalOptions};
+use quorate::storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalLog, WalOptions};
 use quorate_proto::etcdserverpb::{InternalRaftRequest, LeaseGrantRequest, PutRequest};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::{leasepb, raftpb, walpb};
@@ -197,7 +197,7 @@ fn the_files_of_etcd_are_read() {
     let stored = leasepb::Lease::decode(&db[&b"lease"[..]][&lease.to_be_bytes()[..]][..]).unwrap();
     assert_eq!((stored.id, stored.ttl), (lease, 500));
 
-    let recovered = wal_log::read(&OsDisk, &wal_dir(&data_dir), newest).unwrap();
+    let recovered = wal::read(&OsDisk, &wal_dir(&data_dir), newest).unwrap();
     assert_eq!((recovered.torn.clone(), recovered.start.index()), (None, 0));
     let (mut puts, mut leases, mut others) = (0, 0, 0);
     for entry in &recovered.entries {
@@ -223,7 +223,7 @@ fn the_files_of_etcd_are_read() {
 
     // Record by record as well.
     let mut kinds = Vec::new();
-    wal_log::dump(&OsDisk, &wal_dir(&data_dir), |record| kinds.push(record.kind)).unwrap();
+    wal::dump(&OsDisk, &wal_dir(&data_dir), |record| kinds.push(record.kind)).unwrap();
     use RecordKind::{Crc, Metadata, Snapshot};
     assert_eq!(kinds[..3], [Crc, Metadata, Snapshot]);
 }
@@ -253,7 +253,7 @@ fn a_log_of_etcd_is_continued_and_etcd_takes_it_back() {
     assert!(matches!(open_wal(&wal).unwrap_err(), WalError::Locked { .. }));
     let error = DataDirLock::take(&OsDisk, &data_dir, &wal).unwrap_err();
     assert!(matches!(error, LockError::Held { file, .. } if file.starts_with(&wal)));
-    let read = wal_log::read(&OsDisk, &wal, newest).unwrap();
+    let read = wal::read(&OsDisk, &wal, newest).unwrap();
     assert!(read.entries.contains(&entry));
     etcd.stop();
     DataDirLock::take(&OsDisk, &data_dir, &wal).unwrap();
@@ -298,7 +298,7 @@ fn etcd_restores_and_serves_a_snapshot_that_we_wrote() {
         "http://127.0.0.1:2380",
     ]);
     // Quorate reads the files that etcd's restore makes.
-    let recovered = wal_log::read(&OsDisk, &wal_dir(&restored), newest).unwrap();
+    let recovered = wal::read(&OsDisk, &wal_dir(&restored), newest).unwrap();
     assert_eq!((recovered.start.index(), recovered.start.term()), (1, 1));
     let snaps = SnapDir::open(disk(), &restored.join("member/snap")).unwrap();
     let snapshot = snaps.load_newest(&recovered.snapshots).unwrap().snapshot.unwrap();
@@ -453,7 +453,7 @@ fn etcd_starts_from_a_directory_that_we_wrote() {
     }
     etcd.stop();
 
-    let recovered = wal_log::read(&OsDisk, &wal_dir(&data_dir), newest).unwrap();
+    let recovered = wal::read(&OsDisk, &wal_dir(&data_dir), newest).unwrap();
     assert!(recovered.start.index() > SNAPSHOT);
     assert_eq!(recovered.metadata, metadata);
     let snapshot = snaps.load_newest(&recovered.snapshots).unwrap().snapshot.unwrap();
@@ -472,7 +472,7 @@ fn etcd_reads_our_repaired_log_and_refuses_what_we_refuse() {
     let wal = wal_dir(&data_dir);
     let segment = wal.join("0000000000000000-0000000000000000.wal");
     let mut records = Vec::new();
-    wal_log::dump(&OsDisk, &wal, |record| records.push((record.at, record.kind))).unwrap();
+    wal::dump(&OsDisk, &wal, |record| records.push((record.at, record.kind))).unwrap();
     let (last_entry, _) =
         *records.iter().rev().find(|(_, kind)| *kind == RecordKind::Entry).unwrap();
 

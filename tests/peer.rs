@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use futures_util::StreamExt;
 use quorate::actors::exit::{Exit, Reason};
-use quorate::actors::peers::{Liveness, Members, Send};
+use quorate::actors::peer_messages::{Liveness, Members, Send};
 use quorate::actors::raft::{SnapshotDone, Step, Unreachable};
 use quorate::actors::spawn::{Mailbox, arbiter};
 use quorate::config::Url;
@@ -27,9 +27,9 @@ use quorate::storage::export::{ExportError, ExportedSnapshot};
 use quorate::storage::snap_dir::SnapDir;
 use quorate::transport::listener::{self, BoundSocket, ListenerServices, Workers};
 use quorate::transport::peer::client::Dialer;
-use quorate::transport::peer::net::{Dependencies, Options, PeerContext, RaftHandle};
+use quorate::transport::peer::context::{Dependencies, Options, PeerContext, RaftHandle};
 use quorate::transport::peer::network::{GetPeer, Network};
-use quorate::transport::peer::server::{self, PeerHandler};
+use quorate::transport::peer::raft_routes::{self, PeerHandler};
 use quorate::transport::peer::snapshot::{Export, Snapshots};
 use quorate::transport::socket::Security;
 use quorate_proto::etcdserverpb as pb;
@@ -205,7 +205,7 @@ impl Node {
         let arbiter = arbiter("peers");
         let peer_handler = Arc::new(PeerHandler { net: net.clone(), network: network.clone() });
         mailbox.start_in(&arbiter.handle(), move || Network::new(net, Vec::new()));
-        let served = ListenerServices { grpc: None, http: Some(server::router(peer_handler)) };
+        let served = ListenerServices { grpc: None, http: Some(raft_routes::router(peer_handler)) };
         let workers = Workers::new(vec![arbiter.handle()], 100);
         let options = listener::Options {
             max_concurrent_streams: 100,

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use engine_api::{About, Engine, EngineError, Options};
 
-pub use home::Home;
+pub use location::Home;
 
-mod home;
 pub mod list;
+mod location;
 
 type Open = fn(&Path, &Options) -> Result<Arc<dyn Engine>, EngineError>;
 
@@ -145,7 +145,7 @@ impl fmt::Debug for BuiltIn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::check;
+    use quorate_core::validate;
 
     #[test]
     fn names_are_unique_and_found() {
@@ -166,7 +166,7 @@ mod tests {
     fn each_stores_what_the_log_may_hold() {
         for engine in ALL {
             let keys = engine.about.key_bytes_max.unwrap_or(u64::MAX);
-            assert!(keys >= check::NAME_BYTES_MAX as u64, "{engine:?}");
+            assert!(keys >= validate::NAME_BYTES_MAX as u64, "{engine:?}");
         }
     }
 

@@ -67,9 +67,9 @@ use engine_api::{
 };
 use engine_shared::files::{Lock, create_dir, failed, lock, restrict, sync_dir, sync_new_dir};
 use engine_shared::long_keys::LongKeys;
-use engine_shared::mapped::explain_faults;
 use engine_shared::poison::Poison;
 use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
+use engine_shared::sigbus::explain_faults;
 use parking_lot::{Mutex, RwLock};
 
 use head::{HEAD_BYTES, Head};

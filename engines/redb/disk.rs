@@ -12,7 +12,7 @@ use engine_shared::write_back::WriteBack;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
-use crate::gathered::WriteBuffer;
+use crate::write_coalescing::WriteBuffer;
 
 /// The state of a file that the engine and redb share.
 #[derive(Debug)]

@@ -19,14 +19,14 @@
 //! file grows while a view is open.
 
 mod disk;
-mod gathered;
-mod own;
+mod meta_table;
 mod parts;
 mod reclaim;
 mod store;
 mod usage;
 mod values;
 mod write;
+mod write_coalescing;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -20,7 +20,7 @@ use redb::{
 };
 
 use crate::disk::{Disk, DiskState};
-use crate::own::{self, MetaRecord};
+use crate::meta_table::{self, MetaRecord};
 use crate::parts;
 use crate::usage::{ReclaimStats, Usage};
 use crate::values::{Pointer, ReadPin, Values};
@@ -155,7 +155,7 @@ impl Store {
         own_like(&file, &path.with_file_name(crate::DATA));
         Store::over(file, path, place.clone(), cache_bytes, |database| {
             let write = database.begin_write().map_err(|error| place.begin(error))?;
-            own::create(&write, values, &place)?;
+            meta_table::create(&write, values, &place)?;
             write.commit().map_err(|error| place.commit(error))
         })
     }
@@ -195,7 +195,7 @@ impl Store {
         let (database, disk) = opened.map_err(|error| place.open(error))?;
         prepare(&database)?;
         let read = database.begin_read().map_err(|error| place.begin(error))?;
-        let MetaRecord { usage, values } = own::read(&read, &place)?;
+        let MetaRecord { usage, values } = meta_table::read(&read, &place)?;
         let values = Values::open(path, values, &read, &place)?;
         Ok(Store {
             inner: Arc::new(Inner { database, disk, values, place }),
@@ -266,7 +266,7 @@ impl Store {
     pub(crate) fn record_reclaim(&self, padded: u64) -> Result<(), EngineError> {
         let (place, measured) = (&self.inner.place, ReclaimStats { padded, size: self.size()? });
         let write = self.begin(Durability::Buffered)?;
-        own::set_reclaimed(&write, measured, place)?;
+        meta_table::set_reclaimed(&write, measured, place)?;
         write.commit().map_err(|error| place.commit(error))?;
         self.usage.lock().reclaimed = measured;
         Ok(())
@@ -309,7 +309,7 @@ impl Store {
             place.corrupt(format!("{} live bytes changed by {}", before.live, change.live))
         })?;
         if usage != before || values.has_added() {
-            own::update(&write, usage, values.has_added(), place)?;
+            meta_table::update(&write, usage, values.has_added(), place)?;
         }
         let (committed, written) = match durability {
             Durability::Buffered => (write.commit(), Ok(())),

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use engine_api::EngineError;
 
-use crate::last;
+use crate::deferred_delete;
 
 /// The lock file in each engine's directory. It is empty.
 const LOCK: &str = "lock";
@@ -169,7 +169,7 @@ pub(crate) fn available(disk: rustix::fs::StatVfs) -> u64 {
 /// # Errors
 /// `Io`.
 pub fn remove_if_there(path: &Path) -> Result<(), EngineError> {
-    match last::remove(path) {
+    match deferred_delete::remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path, error)),
         _ => Ok(()),
     }

@@ -4,10 +4,10 @@
 //! - [`reclaim`] gives space back by copying, while commits go on.
 //! - [`replace`] keeps the owner, the mode and the symlinks of a file that is replaced.
 //! - [`long_keys`] stores keys that are longer than a file can hold.
-//! - [`mapped`] says why a process ends when a mapped file cannot be read.
+//! - [`sigbus`] says why a process ends when a mapped file cannot be read.
 //! - [`poison`] stops an engine after a failure.
 //! - [`priority`] says which threads go first.
-//! - [`write_back`] and [`last`] keep the syncs and the removal of a file from holding up the syncs of others.
+//! - [`write_back`] and [`deferred_delete`] keep the syncs and the removal of a file from holding up the syncs of others.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!(
@@ -15,14 +15,14 @@ compile_error!(
      On other systems it runs in a container or a virtual machine."
 );
 
+pub mod deferred_delete;
 pub mod files;
-pub mod last;
 pub mod long_keys;
-pub mod mapped;
 pub mod poison;
 pub mod priority;
 pub mod reclaim;
 pub mod replace;
+pub mod sigbus;
 pub mod write_back;
 
 use parking_lot::Mutex;

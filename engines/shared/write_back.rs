@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::last::DeferredDelete;
+use crate::deferred_delete::DeferredDelete;
 
 /// Requests on their way at a time: ranges of bytes that do not adjoin.
 const RUNS_MAX: usize = 8;

@@ -22,8 +22,8 @@ mod machine;
 mod memory;
 mod options;
 mod outcome;
-mod pace;
 mod process;
+mod rate_limit;
 mod report;
 mod servers;
 mod session;
@@ -31,7 +31,7 @@ mod steal;
 mod tally;
 mod watch;
 mod wire;
-mod work;
+mod workload;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -54,7 +54,7 @@ use report::json::{self, ReadError};
 use report::{html, model, table as text_table};
 use servers::ServerError;
 use session::{Budget, Session};
-use work::{Load, Work};
+use workload::{Load, Work};
 
 /// Why there is no result.
 #[derive(thiserror::Error, Debug)]

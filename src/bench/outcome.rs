@@ -12,7 +12,7 @@ use super::report::table::aligned;
 use super::session::SliceResult;
 use super::steal::Ticks;
 use super::tally::Tally;
-use super::work::Work;
+use super::workload::Work;
 
 /// All slices of a server.
 #[derive(Debug)]

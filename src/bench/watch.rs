@@ -13,9 +13,9 @@ use rustc_hash::FxHashMap;
 
 use super::tally::Tally;
 use super::wire::WatchReply;
-use super::work::Load;
+use super::workload::Load;
 
-/// The kind of [`super::work::Work::kinds`] under which events are recorded.
+/// The kind of [`super::workload::Work::kinds`] under which events are recorded.
 const EVENT: usize = 1;
 
 /// The number of events that all watchers of a server have received, and the number that the session waits for.

@@ -15,7 +15,7 @@ use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use http::{HeaderMap, HeaderValue};
 use quorate_proto::etcdserverpb::AuthenticateResponse;
-use quorate_tls::gather::coalesce_writes;
+use quorate_tls::write_coalescing::coalesce_writes;
 use quorate_tls::{TlsError, hosts, reason};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};

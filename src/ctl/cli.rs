@@ -10,6 +10,8 @@ use crate::auth::user::UserCommand;
 use crate::check::CheckCommand;
 use crate::cluster::{AlarmCommand, DefragArgs, DowngradeCommand, MoveLeaderArgs};
 use crate::completion::CompletionArgs;
+use crate::concurrency::elect::ElectArgs;
+use crate::concurrency::lock::LockArgs;
 use crate::endpoint::EndpointArgs;
 use crate::globals::Globals;
 use crate::kv::compaction::CompactionArgs;
@@ -21,8 +23,6 @@ use crate::lease::LeaseCommand;
 use crate::member::MemberCommand;
 use crate::mirror::MirrorArgs;
 use crate::snapshot::SnapshotCommand;
-use crate::sync::elect::ElectArgs;
-use crate::sync::lock::LockArgs;
 use crate::watch::WatchArgs;
 
 /// Talks to servers of etcd's v3 API.

@@ -10,6 +10,7 @@ mod child;
 mod cli;
 mod cluster;
 mod completion;
+mod concurrency;
 mod endpoint;
 mod failure;
 mod globals;
@@ -24,7 +25,6 @@ mod password;
 mod session;
 mod signal;
 mod snapshot;
-mod sync;
 mod v2;
 mod values;
 mod watch;
@@ -208,8 +208,8 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             Command::Downgrade(command) => cluster::downgrade(command, globals).await,
             Command::MoveLeader(args) => cluster::move_leader(args, globals).await,
             Command::Snapshot(command) => snapshot::run(command, globals).await,
-            Command::Lock(args) => sync::lock::run(args, globals).await,
-            Command::Elect(args) => sync::elect::run(args, globals).await,
+            Command::Lock(args) => concurrency::lock::run(args, globals).await,
+            Command::Elect(args) => concurrency::elect::run(args, globals).await,
             Command::Auth(command) => auth::switch::run(command, globals).await,
             Command::Role(command) => auth::role::run(command, globals).await,
             Command::User(command) => auth::user::run(command, globals).await,

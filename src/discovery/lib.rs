@@ -7,11 +7,11 @@
 //! | [`srv`] | in SRV records of a DNS domain (`--discovery-srv`) |
 //!
 //! With the first two, the members of a new cluster write their names and URLs into a registry and wait until there are
-//! enough. [`roll`] decides what the content of a registry means. docs/etcd/discovery.md describes the protocols.
+//! enough. [`roster`] decides what the content of a registry means. docs/etcd/discovery.md describes the protocols.
 
 mod error;
 mod retry;
-pub mod roll;
+pub mod roster;
 pub mod srv;
 pub mod v2;
 pub mod v3;

@@ -16,7 +16,7 @@ use quorate_proto::etcdserverpb::{
 use super::DiscoveryFuture;
 use super::error::DiscoveryError;
 use super::retry::Retry;
-use super::roll::{self, Registration, Roster, RosterStatus};
+use super::roster::{self, Registration, Roster, RosterStatus};
 
 /// gRPC's codes for a server that may do better later: deadline exceeded, resource exhausted, aborted, unavailable.
 const PASSING: [u32; 4] = [4, 8, 10, 14];
@@ -199,7 +199,7 @@ impl Registry {
             return Ok(Err(DiscoveryError::NoSize { key }));
         };
         let value = String::from_utf8_lossy(&size.value).into_owned();
-        let Some(size) = roll::size(&value) else {
+        let Some(size) = roster::size(&value) else {
             return Ok(Err(DiscoveryError::BadSize { key, value }));
         };
         let (key, range_end) = self.members();
@@ -298,7 +298,7 @@ fn outcome(roster: &Roster, own: Option<&str>) -> Option<Result<String, Discover
                 "found-peers" = roster.registered(),
                 "found all needed peers from discovery service"
             );
-            Some(roll::named(cluster, roster.size()))
+            Some(roster::named(cluster, roster.size()))
         }
         RosterStatus::Full(cluster) => Some(Err(DiscoveryError::Full { cluster })),
     }

@@ -4,13 +4,13 @@
 //! - [`grpc`]: `quorate grpc-proxy start` serves the v3 API, and shares watches.
 //! - [`forward`]: `quorate --proxy on` forwards HTTP and gRPC, and follows its cluster.
 
+mod connection_limit;
 mod discovery;
 mod flags;
 pub mod forward;
 pub mod gateway;
 pub mod grpc;
 mod process;
-mod room;
 mod sockets;
 mod threads;
 mod web;

@@ -82,7 +82,7 @@ pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode 
     match called(args) {
         Program::Serve(flags) => start(args, flags, serve),
         Program::Bench(args) => crate::bench::run(args.iter().map(Into::into)),
-        Program::LocalCluster(args) => crate::local::run(args),
+        Program::LocalCluster(args) => crate::local_cluster::run(args),
         Program::Engines(args) => crate::engines::list::run(args),
         Program::Ctl(args) => {
             let args = args.iter().map(OsString::from).collect();

@@ -20,7 +20,7 @@
 
 pub mod cli;
 pub mod daemon;
-pub mod local;
+pub mod local_cluster;
 pub mod signals;
 
 pub use engine_built_in as engines;

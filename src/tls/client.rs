@@ -11,10 +11,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::TlsError;
+use super::cipher_suites::Policy;
 use super::files::{CaCerts, Identity, Pair, Roots, Source, WatchedFiles};
-use super::refusal::readable_error;
+use super::handshake_error::readable_error;
 use super::reload::{self, Observer, ReloadReport, Reloader};
-use super::suites::Policy;
 use super::verify::{AllowedNames, ServerVerifier};
 
 /// Settings of the dialling end.

@@ -16,9 +16,9 @@ use sha2::{Digest, Sha256};
 
 use super::TlsError;
 use super::certificate::Certificate;
+use super::cipher_suites::Policy;
 use super::crl::RevocationLists;
 use super::der::{Der, SEQUENCE};
-use super::suites::Policy;
 
 /// More than any bundle of CAs or revocation list of sense; a wrong path, say to a device,
 /// must not fill the memory.

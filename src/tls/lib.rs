@@ -10,41 +10,43 @@
 //! resumed session skips that part of the handshake; its certificates are verified again afterwards, by the current
 //! files. Each change of a file also begins a new store of sessions.
 
-mod admission;
-mod authority;
-mod auto;
 mod certificate;
 mod chain;
+pub mod cipher_suites;
 mod client;
+pub mod connection_guard;
 pub mod crl;
 mod der;
 pub mod dns;
 mod files;
-pub mod gather;
-pub mod guard;
+mod handshake_error;
+mod handshake_limit;
 pub mod hosts;
+mod http2_authority;
 pub mod http2_limits;
 mod names;
-mod refusal;
 mod reload;
+mod self_signed;
 mod server;
-pub mod suites;
 mod verify;
+pub mod write_coalescing;
 
 #[cfg(test)]
 mod tests;
 
 use std::path::PathBuf;
 
-pub use admission::{AbortReason, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HandshakePermit, Handshakes};
-pub use auto::{AutoError, GeneratedFiles, certificate as own_certificate};
+pub use cipher_suites::Policy;
 pub use client::{Client, ClientSettings, Trust};
 pub use files::{Pair, Source};
-pub use refusal::reason;
+pub use handshake_error::reason;
+pub use handshake_limit::{
+    AbortReason, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HandshakePermit, Handshakes,
+};
 pub use reload::Observer;
 pub use rustls::pki_types::ServerName;
+pub use self_signed::{AutoError, GeneratedFiles, certificate as own_certificate};
 pub use server::{AcceptedTls, HandshakeFailure, Server, ServerSettings};
-pub use suites::Policy;
 pub use verify::{AllowedNames, common_name};
 
 /// Why TLS cannot be set up.
@@ -69,7 +71,7 @@ pub enum TlsError {
     UnknownSuite(String),
     #[error(
         "TLS cipher suite {name:?} is not supported: it is known to be weak; supported are {}",
-        suites::names().collect::<Vec<_>>().join(", ")
+        cipher_suites::names().collect::<Vec<_>>().join(", ")
     )]
     WeakSuite { name: String },
     #[error("{flag} is not set, and the system has no certificate authorities to verify {whom} by")]

@@ -11,11 +11,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::LazyConfigAcceptor;
 
 use super::TlsError;
+use super::cipher_suites::Policy;
 use super::crl::RevocationLists;
 use super::files::{CaCerts, Identity, Pair, Source, WatchedFiles};
-use super::refusal::{Refusal, readable_error, reason, refusal};
+use super::handshake_error::{Refusal, readable_error, reason, refusal};
 use super::reload::{self, Observer, ReloadReport, Reloader};
-use super::suites::Policy;
 use super::verify::{AllowedNames, ClientVerifier};
 
 /// Settings of the accepting end.

@@ -20,7 +20,7 @@ use super::certificate::Certificate;
 use super::chain::{Purpose, VerifyError, VerifyOptions};
 use super::crl::RevocationLists;
 use super::files::Roots;
-use super::refusal::{NotAllowed, Refusal};
+use super::handshake_error::{NotAllowed, Refusal};
 
 /// Names of which the certificate of the other side must have at least one.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use quorate_flags::value::duration;
 
-use super::db::DbCommand;
-use super::logs::LogsArgs;
+use super::dump_db::DbCommand;
+use super::dump_logs::LogsArgs;
 
 /// Tools for data directories and backups
 #[derive(Parser, Debug)]

@@ -15,7 +15,7 @@ use quorate_server::storage::FileError;
 use quorate_server::storage::disk::OsDisk;
 use quorate_server::storage::snap_dir::SnapDir;
 use quorate_server::storage::snap_fallback::{self, Fallback, lost_snapshot_remedy};
-use quorate_server::storage::wal_log::{self, WalError, newest};
+use quorate_server::storage::wal::{self, WalError, newest};
 
 use super::directory::agreement::{Consistency, DataDir, check_consistency};
 use super::opened::{Backend, engine_of};
@@ -124,13 +124,13 @@ fn lost_engine(log_is_whole: bool) -> String {
 /// Whether the newest snapshot file in `snap` and the log behind it are sound. A start reads no more.
 fn starts_from_snapshot(wal: &Path, snap: &Path) -> bool {
     let near = snapshot_names(snap).ok().and_then(|names| Some(names.last()?.index));
-    wal_log::read_near(&OsDisk, wal, near.unwrap_or(0), newest)
+    wal::read_near(&OsDisk, wal, near.unwrap_or(0), newest)
         .is_ok_and(|log| !snapshot_of(snap, &log.start).data.is_empty())
 }
 
 /// Reads the whole log; answers its newest snapshot record if all of it is sound.
 fn check_log(wal: &Path, dir: &Path, report: &mut Report) -> Option<walpb::Snapshot> {
-    match wal_log::read(&OsDisk, wal, newest) {
+    match wal::read(&OsDisk, wal, newest) {
         Ok(log) => {
             let begin = log.start.index();
             report.found.push(format!(
@@ -264,7 +264,7 @@ fn check_engine(backend: &Backend, engine: &str) -> Result<String, OfflineError>
 #[cfg(test)]
 mod tests {
     use quorate_server::storage::disk::SharedDisk;
-    use quorate_server::storage::wal_log::{WalLog, WalOptions};
+    use quorate_server::storage::wal::{WalLog, WalOptions};
 
     use super::*;
 

@@ -27,10 +27,10 @@ use serde::Serialize;
 use engine_built_in::BuiltIn;
 use engine_built_in::Home;
 use quorate_core::bbolt::Reader;
-use quorate_core::mvcc::saved::MARKS;
+use quorate_core::mvcc::saved_index::MARKS;
 use quorate_server::storage::FileError;
+use quorate_server::storage::bulk_load::foreign_buckets;
 use quorate_server::storage::disk::{Disk, OpenMode, OsDisk};
-use quorate_server::storage::fill::foreign_buckets;
 use quorate_server::storage::snap_dir::SnapDir;
 
 use super::directory::agreement::{DataDir, check_consistency};

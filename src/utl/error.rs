@@ -4,7 +4,7 @@ use std::io;
 
 use quorate_core::storage_version::MigrationError;
 use quorate_server::storage::FileError;
-use quorate_server::storage::wal_log::WalError;
+use quorate_server::storage::wal::WalError;
 
 use crate::offline_error::OfflineError;
 

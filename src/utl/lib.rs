@@ -4,13 +4,13 @@
 mod arguments;
 pub mod check;
 pub mod convert;
-mod db;
 mod defrag;
 pub mod directory;
+mod dump_db;
+mod dump_logs;
 mod error;
 mod hashkv;
 mod job;
-mod logs;
 mod migrate;
 mod offline_error;
 mod opened;
@@ -157,8 +157,8 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
                 return Ok(ExitCode::FAILURE);
             }
         }
-        Task::DumpLogs(args) => logs::run(&args, Format::is_json(&write_out)?)?,
-        Task::DumpDb(command) => db::run(&command, job)?,
+        Task::DumpLogs(args) => dump_logs::run(&args, Format::is_json(&write_out)?)?,
+        Task::DumpDb(command) => dump_db::run(&command, job)?,
         Task::Engine(EngineTask::Convert(args)) => {
             let json = Format::is_json(&write_out)?;
             let plan = convert_plan(args)?;
@@ -230,8 +230,8 @@ fn print_converted(converted: &Converted, json: bool) -> Result<(), UtlError> {
 pub mod fuzzing {
     use std::sync::LazyLock;
 
-    pub use crate::db::row::decoded as row;
-    use crate::logs::message::Messages;
+    pub use crate::dump_db::row::decoded as row;
+    use crate::dump_logs::message::Messages;
 
     /// A log entry as `dump-logs` shows it.
     pub fn entry(data: &[u8]) -> Option<(String, serde_json::Value)> {

@@ -8,7 +8,7 @@ use quorate_proto::walpb;
 use quorate_core::membership::Version;
 use quorate_core::storage_version::{Migration, detect, migrate, needed_by, store};
 use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal_log;
+use quorate_server::storage::wal;
 
 use super::error::UtlError;
 use super::opened::LockedEngine;
@@ -69,7 +69,7 @@ pub fn run(dir: &Path, target: Version, force: bool, job: &Job<'_>) -> Result<()
         return Ok(());
     }
     let last = |valid: &[walpb::Snapshot]| valid.last().cloned().unwrap_or_default();
-    let entries = wal_log::read(&OsDisk, &dir.join("member").join("wal"), last)?.entries;
+    let entries = wal::read(&OsDisk, &dir.join("member").join("wal"), last)?.entries;
     let commit = |batch: &Batch| {
         opened.engine.commit(batch, Durability::Durable).map_err(|error| opened.failed(error))
     };

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use engine_api::EngineError;
 
 use quorate_core::bbolt::{BboltError, DigestError};
-use quorate_core::logged_members::FromLogError;
+use quorate_core::membership_recovery::FromLogError;
 use quorate_core::mvcc::ReadError;
 use quorate_server::storage::FileError;
 use quorate_server::storage::lock::LockError;
 use quorate_server::storage::snap_dir::SnapError;
-use quorate_server::storage::wal_log::WalError;
+use quorate_server::storage::wal::WalError;
 
 use super::verify::Difference;
 

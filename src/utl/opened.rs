@@ -14,8 +14,8 @@ use engine_shared::replace::own_like;
 use quorate_core::bbolt::{LONG_KEYS, ReadAt, Reader};
 use quorate_core::mvcc::ReadError;
 use quorate_server::storage::FileError;
+use quorate_server::storage::bulk_load::{Visit, fill};
 use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::fill::{Visit, fill};
 use quorate_server::storage::lock::{DataDirLock, LockError};
 
 use super::owner::AsOwner;

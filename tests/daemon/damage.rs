@@ -156,7 +156,7 @@ fn a_log_that_ends_before_what_the_engine_has_applied_is_refused() {
     std::fs::write(&path, &older).unwrap();
     refuses(&setup, &["has lost synced records", "add it again"]);
     // A log of etcd has no mark. The bytes behind its end must not be cleared either.
-    std::fs::remove_file(setup.wal_dir().join(quorate::storage::wal_log::SYNC_MARK)).unwrap();
+    std::fs::remove_file(setup.wal_dir().join(quorate::storage::wal::SYNC_MARK)).unwrap();
     older[at + 4096..].copy_from_slice(&sound[at + 4096..]);
     std::fs::write(&path, &older).unwrap();
     refuses(&setup, &["applied", &setup.wal_dir().display().to_string()]);

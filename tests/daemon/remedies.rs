@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use quorate::core::membership::REPLACE_MEMBER;
-use quorate::storage::wal_log::SYNC_MARK;
+use quorate::storage::wal::SYNC_MARK;
 
 use crate::process::{Daemon, Setup, copy_dir, files, runtime};
 use crate::tmpfs::Tmpfs;

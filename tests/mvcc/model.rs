@@ -9,13 +9,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use engine_api::Engine;
 use quorate::core::apply::Kind;
-use quorate::core::check;
 use quorate::core::command::Command;
 use quorate::core::event::EventKind;
 use quorate::core::mvcc::history::event;
 use quorate::core::mvcc::keyspace::parse_revision_key;
 use quorate::core::mvcc::{ReadError, Snapshot, ValueReader};
 use quorate::core::types::{LeaseId, Revision};
+use quorate::core::validate;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -171,7 +171,7 @@ impl Maker<'_> {
     fn checked_txn(&mut self) -> pb::TxnRequest {
         loop {
             let txn = self.txn(2);
-            if check::txn(&txn, 128).is_ok() {
+            if validate::txn(&txn, 128).is_ok() {
                 return txn;
             }
         }

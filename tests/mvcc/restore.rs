@@ -9,7 +9,7 @@ use quorate::core::auth::AuthError;
 use quorate::core::command::Command;
 use quorate::core::mvcc::ValueReader;
 use quorate::core::mvcc::keyspace::revision_key;
-use quorate::core::mvcc::saved::Mark;
+use quorate::core::mvcc::saved_index::Mark;
 use quorate::core::quota::{Quota, Sizes};
 use quorate::core::types::Revision;
 use quorate_proto::etcdserverpb as pb;

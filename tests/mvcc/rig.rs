@@ -11,7 +11,7 @@ use quorate::core::command::{Command, LoggedCommand};
 use quorate::core::membership::{Membership, Version};
 use quorate::core::mvcc::compact::{Compaction, ScheduledCompaction, SliceProgress};
 use quorate::core::mvcc::hash::{KvHash, KvHasher};
-use quorate::core::mvcc::saved::SavedIndex;
+use quorate::core::mvcc::saved_index::SavedIndex;
 use quorate::core::mvcc::{Store, ValueReader};
 use quorate::core::quota::{Quota, Sizes};
 use quorate::core::types::{ClusterId, MemberId};

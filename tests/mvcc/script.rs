@@ -13,7 +13,6 @@ use bytes::Bytes;
 use engine_api::{Engine, Table};
 use prost::Message;
 use quorate::core::apply::{Kind, LeaseChange, Reply};
-use quorate::core::check::{self, CheckError};
 use quorate::core::command::Command;
 use quorate::core::event::EventKind;
 use quorate::core::membership::Version;
@@ -21,6 +20,7 @@ use quorate::core::mvcc::history::event;
 use quorate::core::mvcc::txn::{TxnError, read_only};
 use quorate::core::mvcc::{ReadError, ValueReader};
 use quorate::core::quota::Quota;
+use quorate::core::validate::{self, CheckError};
 use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
@@ -351,10 +351,10 @@ impl Script {
 
     fn passes_validation(request: &Command) -> Result<(), CheckError> {
         match request {
-            Command::Range(request) => check::range(request),
-            Command::Put(request) => check::put(request),
-            Command::DeleteRange(request) => check::delete_range(request),
-            Command::Txn(request) => check::txn(request, OPS_MAX),
+            Command::Range(request) => validate::range(request),
+            Command::Put(request) => validate::put(request),
+            Command::DeleteRange(request) => validate::delete_range(request),
+            Command::Txn(request) => validate::txn(request, OPS_MAX),
             _ => Ok(()),
         }
     }
@@ -377,7 +377,7 @@ impl Script {
                     })
                 }))
             }
-            Command::Txn(request) if check::is_read_only(request) => {
+            Command::Txn(request) if validate::is_read_only(request) => {
                 let refused = |error: TxnError| error.to_string();
                 Some(read_only(now, &values, request).map(Reply::Txn).map_err(refused))
             }

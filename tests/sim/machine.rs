@@ -20,7 +20,7 @@ use quorate::actors::downgrade::{self, DowngradeMonitor};
 use quorate::actors::exit::{Exit, Reason};
 use quorate::actors::integrity::{self, CorruptionChecker, Peers};
 use quorate::actors::monitor::{AlarmOptions, Monitor};
-use quorate::actors::peers::MAILBOX;
+use quorate::actors::peer_messages::MAILBOX;
 use quorate::actors::shared::{PublishedState, Shared};
 use quorate::actors::spawn::{Mailbox, Thread, Threads};
 use quorate::assembly::{self, Dependencies, MemberStorage, PeerHandles, StartedMember};
@@ -36,12 +36,12 @@ use quorate::storage::disk::MemDisk;
 use quorate::storage::initial_log::{InitialLog, founders, initial_log, own};
 use quorate::storage::install::{Installer, OpenEngine};
 use quorate::storage::snap_dir::SnapDir;
-use quorate::storage::wal_log::{self, WalOptions};
+use quorate::storage::wal::{self, WalOptions};
 use quorate::transport::access::Access;
 use quorate::transport::member::{Actors, Member};
 use quorate::transport::peer::client::Dialer;
+use quorate::transport::peer::context::{self, PeerContext, RaftHandle};
 use quorate::transport::peer::hashkv::HashClient;
-use quorate::transport::peer::net::{self, PeerContext, RaftHandle};
 use quorate::transport::peer::snapshot::{FromEngine, Snapshots};
 use quorate::transport::token::{Clock, Tokens};
 use tokio::sync::mpsc;
@@ -321,7 +321,7 @@ impl Machine {
         dialer: &Dialer,
     ) -> Result<Option<InitialLog>, StartError> {
         let failed = |error: quorate::bootstrap::BootstrapError| StartError::of(&error);
-        let has_log = wal_log::has_log(&*member_storage.disk, &self.config.member.wal_dir());
+        let has_log = wal::has_log(&*member_storage.disk, &self.config.member.wal_dir());
         if has_log.map_err(|error| StartError::of(&error))? {
             return Ok(None);
         }
@@ -434,7 +434,7 @@ impl Machine {
             applier: actors.applier.clone(),
             snapshots: snapshots.clone(),
         };
-        let links = net::Dependencies {
+        let links = context::Dependencies {
             cluster_id: shared.cluster_id,
             local: shared.member_id,
             own_urls: self.config.cluster.advertise_peer_urls.clone(),
@@ -451,7 +451,7 @@ impl Machine {
             snapshots: Snapshots::new(Box::new(from_engine), snapshots),
             members: shared.published.load().members.clone(),
         };
-        PeerContext::new(links, net::Options { read_timeout: Duration::from_secs(5) })
+        PeerContext::new(links, context::Options { read_timeout: Duration::from_secs(5) })
     }
 
     /// Starts the tasks that the daemon starts when it serves.

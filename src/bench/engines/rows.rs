@@ -11,7 +11,7 @@ use engine_api::{Batch, Table};
 use prost::Message as _;
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::work::random;
+use crate::workload::random;
 use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM};
 use quorate_core::mvcc::keyspace::revision_key;
 use quorate_core::types::Revision;

@@ -5,9 +5,9 @@
 //! data directory. All run at the same time, and the load goes to a single server at a time. `workload` lists the
 //! loads, `rounds` runs them, `verify` reads all keys at the end.
 
+mod contender;
 mod member;
 mod rounds;
-mod side;
 mod verify;
 mod workload;
 
@@ -27,9 +27,9 @@ use super::options::duration;
 use super::report::model::{self, Report, Run, SCHEMA, Set, Subject};
 use super::report::table;
 use super::{load, machine};
+use contender::Contender;
 use member::MemberProcess;
 use rounds::Rounds;
-use side::Contender;
 use workload::Scale;
 
 /// Longest time to connect to a server.

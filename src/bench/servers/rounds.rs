@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ServerError;
-use super::side::Contender;
+use super::contender::Contender;
 use super::workload::{Figure, Workload};
 use crate::engines::{self, EnginesError};
 use crate::interrupt::Interrupt;
@@ -12,7 +12,7 @@ use crate::outcome::ServerTotals;
 use crate::report::model::{self, Latency, Measure};
 use crate::report::table;
 use crate::session::{Budget, Session, SliceResult};
-use crate::work::Load;
+use crate::workload::Load;
 use crate::{BenchError, load, process, tally};
 
 /// How the time of a workload is divided into rounds.

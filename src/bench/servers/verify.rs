@@ -9,7 +9,7 @@ use quorate_proto::mvccpb::KeyValue;
 use rustc_hash::FxHashSet;
 
 use crate::report::model::Outcome;
-use crate::work::Load;
+use crate::workload::Load;
 
 /// Most keys in a page.
 const PAGE: i64 = 2_000;
@@ -108,7 +108,7 @@ impl Verifier<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::work::{Keys, Work};
+    use crate::workload::{Keys, Work};
 
     #[test]
     fn each_key_is_wanted_with_a_value_of_the_load() {

@@ -4,7 +4,7 @@
 //! only a counter of requests. Between slices they wait for commands, so two sessions can take turns without new
 //! connections.
 
-mod beside;
+mod background_load;
 mod thread;
 
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use tokio::sync::mpsc as commands;
 
 use self::thread::Context;
 use super::BenchError;
-use super::pace::Slice;
 use super::process;
+use super::rate_limit::Slice;
 use super::steal::Ticks;
 use super::tally::{Tally, latencies};
 use super::watch::Delivery;
-use super::work::{Load, Work};
+use super::workload::{Load, Work};
 
 /// The pause between two checks of the run's progress.
 const LOOK: Duration = Duration::from_millis(100);

@@ -13,13 +13,13 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc as commands;
 use tokio::task::{JoinHandle, spawn_local};
 
-use super::beside::{MaintenanceTask, keep_compacting, keep_logging_in};
+use super::background_load::{MaintenanceTask, keep_compacting, keep_logging_in};
 use super::{Command, LoadProfile, MaintenancePlan, Phase, ReadyReport, Report, RunReport};
 use crate::BenchError;
-use crate::pace::{Slice, TicketSource};
+use crate::rate_limit::{Slice, TicketSource};
 use crate::tally::{Tally, latencies};
 use crate::watch::{Delivery, WatchStream};
-use crate::work::{Client, Load, OpResult, Work, WorkError, scratch};
+use crate::workload::{Client, Load, OpResult, Work, WorkError, scratch};
 
 /// The parts of a thread before it has connected.
 pub(super) struct Context {

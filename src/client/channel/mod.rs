@@ -1,6 +1,6 @@
 //! The handle with which a task calls a server.
 
-mod pass;
+mod forward;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::frame::{HEADER, Malformed, REPLY_BYTES_MAX, decoded, encoded, split};
 use super::methods::Method;
 use super::stream::Stream;
 
-pub use pass::RawCall;
+pub use forward::RawCall;
 
 /// Headers that belong to a connection, or that a channel sets itself.
 const OWN: [HeaderName; 5] = [

@@ -1,6 +1,6 @@
 //! Calls to a cluster: any of several servers may answer.
 
-mod pass;
+mod forward;
 mod probe;
 
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ use super::frame::{decoded, encoded};
 use super::methods::Method;
 use super::stream::Stream;
 
-pub use pass::Route;
+pub use forward::Route;
 pub(crate) use probe::EndpointHealth;
 
 /// How long an endpoint is left out after its first failure. The time doubles with each further failure in a row.

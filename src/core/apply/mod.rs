@@ -26,7 +26,7 @@ use super::command::{CommandError, LoggedCommand};
 use super::lease::LeaseTable;
 use super::membership::{Membership, MembershipChange, MembershipError, Version};
 use super::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
-use super::mvcc::saved::{Encoder, Mark};
+use super::mvcc::saved_index::{Encoder, Mark};
 use super::mvcc::{Store, ValueReader};
 use super::quota::{self, Quota, Sizes};
 use super::types::{Index, MemberId, Term};

@@ -10,9 +10,9 @@
 //! store nor the batch.
 
 pub mod access;
+mod interval_tree;
 pub mod password;
 mod ranges;
-mod tree;
 
 use std::collections::HashMap;
 use std::sync::Arc;

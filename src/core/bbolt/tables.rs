@@ -10,7 +10,7 @@ use super::{
     BboltError, BucketSource, LONG_KEYS, PAGE_BYTES, PairVisitor, ReadAt, Reader, WriteError,
     write_compact,
 };
-use crate::mvcc::saved::MARKS;
+use crate::mvcc::saved_index::MARKS;
 
 /// The receiver of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,7 +7,7 @@ use prost::encoding::{
 };
 use quorate_proto::KeyValueBytes;
 
-use super::room::Arena;
+use super::arena::Arena;
 use crate::types::Revision;
 
 /// Bytes of a revision key: main, `_`, sub.

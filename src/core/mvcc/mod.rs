@@ -10,6 +10,7 @@
 //! **Invariant**: `revision` counts transactions that changed something. It starts at 1. Each transaction's changes are
 //! `(revision, 0), (revision, 1), ...` in the order in which they were made.
 
+mod arena;
 pub mod compact;
 pub mod hash;
 pub mod history;
@@ -19,9 +20,8 @@ pub mod keyspace;
 mod overlay;
 pub mod range;
 pub mod restore;
-mod room;
-pub mod saved;
-pub mod schedule;
+pub mod save_schedule;
+pub mod saved_index;
 pub mod txn;
 
 use std::cell::OnceCell;
@@ -31,11 +31,11 @@ use bytes::Bytes;
 use engine_api::{Batch, Engine, EngineError, Table, View};
 use quorate_proto::KeyValueBytes;
 
+use self::arena::Arena;
 use self::index::Index;
 use self::key_index::KeyRevision;
 use self::keyspace::{revision_key, revision_key_in};
 use self::overlay::{Change, Overlay};
-use self::room::Arena;
 use crate::types::Revision;
 
 /// A user key that is kept: its own memory, never a slice of a request.

@@ -8,7 +8,7 @@ use super::compact::{Compaction, FINISHED, SCHEDULED};
 use super::index::{DoubleTombstone, Index, head};
 use super::key_index::KeyVersion;
 use super::keyspace::{parse_revision_key, peek, revision_key};
-use super::saved::{LeasedKeys, SavedIndex};
+use super::saved_index::{LeasedKeys, SavedIndex};
 use super::{Key, Store};
 use crate::types::{LeaseId, Revision};
 

@@ -3,7 +3,7 @@
 use quorate_proto::raftpb;
 
 use super::confchange::ConfChangeError;
-use super::guard::StepError;
+use super::validate::StepError;
 use crate::types::{Index, MemberId, Term};
 
 /// The settings of a member. They are the same on all members, except `id` and `seed`.

@@ -16,21 +16,21 @@
 //!
 //! `first - 1 <= applied <= min(committed, persisted) <= last`, always.
 
+mod coalesce;
 pub mod confchange;
 mod convert;
-mod disk;
-mod guard;
+mod disk_stall;
 mod interface;
-mod join;
 mod log;
 mod node;
+mod validate;
 
 pub use confchange::ConfChangeError;
-pub use guard::StepError;
 pub use interface::{
     Config, LeaderChange, Output, ProposeError, RaftError, ReadState, RestoredState, Role,
 };
 pub use node::{Node, PeerProgress, ProgressState, Status};
+pub use validate::StepError;
 
 /// Type of a message with proposals, which a follower passes to the leader.
 pub const MSG_PROP: u32 = 2;

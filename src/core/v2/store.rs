@@ -9,7 +9,7 @@ use super::event::{Action, Event, View};
 use super::history::History;
 use super::json;
 use super::path::Path;
-use super::shown::{AuthMode, PublishedTree};
+use super::published::{AuthMode, PublishedTree};
 use super::stats::{Stats, count};
 use super::time::{Deadline, Timestamp};
 use super::tree::{Listing, Node, Tree};

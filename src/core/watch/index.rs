@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use fastrand::Rng;
 
-use super::audience::{WatcherGroup, WatcherRef};
+use super::watcher_group::{WatcherGroup, WatcherRef};
 
 /// A watcher's place in the hub's table.
 pub(super) type Slot = u32;

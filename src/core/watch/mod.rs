@@ -27,7 +27,6 @@
 //! **Invariant.** An unsynced watcher was sent everything below its `next`, a synced watcher everything up to the hub's
 //! revision. Responses of a stream leave in the order in which they were decided, whatever their kind.
 
-mod audience;
 mod catch_up;
 mod index;
 mod progress;
@@ -35,6 +34,7 @@ mod requests;
 mod response;
 #[cfg(test)]
 mod tests;
+mod watcher_group;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -42,10 +42,10 @@ use fastrand::Rng;
 use quorate_proto::etcdserverpb::WatchResponse;
 use rustc_hash::FxHashMap;
 
-use self::audience::StreamGroup;
 use self::index::{Index, Keys, Slot};
 use self::response::{Changes, compacted_response, fragments};
 pub use self::response::{EncodedEvents, Response};
+use self::watcher_group::StreamGroup;
 use super::event::{Event, EventKind, History, HistoryError};
 use super::header::header;
 use super::types::Uptime;

@@ -1,7 +1,7 @@
 //! `snapshot`
 
-mod part;
-mod seal;
+mod digest;
+mod part_file;
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -20,8 +20,8 @@ use crate::output::{self, tell};
 use crate::session::Wait;
 use crate::signal::interrupted;
 use crate::{Utl, values};
-use part::PartFile;
-use seal::DigestVerifier;
+use digest::DigestVerifier;
+use part_file::PartFile;
 
 #[derive(Subcommand, Debug)]
 pub enum SnapshotCommand {

@@ -5,7 +5,7 @@ use quorate_client::v2::Request;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::ended::{BAD_ARGS, CommandExit};
+use super::exit::{BAD_ARGS, CommandExit};
 use super::flags::ParsedArgs;
 use super::session::Session;
 use crate::output::line;

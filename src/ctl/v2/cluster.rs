@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::ended::{BAD_ARGS, CommandExit, SERVER_ERROR, UNHEALTHY};
+use super::exit::{BAD_ARGS, CommandExit, SERVER_ERROR, UNHEALTHY};
 use super::flags::ParsedArgs;
 use super::session::{Member, Session};
 use crate::output::{line, tell};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::v2::{Delete, Exists, Node, Response, Write};
 
-use super::ended::{BAD_ARGS, CommandExit};
+use super::exit::{BAD_ARGS, CommandExit};
 use super::flags::ParsedArgs;
 use super::session::Session;
 use crate::output::{print, tell};

@@ -3,7 +3,7 @@
 mod accounts;
 mod cluster;
 mod commands;
-mod ended;
+mod exit;
 mod flags;
 mod keys;
 mod session;
@@ -17,7 +17,7 @@ use quorate_client::v2::Exists;
 use crate::output::print;
 use accounts::{Access, nothing, single};
 use commands::{COMMANDS, Command, GLOBALS};
-use ended::{BAD_ARGS, CommandExit, NO_TOPIC};
+use exit::{BAD_ARGS, CommandExit, NO_TOPIC};
 use flags::ParsedArgs;
 use session::Session;
 

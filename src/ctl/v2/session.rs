@@ -8,7 +8,7 @@ use quorate_discovery::srv::{self, Domain};
 use quorate_flags::address;
 use serde::Deserialize;
 
-use super::ended::{BAD_ARGS, BAD_CONNECTION, CommandExit, SERVER_ERROR, is_of_connection};
+use super::exit::{BAD_ARGS, BAD_CONNECTION, CommandExit, SERVER_ERROR, is_of_connection};
 use super::flags::ParsedArgs;
 use crate::output::tell;
 use crate::password;

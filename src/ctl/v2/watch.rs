@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use quorate_client::v2::{Response, Watcher};
 
-use super::ended::{BAD_ARGS, CommandExit, SERVER_ERROR};
+use super::exit::{BAD_ARGS, CommandExit, SERVER_ERROR};
 use super::flags::ParsedArgs;
 use super::keys::{key, show};
 use super::session::Session;

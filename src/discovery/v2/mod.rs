@@ -9,7 +9,7 @@ use quorate_client::v2::{Client, Error, KeyError, Keys, Node, Options, Response}
 use super::DiscoveryFuture;
 use super::error::DiscoveryError;
 use super::retry::Retry;
-use super::roll::{self, Registration, Roster, RosterStatus};
+use super::roster::{self, Registration, Roster, RosterStatus};
 
 /// A directory in which the members of a new cluster register.
 pub struct Registry {
@@ -104,7 +104,7 @@ impl Registry {
     }
 
     fn found(&self, roster: &Roster, cluster: String) -> Result<String, DiscoveryError> {
-        let cluster = roll::named(cluster, roster.size())?;
+        let cluster = roster::named(cluster, roster.size())?;
         tracing::info!(
             "discovery-url" = self.url,
             "found-peers" = roster.size(),
@@ -141,7 +141,7 @@ impl Registry {
             }
             Err(error) => return Err(DiscoveryError::V2(error)),
         };
-        let size = roll::size(&size).ok_or(DiscoveryError::BadSize { key, value: size })?;
+        let size = roster::size(&size).ok_or(DiscoveryError::BadSize { key, value: size })?;
         let listed = self.keys.get(&self.dir).await.map_err(DiscoveryError::V2)?;
         let mut roster = Roster::new(size);
         for node in listed.node.unwrap_or_default().nodes.unwrap_or_default() {

@@ -89,6 +89,6 @@ mod generated {
 }
 
 #[cfg(test)]
-mod random;
+mod random_tests;
 #[cfg(test)]
 mod tests;

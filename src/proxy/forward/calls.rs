@@ -10,7 +10,7 @@ use quorate_client::{CallError, Client, Endpoint, Route};
 use rustc_hash::FxHashMap;
 
 use super::proxy::{BODY_MAX, Inner};
-use super::reads::{self, Verdict};
+use super::read_only::{self, Verdict};
 use crate::grpc::{ROUTES, unknown};
 use crate::web::body::{Body, ForwardedBody};
 use crate::web::server::Origin;
@@ -39,14 +39,14 @@ impl Inner {
         let (parts, body) = request.into_parts();
         let (headers, path) = (&parts.headers, parts.uri.path());
         let &(route, way) = ROUTES.get(path).ok_or_else(|| unknown(path))?;
-        if self.is_readonly && reads::grpc(path) == Verdict::Refuse {
+        if self.is_readonly && read_only::grpc(path) == Verdict::Refuse {
             return Err(refused(path));
         }
         if way.is_stream() {
             return Box::pin(self.call_stream(route, headers, body, origin)).await;
         }
         let frame = request_frame(body, BODY_MAX).await?;
-        let only_reads = || reads::is_reading_call(path, &frame);
+        let only_reads = || read_only::is_reading_call(path, &frame);
         if self.is_readonly && !only_reads() {
             return Err(refused(path));
         }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::web::body::Body;
 use crate::web::collect;
-use crate::web::plain::Http1Client;
+use crate::web::http1_client::Http1Client;
 
 /// Time that a member has to answer.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -10,7 +10,7 @@ mod metrics;
 mod pages;
 mod probe;
 mod proxy;
-mod reads;
+mod read_only;
 
 #[cfg(test)]
 mod tests;
@@ -31,11 +31,11 @@ use tokio::time::sleep;
 
 use self::metrics::Metrics;
 use self::proxy::{Inner, Proxy};
-use crate::room::{ConnectionLimit, upstream_files};
+use crate::connection_limit::{ConnectionLimit, upstream_files};
 use crate::threads::{Threads, allow_many_files};
-use crate::web::plain::{self, Http1Client, IDLE_MAX};
+use crate::web::http1_client::{self, Http1Client, IDLE_MAX};
+use crate::web::io_timeout::Limits;
 use crate::web::server::{ServerOptions, serve};
-use crate::web::timed::Limits;
 
 pub use lookup::FileError;
 pub use quorate_client::Security;
@@ -136,7 +136,7 @@ impl Settings {
         spawn(follower.follow(self.refresh_interval));
         spawn(probe::run(
             proxy.clone(),
-            Http1Client::new(plain::tls(&self.security)?, dial_timeout, Limits::default()),
+            Http1Client::new(http1_client::tls(&self.security)?, dial_timeout, Limits::default()),
         ));
         let members = proxy.0.endpoints.lock().available(Instant::now()).count();
         // A member that cannot answer keeps idle connections, while clients use others.
@@ -169,7 +169,7 @@ impl Settings {
     /// The proxy, which has no endpoint yet.
     fn proxy(&self, threads: usize) -> Result<Proxy, TlsError> {
         let limits = Limits { read: self.read_timeout, write: self.write_timeout };
-        let tls = plain::tls(&self.security)?;
+        let tls = http1_client::tls(&self.security)?;
         let options = quorate_client::Options {
             security: self.security.clone(),
             dial_timeout: self.dial_timeout,

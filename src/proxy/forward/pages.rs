@@ -13,9 +13,9 @@ use serde::Deserialize;
 
 use super::metrics::DropReason;
 use super::proxy::{BODY_MAX, Inner};
-use super::reads::{self, Verdict};
+use super::read_only::{self, Verdict};
 use crate::web::body::Body;
-use crate::web::plain::{Http1Client, Http1Error};
+use crate::web::http1_client::{Http1Client, Http1Error};
 use crate::web::server::Origin;
 use crate::web::upload::Upload;
 use crate::web::{collect, text};
@@ -52,7 +52,7 @@ impl Inner {
     pub(super) async fn page(&self, request: Request<Incoming>, origin: Origin) -> Response<Body> {
         let (method, path) = (request.method(), request.uri().path());
         let verdict = match self.is_readonly && path != "/metrics" {
-            true => reads::http(method, path),
+            true => read_only::http(method, path),
             false => Verdict::Pass,
         };
         if verdict == Verdict::Refuse {
@@ -140,7 +140,7 @@ impl Inner {
         };
         prepare(&mut parts, origin.address.ip());
         let path = parts.uri.path();
-        let only_reads = || reads::is_reading_request(&parts.method, path, content.whole());
+        let only_reads = || read_only::is_reading_request(&parts.method, path, content.whole());
         if self.is_readonly && !only_reads() {
             return Err(empty(StatusCode::NOT_IMPLEMENTED));
         }

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::proxy::Proxy;
 use crate::web::body::Body;
-use crate::web::plain::Http1Client;
+use crate::web::http1_client::Http1Client;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(2);

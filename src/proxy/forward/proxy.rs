@@ -14,10 +14,10 @@ use quorate_client::Dialer;
 use super::calls::Clients;
 use super::endpoints::Endpoints;
 use super::metrics::Metrics;
-use super::reads;
+use super::read_only;
 use crate::web::body::Body;
+use crate::web::http1_client::Http1Client;
 use crate::web::is_grpc;
-use crate::web::plain::Http1Client;
 use crate::web::server::{Origin, Service};
 
 /// The longest body of a request that is kept whole.
@@ -88,7 +88,7 @@ impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         if let Some(proxy) = self.proxy
             && self.since.elapsed() >= SILENCE
-            && !reads::waits_for_clients(self.path)
+            && !read_only::waits_for_clients(self.path)
         {
             proxy.defer(self.url, &"a client has waited in vain");
             proxy.endpoints.lock().set_suspect(self.url, true);

@@ -20,7 +20,7 @@ use super::*;
 use crate::web::body::{Body, BoxError};
 use crate::web::server::{Origin, Service};
 use crate::web::status::{GRPC, Status, code};
-use crate::web::testing::{PATIENCE, client, start};
+use crate::web::test_support::{PATIENCE, client, start};
 use crate::web::{is_grpc, reply, text};
 
 /// What the member does that is asked first. The other one sends the request back.
@@ -149,7 +149,7 @@ impl Front {
         let play = Play { first, asked, given_up };
         let members = Members(Arc::new(play));
         let urls = [start(&threads, members.clone()).await, start(&threads, members.clone()).await];
-        let tls = plain::tls(&Security::default()).unwrap();
+        let tls = http1_client::tls(&Security::default()).unwrap();
         let settings = Settings {
             listeners: Vec::new(),
             is_readonly: false,

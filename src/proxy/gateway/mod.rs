@@ -18,8 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use self::balance::Balancer;
 use self::relay::relay;
+use crate::connection_limit::ConnectionLimit;
 use crate::discovery::{self, Record, Srv, SrvError};
-use crate::room::ConnectionLimit;
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
 

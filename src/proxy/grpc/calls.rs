@@ -18,9 +18,9 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use super::cache::{Cache, CacheKey, Keys};
 use super::caller::Caller;
 use super::leasing::Leasing;
-use super::links::Upstreams;
 use super::metrics::Metrics;
 use super::namespace::Namespace;
+use super::upstream::Upstreams;
 use crate::web::status::{Status, code};
 
 /// The answer, as the frame of a reply.

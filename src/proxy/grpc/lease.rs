@@ -20,7 +20,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use super::caller::Caller;
-use super::links::Upstreams;
+use super::upstream::Upstreams;
 use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{self, GRPC, Status, code};

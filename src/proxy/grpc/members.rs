@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 use super::calls::read;
 use super::lease::renew;
-use super::links::Upstreams;
 use super::namespace::Namespace;
+use super::upstream::Upstreams;
 
 /// Pause between two attempts to register.
 const RETRY: Duration = Duration::from_secs(1);

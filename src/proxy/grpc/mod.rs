@@ -8,13 +8,13 @@ mod caller;
 mod calls;
 mod lease;
 mod leasing;
-mod links;
 mod members;
 mod metrics;
 mod namespace;
 mod options;
 mod pages;
 mod routes;
+mod upstream;
 mod watch;
 
 #[cfg(test)]
@@ -35,22 +35,22 @@ use self::cache::Cache;
 use self::calls::{Call, Calls};
 use self::lease::Renewals;
 use self::leasing::{Leasing, Names, SessionTask};
-use self::links::Upstreams;
 use self::members::Proxies;
 use self::metrics::Metrics;
 use self::namespace::Namespace;
 use self::pages::Pages;
 use self::routes::Handler;
+use self::upstream::Upstreams;
 use self::watch::Watches;
+use crate::connection_limit::{self, ConnectionLimit};
 use crate::discovery;
-use crate::room::{self, ConnectionLimit};
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
 use crate::web::body::{Body, ForwardedBody};
-use crate::web::plain::{self, Http1Client};
+use crate::web::http1_client::{self, Http1Client};
+use crate::web::io_timeout::Limits;
 use crate::web::server::{self, Origin, ServerOptions, Service};
 use crate::web::status::{Status, code};
-use crate::web::timed::Limits;
 use crate::web::upload::Upload;
 use crate::web::{ENCODING, is_grpc, reply, request_frame};
 
@@ -112,8 +112,8 @@ impl Options {
         let upstreams: Vec<Upstreams> =
             (0..threads.count()).map(|_| Upstreams::new(&dialer, &endpoints)).collect();
         // The background tasks have upstream clients too. A page may take a connection to a member.
-        let reserve =
-            room::upstream_files(threads.count() + 1, endpoints.len()) + 2 * PAGES_MAX as u64;
+        let reserve = connection_limit::upstream_files(threads.count() + 1, endpoints.len())
+            + 2 * PAGES_MAX as u64;
         let connection_limit = ConnectionLimit::new(files, 1, reserve);
         let (proxy, leasing) = self.proxy(upstreams.clone(), identity.as_ref())?;
         self.start_background_tasks(&proxy, leasing, upstreams, dialer, endpoints)?;
@@ -208,7 +208,11 @@ impl Options {
             },
             pages: Pages {
                 speaks_tls: security != quorate_client::Security::default(),
-                plain: Http1Client::new(plain::tls(&security)?, DIAL_TIMEOUT, Limits::default()),
+                plain: Http1Client::new(
+                    http1_client::tls(&security)?,
+                    DIAL_TIMEOUT,
+                    Limits::default(),
+                ),
                 own,
                 namespace: namespace.clone(),
                 metrics: metrics.clone(),
@@ -244,7 +248,7 @@ impl Options {
         }
         if !self.endpoints_auto_sync_interval.is_zero() {
             let all = std::iter::once(own.clone()).chain(upstreams).collect();
-            spawn(links::follow(all, dialer, endpoints, self.endpoints_auto_sync_interval));
+            spawn(upstream::follow(all, dialer, endpoints, self.endpoints_auto_sync_interval));
         }
         if !self.resolver_prefix.is_empty() {
             let (proxy, ttl) = (proxy.clone(), self.resolver_ttl);

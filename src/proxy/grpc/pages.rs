@@ -14,11 +14,11 @@ use quorate_proto::etcdserverpb::{
 use tokio::time::timeout;
 
 use super::cache::Cache;
-use super::links::Upstreams;
 use super::metrics::Metrics;
 use super::namespace::Namespace;
+use super::upstream::Upstreams;
 use crate::web::body::Body;
-use crate::web::plain::{Http1Client, Http1Error};
+use crate::web::http1_client::{Http1Client, Http1Error};
 use crate::web::status::AUTH_REFUSALS;
 use crate::web::text;
 

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::*;
-use crate::web::testing::{PATIENCE, client, start};
+use crate::web::test_support::{PATIENCE, client, start};
 use crate::web::{collect, text};
 
 /// A member. It answers a call when the test lets it.

@@ -2,13 +2,13 @@
 
 pub(crate) mod body;
 mod deadline;
-pub(crate) mod plain;
+pub(crate) mod http1_client;
+pub(crate) mod io_timeout;
 pub(crate) mod requests;
 pub(crate) mod server;
 pub(crate) mod status;
 #[cfg(test)]
-pub(crate) mod testing;
-pub(crate) mod timed;
+pub(crate) mod test_support;
 pub(crate) mod upload;
 
 use bytes::{Bytes, BytesMut};

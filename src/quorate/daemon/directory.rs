@@ -15,7 +15,7 @@ use crate::core::types::{ClusterId, MemberId};
 use crate::engines::{self, BuiltIn};
 use crate::storage::disk::{Disk, OsDisk};
 use crate::storage::lock::{DataDirLock, LockError};
-use crate::storage::wal_log;
+use crate::storage::wal;
 use crate::utl::directory::target::{CONVERTING, RESTORING};
 
 /// How long a start waits for the process that uses the directory. A member that is started anew at once needs it, because
@@ -89,7 +89,7 @@ fn check_owner(data_dir: &Path) -> Result<(), StartError> {
 /// leaves two engines.
 fn several_engines(config: &Config, present: &[&BuiltIn]) -> StartError {
     let data_dir = &config.member.data_dir;
-    let logged = wal_log::indexes(&OsDisk, &config.member.wal_dir()).ok();
+    let logged = wal::indexes(&OsDisk, &config.member.wal_dir()).ok();
     let describe = |engine: &&BuiltIn| {
         let home = engine.home(data_dir).expect("an engine that is present has files");
         let verdict = match (applied_index(engine, &home.dir), &logged) {

@@ -9,7 +9,7 @@ use crate::core::membership::REPLACE_MEMBER;
 use crate::logging::with_causes;
 use crate::storage::lock::LockError;
 use crate::storage::snap_dir::SnapError;
-use crate::storage::wal_log::{SYNC_MARK, WalError};
+use crate::storage::wal::{SYNC_MARK, WalError};
 use crate::transport::listener::BindError;
 use crate::transport::tls::TlsError;
 

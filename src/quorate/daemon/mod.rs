@@ -5,6 +5,7 @@
 
 mod available_memory;
 mod directory;
+mod election_ticks;
 mod error;
 mod memory;
 mod ports;
@@ -13,7 +14,6 @@ mod report;
 mod serve;
 mod start;
 mod systemd;
-mod ticks;
 
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;

@@ -15,7 +15,7 @@ use crate::transport::http::rules::ClientRules;
 use crate::transport::http::{discovery, pprof, v2};
 use crate::transport::listener::{self, BoundSocket, ListenerServices, Services};
 use crate::transport::peer;
-use crate::transport::peer::server::PeerHandler;
+use crate::transport::peer::raft_routes::PeerHandler;
 use crate::transport::peer::v2::Agreement;
 use crate::transport::socket::{ListenerTls, Security};
 use crate::transport::tls;

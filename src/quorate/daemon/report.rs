@@ -11,7 +11,7 @@ use crate::core::membership::ETCD_VERSION;
 use crate::logging::{List, list};
 use crate::metrics::Metrics;
 use crate::transport::member::Member;
-use crate::transport::peer::ask;
+use crate::transport::peer::cluster_info;
 
 fn urls(urls: &[Url]) -> List {
     list(urls.iter().map(Url::as_str))
@@ -150,7 +150,7 @@ pub(super) fn addresses(shared: &Shared, config: &Config) {
 pub(super) async fn peer_urls(member: Arc<Member>, configured: Vec<Url>) {
     member.wait_replayed().await;
     let id = member.id();
-    let Some(stored) = member.now().members.get(id).map(ask::peer_urls) else { return };
+    let Some(stored) = member.now().members.get(id).map(cluster_info::peer_urls) else { return };
     // Only a first start needs the setting, so later starts may leave it out.
     let is_unset = configured == Config::default().cluster.advertise_peer_urls;
     if is_unset || configured.iter().all(|url| stored.contains(url)) {

@@ -14,7 +14,7 @@ use super::serve::{Daemon, Listener};
 use super::{available_memory, directory, memory, report};
 use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, Peers};
-use crate::actors::peers;
+use crate::actors::peer_messages;
 use crate::actors::raft::{EndQuarantine, RaftActor};
 use crate::actors::read_ahead::read_ahead;
 use crate::actors::shared::{self, PublishedState, Shared};
@@ -26,7 +26,7 @@ use crate::bootstrap::prior_run::InitialMember;
 use crate::bootstrap::{self, BootstrapError, Plan, discover};
 use crate::config::{Config, ConfigError, Gate, Url, url};
 use crate::core::membership::server_version;
-use crate::core::mvcc::schedule::CHANGES_MIN;
+use crate::core::mvcc::save_schedule::CHANGES_MIN;
 use crate::core::types::{Index, MemberId};
 use crate::engines;
 use crate::logging::with_causes;
@@ -36,17 +36,17 @@ use crate::storage::disk::{OsDisk, SharedDisk};
 use crate::storage::initial_log::{FOUNDING_TERM, InitialLog};
 use crate::storage::lock::DataDirLock;
 use crate::storage::snap_dir::SnapDir;
-use crate::storage::wal_log::{self, WalOptions};
+use crate::storage::wal::{self, WalOptions};
 use crate::transport::access::Access;
 use crate::transport::grpc;
 use crate::transport::grpc::maintenance::Maintenance;
 use crate::transport::listener::{Services, Workers};
 use crate::transport::member::Actors;
 use crate::transport::peer::client::Dialer;
+use crate::transport::peer::context::{self, PeerContext, RaftHandle};
 use crate::transport::peer::hashkv::HashClient;
-use crate::transport::peer::net::{self, PeerContext, RaftHandle};
 use crate::transport::peer::network::Network;
-use crate::transport::peer::server::PeerHandler;
+use crate::transport::peer::raft_routes::PeerHandler;
 use crate::transport::peer::snapshot::{FromEngine, Snapshots};
 use crate::transport::peer::v2::Agreement;
 use crate::transport::tls;
@@ -125,7 +125,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let snapshots = member_storage.snapshots.clone();
     let mut arbiters = Arbiters::default();
     let raft_thread = arbiters.start("raft");
-    let network = Mailbox::<Network>::new(peers::MAILBOX);
+    let network = Mailbox::<Network>::new(peer_messages::MAILBOX);
     let (exit, exits) = Exit::new();
     let parts = Dependencies {
         shared: shared.clone(),
@@ -218,7 +218,7 @@ fn tokens(config: &Config) -> Result<Arc<Tokens>, ConfigError> {
 
 /// Whether the member goes on with its log, founds a cluster or joins one.
 async fn plan(config: &mut Config, disk: &SharedDisk) -> Result<Plan, StartError> {
-    let plan = Plan::of(config, wal_log::has_log(&**disk, &config.member.wal_dir())?);
+    let plan = Plan::of(config, wal::has_log(&**disk, &config.member.wal_dir())?);
     if plan != Plan::Restart {
         discover::locate(config).await?;
     }
@@ -239,12 +239,12 @@ async fn check_restart(
     disk: &SharedDisk,
 ) -> Result<Option<InitialMember>, StartError> {
     let wal_dir = config.member.wal_dir();
-    let state = wal_log::verify_tail(&**disk, &wal_dir)?;
+    let state = wal::verify_tail(&**disk, &wal_dir)?;
     if state.term != FOUNDING_TERM || config.cluster.force_new {
         return Ok(None);
     }
     let mut initial_member =
-        InitialMember::of(&wal_log::read(&**disk, &wal_dir, |_| Default::default())?);
+        InitialMember::of(&wal::read(&**disk, &wal_dir, |_| Default::default())?);
     if let Some(initial_member) = &mut initial_member {
         initial_member.check(&dialer(config, Plan::Restart)?).await?;
     }
@@ -337,7 +337,7 @@ fn read_directory(
     let mut found = assembly::read_directory(config, member_storage, initial_log)?;
     if config.cluster.force_new && plan == Plan::Restart {
         let applied = found.machine.applied();
-        bootstrap::force::force(
+        bootstrap::force_new_cluster::force(
             &mut found.log,
             &mut found.recovered,
             &found.machine.members,
@@ -449,13 +449,13 @@ fn peer_deps(
     exit: Exit,
     dialer: Dialer,
     snapshots: SnapDir,
-) -> net::Dependencies {
+) -> context::Dependencies {
     let from_engine = FromEngine {
         shared: shared.clone(),
         applier: actors.applier.clone(),
         snapshots: snapshots.clone(),
     };
-    net::Dependencies {
+    context::Dependencies {
         cluster_id: shared.cluster_id,
         local: shared.member_id,
         own_urls: config.cluster.advertise_peer_urls.clone(),
@@ -476,12 +476,12 @@ fn peer_deps(
 /// Starts the members' network on its mailbox. The answer serves the other members' requests.
 fn connect_peers(
     config: &Config,
-    deps: net::Dependencies,
+    deps: context::Dependencies,
     mailbox: Mailbox<Network>,
     remotes: Vec<(MemberId, Vec<Url>)>,
     thread: &ArbiterHandle,
 ) -> Arc<PeerHandler> {
-    let net = PeerContext::new(deps, net::Options { read_timeout: config.raft.read_timeout });
+    let net = PeerContext::new(deps, context::Options { read_timeout: config.raft.read_timeout });
     let peer_handler = Arc::new(PeerHandler { net: net.clone(), network: mailbox.addr() });
     mailbox.start_in(thread, move || Network::new(net, remotes));
     peer_handler

@@ -429,9 +429,9 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use crate::actors::rig::{PATIENCE, Rig, checkpoint, grant};
     use crate::actors::shared::tests::Bench;
     use crate::actors::spawn::Mailbox;
+    use crate::actors::test_support::{PATIENCE, Rig, checkpoint, grant};
     use crate::core::types::MemberId;
 
     /// An applier that is behind comes by the beginnings of older terms.

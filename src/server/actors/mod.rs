@@ -4,8 +4,8 @@
 //!
 //! ```text
 //! transport ── Requests ──────────► raft ── Append, SyncCommit ──► wal ── Persisted ──► raft
-//! transport ══ clients' requests (a queue, see raft/queue.rs) ══► raft
-//! applier ══ answers (a message to each thread, see inbox.rs) ══► transport
+//! transport ══ clients' requests (a queue, see raft/proposal_queue.rs) ══► raft
+//! applier ══ answers (a message to each thread, see reply_batching.rs) ══► transport
 //!                                   raft ── Apply ───► applier ── Applied, ConfChanged ──► raft
 //! applier ── Commit ──► committer ── Committed ──► applier
 //! applier ── Events ──► watch ── responses ──► transport
@@ -54,29 +54,29 @@
 //!
 //! Messages whose number follows from these bounds are sent with `do_send`, which never waits. No other messages are.
 
-pub mod appends;
+pub mod append_stats;
 pub mod applier;
 pub mod committer;
 pub mod compactor;
 pub mod downgrade;
 pub mod exit;
-pub mod export;
-pub mod inbox;
 pub mod integrity;
 pub mod lease;
 pub mod monitor;
-pub mod peers;
+pub mod peer_messages;
 pub mod raft;
 pub mod read_ahead;
-pub mod recent;
+pub mod reply_batching;
 pub mod request;
-#[cfg(test)]
-pub(crate) mod rig;
 pub mod shared;
-pub mod snapshot;
+pub mod snapshot_export;
+pub mod snapshotter;
 pub mod spawn;
+#[cfg(test)]
+pub(crate) mod test_support;
 pub mod v2;
-pub mod wal;
+pub mod value_cache;
+pub mod wal_writer;
 pub mod watch;
 
 /// Answers a caller. A caller that has given up needs no answer.

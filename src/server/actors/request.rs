@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::actors::inbox::Waiter;
+use crate::actors::reply_batching::Waiter;
 use crate::core::apply::{ApplyError, Reply};
 use crate::core::raft::ProposeError;
 use crate::core::reconfig::ReconfigError;

@@ -188,7 +188,7 @@ impl Handler<GetStats> for Applier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::actors::rig::{PATIENCE, Rig, put};
+    use crate::actors::test_support::{PATIENCE, Rig, put};
     use crate::core::command::{Command, V2Request};
     use crate::core::v2::Path;
 

@@ -11,18 +11,18 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::Exit;
 use crate::actors::lease::LeaseManager;
-use crate::actors::peers;
+use crate::actors::peer_messages;
 use crate::actors::raft::{self, RaftActor};
 use crate::actors::shared::Shared;
-use crate::actors::snapshot::{self, Snapshotter};
+use crate::actors::snapshotter::{self, Snapshotter};
 use crate::actors::spawn::{Mailbox, Thread, Threads};
-use crate::actors::wal::{self, WalWriter};
+use crate::actors::wal_writer::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::config::{Config, Gate, Retention};
 use crate::core::apply::StateMachine;
 use crate::core::autocompact::{self, AutoCompaction};
 use crate::core::lease::LessorOptions;
-use crate::core::mvcc::saved::SavePoint;
+use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::raft::Node;
 use crate::core::types::Index;
 use crate::core::watch::{Hub, HubOptions};
@@ -30,11 +30,11 @@ use crate::metrics::Metrics;
 use crate::storage::disk::SharedDisk;
 use crate::storage::install::Installer;
 use crate::storage::snap_dir::SnapDir;
-use crate::storage::wal_log::WalLog;
+use crate::storage::wal::WalLog;
 use crate::transport::access::Access;
 use crate::transport::member::{self, Actors, Member, RequestLimits};
 use crate::transport::peer::client::Dialer;
-use crate::transport::peer::leader::LeaderClient;
+use crate::transport::peer::leader_client::LeaderClient;
 use crate::transport::token::Tokens;
 
 /// Bytes of applied entries between two snapshots, whatever `snapshot-count` says. A start reads the log after the
@@ -44,8 +44,8 @@ const SNAPSHOT_BYTES: usize = 256 << 20;
 
 /// The members' network, as the rest of the member knows it.
 pub struct PeerHandles {
-    pub send: Recipient<peers::Send>,
-    pub members: Recipient<peers::Members>,
+    pub send: Recipient<peer_messages::Send>,
+    pub members: Recipient<peer_messages::Members>,
     /// The thread that raft runs on. In a process it is the network's own thread. Otherwise each message between
     /// members would wake one more thread on both sides.
     pub thread: Box<dyn Thread>,
@@ -125,7 +125,7 @@ impl Mailboxes {
     fn new() -> Self {
         Mailboxes {
             raft: Mailbox::new(raft::MAILBOX),
-            wal: Mailbox::new(wal::MAILBOX),
+            wal: Mailbox::new(wal_writer::MAILBOX),
             applier: Mailbox::new(64),
             committer: Mailbox::new(4),
             leases: Mailbox::new(1024),
@@ -217,7 +217,7 @@ impl ActorFactory<'_> {
     fn raft(
         &self,
         node: Node,
-        peers: Recipient<peers::Send>,
+        peers: Recipient<peer_messages::Send>,
     ) -> impl FnOnce() -> RaftActor + Send + use<> {
         let deps = raft::Dependencies {
             shared: self.shared.clone(),
@@ -251,7 +251,7 @@ impl ActorFactory<'_> {
         &self,
         machine: StateMachine,
         installer: Installer,
-        peers: Recipient<peers::Members>,
+        peers: Recipient<peer_messages::Members>,
         tokens: Arc<Tokens>,
     ) -> impl FnOnce() -> Applier + Send + use<> {
         let Addresses { raft, committer, leases, watch, compactor, snapshotter, .. } = &self.to;
@@ -334,7 +334,7 @@ impl ActorFactory<'_> {
         disk: SharedDisk,
         snapshots: SnapDir,
     ) -> impl FnOnce() -> Snapshotter + Send + use<> {
-        let options = snapshot::Options {
+        let options = snapshotter::Options {
             wal_dir: self.config.member.wal_dir(),
             max_snapshots: self.config.raft.max_snapshots as usize,
             max_wals: self.config.raft.max_wals as usize,

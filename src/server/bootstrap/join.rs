@@ -15,8 +15,8 @@ use crate::config::{Config, Url};
 use crate::core::membership::Version;
 use crate::core::types::MemberId;
 use crate::storage::initial_log::InitialLog;
-use crate::transport::peer::ask::{self, RemoteCluster, Versions};
 use crate::transport::peer::client::Dialer;
+use crate::transport::peer::cluster_info::{self, RemoteCluster, Versions};
 
 /// The time that another member has to answer with the list of members.
 pub const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -204,7 +204,7 @@ pub async fn join(
     let initial = &config.cluster.initial;
     let own_name = config.member.name.as_str();
     let others = others(initial, own_name);
-    let existing = ask::cluster(&dialer.within(MEMBERS_TIMEOUT), &others, true)
+    let existing = cluster_info::cluster(&dialer.within(MEMBERS_TIMEOUT), &others, true)
         .await
         .map_err(BootstrapError::NoCluster)?;
     let names = RetryingResolver {
@@ -251,14 +251,14 @@ async fn check_versions(
     let mut asking = JoinSet::new();
     for (id, urls) in remotes.iter().cloned() {
         let dialer = dialer.clone();
-        asking.spawn(async move { (id, ask::versions(&dialer, id, &urls).await) });
+        asking.spawn(async move { (id, cluster_info::versions(&dialer, id, &urls).await) });
     }
     let mut told = asking.join_all().await;
     told.sort_by_key(|(id, _)| *id);
     // A member reads its answer through the log, so a single answer is enough.
     let mut downgrading = false;
     for (id, urls) in remotes {
-        if let Some(answer) = ask::downgrading(dialer, *id, urls).await {
+        if let Some(answer) = cluster_info::downgrading(dialer, *id, urls).await {
             downgrading = answer;
             break;
         }

@@ -6,9 +6,9 @@
 //! files. All other functions decide from values.
 
 pub mod discover;
-pub mod force;
-pub mod found;
+pub mod force_new_cluster;
 pub mod join;
+pub mod new_cluster;
 pub mod prior_run;
 
 use std::net::{IpAddr, SocketAddr};
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use quorate_discovery::DiscoveryError;
 
 use self::join::MatchError;
-use crate::transport::peer::ask::RemoteError;
+use crate::transport::peer::cluster_info::RemoteError;
 
 use crate::config::duration::GoDuration;
 use crate::config::{ClusterState, Config, ConfigError};
@@ -25,7 +25,7 @@ use crate::core::membership::Version;
 use crate::core::raft::confchange::ConfChangeError;
 use crate::core::types::{Index, MemberId};
 use crate::storage::initial_log::{InitialLog, MemberIdError};
-use crate::storage::wal_log::WalError;
+use crate::storage::wal::WalError;
 use crate::transport::peer::client::Dialer;
 
 /// How long, and how often, a host name of a first start is looked up.
@@ -124,7 +124,7 @@ pub async fn initial_log(
             log_ignored(config);
             None
         }
-        Plan::NewCluster => Some(found::found(config, dialer).await?),
+        Plan::NewCluster => Some(new_cluster::found(config, dialer).await?),
         Plan::Join => Some(join::join(config, dialer, own_version, &resolve).await?),
     })
 }

@@ -19,12 +19,12 @@ use crate::config::{Url, url};
 use crate::core::membership::{ChangeContext, MemberRecord};
 use crate::core::raft::confchange;
 use crate::core::types::{ClusterId, MemberId};
-use crate::logging::seldom::Seldom;
+use crate::logging::rate_limit::Seldom;
 use crate::storage::initial_log::FOUNDING_TERM;
-use crate::storage::wal_log::RecoveredWal;
-use crate::transport::peer::ask::{self, RemoteCluster};
+use crate::storage::wal::RecoveredWal;
 use crate::transport::peer::client::Dialer;
-use crate::transport::peer::net::PeerContext;
+use crate::transport::peer::cluster_info::{self, RemoteCluster};
+use crate::transport::peer::context::PeerContext;
 
 /// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +49,8 @@ pub(super) async fn check(
     own: MemberId,
 ) -> Result<(), BootstrapError> {
     let dialer = dialer.within(START_TIMEOUT);
-    let answers = join_all(urls.chunks(1).map(|url| ask::cluster(&dialer, url, false))).await;
+    let answers =
+        join_all(urls.chunks(1).map(|url| cluster_info::cluster(&dialer, url, false))).await;
     match answers.iter().flatten().any(|running| has_run(running, own)) {
         true => Err(BootstrapError::AlreadyBootstrapped(own)),
         false => Ok(()),
@@ -111,7 +112,7 @@ impl InitialMember {
         let log = Seldom::every(LOG_EVERY);
         while !self.ask(dialer).await? {
             if log.is_due() {
-                let urls: Vec<Url> = self.peers().flat_map(ask::peer_urls).collect();
+                let urls: Vec<Url> = self.peers().flat_map(cluster_info::peer_urls).collect();
                 tracing::info!(
                     "peer-urls" = url::join(&urls),
                     "waiting for a quorum of the initial cluster before the first vote"
@@ -156,7 +157,10 @@ impl InitialMember {
     /// Asks all peers at once, and judges their answers.
     async fn ask(&mut self, dialer: &Dialer) -> Result<bool, BootstrapError> {
         let ask = async |peer: &MemberRecord| {
-            Some((peer.id, ask::cluster(dialer, &ask::peer_urls(peer), false).await.ok()?))
+            Some((
+                peer.id,
+                cluster_info::cluster(dialer, &cluster_info::peer_urls(peer), false).await.ok()?,
+            ))
         };
         let answers = join_all(self.peers().map(ask)).await;
         self.judge(answers.into_iter().flatten())

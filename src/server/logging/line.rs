@@ -5,8 +5,8 @@ use std::time::SystemTime;
 
 use tracing::field::{Field, Visit};
 
-use super::causes::with_causes;
-use super::stamp::Stamp;
+use super::error_chain::with_causes;
+use super::timestamp::Stamp;
 use crate::config::{LogFormat, LogLevel};
 
 /// The origin of a line.

@@ -10,16 +10,16 @@
 //! standard stream, a file, a file that is rotated (`rotate`), systemd's journal (`journal`). At a terminal, the lines
 //! can be rewritten for people ([`terminal`]).
 
-mod causes;
+mod error_chain;
 mod journal;
 mod line;
 mod logger;
+pub mod rate_limit;
 mod rotate;
 mod sample;
-pub mod seldom;
 mod sink;
-mod stamp;
 pub mod terminal;
+mod timestamp;
 
 use std::io;
 use std::path::PathBuf;
@@ -29,11 +29,13 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use crate::config::{Log, LogLevel, LogOutput};
 use journal::SOCKET as JOURNAL_SOCKET;
 
-pub use causes::with_causes;
+/// The name of this module in release 0.2.
+pub use self::rate_limit as seldom;
+pub use error_chain::with_causes;
 pub use line::{List, list};
 pub use logger::Logger;
 pub use sink::{Line, Sink};
-pub use stamp::rfc3339_nanos;
+pub use timestamp::rfc3339_nanos;
 
 /// The target of lines after which the process ends.
 pub const FATAL: &str = "quorate::fatal";

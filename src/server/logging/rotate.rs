@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use engine_shared::replace::{follow_links, own_like};
 use parking_lot::Mutex;
 
-use super::stamp::{file_stamp, is_file_stamp};
+use super::timestamp::{file_stamp, is_file_stamp};
 use super::{Line, Sink};
 use crate::config::Rotation;
 

@@ -19,9 +19,9 @@
 //!
 //! **Invariant**: with tracing off there is no [`Tracer`], and each of these places costs a branch.
 
+mod entry_timings;
 mod provider;
 mod trace;
-mod ways;
 
 use std::cell::RefCell;
 use std::pin::pin;
@@ -38,10 +38,10 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::SdkTracerProvider;
 use tokio::time::Instant;
 
+use self::entry_timings::EntryTimings;
 pub use self::provider::{ExportError, Options};
 use self::trace::Scopes;
 pub use self::trace::{Request, Step, Trace};
-use self::ways::EntryTimings;
 
 /// Decides which calls are traced, and gathers their spans.
 pub struct Tracer {

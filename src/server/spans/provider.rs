@@ -17,7 +17,7 @@ use quorate_client::{Dialer, Endpoint};
 use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
-use crate::logging::seldom::Seldom;
+use crate::logging::rate_limit::Seldom;
 
 /// How long an attempt may take, and for how long a batch is retried.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);

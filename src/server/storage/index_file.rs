@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use super::disk::{DiskFile, OpenMode, SharedDisk};
-use crate::core::mvcc::saved::{SavedIndex, SavedIndexError};
+use crate::core::mvcc::saved_index::{SavedIndex, SavedIndexError};
 
 /// The place of a saved index.
 #[derive(Clone, Debug)]

@@ -9,7 +9,7 @@ use std::path::Path;
 use quorate_proto::{raftpb, walpb};
 
 use super::disk::SharedDisk;
-use super::wal_log::{WalError, WalLog, WalOptions};
+use super::wal::{WalError, WalLog, WalOptions};
 use crate::config::Url;
 use crate::core::membership::{ChangeContext, MemberRecord, cluster_id, member_id};
 use crate::core::raft::confchange;

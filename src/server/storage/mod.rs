@@ -7,20 +7,20 @@ use std::sync::Arc;
 
 use crate::storage::disk::{Disk, LockKind, OpenMode};
 
+pub mod bulk_load;
 pub mod disk;
 pub mod export;
-pub mod fill;
 pub mod index_file;
 pub mod initial_log;
 pub mod install;
 pub mod lock;
 pub mod page_cache;
-#[cfg(test)]
-pub(crate) mod rig;
 pub mod sha;
 pub mod snap_dir;
 pub mod snap_fallback;
-pub mod wal_log;
+#[cfg(test)]
+pub(crate) mod test_support;
+pub mod wal;
 
 /// An operation that the operating system refused.
 #[derive(thiserror::Error, Clone, Debug)]

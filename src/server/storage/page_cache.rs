@@ -131,7 +131,7 @@ fn fetch(file: &File, bytes: Range<u64>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::rig::counted;
+    use crate::storage::test_support::counted;
 
     const MIB: u64 = 1 << 20;
 

@@ -7,7 +7,7 @@ use quorate_proto::{raftpb, walpb};
 
 use super::disk::Disk;
 use super::snap_dir::{SnapDir, SnapError};
-use super::wal_log;
+use super::wal;
 use crate::config::flags::DROP_V2;
 use crate::core::membership::REPLACE_MEMBER;
 
@@ -34,11 +34,10 @@ pub fn find(
     if let Some(copy) = snapshots.load_copy(lost)? {
         return Ok(Some(Fallback::Copy(copy)));
     }
-    let read_from =
-        |record: &walpb::Snapshot| match wal_log::read(disk, wal_dir, |_| record.clone()) {
-            Err(wal_log::WalError::Io(error)) => Err(error),
-            read => Ok(read.ok()),
-        };
+    let read_from = |record: &walpb::Snapshot| match wal::read(disk, wal_dir, |_| record.clone()) {
+        Err(wal::WalError::Io(error)) => Err(error),
+        read => Ok(read.ok()),
+    };
     // An older file counts only with its record, which may be in any segment.
     let mut records = read_from(lost)?.map_or_else(Vec::new, |log| log.snapshots);
     // The engine is not replaced, so it has to hold the older snapshot.

@@ -5,13 +5,13 @@ use tonic::{Code, Status};
 use crate::actors::request::RequestError;
 use crate::core::apply::ApplyError;
 use crate::core::auth::AuthError;
-use crate::core::check::CheckError;
 use crate::core::downgrade::DowngradeError;
 use crate::core::lease::LeaseError;
 use crate::core::membership::MembershipError;
 use crate::core::mvcc::ReadError;
 use crate::core::mvcc::txn::TxnError;
 use crate::core::reconfig::ReconfigError;
+use crate::core::validate::CheckError;
 
 macro_rules! statuses {
     ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {

@@ -7,13 +7,13 @@ use quorate_proto::{raftpb, walpb};
 
 use crate::offline_error::OfflineError;
 use quorate_core::apply::StoredState;
-use quorate_core::logged_members::{self, Votes};
 use quorate_core::membership::Membership;
+use quorate_core::membership_recovery::{self, Votes};
 use quorate_core::snap::db_name;
 use quorate_core::storage_version::STORAGE_VERSION;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal_log;
+use quorate_server::storage::wal;
 
 /// A data directory, and its names in messages.
 pub struct DataDir<'a> {
@@ -60,7 +60,7 @@ pub fn check_consistency(
              starts on this"
         ))
     };
-    let log = wal_log::read(&OsDisk, wal, wal_log::newest)?;
+    let log = wal::read(&OsDisk, wal, wal::newest)?;
     let begin = log.start.index();
     let received = dir.join("member").join("snap").join(db_name(begin));
     if begin > applied && !received.exists() {
@@ -78,7 +78,7 @@ pub fn check_consistency(
     };
     if applied > 0 && begin <= applied {
         let membership_repair =
-            logged_members::repair(&stored, version.is_some(), &snapshot, &log.entries)
+            membership_recovery::repair(&stored, version.is_some(), &snapshot, &log.entries)
                 .map_err(|source| OfflineError::Members { dir: dir.to_path_buf(), source })?;
         agreement.changes = membership_repair.batch;
         agreement.mended = membership_repair

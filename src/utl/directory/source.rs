@@ -13,7 +13,7 @@ use quorate_core::wal::SegmentName;
 use quorate_server::storage::FileError;
 use quorate_server::storage::disk::OsDisk;
 use quorate_server::storage::lock::LockError;
-use quorate_server::storage::wal_log;
+use quorate_server::storage::wal;
 
 use super::files::Tree;
 use super::target::CONVERTING;
@@ -50,7 +50,7 @@ impl Source {
             return Err(refused("is no data directory: it has no directory member".to_owned()));
         }
         let wal = wal.map_or_else(|| member.join("wal"), Path::to_path_buf);
-        if !wal_log::has_log(&OsDisk, &wal)? {
+        if !wal::has_log(&OsDisk, &wal)? {
             return Err(refused(format!(
                 "has no write-ahead log in {}: if its member was started with --wal-dir, name that with \
                  --from-wal-dir",
@@ -124,7 +124,7 @@ impl Source {
     pub fn other_files(&self, to: &Path) -> Result<Tree, OfflineError> {
         let mut tree = Tree::default();
         // A member makes the other files anew: unfinished segments and databases.
-        tree.add(&self.wal, &to.join("wal"), Some(&wal_log::is_part))?;
+        tree.add(&self.wal, &to.join("wal"), Some(&wal::is_part))?;
         tree.add(&self.dir.join("member"), to, Some(&|name| name == "snap.copy"))?;
         let of_snap = |name: &str| {
             [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end))

@@ -42,12 +42,12 @@ use quorate_core::snap::{V2Member, V2Membership};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::SegmentName;
 use quorate_server::storage::FileError;
+use quorate_server::storage::bulk_load::foreign_buckets;
 use quorate_server::storage::disk::{OsDisk, SharedDisk};
-use quorate_server::storage::fill::foreign_buckets;
 use quorate_server::storage::initial_log::{InitialLog, initial_log};
 use quorate_server::storage::sha::FastSha;
 use quorate_server::storage::snap_dir::SnapDir;
-use quorate_server::storage::wal_log::{self, WalLog, WalOptions};
+use quorate_server::storage::wal::{self, WalLog, WalOptions};
 
 /// The plan of a restore: the source, and the new member.
 #[derive(Debug)]
@@ -206,7 +206,7 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
 /// Refuses the WAL directory of a member. Answers the path without links.
 fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<PathBuf, OfflineError> {
     let (dir, _) = place(wal)?;
-    if wal_log::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
+    if wal::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
         // Begins with etcdutl's words: scripts match them.
         return Err(OfflineError::Refused(format!(
             "wal-dir {:?} exists and holds a WAL: move its files away, or name another directory",
@@ -218,7 +218,7 @@ fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<Path
 
 /// Whether the log at `wal` is the one that this restore writes. A restore that was killed can leave it.
 fn is_left(wal: &Path, born: &InitialLog) -> bool {
-    wal_log::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
+    wal::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
         log.metadata == born.metadata()
             && log.entries == born.entries
             && log.hard_state == born.hard_state

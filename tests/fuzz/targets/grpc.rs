@@ -11,7 +11,7 @@ use prost::Message;
 use quorate::bench::fuzzing as bench;
 use quorate::proxy::grpc::fuzzing::Response;
 use quorate::transport::grpc::deadline;
-use quorate::transport::grpc::requests::RequestStream;
+use quorate::transport::grpc::request_stream::RequestStream;
 use quorate_client::frame;
 use quorate_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use tonic::metadata::MetadataMap;

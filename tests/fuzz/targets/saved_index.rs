@@ -2,7 +2,7 @@
 
 use engine_api::{Batch, Durability, Engine};
 use engine_memory::Memory;
-use quorate::core::mvcc::saved::SavedIndex;
+use quorate::core::mvcc::saved_index::SavedIndex;
 use quorate::core::mvcc::{Store, ValueReader};
 use quorate_proto::etcdserverpb::RangeRequest;
 

@@ -9,7 +9,7 @@ use quorate::core::raft::{Config, Node, RestoredState};
 use quorate::core::types::{Index, MemberId, Term};
 use quorate::core::wal::SegmentName;
 use quorate::storage::disk::{Disk, MemDisk, OpenMode, SharedDisk};
-use quorate::storage::wal_log::{self, InspectedWal, RecoveredWal, WalLog, WalOptions};
+use quorate::storage::wal::{self, InspectedWal, RecoveredWal, WalLog, WalOptions};
 use quorate_proto::{raftpb, walpb};
 
 use super::heap::bounded;
@@ -104,7 +104,7 @@ fn open(segments: &[(SegmentName, Vec<u8>)]) {
         let file = disk.open(&dir.join(name.to_string()), OpenMode::Truncate).unwrap();
         file.write_at(bytes, 0).unwrap();
     }
-    let read = wal_log::read(&disk, dir, newest);
+    let read = wal::read(&disk, dir, newest);
     let shared: SharedDisk = Arc::new(disk.clone());
     let opened =
         InspectedWal::read(shared.clone(), dir, 0, newest).and_then(|log| log.open(OPTIONS));
@@ -125,7 +125,7 @@ fn open(segments: &[(SegmentName, Vec<u8>)]) {
     let more = raftpb::Entry { r#type: 0, term: 1, index, data: Bytes::from_static(b"more") };
     log.append(std::slice::from_ref(&more), None).unwrap();
     log.close().unwrap();
-    let again = wal_log::read(&disk, dir, |_| found.start.clone()).expect("what was just written");
+    let again = wal::read(&disk, dir, |_| found.start.clone()).expect("what was just written");
     assert_eq!(again.torn, None);
     let mut expected = found.entries;
     expected.push(more);

@@ -24,7 +24,7 @@ use super::files;
 use super::rows::{Rows, State};
 use super::verify::{VerifyStats, verify};
 use crate::report::model::{Cache, Figure, Group, Measure};
-use crate::work::random;
+use crate::workload::random;
 
 /// The server makes a batch durable after this time.
 const DURABLE_AFTER: Duration = Duration::from_secs(10);

@@ -455,6 +455,6 @@ fn has_credential(caller: &Caller) -> Result<(), AuthError> {
 }
 
 #[cfg(test)]
-mod model;
+mod model_tests;
 #[cfg(test)]
 mod tests;

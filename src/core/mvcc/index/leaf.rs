@@ -7,15 +7,15 @@
 //! 2 │ main │ sub │ main of the creation │ version         an older key
 //! ```
 //!
-//! The numbers of the last two are varints. A delta (`amendments.rs`) counts instead of the record of its entry.
+//! The numbers of the last two are varints. A delta (`leaf_deltas.rs`) counts instead of the record of its entry.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use prost::encoding::{decode_varint, encode_varint};
 
-use super::amendments::{DELTAS_MAX, LeafDeltas};
 use super::block::{Block, Parts};
+use super::leaf_deltas::{DELTAS_MAX, LeafDeltas};
 use super::{History, NewState, OldState, fetch_counters};
 use crate::mvcc::key_index::{KeyIndex, KeyVersion, SingleRevision};
 use crate::types::Revision;

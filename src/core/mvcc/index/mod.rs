@@ -5,15 +5,15 @@
 //! single revision, and there may be millions.
 //!
 //! A change of a key that exists mostly copies nothing. It is added to the key's history in place, or noted beside the leaf
-//! (`amendments.rs`). Older clones share both. So a clone always gives the same answers, but only about revisions up to its
+//! (`leaf_deltas.rs`). Older clones share both. So a clone always gives the same answers, but only about revisions up to its
 //! own.
 //!
 //! **Invariant**: of all clones, only the newest is written.
 
-mod amendments;
 mod block;
+pub mod bulk_load;
 mod leaf;
-pub mod leaves;
+mod leaf_deltas;
 mod node;
 #[cfg(test)]
 mod tests;

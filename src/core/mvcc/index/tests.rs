@@ -7,7 +7,7 @@ use super::node::CHILDREN;
 use super::*;
 use crate::lease::LeaseTable;
 use crate::mvcc::Store;
-use crate::mvcc::saved::{Encoder, Mark, SavedIndex};
+use crate::mvcc::saved_index::{Encoder, Mark, SavedIndex};
 
 /// What the index has to agree with.
 #[derive(Clone, Default)]
@@ -476,7 +476,7 @@ fn changes_of_keys_that_exist_share_a_copy_of_their_leaf() {
         assert_eq!(live(&before, revision.main - 1), 20 - usize::from(n % 2));
         assert_eq!(live(&reader, 1), 20);
     }
-    assert_eq!(copies, 20 / (amendments::DELTAS_MAX + 1));
+    assert_eq!(copies, 20 / (leaf_deltas::DELTAS_MAX + 1));
 }
 
 #[test]
@@ -493,7 +493,7 @@ fn restored_puts_to_keys_that_exist_share_a_copy_of_their_leaf() {
         assert_eq!(index.restore(&[n], Revision::main(2), Some(key_version)), Ok(n % 2 == 0));
         copies += usize::from(!Arc::ptr_eq(&index.root, &before.root));
     }
-    assert_eq!(copies, 20 / (amendments::DELTAS_MAX + 1));
+    assert_eq!(copies, 20 / (leaf_deltas::DELTAS_MAX + 1));
     assert_eq!((index.len(), index.live(), index.revisions()), (20, 20, 40));
 }
 

@@ -15,9 +15,9 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 use self::output::PendingOutput;
 pub use self::status::{PeerProgress, ProgressState, Status};
 use super::confchange::{self, ConfChangeError};
-use super::disk::{DiskStallDetector, LeaderAction, Tail, Voter};
-use super::guard::{self, LocalState, StepError, Verdict};
+use super::disk_stall::{DiskStallDetector, LeaderAction, Tail, Voter};
 use super::interface::{Config, LeaderChange, RaftError, RestoredState, Role};
+use super::validate::{self, LocalState, StepError, Verdict};
 use super::{convert, log::Log};
 use crate::types::{Index, MemberId, Term};
 
@@ -77,8 +77,8 @@ impl Node {
         if (front == 0) != (front_term == 0) {
             return Err(RaftError::Snapshot { index: snapshot.0, term: snapshot.1 });
         }
-        guard::entries(&entries, front, front_term, u64::MAX >> 1).map_err(RaftError::Log)?;
-        guard::conf_state(&conf_state).map_err(RaftError::ConfState)?;
+        validate::entries(&entries, front, front_term, u64::MAX >> 1).map_err(RaftError::Log)?;
+        validate::conf_state(&conf_state).map_err(RaftError::ConfState)?;
         let last = Index(front + entries.len() as u64);
         let last_term = entries.last().map_or(front_term, |entry| entry.term);
         if applied.0 < front {
@@ -215,11 +215,11 @@ impl Node {
     /// # Errors
     /// [`StepError`]: nothing changed, the message is dropped. See [`StepError::CommitBeyondLog`].
     pub fn step(&mut self, message: raftpb::Message) -> Result<(), StepError> {
-        let kind = guard::well_formed(&message, self.id)?;
+        let kind = validate::well_formed(&message, self.id)?;
         if self.quarantined {
             return Ok(());
         }
-        match guard::admit(&message, kind, &self.facts(message.from))? {
+        match validate::admit(&message, kind, &self.facts(message.from))? {
             Verdict::Step => {}
             Verdict::Drop => return Ok(()),
         }

@@ -4,9 +4,9 @@ use quorate_proto::raftpb;
 use raft::StateRole;
 use raft::eraftpb::{self, MessageType};
 
+use super::super::coalesce::join;
 use super::super::convert;
 use super::super::interface::{LeaderChange, Output};
-use super::super::join::join;
 use super::Node;
 use super::reads::QUESTION_BYTES;
 use crate::types::MemberId;

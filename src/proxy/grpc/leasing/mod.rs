@@ -11,7 +11,7 @@
 
 mod answer;
 #[cfg(test)]
-mod model;
+mod model_tests;
 mod names;
 mod read;
 mod requests;

@@ -23,7 +23,7 @@ use super::table::{Release, Session};
 use super::{Leasing, requests};
 use crate::grpc::cache::Keys;
 use crate::grpc::caller::Caller;
-use crate::grpc::links::Upstreams;
+use crate::grpc::upstream::Upstreams;
 use crate::web::status::{code, is_transient};
 
 /// Seconds that the lease lives without a renewal, as in etcd. Writers wait so long for a proxy that has died.
@@ -337,7 +337,7 @@ mod tests {
     use crate::web::request_frame;
     use crate::web::server::{Origin, Service};
     use crate::web::status::Status;
-    use crate::web::testing::{PATIENCE, start};
+    use crate::web::test_support::{PATIENCE, start};
 
     /// A member with authentication.
     #[derive(Clone)]

@@ -23,9 +23,9 @@ use super::stream::{Outbox, OutboxMessage};
 use super::wire::{Events, ReplyKind, Response};
 use crate::grpc::cache::Cache;
 use crate::grpc::caller::Caller;
-use crate::grpc::links::Upstreams;
 use crate::grpc::metrics::Metrics;
 use crate::grpc::namespace::Namespace;
+use crate::grpc::upstream::Upstreams;
 use crate::web::status::{AUTH_REFUSALS, Status, code};
 
 /// How often the member is asked how far idle watchers are.

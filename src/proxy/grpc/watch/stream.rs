@@ -19,7 +19,7 @@ use super::group::{Input, Watches};
 use super::share::{Scope, StreamId, WatchSpec};
 use super::wire::Reply;
 use crate::grpc::caller::Caller;
-use crate::grpc::links::Upstreams;
+use crate::grpc::upstream::Upstreams;
 use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{GRPC, Status, code};

@@ -10,15 +10,15 @@ use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::gather::coalesce_writes;
-use quorate_tls::guard::{Guard, PingInterval, Rules};
+use quorate_tls::connection_guard::{Guard, PingInterval, Rules};
+use quorate_tls::write_coalescing::coalesce_writes;
 use quorate_tls::{Handshakes, http2_limits};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::body::Body;
 use super::{deadline, is_grpc, refuse_malformed};
-use crate::room::ConnectionLimit;
+use crate::connection_limit::ConnectionLimit;
 use crate::sockets;
 use crate::threads::Threads;
 

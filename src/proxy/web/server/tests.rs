@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadBuf};
 use tokio::time::timeout;
 
 use super::*;
-use crate::web::testing::PATIENCE;
+use crate::web::test_support::PATIENCE;
 use crate::web::{reply, text};
 
 /// Answers with a page, but never reads or answers a POST.

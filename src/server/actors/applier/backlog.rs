@@ -8,7 +8,7 @@ use actix::prelude::*;
 use tokio::time::Instant;
 
 use super::{Applier, Apply};
-use crate::core::brake::WriteThrottle;
+use crate::core::write_throttle::WriteThrottle;
 
 /// So many batches of changes may wait for the engine. With more, the applier waits.
 pub(super) const OVERLAY_BATCHES: usize = 10;

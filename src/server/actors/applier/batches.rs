@@ -17,10 +17,10 @@ use super::Applier;
 use super::backlog::OVERLAY_BATCHES;
 use crate::actors::answer;
 use crate::actors::committer::{Commit, Committed};
-use crate::actors::snapshot::TakeSnapshot;
+use crate::actors::snapshotter::TakeSnapshot;
 use crate::core::apply::Effects;
 use crate::core::membership::Membership;
-use crate::core::mvcc::saved::Encoder;
+use crate::core::mvcc::saved_index::Encoder;
 use crate::core::types::{Index, Term};
 use crate::core::v2::StoreSnapshot;
 

@@ -2,10 +2,10 @@
 //!
 //! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft/mod.rs, `Committed` from
 //!      actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and the daemon,
-//!      `Flush` from actors/export.rs, `SaveIndex` from the daemon
+//!      `Flush` from actors/snapshot_export.rs, `SaveIndex` from the daemon
 //! out: `Applied`, `ConfChanged` to actors/raft/mod.rs; `Events` to actors/watch.rs; `LeaseChanges` to actors/lease.rs;
 //!      `Members` to the peer network; `Commit` to actors/committer.rs; `Compacted` to actors/compactor.rs;
-//!      `TakeSnapshot` to actors/snapshot.rs; logins and revoked tokens to a [`TokenSink`]
+//!      `TakeSnapshot` to actors/snapshotter.rs; logins and revoked tokens to a [`TokenSink`]
 //!
 //! For each `Apply`, in this order:
 //!
@@ -23,8 +23,8 @@ mod backlog;
 mod batches;
 mod compact;
 mod install;
-mod saving;
-mod shown;
+mod metrics;
+mod save_index;
 #[cfg(test)]
 mod tests;
 
@@ -43,21 +43,21 @@ use tokio::time::Instant;
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
 use crate::actors::exit::Exit;
-use crate::actors::inbox::{ReplyBatch, Waiter};
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
-use crate::actors::peers::Members;
+use crate::actors::peer_messages::Members;
 use crate::actors::raft::{Applied, ConfChanged, DropWaiters, RaftActor};
+use crate::actors::reply_batching::{ReplyBatch, Waiter};
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
 use crate::actors::shared::{PublishedState, Shared};
-use crate::actors::snapshot::{Installed, TakeSnapshot};
+use crate::actors::snapshotter::{Installed, TakeSnapshot};
 use crate::actors::v2::Waiters as V2Waiters;
 use crate::actors::watch::Events;
 use crate::core::apply::{Effects, Kind, Outcome, Reply, StateMachine, TokenChange};
-use crate::core::batching::DurabilityPolicy;
+use crate::core::durability::DurabilityPolicy;
 use crate::core::membership::Membership;
 use crate::core::mvcc::ValueReader;
 use crate::core::mvcc::compact::Compaction;
-use crate::core::mvcc::saved::SavePoint;
+use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::quota::Quota;
 use crate::core::types::{Index, Term};
 use crate::metrics::Metrics;
@@ -65,12 +65,12 @@ use crate::storage::install::Installer;
 
 pub use batches::{Checkpoint, Flush};
 pub use compact::{CompactSlice, Slice};
-pub use saving::SaveIndex;
+pub use save_index::SaveIndex;
 
 use backlog::Backlog;
 use batches::{InFlightBatch, PendingBatch};
-use saving::IndexSaver;
-use shown::ApplierMetrics;
+use metrics::ApplierMetrics;
+use save_index::IndexSaver;
 
 /// Committed entries, and the callers that wait for these or for later entries.
 #[derive(Message)]

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::actors::lease::{GetTimeToLive, ListLeases};
-use crate::actors::rig::{
+use crate::actors::test_support::{
     LEADER, LOCAL, PATIENCE, Rig, checkpoint, compact, db_path, grant, hang, put, transfer,
 };
 use crate::actors::watch::{Open, StreamRequest};
@@ -23,8 +23,8 @@ use crate::core::raft::MSG_APP_RESP;
 use crate::core::types::{LeaseId, MemberId};
 use crate::core::watch::{Response, StreamId};
 use crate::storage::disk::OsDisk;
-use crate::storage::rig::{installer, open_redb};
-use crate::storage::wal_log;
+use crate::storage::test_support::{installer, open_redb};
+use crate::storage::wal;
 
 /// Two members with the same first entries. The first member has more entries.
 async fn apart(dirs: [&Path; 2], persistent: bool) -> (Rig, Rig) {
@@ -125,7 +125,7 @@ fn takes_over_a_snapshot(persistent: bool) {
         let disk = OsDisk;
         let wal = dirs[1].path().join("wal");
         let mut valid = Vec::new();
-        let log = wal_log::read(&disk, &wal, |found| {
+        let log = wal::read(&disk, &wal, |found| {
             valid = found.to_vec();
             found.last().cloned().unwrap_or_default()
         });

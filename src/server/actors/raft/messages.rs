@@ -4,8 +4,8 @@ use actix::prelude::*;
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
-use crate::actors::appends::AppendStats;
-use crate::actors::inbox::Waiter;
+use crate::actors::append_stats::AppendStats;
+use crate::actors::reply_batching::Waiter;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
 use crate::core::reconfig::ReconfigError;
 use crate::core::types::{Index, MemberId};

@@ -3,28 +3,28 @@
 //! in:  `Requests`, `ChangeConf`, `TransferLeader`, `AwaitApplied` from transport, `LeaderProposals` from actors/lease.rs,
 //!      `DropWaiters`, `AdvanceTicks`, `EndQuarantine`, `SaveCommit` from the daemon,
 //!      `Step`, `Unreachable`, `SnapshotDone` from the peer network,
-//!      `Persisted` from actors/wal.rs, `Applied` and `ConfChanged` from actors/applier/mod.rs; the requests of clients in
+//!      `Persisted` from actors/wal_writer.rs, `Applied` and `ConfChanged` from actors/applier/mod.rs; the requests of clients in
 //!      a `ProposalQueue`
-//! out: `Append`, `SyncCommit` to actors/wal.rs, `Apply` to actors/applier/mod.rs, `Send` to the peer network,
+//! out: `Append`, `SyncCommit` to actors/wal_writer.rs, `Apply` to actors/applier/mod.rs, `Send` to the peer network,
 //!      `LeaderChanged` to actors/lease.rs
 //!
 //! A message only adds work. When the mailbox is empty, `drive` does the work of all messages together:
 //!
-//! 1. It proposes the requests (`proposals.rs`), and starts a round for the reads (`reads.rs`).
+//! 1. It proposes the requests (`proposals.rs`), and starts a round for the reads (`read_index.rs`).
 //! 2. It takes the node's output: messages go to the peers, and entries go to the log.
 //! 3. It hands the committed entries to the applier.
 //!
 //! The actor never waits for a disk. The node gives out a committed entry only after `Persisted` has confirmed that
 //! this member's log holds the entry.
 
-#[cfg(test)]
-mod alone;
-mod disk;
+mod disk_stall;
 mod messages;
+mod proposal_queue;
 mod proposals;
-mod queue;
-mod reads;
+mod read_index;
 mod retention;
+#[cfg(test)]
+mod single_node_tests;
 #[cfg(test)]
 mod tests;
 
@@ -38,27 +38,27 @@ use failpoint::failpoint;
 use quorate_proto::raftpb;
 use tokio::time::Instant;
 
-use crate::actors::appends::AppendStats;
+use crate::actors::append_stats::AppendStats;
 use crate::actors::applier::{Applier, Apply};
 use crate::actors::exit::Exit;
-use crate::actors::inbox::Waiter;
 use crate::actors::lease::LeaderChanged;
-use crate::actors::peers::Send;
+use crate::actors::peer_messages::Send;
+use crate::actors::reply_batching::Waiter;
 use crate::actors::request::{NoReadIndex, Proposal, ProposalResult, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
-use crate::actors::wal::{APPENDS_IN_FLIGHT, Append, Persisted, SyncCommit, WalWriter};
+use crate::actors::wal_writer::{APPENDS_IN_FLIGHT, Append, Persisted, SyncCommit, WalWriter};
 use crate::core::raft::{MSG_PROP, MSG_SNAP, Node, Output, StepError};
 use crate::core::types::{Index, MemberId};
 use crate::metrics::Metrics;
 
-use reads::ReadIndexRound;
+use read_index::ReadIndexRound;
 
 pub use messages::{
     AdvanceTicks, Applied, AwaitApplied, ChangeConf, ConfChangeCheck, ConfChanged, DropWaiters,
     EndQuarantine, GetAppends, GetStatus, LeaderProposals, Requests, SaveCommit, SnapshotDone,
     Step, TransferLeader, Unreachable,
 };
-pub use queue::ProposalQueue;
+pub use proposal_queue::ProposalQueue;
 
 /// Comes when the mailbox is empty.
 #[derive(Message)]

@@ -2,14 +2,14 @@
 //!
 //! All requests that wait are proposed together, because each proposal takes a message to each follower. While a
 //! leader's log is writing, requests wait for each other: see `Node::may_gather`. Meanwhile, those of clients stay in the
-//! queue of `queue.rs`, and do not wake this thread.
+//! queue of `proposal_queue.rs`, and do not wake this thread.
 
 use actix::prelude::*;
 
 use super::{ChangeConf, LeaderProposals, RaftActor, Requests};
 use crate::actors::answer;
 use crate::actors::request::{Proposal, RequestError};
-use crate::actors::wal::APPENDS_IN_FLIGHT;
+use crate::actors::wal_writer::APPENDS_IN_FLIGHT;
 use crate::core::raft::ProposeError;
 
 /// The most bytes of requests that are proposed together. A single request may be larger. A follower passes them to the

@@ -6,12 +6,12 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::actors::applier::Flush;
 use crate::actors::exit::Reason;
-use crate::actors::rig::{LEADER, LOCAL, PATIENCE, Rig, hang};
-use crate::actors::wal::Release;
+use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, hang};
+use crate::actors::wal_writer::Release;
 use crate::core::membership::{ChangeContext, MemberRecord};
 use crate::core::raft::{MSG_APP, MSG_APP_RESP};
 use crate::storage::disk::OsDisk;
-use crate::storage::wal_log;
+use crate::storage::wal;
 
 /// etcd's numbers of messages: the question for a read index, and the answer to it.
 const MSG_READ_INDEX: u32 = 15;
@@ -275,7 +275,7 @@ fn the_log_says_that_a_change_of_the_members_is_committed() {
         assert!(told.expect("an answer").is_ok());
         // The log has acted on all earlier messages when it answers this one.
         rig.wal.send(Release(Index(0))).await.unwrap();
-        let log = wal_log::read(&OsDisk, &dir.path().join("wal"), |_| Default::default());
+        let log = wal::read(&OsDisk, &dir.path().join("wal"), |_| Default::default());
         assert_eq!(log.unwrap().hard_state.commit, index);
         rig.stop().await;
     });

@@ -1,13 +1,13 @@
 //! The state that actors publish for all threads. A read uses no mailbox, and does not wait for an actor.
 //!
-//! [`PublishedState`] is the replicated state, which the applier replaces after each batch of entries. `leader.rs` has the
+//! [`PublishedState`] is the replicated state, which the applier replaces after each batch of entries. `raft_state.rs` has the
 //! state of the raft node, `space.rs` the sizes of the engine, `clock.rs` the time, and `history.rs` the reads of the
 //! watch hub. "Shared state" in ARCHITECTURE.md says why each part is no message.
 
 mod clock;
 mod history;
-mod leader;
 mod published;
+mod raft_state;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::actors::lease::Deadlines;
-use crate::actors::peers::Liveness;
+use crate::actors::peer_messages::Liveness;
 use crate::actors::watch::Backlog;
 use crate::core::membership::Version;
 use crate::core::mvcc::hash::{CompactionHashes, KvHash};
@@ -35,8 +35,8 @@ use crate::spans::Tracer;
 
 pub use clock::system_time;
 pub use history::SharedHistory;
-pub use leader::{ApplyProgress, RaftView, TICKS_MISSED_MAX};
 pub use published::PublishedState;
+pub use raft_state::{ApplyProgress, RaftView, TICKS_MISSED_MAX};
 pub use v2::V2Gets;
 
 /// A random number. Another start of a member is unlikely to get the same number.

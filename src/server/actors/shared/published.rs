@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engine_api::Engine;
 
-use crate::actors::recent::ValueCache;
+use crate::actors::value_cache::ValueCache;
 use crate::core::alarm::Alarms;
 use crate::core::apply::{Effects, StateMachine};
 use crate::core::auth::AuthStore;

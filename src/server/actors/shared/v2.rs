@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Shared;
-use crate::actors::peers::V2Support;
+use crate::actors::peer_messages::V2Support;
 use crate::core::types::{Index, MemberId};
 use crate::core::v2;
 

@@ -9,7 +9,7 @@ use crate::core::types::Index;
 use crate::storage::initial_log::InitialLog;
 use crate::storage::snap_dir::SavedData;
 use crate::storage::snap_fallback::{self, Fallback};
-use crate::storage::wal_log::{self, InspectedWal, RecoveredWal, WalLog, newest};
+use crate::storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
 
 /// Refuses a log that begins behind a snapshot if the engine's files are gone. Without a snapshot, the log fills a new
 /// engine. With a snapshot that a leader has sent, its database does.
@@ -19,7 +19,7 @@ pub(super) fn check_engine_is_there(
 ) -> Result<(), DirectoryError> {
     let Some(missing) = member_storage.installer.missing()? else { return Ok(()) };
     let wal_dir = config.member.wal_dir();
-    let newest = wal_log::read(&*member_storage.disk, &wal_dir, newest)?;
+    let newest = wal::read(&*member_storage.disk, &wal_dir, newest)?;
     let index = newest.start.index();
     if index > 0 && !member_storage.installer.has_received(index)? {
         return Err(DirectoryError::Refused(format!(

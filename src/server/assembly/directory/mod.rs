@@ -18,9 +18,9 @@ use crate::bootstrap::BootstrapError;
 use crate::config::{Config, Url};
 use crate::core::apply::{RestoredMachine, StateMachine, StoredState};
 use crate::core::lease::min_ttl;
-use crate::core::logged_members::{self, FromLogError, Votes};
 use crate::core::membership::{ETCD_VERSION, Membership, REPLACE_MEMBER, Version, server_version};
-use crate::core::mvcc::saved::SavePoint;
+use crate::core::membership_recovery::{self, FromLogError, Votes};
+use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::mvcc::{self, restore};
 use crate::core::raft::{self, Node, RaftError};
 use crate::core::storage_version::STORAGE_VERSION;
@@ -32,7 +32,7 @@ use crate::storage::initial_log::InitialLog;
 use crate::storage::install::{InstallError, Installer, OpenEngine};
 use crate::storage::snap_dir::{SnapDir, SnapError};
 use crate::storage::snap_fallback::lost_snapshot_remedy;
-use crate::storage::wal_log::{RecoveredWal, WalError, WalLog, WalOptions};
+use crate::storage::wal::{RecoveredWal, WalError, WalLog, WalOptions};
 
 /// Why a data directory does not make a member.
 #[derive(thiserror::Error, Debug)]
@@ -369,9 +369,11 @@ impl State {
         let members = self.machine.members.clone();
         let stored = StoredState { applied, term: self.machine.term(), members };
         let membership_repair =
-            logged_members::repair(&stored, self.has_storage_version, snapshot, entries).map_err(
-                |source| DirectoryError::Members { dir: config.member.data_dir.clone(), source },
-            )?;
+            membership_recovery::repair(&stored, self.has_storage_version, snapshot, entries)
+                .map_err(|source| DirectoryError::Members {
+                    dir: config.member.data_dir.clone(),
+                    source,
+                })?;
         if !membership_repair.batch.is_empty() {
             self.engine.commit(&membership_repair.batch, Durability::Durable)?;
             self.reread()?;
@@ -451,7 +453,7 @@ mod tests {
     use quorate_proto::walpb;
 
     use super::*;
-    use crate::actors::rig::{CLUSTER, LEADER, LOCAL, Rig, put, transfer};
+    use crate::actors::test_support::{CLUSTER, LEADER, LOCAL, Rig, put, transfer};
     use crate::config::flags::DROP_V2;
     use crate::core::membership::MemberRecord;
     use crate::core::mvcc::keyspace::revision_key;

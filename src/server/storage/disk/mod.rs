@@ -9,13 +9,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+mod direct_io;
 mod mem;
 mod os;
-mod uncached;
 
+pub use direct_io::BLOCK;
 pub use mem::{Fault, MemDisk};
 pub use os::{OsDisk, data_from};
-pub use uncached::BLOCK;
 
 /// How [`Disk::open`] treats an existing file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,14 +6,14 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use engine_shared::{last, write_back};
+use engine_shared::{deferred_delete, write_back};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
 use nix::unistd::{Whence, lseek};
 use parking_lot::Mutex;
 
-use super::uncached::DirectIo;
+use super::direct_io::DirectIo;
 use super::{Disk, DiskFile, LockKind, OpenMode, append_cached};
 
 /// The file system of this machine.
@@ -96,7 +96,7 @@ impl Disk for OsDisk {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         // Segments of a log and received databases are long.
-        last::remove(path)
+        deferred_delete::remove(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {

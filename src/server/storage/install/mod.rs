@@ -23,13 +23,13 @@ use engine_shared::replace::follow_links;
 use quorate_proto::raftpb;
 
 use super::FileError;
-use super::fill::{fill, foreign_buckets};
+use super::bulk_load::{fill, foreign_buckets};
 use super::index_file::IndexFile;
 use super::snap_dir::{SnapDir, SnapError};
 use crate::core::apply::StoredState;
 use crate::core::bbolt::{BboltError, LONG_KEYS, Reader};
-use crate::core::logged_members::{self, FromLogError};
 use crate::core::membership::{Membership, Version};
+use crate::core::membership_recovery::{self, FromLogError};
 use crate::core::meta::CONSISTENT_INDEX;
 use crate::core::storage_version::STORAGE_VERSION;
 use crate::core::types::{ClusterId, MemberId};
@@ -247,7 +247,7 @@ impl Installer {
         // The tables of an older release may lack the term, a promotion or a removal.
         let stored =
             StoredState::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
-        let membership_repair = logged_members::repair(&stored, false, snapshot, &[])
+        let membership_repair = membership_recovery::repair(&stored, false, snapshot, &[])
             .map_err(|source| InstallError::Members { path: path.to_path_buf(), source })?;
         engine.commit(&membership_repair.batch, Durability::Durable)?;
         Ok(())

@@ -12,7 +12,7 @@ use crate::core::membership::{MemberRecord, Membership};
 use crate::core::snap::V2Membership;
 use crate::logging::{Line, Logger, Sink};
 use crate::storage::disk::{Disk, DiskFile, OsDisk};
-use crate::storage::rig::{installer, open_redb, version};
+use crate::storage::test_support::{installer, open_redb, version};
 
 /// A disk that stops doing anything to directories after some operations, as if the power had failed.
 #[derive(Debug)]

@@ -4,11 +4,11 @@
 //! comes in between. Every member checks a command when it applies the command. The check at ingress only refuses a command without
 //! a credential, so that strangers cannot fill the log.
 
-mod checked;
+mod denial_log;
 mod login;
+mod password_cache;
 mod passwords;
-mod proven;
-mod refusals;
+mod permissions;
 mod v2;
 
 use std::net::SocketAddr;
@@ -20,9 +20,9 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
-pub use self::checked::{Authorize, AuthorizeAt};
+use self::denial_log::{Denial, DenialLog};
 use self::passwords::Passwords;
-use self::refusals::{Denial, DenialLog};
+pub use self::permissions::{Authorize, AuthorizeAt};
 use super::identity::{Credentials, Principal};
 use super::member::Member;
 use super::status;

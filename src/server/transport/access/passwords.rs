@@ -11,7 +11,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::proven::PasswordCache;
+use super::password_cache::PasswordCache;
 use crate::core::auth::password;
 use crate::transport::status;
 use engine_shared::priority;

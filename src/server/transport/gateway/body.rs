@@ -18,8 +18,8 @@ use tonic::{Status, Streaming};
 
 use super::too_large;
 use crate::actors::spawn::task;
-use crate::transport::budget::Account;
-use crate::transport::held::PartialCharge;
+use crate::transport::memory_budget::Account;
+use crate::transport::metered_body::PartialCharge;
 use crate::transport::status;
 
 /// Bytes of JSON for each byte of a message. base64 makes four bytes of three, and a large request is mostly a value.
@@ -310,7 +310,7 @@ mod tests {
 
     use super::*;
     use crate::metrics::Metrics;
-    use crate::transport::budget::Budget;
+    use crate::transport::memory_budget::Budget;
 
     fn body(parts: &[&str]) -> Body {
         let parts: Vec<_> = parts.iter().map(|part| part.to_string()).collect();

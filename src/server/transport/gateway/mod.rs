@@ -28,8 +28,8 @@ use tonic::{Extensions, Status, Streaming};
 
 use self::body::{DisconnectSignal, FramedBody, JsonValues};
 use self::routes::Route;
-use crate::transport::budget::Account;
 use crate::transport::grpc;
+use crate::transport::memory_budget::Account;
 
 /// The services behind the paths below `/v3/`.
 pub struct Gateway {

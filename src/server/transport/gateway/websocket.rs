@@ -33,9 +33,9 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
 use super::Gateway;
 use crate::actors::spawn::task;
-use crate::transport::budget::{Account, CallGuard, Charge};
-use crate::transport::held::PartialCharge;
 use crate::transport::http::response::text_error;
+use crate::transport::memory_budget::{Account, CallGuard, Charge};
+use crate::transport::metered_body::PartialCharge;
 
 /// Texts of the client that wait until the call reads them.
 const TEXTS_AHEAD: usize = 1;
@@ -319,7 +319,7 @@ mod tests {
 
     use super::*;
     use crate::metrics::Metrics;
-    use crate::transport::budget::Budget;
+    use crate::transport::memory_budget::Budget;
 
     fn headers(pairs: &[(HeaderName, &'static str)]) -> HeaderMap {
         pairs.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value))).collect()

@@ -8,8 +8,8 @@ use tonic::{Request, Response, Status};
 use super::call::unary;
 use super::reply::propose;
 use crate::core::auth::access::AccessRequest;
-use crate::core::check;
 use crate::core::command::Command;
+use crate::core::validate;
 use crate::metrics::Method;
 use crate::transport::access::Access;
 use crate::transport::status;
@@ -68,7 +68,7 @@ impl pb::auth_server::Auth for Auth {
                 add.hashed_password =
                     self.0.hash_password(clear, &principal, AccessRequest::UserAdd).await?;
             }
-            check::user_add(&add).map_err(status::of)?;
+            validate::user_add(&add).map_err(status::of)?;
             propose(&self.0, &principal, Command::AuthUserAdd(add)).await
         };
         unary(&self.0, Method::UserAdd, |_| false, request, run).await
@@ -129,7 +129,7 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
         let run = |add: pb::AuthRoleAddRequest, principal| async move {
-            check::role_add(&add).map_err(status::of)?;
+            validate::role_add(&add).map_err(status::of)?;
             propose(&self.0, &principal, Command::AuthRoleAdd(add)).await
         };
         unary(&self.0, Method::RoleAdd, |_| false, request, run).await

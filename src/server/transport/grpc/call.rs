@@ -16,14 +16,14 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use super::deadline::{self, within};
-use super::{slow, traced};
+use super::{slow_log, traced};
 use crate::metrics::{CallType, GrpcCall, Method};
 use crate::spans::{self, Trace};
 use crate::transport::access::{Access, Authorize, AuthorizeAt};
-use crate::transport::budget::Account;
-use crate::transport::held;
 use crate::transport::identity::{Credentials, Principal};
 use crate::transport::member::Member;
+use crate::transport::memory_budget::Account;
+use crate::transport::metered_body;
 use crate::transport::status;
 
 /// Bytes of a response that are on its connection's account before they are encoded.
@@ -58,7 +58,7 @@ impl<'c> RequestContext<'c> {
 }
 
 /// The response to a call. The charge for a long response has to be kept until the response is sent.
-pub type ChargedResponse<R> = (R, Option<held::ResponseCharge>);
+pub type ChargedResponse<R> = (R, Option<metered_body::ResponseCharge>);
 
 /// A response as tonic sends it.
 pub fn response<R>((reply, charge): ChargedResponse<R>) -> Response<R> {
@@ -248,7 +248,7 @@ where
     let RequestContext { metadata, extensions } = origin;
     let started = Instant::now();
     let (call, trace, admitted) = begin(member, method, origin, on_learner(&body));
-    let (asked, request_bytes) = (slow::Excerpt::of(body.message()), body.length());
+    let (asked, request_bytes) = (slow_log::Excerpt::of(body.message()), body.length());
     call.received(request_bytes);
     let credentials = origin.credentials();
     let result = match admitted {
@@ -268,7 +268,7 @@ where
     let took = started.elapsed();
     if took > member.limits().warning_unary && !method.waits() {
         let reply = result.as_ref().ok();
-        let call = slow::Call {
+        let call = slow_log::Call {
             method,
             took,
             remote: remote(extensions),
@@ -286,7 +286,7 @@ where
             call.sent(bytes);
             call.finish(Code::Ok);
             let account = origin.account().filter(|_| bytes >= REPLY_HELD_MIN);
-            Ok((reply, account.map(|account| held::ResponseCharge::new(account, bytes))))
+            Ok((reply, account.map(|account| metered_body::ResponseCharge::new(account, bytes))))
         }
         Err(status) => {
             let content = || asked.content();
@@ -391,7 +391,7 @@ pub(super) mod tests {
         actix::System::new().block_on(async {
             let silent = member(false);
             let access = test_access(silent.member.clone());
-            let value = vec![7; slow::LARGE_VALUE].into();
+            let value = vec![7; slow_log::LARGE_VALUE].into();
             let put = pb::PutRequest { key: "k".into(), value, ..Default::default() };
             let memory = Bytes::from(put.encode_to_vec());
             let put = pb::PutRequest::decode(memory.clone()).unwrap();

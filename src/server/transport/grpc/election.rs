@@ -15,7 +15,7 @@ use tonic::{Request, Response, Status};
 use super::call::{RequestContext, open_stream, unary};
 use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, told};
 use super::deadline::Deadline;
-use super::stream::{AbortableStream, MeteredStream, Responses, stopped_or_unchanging};
+use super::response_stream::{AbortableStream, MeteredStream, Responses, stopped_or_unchanging};
 use crate::metrics::Method;
 use crate::transport::access::Access;
 use crate::transport::status;

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::call::{open_stream, unary};
 use super::deadline::Deadline;
-use super::stream::{MeteredStream, Responses};
+use super::response_stream::{MeteredStream, Responses};
 use crate::metrics::Method;
 use crate::transport::access::Access;
 

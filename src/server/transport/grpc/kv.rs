@@ -9,22 +9,22 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
-use super::apart::apart;
 use super::call::{self, ChargedResponse, RequestContext, answer, open_stream, response, unary};
-use super::chunks::{self, ChunkedRange, Reader};
 use super::deadline::{self, Deadline, within};
+use super::offload::apart;
+use super::range_stream::{self, ChunkedRange, Reader};
 use super::reply::{complete, propose};
-use super::slow;
-use super::stream::{AbortableStream, MeteredStream, Responses, leaderless};
+use super::response_stream::{AbortableStream, MeteredStream, Responses, leaderless};
+use super::slow_log;
 use crate::actors::request::RequestError;
 use crate::config::duration::GoDuration;
 use crate::core::apply::ApplyError;
 use crate::core::auth::access::AccessRequest;
-use crate::core::check;
 use crate::core::command::Command;
-use crate::core::describe::RequestSummary;
 use crate::core::mvcc::range::RangeResult;
 use crate::core::mvcc::txn;
+use crate::core::request_summary::RequestSummary;
+use crate::core::validate;
 use crate::metrics::{Method, RequestKind};
 use crate::spans;
 use crate::transport::access::{Access, Authorize};
@@ -168,7 +168,7 @@ impl Kv {
         self.0.member.check_quota(&command).await?;
         let Command::Txn(request) = &command else { unreachable!("made above") };
         self.check(request)?;
-        if check::is_read_only(request) {
+        if validate::is_read_only(request) {
             let Command::Txn(request) = command else { unreachable!("made above") };
             return self.read_only(request, principal, origin).await;
         }
@@ -183,7 +183,7 @@ impl Kv {
         origin: RequestContext<'_>,
     ) -> Result<pb::TxnResponse, Status> {
         let (member, started) = (&self.0.member, Instant::now());
-        if !check::is_serializable(&request) {
+        if !validate::is_serializable(&request) {
             member.read_index().await?;
         }
         let is_long = |op: &pb::RequestOp| match &op.request {
@@ -266,7 +266,7 @@ async fn wait_for_capacity(origin: RequestContext<'_>) -> Result<(), Status> {
     }
 }
 
-/// The calls that come most often. `direct.rs` calls them without the service's trait, which would put each call into
+/// The calls that come most often. `unary.rs` calls them without the service's trait, which would put each call into
 /// memory of its own.
 impl Kv {
     /// Answers a call of `Range`.
@@ -351,11 +351,11 @@ impl pb::kv_server::Kv for Kv {
         let (credentials, account) = (origin.credentials().to_owned(), origin.account().cloned());
         let remote = call::remote(request.extensions());
         let request = request.into_inner();
-        let asked = slow::Excerpt::of(&request.0);
+        let asked = slow_log::Excerpt::of(&request.0);
         call.received(request.0.encoded_len());
         let reader =
             Reader { kv: self.clone(), principal, credentials: credentials.clone(), account };
-        match within(timeout, chunks::start(reader, request)).await {
+        match within(timeout, range_stream::start(reader, request)).await {
             Ok(chunks) => {
                 let stream = AbortableStream::new(Box::pin(chunks), leaderless);
                 Ok(Response::new(Box::pin(MeteredStream::new(stream, deadline, call))))
@@ -435,7 +435,8 @@ pub(super) mod tests {
         let engine = Memory::new();
         for n in 0..count as u64 {
             let data =
-                LoggedCommand::new(1, crate::actors::rig::put(&format!("{n:04}"), "v")).encode();
+                LoggedCommand::new(1, crate::actors::test_support::put(&format!("{n:04}"), "v"))
+                    .encode();
             let entry = raftpb::Entry { index: n + 1, term: 1, data, ..Default::default() };
             let (values, effects) = (ValueReader::new(&engine), &mut Effects::default());
             let sizes = || Sizes { live: 0, physical: 0 };

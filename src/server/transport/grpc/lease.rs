@@ -14,19 +14,19 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{ChargedResponse, RequestContext, answer, open_session, response, unary};
 use super::deadline::Deadline;
-use super::feed::StreamingBody;
-use super::read_ahead::ReadAhead;
 use super::reply::propose;
-use super::requests::RequestStream;
-use super::stream::{MeteredStream, Responses, stopped_or_leaderless};
+use super::request_buffer::ReadAhead;
+use super::request_stream::RequestStream;
+use super::response_body::StreamingBody;
+use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use crate::core::auth::AuthError;
 use crate::core::command::Command;
 use crate::core::types::LeaseId;
 use crate::metrics::{Method, ReceivedCounter};
 use crate::spans::{KeyValue, Trace};
 use crate::transport::access::{self, Access};
-use crate::transport::aside::PollOnWake;
 use crate::transport::identity::{Credentials, Principal};
+use crate::transport::poll_on_wake::PollOnWake;
 use crate::transport::status;
 
 /// The service.
@@ -235,7 +235,7 @@ impl Lease {
     }
 }
 
-/// The calls that `direct.rs` answers.
+/// The calls that `unary.rs` answers.
 impl Lease {
     /// Answers a call of `LeaseGrant`.
     ///

@@ -38,7 +38,7 @@ async fn unlock(caller: Caller, request: UnlockRequest) -> Result<UnlockResponse
     Ok(UnlockResponse { header: reply.header })
 }
 
-/// The calls that `direct.rs` answers.
+/// The calls that `unary.rs` answers.
 impl Lock {
     /// Answers a call of `Lock`. If this is dropped, the place in the queue is given up.
     ///

@@ -15,8 +15,8 @@ use tonic::{Code, Request, Response, Status};
 use super::call::{open_stream, unary};
 use super::deadline::{self, Deadline};
 use super::reply::propose;
+use super::response_stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use super::snapshot::Snapshots;
-use super::stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use crate::actors::spawn::{blocking, task};
 use crate::core::command::Command;
 use crate::core::downgrade;
@@ -25,9 +25,9 @@ use crate::core::mvcc::hash::hash_all;
 use crate::core::types::MemberId;
 use crate::metrics::{InFlight, Method};
 use crate::transport::access::Access;
-use crate::transport::budget::Account;
 use crate::transport::identity::Principal;
 use crate::transport::member::Member;
+use crate::transport::memory_budget::Account;
 use crate::transport::status;
 
 /// The service.

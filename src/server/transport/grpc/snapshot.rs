@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use engine_api::Table;
-use engine_shared::last::DeferredDelete;
+use engine_shared::deferred_delete::DeferredDelete;
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxHashMap;

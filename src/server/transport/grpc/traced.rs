@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
 
 use super::call::RequestContext;
-use crate::core::check::is_read_only;
+use crate::core::validate::is_read_only;
 use crate::metrics::{GrpcCall, Method};
 use crate::spans::{KeyValue, Request, Trace, Tracer};
 

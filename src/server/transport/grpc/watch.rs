@@ -17,12 +17,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
-use super::direct;
-use super::feed::StreamingBody;
-use super::read_ahead::ReadAhead;
-use super::requests::RequestStream;
-use super::stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
+use super::request_buffer::ReadAhead;
+use super::request_stream::RequestStream;
+use super::response_body::StreamingBody;
+use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
 use super::traced;
+use super::unary;
 use crate::actors::spawn::task;
 use crate::core::watch::{self, CancelReason};
 use crate::metrics::{Method, Metrics};
@@ -65,7 +65,7 @@ impl StreamItem for Messages {
     }
 
     fn put_framed(&self, out: &mut Vec<u8>) {
-        self.response.encode(out, direct::put_prefix);
+        self.response.encode(out, unary::put_prefix);
     }
 }
 

@@ -139,7 +139,7 @@ mod tests {
 
     use http_body_util::BodyExt;
 
-    use super::super::fake::{Answer, TEXT, send};
+    use super::super::test_support::{Answer, TEXT, send};
     use super::*;
 
     type Asked = Arc<Mutex<Vec<String>>>;

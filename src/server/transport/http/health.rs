@@ -194,8 +194,8 @@ async fn probe_page(
 mod tests {
     use std::sync::Arc;
 
-    use super::super::fake::{Fake, TEXT, count, get, leaked, send};
     use super::super::pages::client_router;
+    use super::super::test_support::{Fake, TEXT, count, get, leaked, send};
     use super::*;
 
     #[tokio::test]

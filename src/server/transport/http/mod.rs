@@ -1,8 +1,6 @@
 //! Plain HTTP on the client, peer and metrics ports.
 
 pub mod discovery;
-#[cfg(test)]
-mod fake;
 mod health;
 pub mod member;
 pub mod pages;
@@ -10,4 +8,6 @@ pub mod pprof;
 pub mod profile;
 pub mod response;
 pub mod rules;
+#[cfg(test)]
+mod test_support;
 pub mod v2;

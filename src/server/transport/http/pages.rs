@@ -161,7 +161,7 @@ pub(super) fn query_values(uri: &Uri, name: &str) -> Vec<String> {
 mod tests {
     use std::io::Read;
 
-    use super::super::fake::{Fake, TEXT, get, leaked, send};
+    use super::super::test_support::{Fake, TEXT, get, leaked, send};
     use super::*;
 
     #[tokio::test]

@@ -193,7 +193,7 @@ mod tests {
     use flate2::read::GzDecoder;
     use prost::Message as _;
 
-    use super::super::fake::{Answer, send};
+    use super::super::test_support::{Answer, send};
     use super::profile::format::{self, Profile};
     use super::*;
 

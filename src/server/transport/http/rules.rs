@@ -174,8 +174,8 @@ mod tests {
     use axum::routing::any;
     use tower::Service;
 
-    use super::super::fake::{Fake, TEXT, leaked, send};
     use super::super::pages::client_router;
+    use super::super::test_support::{Fake, TEXT, leaked, send};
     use super::*;
 
     fn guarded(hosts: &[&str], origins: &[&str], auth: bool) -> Router {

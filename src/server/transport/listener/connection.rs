@@ -11,16 +11,18 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::gather::{FlushHandle, coalesce_writes};
 use quorate_tls::http2_limits;
+use quorate_tls::write_coalescing::{FlushHandle, coalesce_writes};
 use tokio::sync::watch;
 
 use super::dispatch::Dispatcher;
 use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
-use crate::transport::aside::PollOnWake;
-use crate::transport::budget::{Account, Charge, CloseMode};
+use crate::transport::memory_budget::{Account, Charge, CloseMode};
+use crate::transport::poll_on_wake::PollOnWake;
 use crate::transport::socket::{AcceptedConnection, ConnectionScoped, Stream};
-use quorate_tls::guard::{Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules};
+use quorate_tls::connection_guard::{
+    Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
+};
 
 /// Time that a client has to send the head of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);

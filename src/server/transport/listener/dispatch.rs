@@ -16,12 +16,15 @@ use hyper::body::Incoming;
 use tower::Service as _;
 
 use super::ListenerServices;
-use crate::transport::budget::Account;
-use crate::transport::grpc::direct::GrpcBody;
+use crate::transport::grpc::unary::GrpcBody;
+use crate::transport::memory_budget::Account;
 use crate::transport::socket::{AcceptedConnection, ConnectionScoped, OverTls};
-use crate::transport::{held, status};
+use crate::transport::{metered_body, status};
 
-type Body = Either<held::MeteredResponse<GrpcBody>, held::MeteredResponse<axum::body::Body>>;
+type Body = Either<
+    metered_body::MeteredResponse<GrpcBody>,
+    metered_body::MeteredResponse<axum::body::Body>,
+>;
 /// Boxed, so that a long-lived stream does not keep the memory that its start needed.
 type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, Infallible>>;
 
@@ -64,15 +67,18 @@ impl Dispatcher {
                 false => StatusCode::SERVICE_UNAVAILABLE.into_response(),
             });
         };
-        let headers = held::header_bytes(request.headers()).map(|bytes| account.hold(bytes));
+        let headers =
+            metered_body::header_bytes(request.headers()).map(|bytes| account.hold(bytes));
         match (&self.served.grpc, &self.served.http) {
             (Some(services), _) if for_grpc && has_grpc_content_type(&request) => {
                 let services = services.clone();
-                let request = request.map(|body| held::MeteredRequest::new(body, account.clone()));
+                let request =
+                    request.map(|body| metered_body::MeteredRequest::new(body, account.clone()));
                 Box::pin(async move {
                     let response = services.call(request, &self.extensions).await;
                     drop(headers);
-                    Ok(held::MeteredResponse::of(response, account, Some(call)).map(Either::Left))
+                    Ok(metered_body::MeteredResponse::of(response, account, Some(call))
+                        .map(Either::Left))
                 })
             }
             (_, Some(router)) if !for_grpc => {
@@ -81,12 +87,13 @@ impl Dispatcher {
                     request.extensions_mut().insert(self.kept.clone());
                 }
                 let waits = request.headers().contains_key(header::EXPECT);
-                let request = request.map(|body| held::DrainOnDrop::new(body, waits));
+                let request = request.map(|body| metered_body::DrainOnDrop::new(body, waits));
                 let mut router = router.clone();
                 Box::pin(async move {
                     let response = router.call(request).await?;
                     drop(headers);
-                    Ok(held::MeteredResponse::of(response, account, Some(call)).map(Either::Right))
+                    Ok(metered_body::MeteredResponse::of(response, account, Some(call))
+                        .map(Either::Right))
                 })
             }
             _ => self.refuse(not_grpc()),
@@ -102,7 +109,7 @@ impl Dispatcher {
     }
 
     fn refuse(&self, response: Response<axum::body::Body>) -> ResponseFuture {
-        let response = held::MeteredResponse::of(response, self.account.clone(), None);
+        let response = metered_body::MeteredResponse::of(response, self.account.clone(), None);
         Box::pin(ready(Ok(response.map(Either::Right))))
     }
 }

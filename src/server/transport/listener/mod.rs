@@ -28,7 +28,7 @@ pub use self::bind::{BindError, BoundSocket, bind};
 pub use self::services::Services;
 use crate::actors::spawn::task;
 use crate::metrics::Metrics;
-use crate::transport::budget::{self, Account, Budget};
+use crate::transport::memory_budget::{self, Account, Budget};
 use crate::transport::socket::{ConnectionScoped, DetachedSocket, Security};
 
 /// How a listener treats its connections.
@@ -87,8 +87,9 @@ impl Workers {
             connections: Arc::default(),
             connections_max,
             budget: Budget::new(
-                budget::HELD_MAX,
-                budget::CALLS_MAX.max(connections_max.saturating_mul(budget::CALLS_PER_CONNECTION)),
+                memory_budget::HELD_MAX,
+                memory_budget::CALLS_MAX
+                    .max(connections_max.saturating_mul(memory_budget::CALLS_PER_CONNECTION)),
                 Metrics::global(),
             ),
         }

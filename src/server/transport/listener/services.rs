@@ -9,9 +9,9 @@ use tonic::metadata::MetadataMap;
 use tower::Service as _;
 
 use crate::metrics::Method;
-use crate::transport::grpc::direct::{GrpcBody, UnaryServices, is_plain, receive};
+use crate::transport::grpc::unary::{GrpcBody, UnaryServices, is_plain, receive};
 use crate::transport::grpc::{ReadAhead, RequestContext, deadline};
-use crate::transport::{grpc, held, status};
+use crate::transport::{grpc, metered_body, status};
 
 /// The gRPC services of the client port.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ impl Services {
     /// Answers a gRPC request. `connection` has what the services may know about its connection.
     pub(super) async fn call(
         &self,
-        request: Request<held::MeteredRequest>,
+        request: Request<metered_body::MeteredRequest>,
         connection: &Extensions,
     ) -> Response<GrpcBody> {
         if let Some(refused) =
@@ -62,7 +62,7 @@ impl Services {
     async fn call_single(
         &self,
         method: Method,
-        request: Request<held::MeteredRequest>,
+        request: Request<metered_body::MeteredRequest>,
         connection: &Extensions,
     ) -> Result<Response<GrpcBody>, Status> {
         let (head, body) = request.into_parts();
@@ -104,7 +104,7 @@ impl Services {
         in_etcds_words(Box::pin(self.all.call(method, request)).await).map(GrpcBody::Tonic)
     }
 
-    async fn reflect(&self, request: Request<held::MeteredRequest>) -> Response<Body> {
+    async fn reflect(&self, request: Request<metered_body::MeteredRequest>) -> Response<Body> {
         match self.reflection.clone() {
             Some(mut router) => match router.call(request).await {
                 Ok(response) => response.map(Body::new),

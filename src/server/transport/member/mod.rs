@@ -13,7 +13,7 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 mod v2;
-mod waiting;
+mod wait_list;
 mod watch;
 
 use std::sync::Arc;

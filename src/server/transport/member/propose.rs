@@ -3,7 +3,7 @@
 //! Each transport thread gathers its requests. The first request of a loop turn schedules a flush behind everything
 //! that is ready to run, and the flush hands all of them to the raft actor together. A hop to another thread costs more
 //! than a put, so a turn pays for it once at most: commands go into a queue, and the actor gets a message only if it
-//! would not look there by itself. The answers come back in the same way: see actors/inbox.rs.
+//! would not look there by itself. The answers come back in the same way: see actors/reply_batching.rs.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -21,10 +21,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Member;
-use super::waiting::{Ticket, WaitList};
-use crate::actors::inbox::{Inbox, Waiter};
+use super::wait_list::{Ticket, WaitList};
 use crate::actors::lease::{RenewResult, Renewals, renew_now};
 use crate::actors::raft::{AwaitApplied, Requests};
+use crate::actors::reply_batching::{Inbox, Waiter};
 use crate::actors::request::{AppliedReply, NoReadIndex, Proposal, ProposalResult, RequestError};
 use crate::actors::spawn::task;
 use crate::core::auth::access::Caller;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::Guard;
 
 use super::{Member, RequestLimits};
-use crate::actors::peers::V2Support;
+use crate::actors::peer_messages::V2Support;
 use crate::actors::shared::PublishedState;
 use crate::core::membership::Version;
 use crate::core::types::{ClusterId, Index, MemberId, Term};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::Member;
-use crate::actors::appends::AppendStats;
+use crate::actors::append_stats::AppendStats;
 use crate::actors::raft::GetAppends;
 use crate::actors::request::RequestError;
 use crate::actors::v2::{GetStats, StartedWatch, Watch};

@@ -14,8 +14,8 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use serde::{Deserialize, Serialize};
 
-use super::ask;
 use super::client::{self, Dialer};
+use super::cluster_info;
 use crate::actors::integrity::Peers;
 use crate::actors::spawn::blocking;
 use crate::config::Url;
@@ -148,7 +148,7 @@ impl Peers for HashClient {
         revision: i64,
     ) -> BoxFuture<'static, Result<MemberHash, NoHash>> {
         let (cluster_id, dialer) = (self.cluster_id, self.dialer.clone());
-        let (id, urls) = (MemberId(peer.id), ask::peer_urls(peer));
+        let (id, urls) = (MemberId(peer.id), cluster_info::peer_urls(peer));
         Box::pin(async move {
             let mut last = NoHash::Unreachable("it has no peer URL".to_string());
             for url in urls {
@@ -171,9 +171,10 @@ impl Peers for HashClient {
     }
 
     fn version(&self, peer: &MemberRecord) -> BoxFuture<'static, Option<Version>> {
-        let (id, urls, dialer) = (MemberId(peer.id), ask::peer_urls(peer), self.dialer.clone());
+        let (id, urls, dialer) =
+            (MemberId(peer.id), cluster_info::peer_urls(peer), self.dialer.clone());
         Box::pin(async move {
-            let told = ask::versions(&dialer, id, &urls).await?;
+            let told = cluster_info::versions(&dialer, id, &urls).await?;
             let version = Version::parse(&told.server);
             if version.is_none() {
                 tracing::warn!(

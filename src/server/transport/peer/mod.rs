@@ -1,23 +1,23 @@
 //! The peer port, and the network of members behind it (docs/etcd/peers.md, "Paths").
 //!
-//! [`network`] has a [`peer`] for every other member; all of them share [`net`]. [`stream`], [`pipeline`] and
-//! [`snapshot`] carry messages to a peer, [`codec`] makes their bytes. [`server`] takes the messages of the others.
+//! [`network`] has a [`peer`] for every other member; all of them share [`context`]. [`stream`], [`pipeline`] and
+//! [`snapshot`] carry messages to a peer, [`codec`] makes their bytes. [`raft_routes`] takes the messages of the others.
 
-pub mod ask;
 pub mod client;
+pub mod cluster_info;
 pub mod codec;
+pub mod context;
 mod dial;
-pub mod forward;
 pub mod hashkv;
-pub mod leader;
-pub mod net;
+pub mod leader_client;
+pub mod leader_routes;
 pub mod network;
 #[allow(clippy::module_inception, reason = "one peer, among those who make the network")]
 pub mod peer;
 pub mod pipeline;
 pub mod prober;
+pub mod raft_routes;
 mod renewals;
-pub mod server;
 pub mod snapshot;
 pub mod stream;
 mod urls;
@@ -32,7 +32,7 @@ use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 
-use self::server::PeerHandler;
+use self::raft_routes::PeerHandler;
 use super::access::Access;
 use super::http::member::HttpMember;
 use super::http::pages::version_page;
@@ -42,7 +42,7 @@ use super::member::Member;
 /// Answers every path of the peer port; others with 404.
 pub fn router(access: Arc<Access>, peer_handler: Arc<PeerHandler>) -> Router {
     let admit = middleware::from_fn_with_state(access.member.clone(), v2::admit);
-    questions(access).merge(server::router(peer_handler).route_layer(admit))
+    questions(access).merge(raft_routes::router(peer_handler).route_layer(admit))
 }
 
 /// The paths that are not raft's.
@@ -57,7 +57,7 @@ pub fn questions(access: Arc<Access>) -> Router {
         .fallback(not_found)
         .with_state(member.clone())
         .merge(hashkv::router(member))
-        .merge(forward::router(access))
+        .merge(leader_routes::router(access))
 }
 
 async fn version(State(member): State<Arc<Member>>, method: Method) -> Response {
@@ -78,7 +78,8 @@ async fn members(
     let mut json = serde_json::to_string(&list).expect("members are always JSON");
     json.push('\n');
     let json_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    let founded = member.founding_revision().map(|revision| [(ask::FOUNDING_REVISION, revision)]);
+    let founded =
+        member.founding_revision().map(|revision| [(cluster_info::FOUNDING_REVISION, revision)]);
     of_cluster(&member, ([json_type], founded, json).into_response())
 }
 

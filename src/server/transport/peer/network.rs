@@ -1,6 +1,6 @@
 //! The peer network: knows every other member, and has one [`Peer`] for each.
 //!
-//! in:  `Send` from actors/raft/mod.rs, `Members` from actors/applier/mod.rs, `Attach` and `AddRemote` from server.rs
+//! in:  `Send` from actors/raft/mod.rs, `Members` from actors/applier/mod.rs, `Attach` and `AddRemote` from raft_routes.rs
 //! out: `Deliver`, `Attach`, `Urls`, `Close` to peer.rs; `Unreachable` to actors/raft/mod.rs
 //!
 //! The network, its peers and their sockets run on raft's thread, so a message between raft and a socket wakes no other
@@ -12,11 +12,11 @@ use std::sync::Arc;
 use actix::prelude::*;
 use quorate_proto::raftpb::Message as RaftMessage;
 
-use super::net::PeerContext;
+use super::context::PeerContext;
 use super::peer::{self, Close, Deliver, Peer, PeerStatus, Urls};
 use super::stream::StreamWriter;
 use super::urls;
-use crate::actors::peers::{Members, Send};
+use crate::actors::peer_messages::{Members, Send};
 use crate::config::{Url, url};
 use crate::core::membership::Membership;
 use crate::core::types::MemberId;

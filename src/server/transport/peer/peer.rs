@@ -15,7 +15,7 @@ use quorate_proto::raftpb::Message as RaftMessage;
 use tokio::sync::mpsc;
 
 use super::codec::StreamKind;
-use super::net::PeerContext;
+use super::context::PeerContext;
 use super::pipeline::Pipeline;
 use super::prober::{self, Prober};
 use super::stream::{Reader, StreamError, StreamWriter};

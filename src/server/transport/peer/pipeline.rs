@@ -16,7 +16,7 @@ use prost::Message as _;
 use quorate_proto::raftpb::Message as RaftMessage;
 
 use super::client;
-use super::net::PeerContext;
+use super::context::PeerContext;
 use super::peer::{Peer, Task};
 use super::v2;
 use crate::config::Url;

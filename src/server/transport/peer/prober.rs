@@ -13,7 +13,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::client;
-use super::net::PeerContext;
+use super::context::PeerContext;
 use super::pipeline::{Connection, PostError};
 use super::urls::SharedUrls;
 use crate::config::Url;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use axum::body::Body;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use engine_shared::last::DeferredDelete;
+use engine_shared::deferred_delete::DeferredDelete;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -22,14 +22,14 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 
 use super::codec::{CodecError, MESSAGE_BYTES_MAX, decode_message};
-use super::net::PeerContext;
+use super::context::PeerContext;
 use super::peer::{Peer, undelivered};
 use super::pipeline::{Connection, PostError};
 use super::v2;
 use crate::actors::applier::Applier;
-use crate::actors::export;
 use crate::actors::raft::SnapshotDone;
 use crate::actors::shared::Shared;
+use crate::actors::snapshot_export;
 use crate::config::Url;
 use crate::config::duration::GoDuration;
 use crate::core::raft::MSG_SNAP;
@@ -70,7 +70,7 @@ impl Export for FromEngine {
     ) -> Pin<Box<dyn Future<Output = Result<ExportedSnapshot, ExportError>> + Send>> {
         let (shared, applier) = (self.shared.clone(), self.applier.clone());
         let dir = self.snapshots.dir().to_path_buf();
-        Box::pin(async move { export::export(&shared, &applier, &dir).await })
+        Box::pin(async move { snapshot_export::export(&shared, &applier, &dir).await })
     }
 }
 

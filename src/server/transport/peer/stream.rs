@@ -19,9 +19,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::client::Connection;
 use super::codec::{CodecError, Decoder, Encoder, StreamKind};
-use super::net::PeerContext;
+use super::context::PeerContext;
 use super::peer::{Peer, StreamDown, StreamUp};
-use super::server;
+use super::raft_routes;
 use super::urls::SharedUrls;
 use crate::config::Url;
 use crate::core::raft::MSG_SNAP;
@@ -332,7 +332,7 @@ impl Reader {
         match head.status {
             200 => {
                 let version = head.version.as_deref().unwrap_or("2.0.0");
-                if !server::parse_version(version).is_some_and(server::is_compatible) {
+                if !raft_routes::parse_version(version).is_some_and(raft_routes::is_compatible) {
                     return Err(StreamError::Version(version.to_string()));
                 }
                 if !head.chunked {

@@ -27,18 +27,18 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::ask::{self, Versions};
 use super::client::{self, Dialer};
-use super::net::PeerContext;
+use super::cluster_info::{self, Versions};
+use super::context::PeerContext;
 use super::pipeline::{Connection, PostError};
-use super::server::parse_version;
-use crate::actors::peers::V2Support;
+use super::raft_routes::parse_version;
+use crate::actors::peer_messages::V2Support;
 use crate::config::Url;
 use crate::core::command::V2Request;
 use crate::core::membership::{MemberRecord, Version};
 use crate::core::types::MemberId;
 use crate::core::v2;
-use crate::logging::seldom::Seldom;
+use crate::logging::rate_limit::Seldom;
 use crate::transport::http::response::{method_not_allowed, text_error};
 use crate::transport::member::Member;
 
@@ -170,12 +170,12 @@ enum PeerStatus {
 async fn ask(dialer: &Dialer, record: &MemberRecord) -> PeerStatus {
     let id = MemberId(record.id);
     let urls: Vec<Url> = record.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect();
-    match ask::v2_count(dialer, id, &urls).await {
+    match cluster_info::v2_count(dialer, id, &urls).await {
         None => return PeerStatus::Nothing,
         Some(Some(count)) => return PeerStatus::Counts(count),
         Some(None) => {}
     }
-    let versions = ask::versions(dialer, id, &urls).await;
+    let versions = cluster_info::versions(dialer, id, &urls).await;
     match versions.and_then(|versions| parse_version(&versions.server)) {
         None => PeerStatus::Nothing,
         Some(version) if version < FIRST_WITHOUT => PeerStatus::Etcd,

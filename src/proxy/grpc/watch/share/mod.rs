@@ -24,7 +24,7 @@ use super::wire::{Reply, ReplyKind, Response};
 mod answers;
 mod feeds;
 #[cfg(test)]
-mod model;
+mod model_tests;
 
 /// A stream of a client.
 pub type StreamId = u64;

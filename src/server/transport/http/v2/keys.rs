@@ -15,9 +15,9 @@ use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use metrics::Counter;
 
-use super::call::{Call, Operation};
 use super::form::Form;
-use super::handled::MethodCounters;
+use super::metrics::MethodCounters;
+use super::params::{Call, Operation};
 use super::reply::{of_keys, of_request, refused, with_cluster};
 use crate::actors::request::RequestError;
 use crate::actors::spawn::blocking;
@@ -26,9 +26,9 @@ use crate::core::command::V2Request;
 use crate::core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
 use crate::metrics::Metrics;
 use crate::transport::access::Access;
-use crate::transport::budget::Account;
-use crate::transport::held::PartialCharge;
 use crate::transport::member::Member;
+use crate::transport::memory_budget::Account;
+use crate::transport::metered_body::PartialCharge;
 
 /// Go's limit on a form.
 const FORM_MAX: usize = 10 << 20;

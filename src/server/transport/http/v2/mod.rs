@@ -6,11 +6,11 @@
 //! clients match on them.
 
 mod accounts;
-mod call;
 mod form;
-mod handled;
 mod keys;
 mod members;
+mod metrics;
+mod params;
 mod reply;
 mod stats;
 
@@ -147,8 +147,8 @@ fn cleaned(path: &[u8]) -> Option<Vec<u8>> {
 /// Parsers for tests/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
-    pub use super::call::Call;
     pub use super::form::Form;
+    pub use super::params::Call;
 }
 
 #[cfg(test)]

@@ -1,0 +1,581 @@
+//! The workloads: their keys and values, and the requests that a client sends for a ticket.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use fastrand::Rng;
+use quorate_client::frame::frame;
+use quorate_client::{CallError, Channel, Stream, methods};
+use quorate_proto::etcdserverpb as pb;
+
+use super::rate_limit::Ticket;
+use super::wire::{self, RangeShape};
+
+/// Time to live of leases, in seconds: longer than a pause between two slices. A run that was killed leaves its leases
+/// for this time.
+const LEASE_TTL_S: i64 = 600;
+
+/// The same for the leases of locks. Nobody renews them, so they have to outlive the longest run.
+const LOCK_TTL_S: i64 = 86_400;
+
+/// gRPC's code of a server that does not know a lease.
+const NOT_FOUND: u32 = 5;
+
+/// Random bytes beyond a value's size, so that values differ by where in the pool they begin.
+const POOL_EXTRA: usize = 4096;
+
+/// The memory in which a thread encodes its requests. A new buffer is taken when it is used up.
+const SCRATCH: usize = 256 << 10;
+
+/// First bytes of a watched value: the run's mark, then nanoseconds since the run's epoch (both
+/// little-endian). A watcher knows its own events by the first and their age by the second.
+pub const STAMP: usize = 16;
+
+/// Random numbers that follow from a seed. Each client has its own `stream`, so clients get different numbers from
+/// the same seed.
+pub fn random(seed: u64, stream: u64) -> Rng {
+    Rng::with_seed(seed ^ stream.wrapping_mul(0xd1b5_4a32_d192_ed03))
+}
+
+/// The keys of a workload: numbers in hexadecimal digits, filled with zeros to `size` bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Keys {
+    pub size: usize,
+    /// Keys are numbers in `[0, space)`.
+    pub space: u64,
+    /// Whether the tickets take the keys in order, again and again. Otherwise keys are chosen at random.
+    pub sequential: bool,
+}
+
+impl Keys {
+    /// The most different keys of `size` bytes.
+    pub fn space_max(size: usize) -> u64 {
+        if size >= 16 { u64::MAX } else { 1 << (4 * size) }
+    }
+
+    fn pick(&self, number: u64, random: &mut Rng) -> u64 {
+        if self.sequential { number % self.space } else { random.u64(..self.space) }
+    }
+
+    /// Writes key `index` over `key`, which holds `size` bytes.
+    pub fn write(&self, mut index: u64, key: &mut [u8]) {
+        for digit in key.iter_mut().rev() {
+            *digit = b"0123456789abcdef"[(index & 15) as usize];
+            index >>= 4;
+        }
+    }
+
+    pub fn key(&self, index: u64) -> Vec<u8> {
+        let mut key = vec![0; self.size];
+        self.write(index, &mut key);
+        key
+    }
+}
+
+/// The work of every client.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Work {
+    Put {
+        /// Whether users log in meanwhile: see [`LoadProfile::logins`](super::session::LoadProfile::logins).
+        logins: bool,
+    },
+    /// Puts. In the first half of each slice they run alone, in the second half beside a disturbance: see
+    /// [`LoadProfile::during`](super::session::LoadProfile::during).
+    PutDuring,
+    Range {
+        reads: Reads,
+        shape: RangeShape,
+    },
+    TxnPut {
+        /// Puts a transaction.
+        ops: u64,
+    },
+    /// Reads and puts at random. A read is about a single key.
+    Mixed {
+        /// The share of reads among all operations, in `[0, 1]`.
+        reads: f64,
+        shape: RangeShape,
+    },
+    LeaseKeepAlive {
+        /// Whether each renewal opens a stream. Otherwise each client has a stream.
+        stream_each: bool,
+    },
+    LeaseGrant,
+    /// Each client has a lock, which it takes and gives back in turn.
+    Lock,
+    /// Puts to watched keys.
+    Watched(WatchLayout),
+}
+
+/// The keys of a range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reads {
+    /// The same range each time. Without an `end`, the key alone.
+    Same { key: Vec<u8>, end: Vec<u8> },
+    /// So many neighbours of the key space.
+    Neighbours(u64),
+}
+
+/// The assignment of watchers: watcher w watches key `w % keys` on stream `w % streams`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchLayout {
+    pub watchers: u64,
+    pub streams: u64,
+    pub keys: u64,
+    /// Ask for the previous value with each event.
+    pub prev_kv: bool,
+}
+
+impl WatchLayout {
+    /// The number of watchers of key `index`.
+    pub fn watchers_of(&self, index: u64) -> u64 {
+        self.watchers / self.keys + u64::from(index < self.watchers % self.keys)
+    }
+}
+
+impl Work {
+    /// Names of the operations that are measured apart.
+    pub fn kinds(&self) -> &'static [&'static str] {
+        match self {
+            Work::Put { logins: false } => &["put"],
+            Work::Put { logins: true } => &["put", "login"],
+            Work::PutDuring => &["put", "disturbed put", "compaction", "defragmentation"],
+            Work::Range { .. } => &["range"],
+            Work::TxnPut { .. } => &["txn"],
+            Work::Mixed { .. } => &["read", "write"],
+            Work::LeaseKeepAlive { .. } => &["keep-alive"],
+            Work::LeaseGrant => &["grant"],
+            Work::Lock => &["lock", "unlock"],
+            Work::Watched(_) => &["put", "event"],
+        }
+    }
+
+    /// The number of kinds that are requests. They come first in [`Work::kinds`]. The other kinds are events, or run
+    /// beside the load.
+    pub fn request_kinds(&self) -> usize {
+        match self {
+            Work::Watched(_) | Work::Put { .. } => 1,
+            Work::PutDuring => 2,
+            _ => self.kinds().len(),
+        }
+    }
+
+    /// The index in [`Work::kinds`] of the kind that the workload is about.
+    pub fn main_kind(&self) -> usize {
+        match self {
+            Work::Put { .. } | Work::Lock => 0,
+            Work::PutDuring => 1,
+            _ => self.kinds().len() - 1,
+        }
+    }
+}
+
+/// A workload, the same for every client of every server in a run.
+#[derive(Clone, Debug)]
+pub struct Load {
+    pub work: Work,
+    pub keys: Keys,
+    pub value_size: usize,
+    /// Random bytes, `value_size` and some more.
+    pool: Arc<[u8]>,
+    pub seed: u64,
+    /// Watched values begin with this number, which tells them from the values of other runs.
+    pub mark: u64,
+    pub epoch: Instant,
+}
+
+impl Load {
+    pub fn new(work: Work, keys: Keys, value_size: usize, seed: u64, mark: u64) -> Self {
+        let mut random = random(seed, u64::MAX);
+        let pool = (0..value_size + POOL_EXTRA).map(|_| random.u8(..)).collect();
+        Load { work, keys, value_size, pool, seed, mark, epoch: Instant::now() }
+    }
+
+    fn value(&self, random: &mut Rng) -> &[u8] {
+        let at = random.usize(..POOL_EXTRA);
+        &self.pool[at..at + self.value_size]
+    }
+
+    /// All values that the load can write.
+    pub fn values(&self) -> impl Iterator<Item = &[u8]> {
+        (0..POOL_EXTRA).map(|at| &self.pool[at..at + self.value_size])
+    }
+
+    /// The time in a watched value of this run. `None` for a value that another run or program has written.
+    pub fn stamp(&self, value: &[u8]) -> Option<Instant> {
+        let (mark, rest) = value.split_first_chunk::<8>()?;
+        let since = u64::from_le_bytes(*rest.first_chunk::<8>()?);
+        (u64::from_le_bytes(*mark) == self.mark)
+            .then(|| self.epoch + std::time::Duration::from_nanos(since))
+    }
+}
+
+/// Why a ticket's work failed.
+#[derive(thiserror::Error, Debug)]
+pub enum WorkError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("the range holds no key")]
+    NotFound,
+    #[error("the transaction did not succeed")]
+    NotSucceeded,
+    #[error("the lease is gone")]
+    LeaseGone,
+    #[error("the reply is for another lease")]
+    OtherLease,
+}
+
+/// The counts for the tally after a completed ticket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpResult {
+    pub kind: usize,
+    /// The number of watchers that will get an event.
+    pub events: u64,
+}
+
+/// A client: a channel, its generator of random numbers, and for leases its stream.
+pub struct Client {
+    load: Arc<Load>,
+    channel: Channel,
+    random: Rng,
+    scratch: Rc<RefCell<BytesMut>>,
+    /// The key of the current request, or the name of the client's lock.
+    key: Vec<u8>,
+    /// The leases to give back at the end.
+    leases: Vec<i64>,
+    stream: Option<Stream<pb::LeaseKeepAliveRequest, pb::LeaseKeepAliveResponse>>,
+    /// The key that stands for the lock while this client has it.
+    locked: Option<Bytes>,
+    /// Watchers of the key last written.
+    events: u64,
+}
+
+/// The buffer that the clients of a thread encode into.
+pub fn scratch() -> Rc<RefCell<BytesMut>> {
+    Rc::new(RefCell::new(BytesMut::with_capacity(SCRATCH)))
+}
+
+impl Client {
+    /// `number` is the client's own among all, from 0.
+    pub fn new(
+        load: Arc<Load>,
+        number: u64,
+        channel: Channel,
+        scratch: Rc<RefCell<BytesMut>>,
+    ) -> Self {
+        let random = random(load.seed, number);
+        let key = match load.work {
+            // With the run's mark, nobody else waits for this lock.
+            Work::Lock => format!("quorate-bench-{:016x}-{number}", load.mark).into_bytes(),
+            _ => vec![0; load.keys.size],
+        };
+        let (leases, stream, locked) = (Vec::new(), None, None);
+        Client { load, channel, random, scratch, key, leases, stream, locked, events: 0 }
+    }
+
+    /// Makes the lease that the client renews, or that its lock depends on. Other workloads need no preparation.
+    ///
+    /// # Errors
+    /// If the server grants no lease.
+    pub async fn prepare(&mut self) -> Result<(), CallError> {
+        let ttl = match self.load.work {
+            Work::LeaseKeepAlive { .. } => LEASE_TTL_S,
+            Work::Lock => LOCK_TTL_S,
+            _ => return Ok(()),
+        };
+        let request = pb::LeaseGrantRequest { ttl, id: 0 };
+        let reply = self.channel.call(methods::LEASE_GRANT, &request).await?;
+        self.leases.push(reply.id);
+        Ok(())
+    }
+
+    /// Revokes all leases, and with them the client's lock. Counts each in `revoked`.
+    ///
+    /// # Errors
+    /// If the server does not revoke a lease.
+    pub async fn close(mut self, revoked: &AtomicU64) -> Result<(), CallError> {
+        drop(self.stream.take());
+        for id in std::mem::take(&mut self.leases) {
+            let request = pb::LeaseRevokeRequest { id };
+            let reply = self.channel.call(methods::LEASE_REVOKE, &request).await;
+            // A lease that has run out is gone too.
+            if let Err(error) = reply
+                && error.code() != NOT_FOUND
+            {
+                return Err(error);
+            }
+            revoked.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// The number of watchers that get an event if the last operation, which has failed, was executed after all.
+    pub fn possible_events(&self) -> u64 {
+        self.events
+    }
+
+    /// Makes the channel usable after a transport error.
+    ///
+    /// # Errors
+    /// If the server stays out of reach.
+    pub async fn recover(&mut self) -> Result<(), CallError> {
+        self.stream = None;
+        Ok(self.channel.reconnect().await?)
+    }
+
+    /// Writes key `number` of the key space, before anything is measured.
+    ///
+    /// # Errors
+    /// Whatever the server answers.
+    pub async fn populate(&mut self, number: u64) -> Result<(), WorkError> {
+        self.load.keys.write(number, &mut self.key);
+        let value = self.load.value(&mut self.random);
+        let frame = framed(&self.scratch, |buf| wire::put(buf, &self.key, value));
+        self.channel.unary(methods::PUT, frame).await?;
+        Ok(())
+    }
+
+    /// Does a single operation of the workload.
+    ///
+    /// # Errors
+    /// If the server refuses, the connection breaks, or the reply is wrong.
+    pub async fn step(&mut self, ticket: &Ticket) -> Result<OpResult, WorkError> {
+        self.events = 0;
+        let load = self.load.clone();
+        let kind = match &load.work {
+            Work::Put { .. } | Work::PutDuring => {
+                self.put(ticket.number).await?;
+                0
+            }
+            Work::Range { reads: Reads::Same { key, end }, shape } => {
+                let frame = framed(&self.scratch, |buf| wire::range(buf, key, end, shape));
+                self.range(frame).await?;
+                0
+            }
+            Work::Range { reads: Reads::Neighbours(count), shape } => {
+                self.read(ticket.number, *count, shape).await?;
+                0
+            }
+            Work::TxnPut { ops } => {
+                self.txn(ticket.number, *ops).await?;
+                0
+            }
+            Work::Mixed { reads, shape } => {
+                let chance = self.random.f64();
+                if chance < *reads {
+                    self.read(ticket.number, 1, shape).await?;
+                    0
+                } else {
+                    self.put(ticket.number).await?;
+                    1
+                }
+            }
+            Work::LeaseKeepAlive { stream_each } => {
+                let result = self.keep_alive(*stream_each).await;
+                if matches!(result, Err(WorkError::Call(_))) {
+                    self.stream = None; // the next ticket opens another
+                }
+                result?;
+                0
+            }
+            Work::LeaseGrant => {
+                self.grant().await?;
+                0
+            }
+            Work::Lock => self.lock_or_unlock().await?,
+            Work::Watched(watching) => {
+                self.watched_put(ticket, watching).await?;
+                0
+            }
+        };
+        Ok(OpResult { kind, events: self.events })
+    }
+
+    async fn put(&mut self, number: u64) -> Result<(), WorkError> {
+        let index = self.load.keys.pick(number, &mut self.random);
+        self.populate(index).await
+    }
+
+    async fn watched_put(
+        &mut self,
+        ticket: &Ticket,
+        watching: &WatchLayout,
+    ) -> Result<(), WorkError> {
+        let index = self.load.keys.pick(ticket.number, &mut self.random);
+        self.events = watching.watchers_of(index);
+        self.load.keys.write(index, &mut self.key);
+        let since = ticket.start.saturating_duration_since(self.load.epoch).as_nanos() as u64;
+        let mut stamp = [0; STAMP];
+        stamp[..8].copy_from_slice(&self.load.mark.to_le_bytes());
+        stamp[8..].copy_from_slice(&since.to_le_bytes());
+        let value = self.load.value(&mut self.random);
+        let frame = framed(&self.scratch, |buf| {
+            wire::put(buf, &self.key, value);
+            // The value is the message's last field.
+            let at = buf.len() - value.len();
+            buf[at..at + STAMP].copy_from_slice(&stamp);
+        });
+        self.channel.unary(methods::PUT, frame).await?;
+        Ok(())
+    }
+
+    /// Reads `count` neighbours, which is at most the size of the key space.
+    async fn read(&mut self, number: u64, count: u64, shape: &RangeShape) -> Result<(), WorkError> {
+        let keys = &self.load.keys;
+        // Near the end of the key space, a range begins earlier.
+        let first = keys.pick(number, &mut self.random).min(keys.space - count);
+        keys.write(first, &mut self.key);
+        let end = match count {
+            1 => Vec::new(),
+            // The least key behind the last one.
+            _ => [&keys.key(first + count - 1)[..], &[0]].concat(),
+        };
+        let frame = framed(&self.scratch, |buf| wire::range(buf, &self.key, &end, shape));
+        self.range(frame).await
+    }
+
+    async fn range(&mut self, frame: Bytes) -> Result<(), WorkError> {
+        let reply = self.channel.unary(methods::RANGE, frame).await?;
+        match wire::range_found(&reply).map_err(CallError::from)? {
+            true => Ok(()),
+            false => Err(WorkError::NotFound),
+        }
+    }
+
+    async fn txn(&mut self, number: u64, ops: u64) -> Result<(), WorkError> {
+        let keys = &self.load.keys;
+        // Neighbours, because a transaction may write a key only once.
+        let first = keys.pick(number.wrapping_mul(ops), &mut self.random);
+        let frame = framed(&self.scratch, |buf| {
+            for op in 0..ops {
+                let index = (u128::from(first) + u128::from(op)) % u128::from(keys.space);
+                keys.write(index as u64, &mut self.key);
+                wire::txn_put(buf, &self.key, self.load.value(&mut self.random));
+            }
+        });
+        let reply = self.channel.unary(methods::TXN, frame).await?;
+        match wire::txn_succeeded(&reply).map_err(CallError::from)? {
+            true => Ok(()),
+            false => Err(WorkError::NotSucceeded),
+        }
+    }
+
+    /// The lease of [`Client::prepare`].
+    fn lease(&self) -> i64 {
+        *self.leases.first().expect("prepare() granted a lease")
+    }
+
+    async fn keep_alive(&mut self, stream_each: bool) -> Result<(), WorkError> {
+        let lease = self.lease();
+        let frame = framed(&self.scratch, |buf| wire::keep_alive(buf, lease));
+        let reply = if stream_each {
+            // A stream with a single request is sent like a plain call.
+            self.channel.unary(methods::LEASE_KEEP_ALIVE, frame).await?
+        } else {
+            let stream = match &mut self.stream {
+                Some(stream) => stream,
+                none => none.insert(self.channel.stream(methods::LEASE_KEEP_ALIVE).await?),
+            };
+            stream.send(frame)?;
+            stream.next().await?
+        };
+        let (answered, ttl) = wire::lease_reply(&reply).map_err(CallError::from)?;
+        match (answered == lease, ttl > 0) {
+            (true, true) => Ok(()),
+            (true, false) => Err(WorkError::LeaseGone),
+            (false, _) => Err(WorkError::OtherLease),
+        }
+    }
+
+    async fn grant(&mut self) -> Result<(), WorkError> {
+        let frame = framed(&self.scratch, |buf| wire::grant(buf, LEASE_TTL_S));
+        let reply = self.channel.unary(methods::LEASE_GRANT, frame).await?;
+        let (lease, _) = wire::lease_reply(&reply).map_err(CallError::from)?;
+        self.leases.push(lease);
+        Ok(())
+    }
+
+    /// Takes the client's lock, or gives it back. Answers the kind of the call.
+    async fn lock_or_unlock(&mut self) -> Result<usize, WorkError> {
+        if let Some(key) = self.locked.take() {
+            let frame = framed(&self.scratch, |buf| wire::unlock(buf, &key));
+            self.channel.unary(methods::UNLOCK, frame).await?;
+            return Ok(1);
+        }
+        let lease = self.lease();
+        let frame = framed(&self.scratch, |buf| wire::lock(buf, &self.key, lease));
+        let reply = self.channel.unary(methods::LOCK, frame).await?;
+        let key = wire::locked_key(&reply).map_err(CallError::from)?;
+        self.locked = Some(reply.slice_ref(key));
+        Ok(0)
+    }
+}
+
+/// A frame that `write` fills, cut from the thread's buffer.
+fn framed(scratch: &RefCell<BytesMut>, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    let mut buf = scratch.borrow_mut();
+    if buf.capacity() < SCRATCH / 64 {
+        buf.reserve(SCRATCH);
+    }
+    frame(&mut buf, write);
+    buf.split().freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_numbers_of_fixed_width() {
+        let keys = Keys { size: 4, space: 300, sequential: true };
+        let mut random = random(1, 2);
+        assert_eq!(keys.key(keys.pick(255, &mut random)), b"00ff");
+        assert_eq!(keys.key(keys.pick(301, &mut random)), b"0001");
+        assert_eq!(Keys { size: 20, ..keys.clone() }.key(16), b"00000000000000000010");
+        assert_eq!((Keys::space_max(4), Keys::space_max(16)), (65536, u64::MAX));
+    }
+
+    #[test]
+    fn random_keys_stay_in_their_space_and_reach_all_of_it() {
+        let keys = Keys { size: 8, space: 10, sequential: false };
+        let mut random = random(7, 0);
+        let picked: std::collections::BTreeSet<u64> =
+            (0..1000).map(|number| keys.pick(number, &mut random)).collect();
+        assert_eq!(picked, (0..10).collect());
+    }
+
+    #[test]
+    fn a_seed_repeats_and_clients_differ() {
+        let draw = |seed, stream| {
+            let mut random = random(seed, stream);
+            [random.u64(..), random.u64(..)]
+        };
+        assert_eq!(draw(1, 1), draw(1, 1));
+        assert_ne!(draw(1, 1), draw(1, 2));
+        assert_ne!(draw(1, 1), draw(2, 1));
+    }
+
+    #[test]
+    fn watchers_are_spread_over_all_keys() {
+        let watching = WatchLayout { watchers: 10, streams: 3, keys: 4, prev_kv: false };
+        let spread: Vec<u64> = (0..4).map(|key| watching.watchers_of(key)).collect();
+        assert_eq!(spread, [3, 3, 2, 2]);
+    }
+
+    #[test]
+    fn a_stamp_of_another_run_is_not_ours() {
+        let keys = Keys { size: 8, space: 1, sequential: false };
+        let load = Load::new(Work::Put { logins: false }, keys, STAMP, 0, 77);
+        let mut value = [0u8; 20];
+        value[..8].copy_from_slice(&77u64.to_le_bytes());
+        value[8..16].copy_from_slice(&1000u64.to_le_bytes());
+        assert_eq!(load.stamp(&value), Some(load.epoch + std::time::Duration::from_micros(1)));
+        assert_eq!(load.stamp(&value[..15]), None);
+        value[0] = 78;
+        assert_eq!(load.stamp(&value), None);
+    }
+}

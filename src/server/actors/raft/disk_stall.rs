@@ -1,0 +1,47 @@
+//! Watches the disk under the log. While the disk does not answer, this module warns the operator and refuses reads.
+//! `core/raft/disk_stall.rs` decides how raft reacts.
+
+use std::sync::atomic::Ordering;
+
+use tokio::time::Instant;
+
+use super::RaftActor;
+use crate::config::duration::GoDuration;
+
+impl RaftActor {
+    /// Checks the disk. Called after each tick.
+    pub(super) fn look_at_disk(&mut self) {
+        let stalled = self.node.is_disk_stalled();
+        self.shared.raft.disk_stalled.store(stalled, Ordering::Release);
+        match (stalled, self.stalled) {
+            (true, None) => {
+                self.stalled = Some(Instant::now());
+                self.metrics.disk_stalled.set(1.0);
+                self.metrics.disk_stalls.increment(1);
+                tracing::warn!(
+                    logger = "raft",
+                    "local-member-id" = %self.shared.member_id,
+                    leading = self.node.is_leader(),
+                    "the disk under the write-ahead log does not answer: if the other members can, they go on \
+                     without this one, which takes part again by itself; look for errors and overload of \
+                     the disk, and replace the member if it stays so"
+                );
+            }
+            (false, Some(since)) => {
+                self.stalled = None;
+                self.metrics.disk_stalled.set(0.0);
+                tracing::info!(
+                    logger = "raft",
+                    "local-member-id" = %self.shared.member_id,
+                    took = %GoDuration::from(since.elapsed()),
+                    "the disk under the write-ahead log answers again, and this member takes part again"
+                );
+            }
+            (true, Some(_)) | (false, None) => {}
+        }
+        let fenced = self.node.is_fenced();
+        if self.shared.set_fenced(fenced) && fenced {
+            self.refuse_reads();
+        }
+    }
+}

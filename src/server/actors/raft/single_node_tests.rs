@@ -1,0 +1,383 @@
+//! Tests of a member that is its own quorum.
+
+use tokio::sync::oneshot;
+
+use super::tests::proposal;
+use super::*;
+use crate::actors::request::RequestError;
+use crate::actors::test_support::{self, LOCAL, PATIENCE, Rig, hang};
+use crate::core::command::LoggedCommand;
+use crate::core::membership::{ChangeContext, MemberRecord};
+use crate::core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP};
+use crate::core::reconfig::ReconfigError;
+
+/// Runs a test of a member.
+fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
+    actix::System::new().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut rig = Rig::start(dir.path(), false);
+        test(&mut rig).await;
+        rig.stop().await;
+    });
+}
+
+/// Lets the other member leave, and this member lead.
+async fn go_on_alone(rig: &mut Rig) {
+    rig.remove_leader();
+    rig.applied().await;
+    assert!(!rig.shared.is_current(), "nobody has voted for it");
+    rig.stand();
+    let began = Instant::now();
+    while !rig.shared.is_current() {
+        assert!(began.elapsed() < PATIENCE, "it decides alone, and still asks");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Adds voter `id`.
+fn join(id: u64) -> raftpb::ConfChange {
+    let peer_urls = vec![format!("http://h:{id}")];
+    let member = MemberRecord { id, peer_urls, ..MemberRecord::default() };
+    let context = ChangeContext { member, is_promote: false };
+    raftpb::ConfChange {
+        id: 100 + id,
+        r#type: raftpb::ConfChangeType::AddNode as i32,
+        node_id: id,
+        context: serde_json::to_vec(&context).unwrap().into(),
+    }
+}
+
+/// Proposes that member 3 joins.
+fn add_member(rig: &Rig) -> oneshot::Receiver<ProposalResult> {
+    let (reply, joined) = oneshot::channel();
+    rig.raft.do_send(ChangeConf { change: join(3), allowed: Box::new(|| Ok(())), reply });
+    joined
+}
+
+/// Lets member 3 join.
+async fn let_join(rig: &Rig) {
+    assert!(add_member(rig).await.unwrap().is_ok());
+}
+
+#[test]
+fn only_its_own_quorum_is_up_to_date_without_a_question() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        let shared = rig.shared.clone();
+        assert!(!shared.is_current(), "another member leads");
+        go_on_alone(rig).await;
+        let_join(rig).await;
+        assert!(!shared.is_current(), "the quorum has two members");
+    });
+}
+
+/// Lets raft tick, on time or after a pause.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Tick {
+    is_late: bool,
+}
+
+impl Handler<Tick> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, Tick { is_late }: Tick, ctx: &mut Self::Context) {
+        self.options.tick = if is_late { Duration::ZERO } else { PATIENCE };
+        self.tick(ctx);
+    }
+}
+
+/// Otherwise it would keep leases alive that its successor ends.
+#[test]
+fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        go_on_alone(rig).await;
+        let (shared, raft) = (rig.shared.clone(), rig.raft.clone());
+        let is_sure_after = async |is_late| {
+            shared.raft.ticked.store(u64::MAX, Ordering::Release);
+            raft.send(Tick { is_late }).await.unwrap();
+            shared.raft.ticked.load(Ordering::Acquire) < u64::MAX
+        };
+        assert!(is_sure_after(true).await, "nobody leads without its vote");
+        let_join(rig).await;
+        assert!(is_sure_after(false).await);
+        assert!(!is_sure_after(true).await);
+        assert!(!is_sure_after(false).await, "nobody has answered");
+
+        let (waiter, told) = oneshot::channel();
+        rig.raft.do_send(Requests { proposals: Vec::new(), reads: vec![waiter] });
+        let asked = loop {
+            let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await;
+            let sent = sent.expect("a question in time").expect("a network");
+            if sent.r#type == MSG_HEARTBEAT && !sent.context.is_empty() {
+                break sent;
+            }
+        };
+        rig.raft.do_send(Step(vec![raftpb::Message {
+            r#type: MSG_HEARTBEAT_RESP,
+            from: asked.to,
+            to: LOCAL,
+            term: asked.term,
+            context: asked.context,
+            ..Default::default()
+        }]));
+        let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
+        assert!(told.expect("an answer").is_ok());
+        assert!(is_sure_after(false).await);
+    });
+}
+
+/// Lets this member lead member 3, which never answers.
+async fn lead_a_silent_member(rig: &mut Rig) {
+    rig.found();
+    rig.applied().await;
+    go_on_alone(rig).await;
+    let_join(rig).await;
+}
+
+async fn last_index(raft: &Addr<RaftActor>) -> u64 {
+    // The first question may find work half done.
+    raft.send(GetStatus).await.unwrap();
+    raft.send(GetStatus).await.unwrap().last_index.0
+}
+
+/// Proposes a request of this member. The caller has to keep the answer, as nobody proposes for callers that are gone.
+fn put(raft: &Addr<RaftActor>, id: u64) -> oneshot::Receiver<ProposalResult> {
+    let (put, answer) = proposal(id);
+    raft.do_send(Requests { proposals: vec![put], reads: Vec::new() });
+    answer
+}
+
+/// Has member 3 pass on a request.
+fn pass_on(raft: &Addr<RaftActor>) {
+    raft.do_send(Step(vec![raftpb::Message {
+        r#type: MSG_PROP,
+        from: 3,
+        to: LOCAL,
+        entries: vec![raftpb::Entry { data: "put".into(), ..Default::default() }],
+        ..Default::default()
+    }]));
+}
+
+/// Each append costs each follower a sync.
+#[test]
+fn a_leader_proposes_together_what_comes_while_its_log_writes() {
+    with_member(async |rig| {
+        lead_a_silent_member(rig).await;
+        let raft = rig.raft.clone();
+        let before = last_index(&raft).await;
+        let resume = hang(&rig.wal);
+        let _first = put(&raft, 100);
+        assert_eq!(last_index(&raft).await, before + 1, "nothing is on its way to the log");
+        let _second = put(&raft, 101);
+        pass_on(&raft);
+        assert_eq!(last_index(&raft).await, before + 1, "proposed while the log writes");
+        drop(resume);
+        proposed(&raft, before + 3).await;
+    });
+}
+
+/// A request that the applier can read.
+fn command(id: u64) -> (Proposal, oneshot::Receiver<ProposalResult>) {
+    let (request, answer) = proposal(id);
+    (
+        Proposal { data: LoggedCommand::new(id, test_support::put("k", "v")).encode(), ..request },
+        answer,
+    )
+}
+
+/// Adds a request as a transport thread does. Answers whether the thread has to wake raft.
+fn push(rig: &Rig, id: u64) -> (bool, oneshot::Receiver<ProposalResult>) {
+    let (put, answer) = command(id);
+    (rig.shared.raft.proposals.push(vec![put]), answer)
+}
+
+/// Waits until the log has entry `index`.
+async fn proposed(raft: &Addr<RaftActor>, index: u64) {
+    let began = Instant::now();
+    while last_index(raft).await < index {
+        assert!(began.elapsed() < PATIENCE, "never proposed");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[test]
+fn requests_that_come_while_the_log_writes_wake_nobody() {
+    with_member(async |rig| {
+        lead_a_silent_member(rig).await;
+        gathers_while_the_log_writes(rig).await;
+    });
+}
+
+async fn gathers_while_the_log_writes(rig: &Rig) {
+    let raft = rig.raft.clone();
+    let before = last_index(&raft).await;
+    let resume = hang(&rig.wal);
+    let (wakes, _first) = push(rig, 100);
+    assert!(wakes, "nothing else wakes raft");
+    raft.do_send(Requests::default());
+    assert_eq!(last_index(&raft).await, before + 1);
+    let (wakes, _second) = push(rig, 101);
+    assert!(!wakes, "raft could only put it aside");
+    assert_eq!(last_index(&raft).await, before + 1);
+    drop(resume);
+    proposed(&raft, before + 2).await;
+}
+
+/// Waits until the log has written all that raft has sent it. Meanwhile, no time passes by itself.
+async fn written(rig: &Rig) {
+    let (view, began) = (&rig.shared.raft, std::time::Instant::now());
+    while view.persisted.load(Ordering::Acquire) < view.appended.load(Ordering::Acquire) {
+        assert!(began.elapsed() < PATIENCE, "the log does not answer");
+        tokio::task::yield_now().await;
+    }
+}
+
+#[test]
+fn a_single_node_cluster_gathers_what_comes_while_its_log_writes() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        go_on_alone(rig).await;
+        gathers_while_the_log_writes(rig).await;
+    });
+}
+
+#[test]
+fn only_a_member_with_others_keeps_many_entries_in_memory() {
+    with_member(async |rig| {
+        let held = async |rig: &Rig| {
+            let last = last_index(&rig.raft).await;
+            last + 1 - rig.raft.send(GetStatus).await.unwrap().first_index.0
+        };
+        rig.found();
+        rig.requests(vec![test_support::put("k", &"v".repeat(16 << 10)); 20]);
+        rig.applied().await;
+        rig.acted().await;
+        assert!(held(rig).await > 20);
+        go_on_alone(rig).await;
+        assert!(held(rig).await < 10);
+    });
+}
+
+/// Asks whether the log lacks the newest commit index.
+#[derive(Message)]
+#[rtype(result = "bool")]
+struct CommitWaits;
+
+impl Handler<CommitWaits> for RaftActor {
+    type Result = bool;
+
+    fn handle(&mut self, _: CommitWaits, _: &mut Self::Context) -> bool {
+        self.commit_state.is_some()
+    }
+}
+
+#[test]
+fn the_commit_index_is_written_after_a_tick_without_entries_or_at_a_stop() {
+    for stops in [false, true] {
+        with_member(async |rig| {
+            rig.found();
+            rig.applied().await;
+            go_on_alone(rig).await;
+            tokio::time::pause();
+            let (_, _answer) = push(rig, 100);
+            rig.raft.do_send(Requests::default());
+            last_index(&rig.raft).await;
+            written(rig).await;
+            last_index(&rig.raft).await;
+            rig.raft.send(Tick { is_late: false }).await.unwrap();
+            assert!(rig.raft.send(CommitWaits).await.unwrap());
+            match stops {
+                true => rig.raft.do_send(SaveCommit),
+                false => rig.raft.do_send(Tick { is_late: false }),
+            }
+            assert!(!rig.raft.send(CommitWaits).await.unwrap());
+            tokio::time::resume();
+        });
+    }
+}
+
+/// Ends the actor.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct End;
+
+impl Handler<End> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, _: End, ctx: &mut Self::Context) {
+        ctx.stop();
+    }
+}
+
+#[test]
+fn requests_that_raft_has_not_taken_end_with_it() {
+    actix::System::new().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut rig = Rig::start(dir.path(), false);
+        rig.found();
+        rig.applied().await;
+        rig.acted().await;
+        let (_, early) = push(&rig, 100);
+        rig.raft.do_send(End);
+        let early = tokio::time::timeout(PATIENCE, early).await;
+        assert!(early.expect("told in time").is_err());
+        let (wakes, late) = push(&rig, 101);
+        assert!(!wakes && late.await.is_err());
+    });
+}
+
+/// Leases that end one after the other keep the log writing. A leader that hands over refuses what comes later.
+#[test]
+fn what_waits_is_proposed_with_a_revoke_and_before_a_transfer() {
+    with_member(async |rig| {
+        lead_a_silent_member(rig).await;
+        let raft = rig.raft.clone();
+        let before = last_index(&raft).await;
+        let resume = hang(&rig.wal);
+        let _first = put(&raft, 100);
+        assert_eq!(last_index(&raft).await, before + 1);
+        let _second = put(&raft, 101);
+        pass_on(&raft);
+        assert_eq!(last_index(&raft).await, before + 1);
+        let (revoke, _revoked) = proposal(102);
+        raft.do_send(LeaderProposals(vec![revoke]));
+        assert_eq!(last_index(&raft).await, before + 4, "left behind by a revoke");
+        let _third = put(&raft, 103);
+        pass_on(&raft);
+        assert_eq!(last_index(&raft).await, before + 4);
+        raft.do_send(TransferLeader(MemberId(3)));
+        assert_eq!(last_index(&raft).await, before + 6, "refused by a transfer");
+        drop(resume);
+    });
+}
+
+/// Two callers add a member at the same time. Each finds that the members allow it.
+#[test]
+fn a_change_that_has_waited_for_another_is_checked_again() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        go_on_alone(rig).await;
+        let mut answers = Vec::new();
+        for id in [3, 4] {
+            let shared = rig.shared.clone();
+            let allowed = move || match shared.published.load().members.members().len() {
+                1 => Ok(()),
+                _ => Err(ReconfigError::NotEnoughStarted),
+            };
+            assert_eq!(allowed(), Ok(()));
+            let (reply, answer) = oneshot::channel();
+            rig.raft.do_send(ChangeConf { change: join(id), allowed: Box::new(allowed), reply });
+            answers.push(tokio::time::timeout(PATIENCE, answer));
+        }
+        let refused = answers.pop().unwrap().await.expect("an answer in time").unwrap();
+        let too_few = ReconfigError::NotEnoughStarted;
+        assert!(matches!(refused, Err(RequestError::Reconfig(error)) if error == too_few));
+        assert!(answers.pop().unwrap().await.expect("an answer in time").unwrap().is_ok());
+    });
+}

@@ -1,0 +1,211 @@
+//! Takes a snapshot for another member while entries are applied.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use actix::prelude::*;
+use tokio::sync::oneshot;
+
+use crate::actors::applier::{Applier, Flush};
+use crate::actors::shared::Shared;
+use crate::actors::spawn::blocking;
+use crate::storage::export::{ExportError, ExportedSnapshot, write_in};
+
+/// Writes a snapshot to a file in `dir`. It has all entries that are applied at the time of this call, and maybe later
+/// entries.
+///
+/// Nothing waits for a disk, because this member's log has all entries, and the receiver syncs the file.
+///
+/// # Errors
+/// [`ExportError`]. No file is left.
+pub async fn export(
+    shared: &Arc<Shared>,
+    applier: &Addr<Applier>,
+    dir: &Path,
+) -> Result<ExportedSnapshot, ExportError> {
+    let (reply, flushed) = oneshot::channel();
+    applier.do_send(Flush(reply));
+    flushed.await.map_err(|_| ExportError::Stopped)?;
+    let (shared, dir) = (shared.clone(), dir.to_path_buf());
+    let gathered = blocking(move || {
+        let now = shared.published.load_full();
+        write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir)
+    });
+    gathered.await.map_err(|_| ExportError::Stopped)?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::io::Read;
+    use std::ops::{Bound, ControlFlow};
+    use std::process;
+    use std::time::{Duration, Instant};
+
+    use engine_api::{Table, View};
+    use quorate_proto::etcdserverpb as pb;
+
+    use super::*;
+    use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, TERM, compact, grant, put};
+    use crate::core::bbolt::Reader;
+    use crate::core::bbolt::{ExportTarget, write_tables};
+    use crate::core::cluster_version::CLUSTER_VERSION;
+    use crate::core::command::Command;
+    use crate::core::meta::CONSISTENT_INDEX;
+    use crate::core::mvcc::compact::FINISHED;
+    use crate::core::snap::V2Membership;
+    use crate::core::storage_version::STORAGE_VERSION;
+
+    type Rows = Vec<(Vec<u8>, Vec<u8>)>;
+
+    fn rows(view: &dyn View, table: Table) -> Rows {
+        let mut rows = Vec::new();
+        view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
+            rows.push((key.to_vec(), value.to_vec()));
+            ControlFlow::Continue(())
+        })
+        .expect("a scan");
+        rows
+    }
+
+    fn bucket_rows(reader: &Reader<&[u8]>, table: Table) -> Rows {
+        let bucket = reader.bucket(table.name().as_bytes()).expect("sound");
+        let mut rows = Vec::new();
+        bucket
+            .expect("all ten buckets are there")
+            .scan(Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
+                rows.push((key.to_vec(), value.to_vec()));
+                ControlFlow::Continue(())
+            })
+            .expect("sound");
+        rows
+    }
+
+    async fn filled(dir: &Path) -> Rig {
+        let mut rig = Rig::start(dir, true);
+        rig.found();
+        rig.requests(vec![grant(5), put("a", "1"), put("a", "2"), put("b", &"x".repeat(10_000))]);
+        rig.requests(vec![
+            Command::DeleteRange(pb::DeleteRangeRequest { key: "b".into(), ..Default::default() }),
+            compact(3),
+            put("c", "3"),
+        ]);
+        rig.applied().await;
+        // A compaction drops revisions in the background. After its end, the content no longer changes.
+        let started = Instant::now();
+        while in_engine(&rig, FINISHED).await.is_none() {
+            assert!(started.elapsed() < PATIENCE, "the compaction does not end");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        rig
+    }
+
+    /// The value at `key` in the engine's table `meta`, after the engine has got all applied entries.
+    async fn in_engine(rig: &Rig, key: &[u8]) -> Option<Vec<u8>> {
+        let (reply, flushed) = oneshot::channel();
+        rig.applier.do_send(Flush(reply));
+        flushed.await.expect("the applier runs");
+        let now = rig.shared.published.load_full();
+        let view = now.engine.view().expect("a view");
+        view.get(Table::Meta, key).expect("a value").map(|value| value.to_vec())
+    }
+
+    #[test]
+    fn what_is_said_of_a_database_is_read_from_it() {
+        actix::System::new().block_on(async {
+            let dir = tempfile::tempdir().expect("a directory");
+            let mut rig = filled(dir.path()).await;
+            let mut exported = export(&rig.shared, &rig.applier, dir.path()).await.unwrap();
+            let last = rig.last();
+            // The file lacks entries that are applied later.
+            rig.requests(vec![put("later", "4")]);
+            rig.applied().await;
+
+            let mut bytes = Vec::new();
+            exported.db.read_to_end(&mut bytes).unwrap();
+            assert_eq!(bytes.len() as u64, exported.size);
+            let metadata = exported.snapshot.metadata.unwrap();
+            assert_eq!((metadata.index, metadata.term), (last.0, TERM.0));
+            let members = metadata.conf_state.unwrap();
+            assert_eq!((members.voters, members.learners), (vec![LOCAL, LEADER], vec![]));
+            let told = V2Membership::from_v2_store(&exported.snapshot.data).unwrap();
+            let ids: Vec<_> = told.members.iter().map(|member| member.id).collect();
+            assert_eq!(ids, [LOCAL, LEADER]);
+            assert_eq!(told.cluster_version.as_deref(), Some("3.7.0"));
+
+            let reader = Reader::open(&bytes[..]).unwrap();
+            let meta = reader.bucket(b"meta").unwrap().unwrap();
+            let number = |key| meta.get(key).unwrap().map(|value| value.to_vec());
+            assert_eq!(number(CONSISTENT_INDEX), Some(last.0.to_be_bytes().to_vec()));
+            assert_eq!(number(b"term"), Some(1u64.to_be_bytes().to_vec()));
+            assert_eq!(number(STORAGE_VERSION), Some(b"3.7.0".to_vec()));
+            // A client's snapshot has the version of its tables. It lacks the cluster's version, which older releases
+            // refuse.
+            let mut saved = Vec::new();
+            let now = rig.shared.published.load_full();
+            write_tables(&*now.engine.view().unwrap(), ExportTarget::Client, &mut saved).unwrap();
+            let saved = Reader::open(&saved[..]).unwrap();
+            let version = |table: Table, key| {
+                let bucket = saved.bucket(table.name().as_bytes()).unwrap().unwrap();
+                bucket.get(key).unwrap().map(|value| value.to_vec())
+            };
+            assert_eq!(version(Table::Meta, STORAGE_VERSION), Some(b"3.7.0".to_vec()));
+            assert_eq!(version(Table::Cluster, CLUSTER_VERSION), None);
+            let conf_state = number(b"confState").unwrap();
+            assert_eq!(conf_state, br#"{"auto_leave":false,"voters":[1,2]}"#);
+            let applied = in_engine(&rig, CONSISTENT_INDEX).await;
+            assert_eq!(applied, Some((last.0 + 1).to_be_bytes().to_vec()));
+            let now = rig.shared.published.load_full();
+            let view = now.engine.view().unwrap();
+            for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
+                let mut held = rows(&*view, table);
+                if table == Table::Key {
+                    assert!(held.pop().is_some_and(|(_, later)| later.ends_with(b"4")));
+                }
+                assert!(bucket_rows(&reader, table) == held, "{table}");
+            }
+        });
+    }
+
+    #[test]
+    fn nothing_is_exported_before_anything_is_applied() {
+        actix::System::new().block_on(async {
+            let dir = tempfile::tempdir().expect("a directory");
+            let rig = Rig::start(dir.path(), false);
+            let refused = export(&rig.shared, &rig.applier, dir.path()).await;
+            assert!(matches!(refused, Err(ExportError::Empty)), "{refused:?}");
+            let missing = dir.path().join("missing");
+            let mut rig = rig;
+            rig.found();
+            rig.applied().await;
+            let refused = export(&rig.shared, &rig.applier, &missing).await.unwrap_err();
+            assert!(refused.to_string().starts_with("create a file in "), "{refused}");
+        });
+    }
+
+    #[test]
+    fn etcdctl_checks_and_restores_what_is_sent_to_members() {
+        needs::require!(Etcd34);
+        actix::System::new().block_on(async {
+            let dir = tempfile::tempdir().expect("a directory");
+            let rig = filled(dir.path()).await;
+            let mut exported = export(&rig.shared, &rig.applier, dir.path()).await.unwrap();
+            let path = dir.path().join("sent.db");
+            std::io::copy(&mut exported.db, &mut File::create(&path).unwrap()).unwrap();
+            let etcdctl = |args: &[&str]| {
+                let mut command = process::Command::new(needs::path("etcdctl"));
+                command.env_clear().env("ETCDCTL_API", "3").args(args);
+                let output = command.arg(&path).output().expect("etcdctl is installed");
+                assert!(output.status.success(), "etcdctl {args:?}: {output:?}");
+                output.stdout
+            };
+            let status = etcdctl(&["snapshot", "status", "-w", "json"]);
+            let status: serde_json::Value = serde_json::from_slice(&status).unwrap();
+            assert_eq!(status["revision"], rig.shared.published.load().store.revision());
+            let restored = dir.path().join("restored");
+            let restored = restored.to_str().unwrap();
+            etcdctl(&["snapshot", "restore", "--skip-hash-check", "--data-dir", restored]);
+            assert!(dir.path().join("restored/member/snap/db").exists());
+        });
+    }
+}

@@ -1,0 +1,379 @@
+//! The snapshotter: records that the engine has reached an index, so that the log before this index can go.
+//!
+//! in:  `TakeSnapshot` from actors/applier/mod.rs, after the engine has that index on disk; `Installed` from there, after
+//!      it has taken over a received database
+//! out: `SaveSnapshot` and `Release` to actors/wal_writer.rs
+//!
+//! This order may never change: engine on disk, then `.snap` file on disk, then its WAL record, then release. A `.snap`
+//! file without a record is harmless. A record without its file is not.
+//!
+//! It also purges old files, at start and every 30 s. Segments of the log also go after each release, because large
+//! values fill gigabytes in 30 s.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::prelude::*;
+use failpoint::failpoint;
+use quorate_proto::{raftpb, walpb};
+
+use crate::actors::exit::Exit;
+use crate::actors::shared::Shared;
+use crate::actors::spawn::blocking;
+use crate::actors::wal_writer::{Release, SaveSnapshot, WalWriter};
+use crate::core::membership::Membership;
+use crate::core::types::{Index, Term};
+use crate::core::v2::StoreSnapshot;
+use crate::metrics::Metrics;
+use crate::storage::disk::SharedDisk;
+use crate::storage::snap_dir::{SavedSnapshot, SnapDir, SnapError};
+use crate::storage::wal;
+
+/// The engine has everything up to `index` on disk. `members` and `v2` are the members and the state of the v2 API at
+/// this index.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct TakeSnapshot {
+    pub index: Index,
+    pub term: Term,
+    pub members: Arc<Membership>,
+    pub v2: StoreSnapshot,
+}
+
+impl TakeSnapshot {
+    /// Puts the file on the disk, and answers its record.
+    fn write(&self, snapshots: &SnapDir, metrics: &Metrics) -> Result<walpb::Snapshot, SnapError> {
+        let conf_state = self.members.conf_state();
+        let metadata = raftpb::SnapshotMetadata {
+            conf_state: Some(conf_state.clone()),
+            index: self.index.0,
+            term: self.term.0,
+        };
+        let length = self.v2.text_bytes();
+        save(metrics, || snapshots.save_data(&metadata, length, &|add| self.v2.write_json(add)))?;
+        Ok(walpb::Snapshot {
+            index: Some(self.index.0),
+            term: Some(self.term.0),
+            conf_state: Some(conf_state),
+        })
+    }
+}
+
+/// The engine has taken over the database received with the snapshot at this index.
+#[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
+#[rtype(result = "()")]
+pub struct Installed(pub Index);
+
+type WriteResult = Result<walpb::Snapshot, SnapError>;
+
+/// A state of the v2 API with a longer text is written apart from this thread, which other actors share.
+const TEXT_HERE_MAX: u64 = 256 << 10;
+
+const PURGE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The places of the files, and how many files to keep.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub wal_dir: PathBuf,
+    /// The number of `.snap` files to keep; 0 for all.
+    pub max_snapshots: usize,
+    /// The number of WAL segments to keep; 0 for all.
+    pub max_wals: usize,
+    /// Whether the engine outlives the process. If so, a received database is not needed after its installation.
+    pub persistent: bool,
+    /// The first index of the log at the start. Databases from before are not needed.
+    pub start: Index,
+}
+
+/// Owns the snapshot directory.
+pub struct Snapshotter {
+    disk: SharedDisk,
+    snapshots: SnapDir,
+    shared: Arc<Shared>,
+    wal: Addr<WalWriter>,
+    exit: Exit,
+    options: Options,
+    /// The newest snapshot whose record is on the disk. The next start may need its files.
+    recorded: Index,
+    metrics: &'static Metrics,
+}
+
+impl Snapshotter {
+    /// A snapshotter for `snapshots` and the log in `options`.
+    pub fn new(
+        disk: SharedDisk,
+        snapshots: SnapDir,
+        shared: Arc<Shared>,
+        wal: Addr<WalWriter>,
+        exit: Exit,
+        options: Options,
+    ) -> Self {
+        let (recorded, metrics) = (options.start, Metrics::global());
+        Snapshotter { disk, snapshots, shared, wal, exit, options, recorded, metrics }
+    }
+
+    /// The file is on the disk. Writes its record to the log, and then releases the log before it.
+    fn written(&mut self, record: walpb::Snapshot, ctx: &mut Context<Self>) {
+        let index = Index(record.index());
+        tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
+        self.wal.do_send(SaveSnapshot(record));
+        self.release(index, index, ctx);
+    }
+
+    /// Releases the log before index `log`, and the received databases before `databases`.
+    fn release(&mut self, log: Index, databases: Index, ctx: &mut Context<Self>) {
+        // The record of the snapshot is on the disk when the log answers, unless the member has failed.
+        let released = self.wal.send(Release(log)).into_actor(self);
+        ctx.spawn(released.map(move |released, this, _| {
+            if released.is_ok() && !this.exit.failed() {
+                this.recorded = this.recorded.max(log);
+                this.shared.snapshot.fetch_max(log.0, Ordering::AcqRel);
+                this.purge_log();
+            }
+        }));
+        self.purged(self.snapshots.release_dbs(databases.0));
+    }
+
+    /// Removes the old files of each kind, even if a file of another kind cannot be removed.
+    fn purge(&mut self, _: &mut Context<Self>) {
+        let Options { max_snapshots, persistent, .. } = &self.options;
+        if *persistent {
+            // Raft has not taken the snapshots of these databases, because the log was faster. It takes no snapshot of
+            // an entry that is applied already.
+            let applied = self.shared.published.load().applied;
+            self.purged(self.snapshots.release_dbs(applied.0 + 1));
+        }
+        if *max_snapshots > 0 {
+            self.purged(self.snapshots.purge(*max_snapshots, self.recorded.0));
+        }
+        self.purge_log();
+    }
+
+    fn purge_log(&self) {
+        let Options { wal_dir, max_wals, .. } = &self.options;
+        self.purged(wal::purge(&*self.disk, wal_dir, *max_wals, self.recorded.0));
+    }
+
+    /// Names the removed files in the log. Old files that stay do no harm, and the next purge tries again. But if a
+    /// directory is gone, no start finds what this member writes, so the member ends.
+    fn purged(&self, removed: Result<Vec<PathBuf>, impl Error>) {
+        let error = match removed {
+            Ok(removed) => {
+                for path in removed {
+                    tracing::info!(path = %path.display(), "purged");
+                }
+                return;
+            }
+            Err(error) => error,
+        };
+        let dirs = [self.options.wal_dir.as_path(), self.snapshots.dir()];
+        if dirs.into_iter().any(|dir| matches!(self.disk.exists(dir), Ok(false))) {
+            return self.exit.fail("purge", &error);
+        }
+        tracing::warn!(%error, "cannot remove old files; they take space until it works");
+    }
+}
+
+/// Shows how long it takes to put the file of a snapshot on the disk.
+///
+/// # Errors
+/// The errors of `save`.
+pub fn save(
+    metrics: &Metrics,
+    save: impl FnOnce() -> Result<SavedSnapshot, SnapError>,
+) -> Result<(), SnapError> {
+    let started = std::time::Instant::now();
+    let saved = save()?;
+    metrics.snap_marshal_seconds.record(saved.encoding);
+    metrics.snap_fsync_seconds.record(saved.sync);
+    metrics.snap_save_seconds.record(started.elapsed());
+    Ok(())
+}
+
+impl Actor for Snapshotter {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        // Also at the start. Otherwise a member that always ends within an interval would gather files without end.
+        self.purge(ctx);
+        ctx.run_interval(PURGE_INTERVAL, Self::purge);
+    }
+}
+
+impl Handler<Installed> for Snapshotter {
+    type Result = ();
+
+    fn handle(&mut self, Installed(index): Installed, ctx: &mut Self::Context) {
+        // An engine in memory needs this database again at the next start.
+        let databases = Index(index.0 + u64::from(self.options.persistent));
+        self.release(index, databases, ctx);
+        // A member's own snapshots do not pass here: tests wait for a snapshot that a leader has sent.
+        failpoint!("raftAfterWALRelease");
+    }
+}
+
+impl Handler<TakeSnapshot> for Snapshotter {
+    type Result = ();
+
+    fn handle(&mut self, snapshot: TakeSnapshot, ctx: &mut Self::Context) {
+        let is_large = snapshot.v2.text_bytes() > TEXT_HERE_MAX;
+        // A disk may be too slow for all snapshots. Each that waits holds a tree in memory, and the log grows meanwhile.
+        if is_large && snapshot.index.0 < self.shared.snapshot_asked.load(Ordering::Acquire) {
+            return;
+        }
+        let (snapshots, metrics) = (self.snapshots.clone(), self.metrics);
+        let write = move || snapshot.write(&snapshots, metrics);
+        let go_on = |this: &mut Self, written: WriteResult, ctx: &mut Context<Self>| match written {
+            Ok(record) => this.written(record, ctx),
+            Err(error) => this.exit.fail("snapshot", &error),
+        };
+        if !is_large {
+            return go_on(self, write(), ctx);
+        }
+        // The actor handles no other message in the meantime, so the order stays.
+        ctx.wait(blocking(write).into_actor(self).map(move |written, this, ctx| {
+            // The work has no result if the member is stopping.
+            if let Ok(written) = written {
+                go_on(this, written, ctx);
+            }
+        }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::actors::test_support::{Rig, put};
+    use crate::core::v2::{Path, Store, Timestamp};
+    use crate::storage::disk::OsDisk;
+
+    /// No start from a snapshot needs the first.
+    const SEGMENTS: [&str; 2] =
+        ["0000000000000000-0000000000000000.wal", "0000000000000001-0000000000000000.wal"];
+
+    /// A member that has applied a put.
+    async fn rig_with_a_key(dir: &std::path::Path) -> Rig {
+        let mut rig = Rig::start(dir, true);
+        rig.found();
+        rig.requests(vec![put("k", "v")]);
+        rig.applied().await;
+        rig
+    }
+
+    /// A snapshotter for the rig that keeps all `.snap` files.
+    fn start(rig: &Rig, wal_dir: PathBuf, max_wals: usize) -> (Addr<Snapshotter>, Exit) {
+        let options =
+            Options { wal_dir, max_snapshots: 0, max_wals, persistent: true, start: Index(1) };
+        let (snapshots, shared, wal) = (rig.snapshots.clone(), rig.shared.clone(), rig.wal.clone());
+        let (exit, _reasons) = Exit::new();
+        let snapshotter =
+            Snapshotter::new(Arc::new(OsDisk), snapshots, shared, wal, exit.clone(), options);
+        (snapshotter.start(), exit)
+    }
+
+    #[test]
+    fn a_long_snapshot_is_left_out_if_a_newer_one_waits() {
+        let dir = tempfile::tempdir().unwrap();
+        actix::System::new().block_on(async {
+            let rig = rig_with_a_key(dir.path()).await;
+            let (snapshotter, _) = start(&rig, dir.path().join("wal"), 0);
+            let (mut store, value) = (Store::new(), vec![b'x'; TEXT_HERE_MAX as usize]);
+            store
+                .create(&Path::of_client(b"k"), Some(value[..].into()), None, Timestamp(0))
+                .unwrap();
+            let (last, now) = (rig.last().0, rig.shared.published.load_full());
+            rig.shared.snapshot_asked.store(last, Ordering::Release);
+            for index in [last - 1, last].map(Index) {
+                let (members, v2) = (now.members.clone(), store.freeze());
+                snapshotter.do_send(TakeSnapshot { index, term: now.term, members, v2 });
+            }
+            // The answer to any message comes after both.
+            snapshotter.send(Installed(Index(0))).await.unwrap();
+            let newest = rig.snapshots.open_newest_unchecked().unwrap().unwrap();
+            assert_eq!(newest.name.index, last);
+            assert_eq!(rig.snapshots.purge(1, last).unwrap(), Vec::<PathBuf>::new());
+            rig.stop().await;
+        });
+    }
+
+    #[test]
+    fn a_received_database_that_raft_has_not_taken_goes_when_its_entry_is_applied() {
+        let dir = tempfile::tempdir().unwrap();
+        actix::System::new().block_on(async {
+            let rig = rig_with_a_key(dir.path()).await;
+            let applied = rig.last().0;
+            for index in [applied - 1, applied, applied + 1] {
+                rig.snapshots.receive_db(index).unwrap().finish().unwrap();
+            }
+            let (snapshotter, _) = start(&rig, dir.path().join("wal"), 0);
+            // The answer to any message comes after the first purge.
+            snapshotter.send(Installed(Index(0))).await.unwrap();
+            let left = |index| rig.snapshots.received_db(index).unwrap().is_some();
+            assert_eq!([applied - 1, applied, applied + 1].map(left), [false, false, true]);
+            rig.stop().await;
+        });
+    }
+
+    #[test]
+    fn old_segments_go_with_the_next_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let wal_dir = dir.path().join("old");
+        std::fs::create_dir(&wal_dir).unwrap();
+        actix::System::new().block_on(async {
+            let rig = rig_with_a_key(&dir.path().join("member")).await;
+            let (snapshotter, _) = start(&rig, wal_dir.clone(), 1);
+            let (now, last) = (rig.shared.published.load_full(), rig.last().0);
+            // Only the first round can meet the purge of the start.
+            for index in [last - 1, last].map(Index) {
+                let files = SEGMENTS.map(|name| wal_dir.join(name));
+                for file in &files {
+                    std::fs::write(file, "").unwrap();
+                }
+                let (members, v2) = (now.members.clone(), Store::new().freeze());
+                snapshotter.do_send(TakeSnapshot { index, term: now.term, members, v2 });
+                let recorded = async {
+                    while rig.shared.snapshot.load(Ordering::Acquire) < index.0 {
+                        tokio::time::sleep(Duration::from_millis(1)).await;
+                    }
+                };
+                tokio::time::timeout(Duration::from_secs(60), recorded).await.unwrap();
+                assert_eq!(files.map(|file| file.exists()), [false, true]);
+            }
+            rig.stop().await;
+        });
+    }
+
+    #[test]
+    fn an_old_file_that_cannot_be_removed_ends_no_member_and_a_missing_directory_does() {
+        let dir = tempfile::tempdir().unwrap();
+        // Directories cannot be opened for writing, whoever asks.
+        let full = dir.path().join("full");
+        for name in SEGMENTS {
+            std::fs::create_dir_all(full.join(name)).unwrap();
+        }
+        let sound = dir.path().join("sound");
+        std::fs::create_dir(&sound).unwrap();
+        for name in SEGMENTS {
+            std::fs::write(sound.join(name), "").unwrap();
+        }
+        actix::System::new().block_on(async {
+            let rig = rig_with_a_key(&dir.path().join("member")).await;
+            std::fs::create_dir(rig.snapshots.dir().join("0000000000000000.snap.db")).unwrap();
+            let gone = dir.path().join("gone");
+            for (wal_dir, ends) in [(full, false), (sound.clone(), false), (gone, true)] {
+                let (snapshotter, exit) = start(&rig, wal_dir, 1);
+                // The answer to any message comes after the first purge.
+                snapshotter.send(Installed(Index(0))).await.unwrap();
+                assert_eq!(exit.failed(), ends);
+            }
+            assert!(
+                !sound.join(SEGMENTS[0]).exists(),
+                "a received database that stays is no reason"
+            );
+            rig.stop().await;
+        });
+    }
+}

@@ -1,0 +1,522 @@
+//! The WAL writer: appends the entries from raft, and syncs all waiting entries together.
+//!
+//! in:  `Append`, `SyncCommit` from actors/raft/mod.rs, `SaveSnapshot` and `Release` from actors/snapshotter.rs
+//! out: `Persisted` to actors/raft/mod.rs
+//!
+//! The writer is alone on its thread, because it blocks in fdatasync. Entries that arrive during a sync are written
+//! and synced together afterwards: group commit without a cap.
+
+use actix::prelude::*;
+use failpoint::failpoint;
+use quorate_proto::{raftpb, walpb};
+
+use crate::actors::exit::Exit;
+use crate::actors::snapshotter;
+use crate::core::types::Index;
+use crate::metrics::Metrics;
+use crate::storage::snap_dir::{SnapDir, SnapError};
+use crate::storage::wal::{WalError, WalLog};
+
+/// Puts entries and hard state into the log.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Append {
+    /// The number that [`Persisted`] gets when this message is on disk. `None` if nothing waits for the disk.
+    pub number: Option<u64>,
+    /// A snapshot received from a leader. It replaces the whole log, and comes before `entries`. Its database is on
+    /// disk already.
+    pub snapshot: Option<raftpb::Snapshot>,
+    pub entries: Vec<raftpb::Entry>,
+    pub hard_state: Option<raftpb::HardState>,
+}
+
+/// Brings the commit index to the disk, with everything before it. An [`Append`] does not sync for the sake of a commit
+/// index alone. `None` if the log has the newest hard state already.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct SyncCommit(pub Option<raftpb::HardState>);
+
+/// All messages up to this number are on disk.
+#[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
+#[rtype(result = "()")]
+pub struct Persisted(pub u64);
+
+/// Records that a snapshot file exists. The record is on disk when the answer comes.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct SaveSnapshot(pub walpb::Snapshot);
+
+/// Releases the segments that hold only entries below the index.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Release(pub Index);
+
+/// Syncs and closes the log. The answer comes afterwards.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Close;
+
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Flush;
+
+/// The most appends that are not on disk yet. With so many, raft sends no more.
+pub const APPENDS_IN_FLIGHT: usize = 4;
+/// Room for the appends in flight and the rare messages of the snapshotter.
+pub const MAILBOX: usize = 64;
+
+/// Why a write has not reached the disk.
+#[derive(thiserror::Error, Debug)]
+enum WriteError {
+    #[error(transparent)]
+    Log(#[from] WalError),
+    #[error(transparent)]
+    Snapshot(#[from] SnapError),
+}
+
+/// Owns the WAL.
+pub struct WalWriter {
+    log: WalLog,
+    snapshots: SnapDir,
+    raft: Recipient<Persisted>,
+    exit: Exit,
+    metrics: &'static Metrics,
+    sync: bool,
+    /// The last number appended and not yet answered.
+    waiting: Option<u64>,
+    entries_waiting: usize,
+    flush_due: bool,
+    /// Index of the newest snapshot recorded by this process.
+    recorded: u64,
+}
+
+impl WalWriter {
+    /// A writer at the end of `log`. `sync` is false only for `--unsafe-no-fsync`.
+    pub fn new(
+        log: WalLog,
+        snapshots: SnapDir,
+        raft: Recipient<Persisted>,
+        exit: Exit,
+        sync: bool,
+    ) -> Self {
+        WalWriter {
+            log,
+            snapshots,
+            raft,
+            exit,
+            metrics: Metrics::global(),
+            sync,
+            waiting: None,
+            entries_waiting: 0,
+            flush_due: false,
+            recorded: 0,
+        }
+    }
+
+    /// Writes the snapshot's file, then its record. A file without a record does no harm, but a record without a file
+    /// does.
+    fn replace(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), WriteError> {
+        failpoint!("raftBeforeSaveSnap");
+        snapshotter::save(self.metrics, || self.snapshots.save(snapshot))?;
+        let raftpb::SnapshotMetadata { conf_state, index, term } =
+            snapshot.metadata.clone().unwrap_or_default();
+        failpoint!("raftBeforeWALSaveSnaphot");
+        self.log.replace(&walpb::Snapshot {
+            index: Some(index),
+            term: Some(term),
+            conf_state: Some(conf_state.unwrap_or_default()),
+        })?;
+        failpoint!("raftAfterSaveSnap");
+        self.recorded = index;
+        Ok(())
+    }
+
+    fn append(&mut self, append: Append) -> Result<(), WriteError> {
+        if let Some(snapshot) = &append.snapshot {
+            self.replace(snapshot)?;
+        }
+        failpoint!("raftBeforeSave");
+        let started = std::time::Instant::now();
+        self.log.append(&append.entries, append.hard_state.as_ref())?;
+        self.metrics.wal_write_seconds.record(started.elapsed());
+        self.entries_waiting += append.entries.len();
+        self.waiting = append.number.or(self.waiting);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), WriteError> {
+        if self.log.sync_needed() && self.sync {
+            let took = self.log.sync()?;
+            self.metrics.wal_fsync_seconds.record(took);
+            if took.as_millis() >= 1000 {
+                tracing::warn!(
+                    took = %crate::config::duration::GoDuration::from(took),
+                    "expected-duration" = "1s",
+                    "slow fdatasync"
+                );
+            }
+        } else {
+            self.log.flush()?;
+        }
+        failpoint!("raftAfterSave");
+        self.metrics.wal_write_bytes.set(self.log.written_bytes() as f64);
+        self.metrics.wal_batch_entries.record(self.entries_waiting as f64);
+        self.entries_waiting = 0;
+        if let Some(number) = self.waiting.take() {
+            // At most APPENDS_IN_FLIGHT of these are ever on their way.
+            self.raft.do_send(Persisted(number));
+        }
+        Ok(())
+    }
+
+    /// Runs `work` unless the log has failed before; a failure stops the member.
+    fn guarded(&mut self, work: impl FnOnce(&mut Self) -> Result<(), WriteError>) {
+        if self.exit.failed() {
+            return;
+        }
+        if let Err(error) = work(self) {
+            self.exit.fail("write-ahead log", &error);
+        }
+    }
+}
+
+impl Actor for WalWriter {
+    type Context = Context<Self>;
+}
+
+impl Handler<Append> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, append: Append, ctx: &mut Self::Context) {
+        self.guarded(|this| this.append(append));
+        if !self.flush_due {
+            self.flush_due = true;
+            // Comes when the mailbox is empty. So all entries that have arrived share the sync.
+            ctx.notify(Flush);
+        }
+    }
+}
+
+impl Handler<SyncCommit> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, SyncCommit(state): SyncCommit, _: &mut Self::Context) {
+        self.guarded(|this| {
+            this.log.append(&[], state.as_ref())?;
+            if this.sync {
+                let took = this.log.sync()?;
+                this.metrics.wal_fsync_seconds.record(took);
+            } else {
+                this.log.flush()?;
+            }
+            Ok(())
+        });
+    }
+}
+
+impl Handler<Flush> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, _: Flush, _: &mut Self::Context) {
+        self.flush_due = false;
+        self.guarded(Self::flush);
+    }
+}
+
+impl Handler<SaveSnapshot> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, SaveSnapshot(record): SaveSnapshot, _: &mut Self::Context) {
+        // A received snapshot has overtaken this member's own snapshot: the log begins behind it. Its record may still
+        // wait for a sync, and old segments go next.
+        if record.index() <= self.recorded {
+            return self.guarded(Self::flush);
+        }
+        self.recorded = record.index();
+        self.guarded(|this| {
+            // A snapshot counts only below the commit index that the log knows, which may lag.
+            if this.log.hard_state().commit < record.index() {
+                let state = raftpb::HardState { commit: record.index(), ..this.log.hard_state() };
+                this.log.append(&[], Some(&state))?;
+            }
+            failpoint!("raftBeforeWALSaveSnaphot");
+            let took = this.log.save_snapshot(&record)?;
+            this.metrics.wal_fsync_seconds.record(took);
+            Ok(())
+        });
+    }
+}
+
+impl Handler<Release> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, Release(index): Release, _: &mut Self::Context) {
+        // After a failure, the record of the snapshot may be missing. The next start then needs the segments before it.
+        self.guarded(|this| {
+            this.log.release_to(index.0);
+            Ok(())
+        });
+    }
+}
+
+impl Handler<Close> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
+        self.guarded(|this| {
+            this.flush()?;
+            // A commit index that moved alone is not on the disk yet.
+            if this.sync {
+                this.log.sync_with_mark()?;
+            }
+            Ok(())
+        });
+        // Before the answer, because the process may end right after it.
+        self.log.stop_preparing();
+        ctx.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::actors::exit::Reason;
+    use crate::storage::disk::{Disk, Fault, MemDisk};
+    use crate::storage::wal::{self, RecoveredWal, WalOptions};
+
+    const WAL: &str = "/m/wal";
+    const SNAP: &str = "/m/snap";
+
+    /// Stands for raft.
+    struct Probe(mpsc::UnboundedSender<u64>);
+
+    impl Actor for Probe {
+        type Context = Context<Self>;
+    }
+
+    impl Handler<Persisted> for Probe {
+        type Result = ();
+
+        fn handle(&mut self, Persisted(number): Persisted, _: &mut Self::Context) {
+            self.0.send(number).expect("the test listens");
+        }
+    }
+
+    /// A writer on a disk that can be crashed.
+    struct Bench {
+        disk: MemDisk,
+        writer: Addr<WalWriter>,
+        raft: Addr<Probe>,
+        persisted: mpsc::UnboundedReceiver<u64>,
+        exits: mpsc::UnboundedReceiver<Reason>,
+    }
+
+    impl Bench {
+        fn new() -> Bench {
+            let disk = MemDisk::new();
+            disk.create_dir_all(Path::new(SNAP)).unwrap();
+            disk.sync_dir(Path::new("/")).unwrap();
+            disk.sync_dir(Path::new("/m")).unwrap();
+            let options = WalOptions {
+                segment_bytes: 8192,
+                zero_ahead_bytes: 0,
+                prepare_ahead: false,
+                cached: false,
+            };
+            let shared = Arc::new(disk.clone());
+            let metadata = walpb::Metadata { node_id: Some(1), cluster_id: Some(7) };
+            let log = WalLog::create_with(shared.clone(), Path::new(WAL), &metadata, options);
+            let snapshots = SnapDir::open(shared, Path::new(SNAP)).unwrap();
+            let (sender, persisted) = mpsc::unbounded_channel();
+            let raft = Probe(sender).start();
+            let (exit, exits) = Exit::new();
+            let raft_recipient = raft.clone().recipient();
+            let writer = WalWriter::new(log.unwrap(), snapshots, raft_recipient, exit, true);
+            Bench { disk, writer: writer.start(), raft, persisted, exits }
+        }
+
+        /// The entries up to 200 are committed and on disk, in several segments.
+        async fn with_segments() -> Bench {
+            let mut bench = Bench::new();
+            for index in 1..=200 {
+                bench.append(index, index, None);
+            }
+            while bench.persisted.recv().await != Some(200) {}
+            bench
+        }
+
+        /// Appends an entry, with a hard state whose commit index is `commit`, and with `snapshot` if it is given.
+        fn append(&self, index: u64, commit: u64, snapshot: Option<raftpb::Snapshot>) {
+            let entry =
+                raftpb::Entry { term: 1, index, data: vec![7; 100].into(), ..Default::default() };
+            self.writer.do_send(Append {
+                number: Some(index),
+                snapshot,
+                entries: vec![entry],
+                hard_state: Some(raftpb::HardState { term: 1, vote: 1, commit }),
+            });
+        }
+    }
+
+    /// The log that a member finds on `disk`, and the snapshot records that the member may start from.
+    fn recovered(disk: &MemDisk) -> (RecoveredWal, Vec<walpb::Snapshot>) {
+        let mut valid = Vec::new();
+        let log = wal::read(disk, Path::new(WAL), |found| {
+            valid = found.to_vec();
+            found.last().cloned().unwrap_or_default()
+        });
+        (log.unwrap(), valid)
+    }
+
+    #[test]
+    fn what_is_told_as_persisted_survives_a_loss_of_power() {
+        actix::System::new().block_on(async {
+            let mut bench = Bench::new();
+            for index in 1..=5 {
+                bench.append(index, 0, None);
+                assert_eq!(bench.persisted.recv().await, Some(index));
+                let (log, _) = recovered(&bench.disk.crash(0));
+                assert_eq!(log.last_index, index, "told as persisted and lost");
+            }
+            bench.disk.fail_from(bench.disk.changes(), Fault::Io);
+            bench.append(6, 0, None);
+            assert!(bench.exits.recv().await.is_some(), "the member stops");
+            // This message comes behind all messages of the writer.
+            bench.raft.send(Persisted(99)).await.unwrap();
+            assert_eq!(bench.persisted.recv().await, Some(99), "told before it was synced");
+        });
+    }
+
+    #[test]
+    fn all_appends_in_the_mailbox_share_a_group_commit() {
+        actix::System::new().block_on(async {
+            let mut bench = Bench::new();
+            for last in [5, 10] {
+                (last - 4..=last).for_each(|index| bench.append(index, 0, None));
+                assert_eq!(bench.persisted.recv().await, Some(last));
+            }
+        });
+    }
+
+    #[test]
+    fn a_commit_index_reaches_the_disk_if_raft_asks_for_it() {
+        actix::System::new().block_on(async {
+            let mut bench = Bench::new();
+            bench.append(1, 0, None);
+            assert_eq!(bench.persisted.recv().await, Some(1));
+            let state = raftpb::HardState { term: 1, vote: 1, commit: 1 };
+            bench.writer.send(SyncCommit(Some(state))).await.unwrap();
+            let (log, _) = recovered(&bench.disk.crash(0));
+            assert_eq!(log.hard_state, state);
+        });
+    }
+
+    /// The disk fails at every step in turn, and then the power.
+    #[test]
+    fn a_snapshot_is_never_on_record_without_its_file() {
+        let conf_state = raftpb::ConfState { voters: vec![1], ..Default::default() };
+        let metadata =
+            raftpb::SnapshotMetadata { conf_state: Some(conf_state), index: 10, term: 1 };
+        let snapshot = raftpb::Snapshot { metadata: Some(metadata), ..Default::default() };
+        actix::System::new().block_on(async {
+            let mut recorded = 0;
+            for fault in 0.. {
+                let mut bench = Bench::new();
+                bench.append(1, 1, None);
+                assert_eq!(bench.persisted.recv().await, Some(1));
+                bench.disk.fail_from(bench.disk.changes() + fault, Fault::Io);
+                bench.append(11, 10, Some(snapshot.clone()));
+                let done = tokio::select! {
+                    _ = bench.persisted.recv() => true,
+                    _ = bench.exits.recv() => false,
+                };
+                for seed in 0..8 {
+                    let disk = bench.disk.crash(seed);
+                    let (log, valid) = recovered(&disk);
+                    let snapshots = SnapDir::open(Arc::new(disk), Path::new(SNAP)).unwrap();
+                    let loaded = snapshots.load_newest(&valid).unwrap().snapshot;
+                    let loaded = loaded.and_then(|it| it.metadata).map_or(0, |it| it.index);
+                    assert_eq!(log.start.index(), loaded, "fault at step {fault}, seed {seed}");
+                    recorded += loaded;
+                }
+                if done {
+                    break;
+                }
+            }
+            assert!(recorded >= 80, "the snapshot came to be recorded");
+        });
+    }
+
+    #[test]
+    fn a_snapshot_that_is_not_on_record_releases_nothing() {
+        actix::System::new().block_on(async {
+            let mut bench = Bench::with_segments().await;
+            bench.disk.fail_from(bench.disk.changes(), Fault::Io);
+            let conf_state = Some(raftpb::ConfState { voters: vec![1], ..Default::default() });
+            let record = walpb::Snapshot { index: Some(190), term: Some(1), conf_state };
+            bench.writer.send(SaveSnapshot(record)).await.unwrap();
+            assert!(bench.exits.recv().await.is_some(), "the member stops");
+            bench.writer.send(Release(Index(190))).await.unwrap();
+            bench.disk.heal();
+            let purged = wal::purge(&bench.disk, Path::new(WAL), 1, 190).unwrap();
+            assert!(purged.is_empty(), "the next start needs {purged:?}");
+        });
+    }
+
+    /// Purges, and loses the power, between two messages of the writer.
+    #[derive(Message)]
+    #[rtype(result = "u64")]
+    struct StartAfterPurge(MemDisk, u64);
+
+    impl Handler<StartAfterPurge> for WalWriter {
+        type Result = u64;
+
+        fn handle(
+            &mut self,
+            StartAfterPurge(disk, at): StartAfterPurge,
+            _: &mut Self::Context,
+        ) -> u64 {
+            assert!(!wal::purge(&disk, Path::new(WAL), 1, at).unwrap().is_empty());
+            disk.sync_dir(Path::new(WAL)).unwrap();
+            recovered(&disk.crash(0)).0.start.index()
+        }
+    }
+
+    #[test]
+    fn an_overtaken_snapshot_releases_nothing_before_the_received_one_is_on_record() {
+        actix::System::new().block_on(async {
+            let bench = Bench::with_segments().await;
+            let conf_state = Some(raftpb::ConfState { voters: vec![1], ..Default::default() });
+            let own =
+                walpb::Snapshot { index: Some(190), term: Some(1), conf_state: conf_state.clone() };
+            let metadata = Some(raftpb::SnapshotMetadata { conf_state, index: 300, term: 1 });
+            bench.append(301, 300, Some(raftpb::Snapshot { metadata, ..Default::default() }));
+            bench.writer.do_send(SaveSnapshot(own));
+            bench.writer.do_send(Release(Index(190)));
+            let start = bench.writer.send(StartAfterPurge(bench.disk.clone(), 190)).await;
+            assert_eq!(start, Ok(300));
+        });
+    }
+
+    /// The commit index in the log lags, because it is synced only together with other records.
+    #[test]
+    fn a_snapshot_on_record_is_one_to_start_from() {
+        actix::System::new().block_on(async {
+            let mut bench = Bench::new();
+            for index in 1..=5 {
+                bench.append(index, 1, None);
+                assert_eq!(bench.persisted.recv().await, Some(index));
+            }
+            let conf_state = Some(raftpb::ConfState { voters: vec![1], ..Default::default() });
+            let record = walpb::Snapshot { index: Some(4), term: Some(1), conf_state };
+            bench.writer.send(SaveSnapshot(record)).await.unwrap();
+            let (log, _) = recovered(&bench.disk.crash(0));
+            assert_eq!((log.start.index(), log.last_index), (4, 5));
+        });
+    }
+}

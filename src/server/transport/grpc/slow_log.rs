@@ -1,0 +1,163 @@
+//! Log lines about unary calls that took too long.
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+use tonic::Code;
+
+use crate::config::duration::GoDuration;
+use crate::core::request_summary::RequestSummary;
+use crate::logging::rfc3339_nanos;
+use crate::metrics::Method;
+
+/// A call does not keep the memory of a value of this length or more until its end.
+pub(super) const LARGE_VALUE: usize = 4 << 10;
+
+/// The part of a request that a log line shows. Every call keeps it until its end, so it allocates nothing beside a
+/// short request.
+pub enum Excerpt {
+    Range(pb::RangeRequest),
+    /// Without its value.
+    Put(pb::PutRequest, usize),
+    DeleteRange(pb::DeleteRangeRequest),
+    /// The numbers of its compares and of the operations of both branches.
+    Txn(usize, usize, usize),
+    Other,
+}
+
+impl Excerpt {
+    /// Keeps the keys of a request, which share its memory. The key of a large value is copied: the memory has to be
+    /// free for the put's log entry, or for the next request.
+    pub fn of(request: &dyn Any) -> Self {
+        if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
+            let key = if put.value.len() >= LARGE_VALUE {
+                Bytes::copy_from_slice(&put.key)
+            } else {
+                put.key.clone()
+            };
+            let kept = pb::PutRequest { key, value: Bytes::new(), ..*put };
+            Excerpt::Put(kept, put.value.len())
+        } else if let Some(range) = request.downcast_ref::<pb::RangeRequest>() {
+            Excerpt::Range(range.clone())
+        } else if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
+            Excerpt::Txn(txn.compare.len(), txn.success.len(), txn.failure.len())
+        } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
+            Excerpt::DeleteRange(delete.clone())
+        } else {
+            Excerpt::Other
+        }
+    }
+
+    /// The request as text, without values.
+    pub fn content(&self) -> String {
+        match self {
+            Excerpt::Range(range) => RequestSummary(range).to_string(),
+            // The kept request has no value, so its size is put in here.
+            Excerpt::Put(put, size) => RequestSummary(put).to_string().replacen(
+                "value_size:0",
+                &format!("value_size:{size}"),
+                1,
+            ),
+            Excerpt::DeleteRange(delete) => RequestSummary(delete).to_string(),
+            Excerpt::Txn(compares, success, failure) => {
+                format!("compares:{compares} success:{success} failure:{failure}")
+            }
+            Excerpt::Other => String::new(),
+        }
+    }
+
+    /// Operations in the request; as in etcd, -1 for calls without a count.
+    fn count(&self, reply: Option<&dyn Any>) -> i64 {
+        match self {
+            Excerpt::Put(..) => 1,
+            Excerpt::Range(_) | Excerpt::DeleteRange(_) => 0,
+            Excerpt::Txn(_, success, failure) => {
+                let reply = reply.and_then(|reply| reply.downcast_ref::<pb::TxnResponse>());
+                reply.map_or(
+                    0,
+                    |reply| {
+                        if reply.succeeded { *success as i64 } else { *failure as i64 }
+                    },
+                )
+            }
+            Excerpt::Other => -1,
+        }
+    }
+}
+
+/// Keys in the reply; -1 for calls without a count.
+fn reply_count(asked: &Excerpt, reply: Option<&dyn Any>) -> i64 {
+    let Some(reply) = reply else { return if matches!(asked, Excerpt::Other) { -1 } else { 0 } };
+    if let Some(range) = reply.downcast_ref::<pb::RangeResponse>() {
+        range.count
+    } else if let Some(delete) = reply.downcast_ref::<pb::DeleteRangeResponse>() {
+        delete.deleted
+    } else if matches!(asked, Excerpt::Other) {
+        -1
+    } else {
+        0
+    }
+}
+
+/// A call that has ended.
+pub struct Call<'c> {
+    pub method: Method,
+    pub took: Duration,
+    pub remote: Option<SocketAddr>,
+    pub asked: &'c Excerpt,
+    pub request_bytes: usize,
+    pub code: Code,
+    pub reply: Option<&'c dyn Any>,
+    pub reply_bytes: usize,
+}
+
+impl Call<'_> {
+    /// Logs the call.
+    pub fn warn(&self) {
+        let (service, name, _) = self.method.parts();
+        let started = SystemTime::now().checked_sub(self.took).unwrap_or(SystemTime::UNIX_EPOCH);
+        tracing::warn!(
+            "start time" = rfc3339_nanos(started),
+            "time spent" = %GoDuration::from(self.took),
+            remote = self.remote.map_or_else(String::new, |remote| remote.to_string()),
+            "response type" = %format_args!("/{service}/{name}"),
+            "response code" = ?self.code,
+            "request count" = self.asked.count(self.reply),
+            "request size" = self.request_bytes,
+            "response count" = reply_count(self.asked, self.reply),
+            "response size" = self.reply_bytes,
+            "request content" = self.asked.content(),
+            "request stats"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_put_is_told_without_its_value() {
+        let put = pb::PutRequest { key: "k".into(), value: "secret".into(), ..Default::default() };
+        let asked = Excerpt::of(&put);
+        assert_eq!(asked.content(), r#"key:"k" value_size:6"#);
+        let reply = pb::PutResponse::default();
+        assert_eq!((asked.count(None), reply_count(&asked, Some(&reply))), (1, 0));
+    }
+
+    #[test]
+    fn keys_and_operations_are_counted_and_unknown_calls_are_not() {
+        let asked = Excerpt::of(&pb::RangeRequest { key: "k".into(), ..Default::default() });
+        let reply = pb::RangeResponse { count: 9, ..Default::default() };
+        assert_eq!((asked.count(Some(&reply)), reply_count(&asked, Some(&reply))), (0, 9));
+        assert_eq!(reply_count(&asked, None), 0);
+        let txn = pb::TxnRequest { failure: vec![Default::default(); 3], ..Default::default() };
+        let (asked, reply) = (Excerpt::of(&txn), pb::TxnResponse::default());
+        assert_eq!(asked.count(Some(&reply)), 3);
+        let status = Excerpt::of(&pb::StatusRequest {});
+        assert_eq!((status.count(None), reply_count(&status, None)), (-1, -1));
+    }
+}

@@ -1,0 +1,67 @@
+//! Counts requests for keys as etcd up to 3.5 does: those that are well formed and permitted, without watches.
+
+use std::sync::LazyLock;
+
+use http::Method;
+use metrics::{Counter, Histogram};
+use tokio::time::Instant;
+
+use super::params::Operation;
+use crate::core::v2::Error;
+use crate::metrics::Metrics;
+
+/// The label `method`. `QGET` is a get with a quorum.
+const METHODS: [&str; 6] = ["GET", "QGET", "HEAD", "PUT", "POST", "DELETE"];
+/// The statuses of requests that fail.
+const STATUSES: [u16; 5] = [400, 403, 404, 412, 500];
+
+/// The counters of a method.
+pub struct MethodCounters {
+    received: Counter,
+    failed: [Counter; STATUSES.len()],
+    seconds: Histogram,
+}
+
+static HANDLED: LazyLock<[MethodCounters; METHODS.len()]> =
+    LazyLock::new(|| METHODS.map(MethodCounters::new));
+
+impl MethodCounters {
+    fn new(method: &str) -> Self {
+        let metrics = Metrics::global();
+        MethodCounters {
+            received: metrics.http_received.with(&[method]),
+            failed: STATUSES.map(|code| metrics.http_failed.with(&[method, &code.to_string()])),
+            seconds: metrics.http_seconds.with(&[method]),
+        }
+    }
+
+    /// The counters for a request with this method.
+    pub fn of(method: &Method, operation: &Operation) -> &'static MethodCounters {
+        let method = match operation {
+            Operation::Get { with_quorum: true } => "QGET",
+            _ => method.as_str(),
+        };
+        let at = METHODS.iter().position(|known| *known == method);
+        &HANDLED[at.unwrap_or_default()]
+    }
+
+    /// Runs a request, and counts it with its result.
+    pub async fn count<T>(
+        &self,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.received.increment(1);
+        let started = Instant::now();
+        let result = request.await;
+        match &result {
+            Ok(_) => self.seconds.record(started.elapsed()),
+            Err(refusal) => {
+                let status = refusal.code.status();
+                if let Some(at) = STATUSES.iter().position(|known| *known == status) {
+                    self.failed[at].increment(1);
+                }
+            }
+        }
+        result
+    }
+}

@@ -1,0 +1,190 @@
+//! The state that all parts of the members' network share: this member's identity, its raft, and the dialler.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use actix::prelude::*;
+use arc_swap::ArcSwap;
+use http::HeaderValue;
+use quorate_proto::raftpb::Message as RaftMessage;
+use tokio::sync::mpsc;
+
+use super::client::Dialer;
+use super::snapshot::Snapshots;
+use super::v2;
+use crate::actors::exit::Exit;
+use crate::actors::peer_messages::Liveness;
+use crate::actors::raft::{SnapshotDone, Step, Unreachable};
+use crate::config::{Url, url};
+use crate::core::membership::ETCD_VERSION;
+use crate::core::membership::Membership;
+use crate::core::raft::MSG_PROP;
+use crate::core::types::{ClusterId, MemberId};
+use crate::logging::rate_limit::Seldom;
+use crate::metrics::Metrics;
+
+/// The oldest release that this release works with. Members tell each other.
+pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
+/// The pause between two log lines about strangers. A stranger that is refused tries again at once, until the operator
+/// corrects its configuration.
+const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(60);
+/// The pause before raft's full mailbox is tried again.
+const RETRY_FULL: Duration = Duration::from_millis(1);
+
+/// How the network behaves.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// A stream that is silent for this long is dialled again; three link heartbeats are sent in it.
+    pub read_timeout: Duration,
+}
+
+/// Raft, as the network sees it.
+#[derive(Clone)]
+pub struct RaftHandle {
+    pub step: Recipient<Step>,
+    pub unreachable: Recipient<Unreachable>,
+    pub snapshot_done: Recipient<SnapshotDone>,
+}
+
+impl RaftHandle {
+    /// Steps `messages`, waiting while raft's mailbox is full.
+    pub async fn step(&self, messages: Vec<RaftMessage>) {
+        let mut step = Step(messages);
+        while let Err(SendError::Full(back)) = self.step.try_send(step) {
+            step = back;
+            tokio::time::sleep(RETRY_FULL).await;
+        }
+        // A closed mailbox belongs to a member that is stopping.
+    }
+
+    /// As [`RaftHandle::step`], but proposals do not wait here. Without a leader they may wait for long, and votes would wait
+    /// behind them. Proposals go to `proposals`, or are dropped if that is full.
+    pub async fn step_from_stream(
+        &self,
+        messages: Vec<RaftMessage>,
+        proposals: &mpsc::Sender<RaftMessage>,
+    ) {
+        let Err(SendError::Full(Step(messages))) = self.step.try_send(Step(messages)) else {
+            return;
+        };
+        let (waiting, others): (Vec<_>, Vec<_>) =
+            messages.into_iter().partition(|message| message.r#type == MSG_PROP);
+        let forwarded = waiting.len();
+        let dropped = waiting.into_iter().filter_map(|p| proposals.try_send(p).err()).count();
+        if dropped > 0 {
+            tracing::warn!(
+                dropped,
+                forwarded,
+                "dropped forwarded proposals since the receiving buffer is full"
+            );
+        }
+        if !others.is_empty() {
+            self.step(others).await;
+        }
+    }
+}
+
+/// The part of the network that all peers and their connections share.
+pub struct PeerContext {
+    pub cluster_id: ClusterId,
+    pub local: MemberId,
+    pub options: Options,
+    pub dialer: Dialer,
+    pub raft: RaftHandle,
+    pub liveness: Arc<Liveness>,
+    pub exit: Exit,
+    pub metrics: &'static Metrics,
+    /// The members as of the last applied change.
+    pub members: ArcSwap<Membership>,
+    pub snapshots: Snapshots,
+    /// Decides which refusals of strangers are logged: members of other clusters and releases ask many times a second.
+    pub strangers: Seldom,
+    /// Decides which log lines tell of messages that a member does not get, because it does not apply the v2 API. Raft
+    /// sends them again with each heartbeat.
+    pub held_back: Seldom,
+    /// The first member that has dialled this one by its cluster ID and member ID, but was not known here.
+    pub unknown_peer: OnceLock<MemberId>,
+    headers: Vec<(&'static str, HeaderValue)>,
+    head_lines: String,
+}
+
+/// The parts that the network is connected to.
+pub struct Dependencies {
+    pub cluster_id: ClusterId,
+    pub local: MemberId,
+    /// The advertised peer URLs.
+    pub own_urls: Vec<Url>,
+    pub dialer: Dialer,
+    pub raft: RaftHandle,
+    pub liveness: Arc<Liveness>,
+    pub exit: Exit,
+    pub metrics: &'static Metrics,
+    pub snapshots: Snapshots,
+    /// The members at start.
+    pub members: Arc<Membership>,
+}
+
+impl PeerContext {
+    /// The shared part of the network behind `deps`.
+    pub fn new(deps: Dependencies, options: Options) -> Arc<Self> {
+        let headers = [
+            ("X-Server-From", deps.local.to_string()),
+            ("X-Server-Version", ETCD_VERSION.to_string()),
+            ("X-Min-Cluster-Version", MIN_CLUSTER_VERSION.to_string()),
+            ("X-Etcd-Cluster-ID", deps.cluster_id.to_string()),
+            ("X-PeerURLs", url::join(&deps.own_urls)),
+            (v2::HEADER, "true".to_string()),
+        ];
+        let lines = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
+        let head_lines = lines.collect();
+        let header = |value: &str| {
+            HeaderValue::from_bytes(value.as_bytes()).expect("a URL has no control characters")
+        };
+        Arc::new(PeerContext {
+            cluster_id: deps.cluster_id,
+            local: deps.local,
+            options,
+            dialer: deps.dialer,
+            raft: deps.raft,
+            liveness: deps.liveness,
+            exit: deps.exit,
+            metrics: deps.metrics,
+            members: ArcSwap::new(deps.members),
+            snapshots: deps.snapshots,
+            strangers: Seldom::every(STRANGERS_TOLD_EVERY),
+            held_back: Seldom::every(STRANGERS_TOLD_EVERY),
+            unknown_peer: OnceLock::new(),
+            head_lines,
+            headers: headers.map(|(name, value)| (name, header(&value))).into(),
+        })
+    }
+
+    /// The headers by which a member introduces itself, as lines.
+    pub fn head_lines(&self) -> &str {
+        &self.head_lines
+    }
+
+    /// Adds these headers to a request.
+    pub fn introduce(&self, mut request: http::request::Builder) -> http::request::Builder {
+        for (name, value) in &self.headers {
+            request = request.header(*name, value);
+        }
+        request
+    }
+
+    /// Stops this member: `by` says that it was removed.
+    pub fn removed(&self, by: MemberId, error: &dyn std::error::Error) {
+        tracing::warn!(
+            "local-member-id" = %self.local,
+            "remote-peer-id" = %by,
+            %error,
+            "this member was removed from the cluster"
+        );
+        self.exit.removed();
+    }
+
+    /// Whether the removal of `id` was applied here.
+    pub fn is_removed(&self, id: MemberId) -> bool {
+        self.members.load().removed().any(|removed| removed == id)
+    }
+}

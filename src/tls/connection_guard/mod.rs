@@ -1,0 +1,603 @@
+//! Limits for connections of the client port: silence, headers that never end, and pings without end.
+//!
+//! hyper answers HTTP/2 pings and does not count them. A [`Guard`] sits below hyper and reads the frame
+//! headers in both directions, to hold clients to gRPC's keepalive rules as etcd's server does: docs/etcd/api.md,
+//! "Limits". It keeps nine bytes of a frame and skips the rest. It tells HTTP/1 connections by their first bytes and
+//! leaves them alone.
+//!
+//! The guard also rewrites requests that etcd serves and hyper would refuse, see `authority`. It does so in
+//! place. Only a header block that comes in parts is copied, and held back until it is whole.
+//!
+//! hyper reads everything that a connection holds before it hands out a request. It takes a client that sends
+//! thousands of requests at once and resets them for an attacker. So after some requests the guard lets hyper read
+//! nothing more until those requests were handed out.
+//!
+//! A client that breaks the rules gets GOAWAY between two frames of hyper. Then the connection ends.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use rustc_hash::FxHashSet;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::JoinHandle;
+use tokio::time::Sleep;
+
+use crate::{http2_authority, http2_limits};
+
+/// The limits for a client.
+#[derive(Clone, Copy, Debug)]
+pub struct Rules {
+    /// Time to say which protocol is spoken.
+    pub handshake: Duration,
+    /// Time for the headers of a request in HTTP/2, from their first byte to their last.
+    pub headers: Duration,
+    /// `None` if pings are not counted.
+    pub ping_interval: Option<PingInterval>,
+}
+
+/// The least time between two pings.
+#[derive(Clone, Copy, Debug)]
+pub struct PingInterval {
+    /// The least time between two pings while a stream is open.
+    pub open: Duration,
+    /// The least time between two pings while no stream is open.
+    pub idle: Duration,
+}
+
+/// gRPC's default for the least time between two pings.
+pub const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
+
+/// The least time between two pings without an open stream, when pings serve no purpose.
+pub const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 3600);
+/// Early pings that are tolerated.
+const STRIKES_MAX: u32 = 2;
+/// Time that a client has to read GOAWAY before the connection is cut.
+const LEAVE_TIME: Duration = Duration::from_secs(1);
+/// Most open streams that the guard tracks. The guard only has to know whether a connection is idle.
+const STREAMS_MAX: usize = 1 << 16;
+
+/// Requests after which hyper has to hand requests out before it reads on. Until then no account is charged for
+/// them.
+const REQUESTS_AT_ONCE: u64 = 256;
+/// DATA frames after which the services get to read, long before h2's budget for short frames is spent.
+const DATA_FRAMES_AT_ONCE: u32 = 256;
+
+/// The longest payload that hyper accepts.
+const PAYLOAD_MAX: usize = 1 << 14;
+
+const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const CONTINUATION: u8 = 9;
+/// A flag of DATA and HEADERS. The same bit marks the answer to a PING.
+const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
+const END_HEADERS: u8 = 4;
+const ENHANCE_YOUR_CALM: u32 = 11;
+const TOO_MANY_PINGS: &[u8] = b"too_many_pings";
+
+/// A frame's header.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Frame {
+    kind: u8,
+    flags: u8,
+    stream: u32,
+}
+
+/// Finds the frames in one direction of a connection, in whichever pieces their bytes come.
+#[derive(Default)]
+struct Frames {
+    header: [u8; 9],
+    filled: u8,
+    /// Bytes of the current frame's payload still to come.
+    payload: u32,
+}
+
+impl Frames {
+    /// Whether the next byte begins a frame.
+    fn at_boundary(&self) -> bool {
+        self.filled == 0 && self.payload == 0
+    }
+
+    /// Bytes that surely belong to the current frame.
+    fn rest(&self) -> usize {
+        if self.payload > 0 { self.payload as usize } else { 9 - usize::from(self.filled) }
+    }
+
+    /// Takes bytes up to the next frame's payload; answers how many these are, and the frame. Takes
+    /// all if there is no such frame in them.
+    fn next(&mut self, bytes: &[u8]) -> (usize, Option<Frame>) {
+        let mut at = 0;
+        while at < bytes.len() {
+            let take = self.rest().min(bytes.len() - at);
+            let taken = &bytes[at..at + take];
+            at += take;
+            if self.payload > 0 {
+                self.payload -= take as u32;
+                continue;
+            }
+            let filled = usize::from(self.filled);
+            self.header[filled..filled + take].copy_from_slice(taken);
+            self.filled += take as u8;
+            if self.filled == 9 {
+                self.filled = 0;
+                let [l0, l1, l2, kind, flags, s0, s1, s2, s3] = self.header;
+                self.payload = u32::from_be_bytes([0, l0, l1, l2]);
+                let stream = u32::from_be_bytes([s0, s1, s2, s3]) & 0x7fff_ffff;
+                return (at, Some(Frame { kind, flags, stream }));
+            }
+        }
+        (at, None)
+    }
+
+    /// Calls `frame` for each frame header in `bytes`, with as much of the payload as they hold.
+    fn feed(&mut self, mut bytes: &[u8], mut frame: impl FnMut(Frame, &[u8])) {
+        while let (taken, Some(found)) = self.next(bytes) {
+            bytes = &bytes[taken..];
+            frame(found, &bytes[..bytes.len().min(self.payload as usize)]);
+        }
+    }
+}
+
+/// Counts pings that come too early, as gRPC's server does.
+#[derive(Default)]
+struct Pings {
+    last: Option<Instant>,
+    strikes: u32,
+    /// The server has sent headers or data since the last ping: the client has reason to ping.
+    answered: bool,
+}
+
+impl Pings {
+    /// Counts a ping; answers whether the client has sent too many early pings.
+    fn ping(&mut self, now: Instant, interval: Duration) -> bool {
+        let last = self.last.replace(now);
+        if std::mem::take(&mut self.answered) {
+            self.strikes = 0;
+        } else if last.is_some_and(|last| now.saturating_duration_since(last) < interval) {
+            self.strikes += 1;
+        }
+        self.strikes > STRIKES_MAX
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    /// The number of bytes of the HTTP/2 preface that have come.
+    Unknown(usize),
+    Http1,
+    Http2,
+}
+
+/// The payload of a HEADERS frame that comes in parts. It is filled by the client until it is whole, and then read by
+/// hyper.
+struct PartialHeaders {
+    flags: u8,
+    payload: Vec<u8>,
+    /// Bytes that have come.
+    come: usize,
+    /// Bytes that have gone to hyper.
+    gone: usize,
+}
+
+/// The state of both directions of a connection.
+struct ConnectionState {
+    protocol: Protocol,
+    /// The frames of the client.
+    read: Frames,
+    /// The frames of the server.
+    written: Frames,
+    /// The server is between HEADERS and the last CONTINUATION: no other frame may come there.
+    in_headers: bool,
+    open: FxHashSet<u32>,
+    last_stream: u32,
+    pings: Pings,
+    held: Option<PartialHeaders>,
+    /// The client is between the beginning of a HEADERS frame and the end of the last CONTINUATION.
+    in_block: bool,
+    /// The frame at hand ends the block.
+    ends_block: bool,
+    /// Blocks that the client has begun.
+    blocks: u64,
+    /// DATA frames without END_STREAM since the last pause.
+    data_frames: u32,
+    /// The limit that h2 has named in its GOAWAY.
+    exceeded: Option<io::Error>,
+}
+
+impl ConnectionState {
+    /// Looks at bytes from the client. Answers whether they break a rule. Afterwards, the last bytes may be `held`:
+    /// they begin a payload that the next bytes continue.
+    fn read(&mut self, mut bytes: &mut [u8], ping_interval: Option<PingInterval>) -> bool {
+        if let Protocol::Unknown(seen) = self.protocol {
+            let expected = &PREFACE[seen..];
+            let take = expected.len().min(bytes.len());
+            if bytes[..take] != expected[..take] {
+                self.protocol = Protocol::Http1;
+            } else if take == expected.len() {
+                self.protocol = Protocol::Http2;
+            } else {
+                self.protocol = Protocol::Unknown(seen + take);
+            }
+            bytes = &mut bytes[take..];
+        }
+        let (Protocol::Http2, Some(interval)) = (self.protocol, ping_interval) else {
+            return false;
+        };
+        let mut broken = false;
+        while let (taken, Some(frame)) = self.read.next(bytes) {
+            bytes = &mut bytes[taken..];
+            match frame.kind {
+                HEADERS | CONTINUATION => {
+                    self.blocks += u64::from(frame.kind == HEADERS);
+                    self.in_block = true;
+                    self.ends_block = frame.flags & END_HEADERS != 0;
+                }
+                _ => self.in_block = false,
+            }
+            match frame.kind {
+                HEADERS => {
+                    if frame.stream > self.last_stream {
+                        self.last_stream = frame.stream;
+                        if self.open.len() < STREAMS_MAX {
+                            self.open.insert(frame.stream);
+                        }
+                    }
+                    if self.rewrite(frame.flags, bytes) {
+                        break;
+                    }
+                }
+                RST_STREAM => {
+                    self.open.remove(&frame.stream);
+                }
+                DATA if frame.flags & END_STREAM == 0 => self.data_frames += 1,
+                PING if frame.flags & ACK == 0 => {
+                    let interval = if self.open.is_empty() { interval.idle } else { interval.open };
+                    broken |= self.pings.ping(Instant::now(), interval);
+                }
+                _ => {}
+            }
+        }
+        broken
+    }
+
+    /// The header block that the client has begun and not ended, by its number.
+    fn block(&self) -> Option<u64> {
+        let is_whole = self.ends_block && self.held.is_none() && self.read.payload == 0;
+        (self.in_block && !is_whole).then_some(self.blocks)
+    }
+
+    /// Rewrites the HEADERS frame whose payload `bytes` begin with. If the payload goes on behind `bytes`, it is held,
+    /// and the answer is true.
+    fn rewrite(&mut self, flags: u8, bytes: &mut [u8]) -> bool {
+        let length = self.read.payload as usize;
+        if let Some(payload) = bytes.get_mut(..length) {
+            http2_authority::rewrite(flags, payload);
+            return false;
+        }
+        // hyper ends the connection at the header of a frame that is too long.
+        if length > PAYLOAD_MAX {
+            return false;
+        }
+        self.read.payload = 0;
+        let mut payload = bytes.to_vec();
+        payload.resize(length, 0);
+        self.held = Some(PartialHeaders { flags, payload, come: bytes.len(), gone: 0 });
+        true
+    }
+
+    /// Reads bytes on their way to the client.
+    fn written(&mut self, bytes: &[u8]) {
+        let ConnectionState { written, in_headers, open, pings, exceeded, .. } = self;
+        written.feed(bytes, |frame, payload| match frame.kind {
+            DATA | HEADERS => {
+                pings.answered = true;
+                if frame.kind == HEADERS {
+                    *in_headers = frame.flags & END_HEADERS == 0;
+                }
+                if frame.flags & END_STREAM != 0 {
+                    open.remove(&frame.stream);
+                }
+            }
+            GOAWAY => *exceeded = http2_limits::exceeded_limit(payload),
+            CONTINUATION => *in_headers = frame.flags & END_HEADERS == 0,
+            RST_STREAM => {
+                open.remove(&frame.stream);
+            }
+            _ => {}
+        });
+    }
+
+    /// Whether the guard may write a frame of its own here.
+    fn between_frames(&self) -> bool {
+        self.written.at_boundary() && !self.in_headers
+    }
+}
+
+/// The state of a connection's end.
+enum GoAwayState {
+    No,
+    /// The number of bytes of GOAWAY that were written.
+    Asked {
+        goaway: Vec<u8>,
+        sent: usize,
+    },
+    /// GOAWAY is written. Nothing more is written, and bytes from the client are dropped.
+    Said,
+}
+
+/// A connection under [`Rules`].
+pub struct Guard<IO> {
+    io: IO,
+    ping_interval: Option<PingInterval>,
+    headers: Duration,
+    observed: ConnectionState,
+    /// The last header block that the deadline was set for.
+    timed: u64,
+    /// Header blocks that had come when requests were last handed out.
+    handed_out: u64,
+    /// Runs after hyper has done all that it can do now, which includes handing out requests.
+    pause: Option<JoinHandle<()>>,
+    leaving: GoAwayState,
+    /// The time at which the connection is cut. Set while its protocol is unknown, while a header block is not whole,
+    /// and while the connection is leaving.
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
+    /// Guards a connection that has just been accepted.
+    pub fn new(io: IO, rules: &Rules) -> Self {
+        Guard {
+            io,
+            ping_interval: rules.ping_interval,
+            observed: ConnectionState {
+                protocol: Protocol::Unknown(0),
+                read: Frames::default(),
+                written: Frames::default(),
+                in_headers: false,
+                open: FxHashSet::default(),
+                last_stream: 0,
+                pings: Pings::default(),
+                held: None,
+                in_block: false,
+                ends_block: false,
+                blocks: 0,
+                data_frames: 0,
+                exceeded: None,
+            },
+            headers: rules.headers,
+            timed: 0,
+            handed_out: 0,
+            pause: None,
+            leaving: GoAwayState::No,
+            deadline: Some(Box::pin(tokio::time::sleep(rules.handshake))),
+        }
+    }
+
+    fn watches_frames(&self) -> bool {
+        self.ping_interval.is_some() && self.observed.protocol == Protocol::Http2
+    }
+
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        match &mut self.deadline {
+            Some(deadline) => deadline.as_mut().poll(cx).map(|()| {
+                let text = match (&self.leaving, self.observed.protocol) {
+                    (GoAwayState::No, Protocol::Unknown(_)) => "the client sent no request",
+                    (GoAwayState::No, _) => "the client did not finish its headers",
+                    _ => "too many pings",
+                };
+                io::Error::new(io::ErrorKind::TimedOut, text)
+            }),
+            None => Poll::Pending,
+        }
+    }
+
+    /// Reads from the held bytes, once they are complete. At the end of the connection, incomplete bytes are read all
+    /// the same.
+    fn poll_held(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let Some(held) = &mut self.observed.held else { return Poll::Ready(Ok(())) };
+        while held.come < held.payload.len() {
+            let mut rest = ReadBuf::new(&mut held.payload[held.come..]);
+            let read = match Pin::new(&mut self.io).poll_read(cx, &mut rest) {
+                Poll::Ready(read) => read.map(|()| rest.filled().len())?,
+                Poll::Pending => return self.poll_deadline(cx).map(Err),
+            };
+            match read {
+                0 => held.payload.truncate(held.come),
+                read => {
+                    held.come += read;
+                    if held.come == held.payload.len() {
+                        http2_authority::rewrite(held.flags, &mut held.payload);
+                    }
+                }
+            }
+        }
+        let rest = &held.payload[held.gone..];
+        let give = rest.len().min(buf.remaining());
+        buf.put_slice(&rest[..give]);
+        held.gone += give;
+        if held.gone == held.payload.len() {
+            self.observed.held = None;
+            self.time_headers();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Gives the client time to finish its header block, if it has begun a block.
+    fn time_headers(&mut self) {
+        match self.observed.block() {
+            None => self.deadline = None,
+            Some(block) if block != self.timed || self.deadline.is_none() => {
+                self.timed = block;
+                self.deadline = Some(Box::pin(tokio::time::sleep(self.headers)));
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn send_away(&mut self) {
+        let mut goaway = Vec::with_capacity(9 + 8 + TOO_MANY_PINGS.len());
+        goaway.extend([0, 0, 8 + TOO_MANY_PINGS.len() as u8, GOAWAY, 0, 0, 0, 0, 0]);
+        goaway.extend(self.observed.last_stream.to_be_bytes());
+        goaway.extend(ENHANCE_YOUR_CALM.to_be_bytes());
+        goaway.extend(TOO_MANY_PINGS);
+        self.leaving = GoAwayState::Asked { goaway, sent: 0 };
+        self.deadline = Some(Box::pin(tokio::time::sleep(LEAVE_TIME)));
+        tracing::debug!("a client pings too often and is disconnected");
+    }
+
+    /// Writes GOAWAY and closes the write side, as far as the socket takes it.
+    fn poll_say(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let GoAwayState::Asked { goaway, sent } = &mut self.leaving {
+            if !self.observed.between_frames() {
+                // hyper writes the rest of its frame first.
+                return Poll::Pending;
+            }
+            while *sent < goaway.len() {
+                let io = Pin::new(&mut self.io);
+                match std::task::ready!(io.poll_write(cx, &goaway[*sent..]))? {
+                    0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                    written => *sent += written,
+                }
+            }
+            std::task::ready!(Pin::new(&mut self.io).poll_shutdown(cx))?;
+            self.leaving = GoAwayState::Said;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ends in an error: when the client has gone too, or its time is over. Closing at once, with
+    /// bytes of the client unread, would reset the connection before it has read why.
+    fn poll_leave(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        if let Poll::Ready(error) = self.poll_deadline(cx) {
+            return Poll::Ready(error);
+        }
+        if let Err(error) = std::task::ready!(self.poll_say(cx)) {
+            return Poll::Ready(error);
+        }
+        let mut scratch = [0; 4096];
+        loop {
+            let mut unread = ReadBuf::new(&mut scratch);
+            let read = std::task::ready!(Pin::new(&mut self.io).poll_read(cx, &mut unread));
+            if let Err(error) = read {
+                return Poll::Ready(error);
+            }
+            if unread.filled().is_empty() {
+                return Poll::Ready(io::Error::other("too many pings"));
+            }
+        }
+    }
+
+    /// Writes for hyper while the client is sent away: the rest of a frame that has begun,
+    /// and nothing after it.
+    fn poll_write_leaving(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if matches!(self.leaving, GoAwayState::Asked { .. }) && !self.observed.between_frames() {
+            let rest = self.observed.written.rest().min(bytes.len());
+            let written = std::task::ready!(Pin::new(&mut self.io).poll_write(cx, &bytes[..rest]))?;
+            self.observed.written(&bytes[..written]);
+            if self.observed.between_frames() {
+                // The reading side goes on from here.
+                cx.waker().wake_by_ref();
+            }
+            return Poll::Ready(Ok(written));
+        }
+        std::task::ready!(self.poll_say(cx))?;
+        Poll::Ready(Ok(bytes.len()))
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<IO> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        if !matches!(this.leaving, GoAwayState::No) {
+            return this.poll_leave(cx).map(Err);
+        }
+        if let Some(pause) = &mut this.pause {
+            std::task::ready!(Pin::new(pause).poll(cx)).ok();
+            this.pause = None;
+        }
+        if this.observed.held.is_some() {
+            return this.poll_held(cx, buf);
+        }
+        let before = buf.filled().len();
+        match Pin::new(&mut this.io).poll_read(cx, buf) {
+            Poll::Ready(Ok(())) => {}
+            Poll::Pending => return this.poll_deadline(cx).map(Err),
+            error => return error,
+        }
+        if this.observed.protocol != Protocol::Http1
+            && this.observed.read(&mut buf.filled_mut()[before..], this.ping_interval)
+        {
+            buf.set_filled(before);
+            this.send_away();
+            return this.poll_leave(cx).map(Err);
+        }
+        if !matches!(this.observed.protocol, Protocol::Unknown(_)) {
+            this.time_headers();
+        }
+        if this.observed.blocks - this.handed_out >= REQUESTS_AT_ONCE
+            || this.observed.data_frames >= DATA_FRAMES_AT_ONCE
+        {
+            this.observed.data_frames = 0;
+            this.handed_out = this.observed.blocks;
+            // A new task runs only after this task has yielded the thread.
+            this.pause = Some(tokio::spawn(async {}));
+        }
+        if let Some(held) = &this.observed.held {
+            buf.set_filled(buf.filled().len() - held.come);
+            if buf.filled().len() == before {
+                // A read without a byte would mean that the client has closed its side.
+                return this.poll_held(cx, buf);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let this = &mut *self;
+        if !matches!(this.leaving, GoAwayState::No) {
+            return this.poll_write_leaving(cx, bytes);
+        }
+        let written = std::task::ready!(Pin::new(&mut this.io).poll_write(cx, bytes))?;
+        if this.watches_frames() {
+            this.observed.written(&bytes[..written]);
+        }
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.leaving {
+            GoAwayState::Said => Poll::Ready(Ok(())),
+            _ => {
+                let closed = std::task::ready!(Pin::new(&mut self.io).poll_shutdown(cx));
+                Poll::Ready(self.observed.exceeded.take().map_or(closed, Err))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
