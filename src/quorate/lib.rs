@@ -15,7 +15,7 @@
 //! # Inside
 //!
 //! All other modules are parts of the server. They are public for its tests and its simulator, and may change in any
-//! release. A module imports only from lower layers: `core` (pure) ← `actors` ← `transport` ← the daemon.
+//! release. A module imports only from lower layers: `core` (pure) ← `actors` ← `member` ← `api` ← the daemon.
 //! ARCHITECTURE.md has the layers, and a map of the code.
 
 pub mod cli;
@@ -30,6 +30,7 @@ pub use quorate_core as core;
 pub use quorate_ctl as ctl;
 pub use quorate_proxy as proxy;
 pub use quorate_server::{
-    actors, assembly, bootstrap, fatal, logging, metrics, spans, storage, transport,
+    access, actors, admission, api, assembly, auth, bootstrap, fatal, logging, member, metrics,
+    peer, socket, spans, status, storage, tls,
 };
 pub use quorate_utl as utl;

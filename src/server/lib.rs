@@ -1,16 +1,24 @@
 //! A member of a cluster: its files, actors and services. The crate `quorate` runs it as a process.
 //!
-//! A module imports only from lower layers: `core` (pure) ← `storage` ← `actors` ← `transport` ← `assembly`.
+//! A module imports only from lower layers: `core` (pure) ← `storage` ← `actors` ← `member` ← `api` ← `assembly`.
 //! ARCHITECTURE.md has the layers, and a map of the code. All but [`logging`] may change in any release.
 
+pub mod access;
 pub mod actors;
+pub mod admission;
+pub mod api;
 pub mod assembly;
+pub mod auth;
 pub mod bootstrap;
 pub mod logging;
+pub mod member;
 pub mod metrics;
+pub mod peer;
+pub mod socket;
 pub mod spans;
+pub mod status;
 pub mod storage;
-pub mod transport;
+pub mod tls;
 
 pub use engine_built_in as engines;
 pub use quorate_config as config;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
-const LAYERS: [&str; 16] = [
+const LAYERS: [&str; 24] = [
     "core",
     "engines",
     "config",
@@ -14,7 +14,15 @@ const LAYERS: [&str; 16] = [
     "spans",
     "storage",
     "actors",
-    "transport",
+    "status",
+    "tls",
+    "auth",
+    "socket",
+    "member",
+    "access",
+    "admission",
+    "api",
+    "peer",
     "bootstrap",
     "assembly",
     "utl",

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use page::{FAMILIES, Prometheus, fetch, parse, wait_for};
 
 use prost::Message;
+use quorate::api::http::pages::{self, PageSource, ReadFuture};
+use quorate::api::http::rules::ClientRules;
 use quorate::core::types::MemberId;
 use quorate::metrics::{CallType, GrpcCall, Method, Metrics, RequestKind};
-use quorate::transport::http::pages::{self, PageSource, ReadFuture};
-use quorate::transport::http::rules::ClientRules;
 use quorate_proto::etcdserverpb::AlarmType;
 
 fn leaked() -> &'static Metrics {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use quorate::api::grpc::lease::Lease;
 use quorate::core::types::LeaseId;
-use quorate::transport::grpc::lease::Lease;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::lease_server::Lease as _;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future;
 use quorate::actors::raft::TransferLeader;
+use quorate::api::grpc::cluster::Cluster;
 use quorate::core::types::MemberId;
-use quorate::transport::grpc::cluster::Cluster;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::cluster_server::Cluster as _;
 use tokio::time::Instant;

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use quorate::actors::raft::TransferLeader;
 use quorate::actors::shared::PublishedState;
+use quorate::api::grpc::maintenance::Maintenance;
 use quorate::core::types::MemberId;
 use quorate::storage::disk::Fault;
-use quorate::transport::grpc::maintenance::Maintenance;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
 use tokio::time::Instant;

@@ -5,8 +5,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::transport::grpc::auth::Auth;
-use quorate::transport::identity::ClientCert;
+use quorate::api::grpc::auth::Auth;
+use quorate::auth::identity::ClientCert;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb as pb;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate::config::Url;
-use quorate::transport::peer::client::{self, Dialer};
+use quorate::peer::client::{self, Dialer};
 
 use crate::deck::{Deck, flag};
 use crate::pki::{self, Authority, Files, Leaf};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate::config::{Config, Url};
 use quorate::metrics::Metrics;
-use quorate::transport::peer::client::{Connection, Dialer};
-use quorate::transport::tls;
+use quorate::peer::client::{Connection, Dialer};
+use quorate::tls;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

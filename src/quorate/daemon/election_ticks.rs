@@ -8,7 +8,7 @@ use actix::Addr;
 use crate::actors::raft::{AdvanceTicks, RaftActor};
 use crate::config::Raft;
 use crate::config::duration::GoDuration;
-use crate::transport::member::Member;
+use crate::member::Member;
 
 /// How often a starting member looks how many others it can reach.
 const REACHABLE_POLL: Duration = Duration::from_millis(50);

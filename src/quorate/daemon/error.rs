@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use crate::api::listener::BindError;
 use crate::assembly::DirectoryError;
 use crate::bootstrap::BootstrapError;
 use crate::config::ConfigError;
@@ -10,8 +11,7 @@ use crate::logging::with_causes;
 use crate::storage::lock::LockError;
 use crate::storage::snap_dir::SnapError;
 use crate::storage::wal::{SYNC_MARK, WalError};
-use crate::transport::listener::BindError;
-use crate::transport::tls::TlsError;
+use crate::tls::TlsError;
 
 /// The step that failed, and its reason.
 #[derive(thiserror::Error, Debug)]

@@ -5,20 +5,21 @@ use std::sync::Arc;
 use axum::Router;
 
 use super::error::StartError;
+use crate::access::Access;
+use crate::api::gateway::Gateway;
+use crate::api::http::member::HttpMember;
+use crate::api::http::pages::{client_router, metrics_router};
+use crate::api::http::pprof;
+use crate::api::http::rules::ClientRules;
+use crate::api::listener::{self, BoundSocket, ListenerServices, Services};
+use crate::api::v2::{self, discovery};
 use crate::config::{Config, Listen, Origins, Tls, Url};
 use crate::metrics::Metrics;
-use crate::transport::access::Access;
-use crate::transport::gateway::Gateway;
-use crate::transport::http::member::HttpMember;
-use crate::transport::http::pages::{client_router, metrics_router};
-use crate::transport::http::rules::ClientRules;
-use crate::transport::http::{discovery, pprof, v2};
-use crate::transport::listener::{self, BoundSocket, ListenerServices, Services};
-use crate::transport::peer;
-use crate::transport::peer::raft_routes::PeerHandler;
-use crate::transport::peer::v2::Agreement;
-use crate::transport::socket::{ListenerTls, Security};
-use crate::transport::tls;
+use crate::peer;
+use crate::peer::raft_routes::PeerHandler;
+use crate::peer::v2::Agreement;
+use crate::socket::{ListenerTls, Security};
+use crate::tls;
 
 /// A gRPC message may be larger than a request by this much.
 const GRPC_OVERHEAD: usize = 512 * 1024;

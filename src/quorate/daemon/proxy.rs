@@ -8,13 +8,13 @@ use quorate_proxy::forward::{Listener, Security, Settings};
 
 use super::error::StartError;
 use super::{directory, ports};
+use crate::api::listener::{self, BoundSocket};
 use crate::bootstrap::discover;
 use crate::config::{Config, Origins, ProxyMode, Tls, Url};
 use crate::metrics::Metrics;
 use crate::storage::disk::OsDisk;
 use crate::storage::lock::DataDirLock;
-use crate::transport::listener::{self, BoundSocket};
-use crate::transport::tls;
+use crate::tls;
 
 /// The file that a member locks.
 const LOCK: &str = "lock";

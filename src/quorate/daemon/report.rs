@@ -9,9 +9,9 @@ use crate::config::validate::initial_text;
 use crate::config::{Config, Discovery, Gate, MetricsDetail, Url, url};
 use crate::core::membership::ETCD_VERSION;
 use crate::logging::{List, list};
+use crate::member::Member;
 use crate::metrics::Metrics;
-use crate::transport::member::Member;
-use crate::transport::peer::cluster_info;
+use crate::peer::cluster_info;
 
 fn urls(urls: &[Url]) -> List {
     list(urls.iter().map(Url::as_str))

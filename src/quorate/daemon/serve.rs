@@ -21,14 +21,14 @@ use crate::actors::raft::{DropWaiters, SaveCommit};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{Arbiters, task};
 use crate::actors::wal_writer::{Close, WalWriter};
+use crate::api::listener::{self, ListenerServices, Workers};
 use crate::assembly;
 use crate::config::{Config, Gate};
 use crate::core::membership::server_version;
 use crate::core::types::Index;
 use crate::logging::with_causes;
+use crate::member::{Actors, Member};
 use crate::storage::lock::DataDirLock;
-use crate::transport::listener::{self, ListenerServices, Workers};
-use crate::transport::member::{Actors, Member};
 
 /// How long a member that its own raft refuses waits for the reason.
 const STOP_REASON: Duration = Duration::from_secs(2);

@@ -1,6 +1,6 @@
 //! The compactor: drops superseded revisions in slices, and starts automatic compactions.
 //!
-//! in:  `Compacted`, `StoreReplaced` from actors/applier/mod.rs, `AwaitCompaction` from transport/member/mod.rs
+//! in:  `Compacted`, `StoreReplaced` from actors/applier/mod.rs, `AwaitCompaction` from member/mod.rs
 //! out: `CompactSlice` to actors/applier/mod.rs, `Requests` (a compaction) to actors/raft/mod.rs
 //!
 //! Before the first slice of a compaction, the revisions that it covers are hashed. Compactions run one after the

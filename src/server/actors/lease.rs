@@ -1,7 +1,7 @@
 //! The lease manager: drives [`Lessor`] by the clock while this member leads.
 //!
 //! in:  `LeaseChanges`, `LeasesReplaced` and `Promoted` from actors/applier/mod.rs, `LeaderChanged` from actors/raft/mod.rs,
-//!      `Renewals`, `GetTimeToLive`, `ListLeases` from transport/member/
+//!      `Renewals`, `GetTimeToLive`, `ListLeases` from member/
 //! out: `LeaderProposals` (revokes, checkpoints) to actors/raft/mod.rs
 //!
 //! A keep-alive never enters the log. The thread that receives it puts the deadline off by itself, see [`renew_now`].

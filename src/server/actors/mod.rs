@@ -13,16 +13,16 @@
 //! applier ── Compacted ──► compactor ── CompactSlice ──► applier
 //! monitor ── Requests (cluster version, end of an alarm, expiry of the v2 API) ──► raft ◄── Requests (alarms, read index) ── integrity
 //! downgrade ── Requests (end of a downgrade) ──► raft
-//! raft ── Send ──► transport/peer ── Step, Unreachable, SnapshotDone ──► raft
-//! applier ── Members ──► transport/peer
-//! transport/http/v2 ── Watch, Unwatch, GetStats (actors/v2.rs) ──► applier ══ events (a channel) ══► transport/http/v2
+//! raft ── Send ──► peer ── Step, Unreachable, SnapshotDone ──► raft
+//! applier ── Members ──► peer
+//! api/v2 ── Watch, Unwatch, GetStats (actors/v2.rs) ──► applier ══ events (a channel) ══► api/v2
 //! applier ── TakeSnapshot ──► snapshot ── SaveSnapshot, Release ──► wal
 //! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── Abandon ──► raft ──► applier
 //! applier ── LeasesReplaced ──► lease      applier ── StoreReplaced ──► compactor
 //! applier ── Installed ──► snapshot      daemon ── EndQuarantine, SaveCommit ──► raft
-//! transport/peer ── Flush (by way of export) ──► applier      daemon ── SaveIndex ──► applier
+//! peer ── Flush (by way of export) ──► applier      daemon ── SaveIndex ──► applier
 //! transport ── Renewals, Remaining ──► lease      transport ── Open, Ask, Delivered ──► watch
-//! applier ══ TokenSink (a call, not a message): logins and revoked tokens ══► transport/token
+//! applier ══ TokenSink (a call, not a message): logins and revoked tokens ══► auth/token
 //! ```
 //!
 //! The call to `TokenSink` ends before any caller is answered, so a token is known when its login is answered.

@@ -1,4 +1,4 @@
-//! The messages between the member and its peer network. The network itself is transport/peer: an actor that knows all
+//! The messages between the member and its peer network. The network itself is peer: an actor that knows all
 //! members, and an actor for each peer.
 //!
 //! raft ── `Send` ──► network          network ── `Step`, `Unreachable`, `SnapshotDone` ──► raft

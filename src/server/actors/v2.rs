@@ -1,6 +1,6 @@
 //! Watchers and statistics of the v2 API. They live with the state machine, so the applier answers for them.
 //!
-//! in:  `Watch`, `Unwatch`, `GetStats` from transport/http/v2
+//! in:  `Watch`, `Unwatch`, `GetStats` from api/v2
 //! out: events to the [`WatchHandle`] end of each watcher
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The actor of the watch hub: receives events, and sends responses to the streams that match.
 //!
 //! in:  `Events` from actors/applier/mod.rs, while there are streams; `Open`, `StreamRequest`, `Delivered`, `Close` from
-//!      transport/member/watch.rs
+//!      member/watch.rs
 //! out: responses into each stream's own channel, whose depth the hub's credits bound
 
 use std::sync::Arc;

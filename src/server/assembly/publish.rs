@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::config::duration::GoDuration;
 use crate::core::cluster_version;
 use crate::core::command::{Command, LoggedCommand};
-use crate::transport::member::Member;
+use crate::member::Member;
 
 /// The interval at which a joined member checks whether the log has reached the entry that added it.
 const KNOWN_POLL: Duration = Duration::from_millis(50);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::{MemberStorage, RecoveredMember};
+use crate::access::Access;
 use crate::actors::applier::{self, Applier};
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
@@ -18,6 +19,7 @@ use crate::actors::snapshotter::{self, Snapshotter};
 use crate::actors::spawn::{Mailbox, Thread, Threads};
 use crate::actors::wal_writer::{self, WalWriter};
 use crate::actors::watch::WatchHub;
+use crate::auth::token::Tokens;
 use crate::config::{Config, Gate, Retention};
 use crate::core::apply::StateMachine;
 use crate::core::autocompact::{self, AutoCompaction};
@@ -26,16 +28,14 @@ use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::raft::Node;
 use crate::core::types::Index;
 use crate::core::watch::{Hub, HubOptions};
+use crate::member::{self, Actors, Member, RequestLimits};
 use crate::metrics::Metrics;
+use crate::peer::client::Dialer;
+use crate::peer::leader_client::LeaderClient;
 use crate::storage::disk::SharedDisk;
 use crate::storage::install::Installer;
 use crate::storage::snap_dir::SnapDir;
 use crate::storage::wal::WalLog;
-use crate::transport::access::Access;
-use crate::transport::member::{self, Actors, Member, RequestLimits};
-use crate::transport::peer::client::Dialer;
-use crate::transport::peer::leader_client::LeaderClient;
-use crate::transport::token::Tokens;
 
 /// Bytes of applied entries between two snapshots, whatever `snapshot-count` says. A start reads the log after the
 /// last snapshot, and holds it in memory for a moment. With an engine on disk, a snapshot is a durable commit and a

@@ -14,9 +14,9 @@ use crate::config::duration::GoDuration;
 use crate::config::{Config, Url};
 use crate::core::membership::Version;
 use crate::core::types::MemberId;
+use crate::peer::client::Dialer;
+use crate::peer::cluster_info::{self, RemoteCluster, Versions};
 use crate::storage::initial_log::InitialLog;
-use crate::transport::peer::client::Dialer;
-use crate::transport::peer::cluster_info::{self, RemoteCluster, Versions};
 
 /// The time that another member has to answer with the list of members.
 pub const MEMBERS_TIMEOUT: Duration = Duration::from_secs(10);

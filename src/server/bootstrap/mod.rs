@@ -17,16 +17,16 @@ use std::time::{Duration, Instant};
 use quorate_discovery::DiscoveryError;
 
 use self::join::MatchError;
-use crate::transport::peer::cluster_info::RemoteError;
+use crate::peer::cluster_info::RemoteError;
 
 use crate::config::duration::GoDuration;
 use crate::config::{ClusterState, Config, ConfigError};
 use crate::core::membership::Version;
 use crate::core::raft::confchange::ConfChangeError;
 use crate::core::types::{Index, MemberId};
+use crate::peer::client::Dialer;
 use crate::storage::initial_log::{InitialLog, MemberIdError};
 use crate::storage::wal::WalError;
-use crate::transport::peer::client::Dialer;
 
 /// How long, and how often, a host name of a first start is looked up.
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,8 +6,8 @@ use super::join::others;
 use super::{BootstrapError, discover, prior_run};
 use crate::config::Config;
 use crate::config::validate::initial_text;
+use crate::peer::client::Dialer;
 use crate::storage::initial_log::{InitialLog, founders, initial_log, own};
-use crate::transport::peer::client::Dialer;
 
 /// Founds the cluster that `config` names. [`super::check_first_start`] has to pass first. The other members need not
 /// answer.

@@ -20,11 +20,11 @@ use crate::core::membership::{ChangeContext, MemberRecord};
 use crate::core::raft::confchange;
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::rate_limit::Seldom;
+use crate::peer::client::Dialer;
+use crate::peer::cluster_info::{self, RemoteCluster};
+use crate::peer::context::PeerContext;
 use crate::storage::initial_log::FOUNDING_TERM;
 use crate::storage::wal::RecoveredWal;
-use crate::transport::peer::client::Dialer;
-use crate::transport::peer::cluster_info::{self, RemoteCluster};
-use crate::transport::peer::context::PeerContext;
 
 /// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
 const START_TIMEOUT: Duration = Duration::from_secs(1);

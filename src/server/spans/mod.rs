@@ -5,9 +5,9 @@
 //! anything:
 //!
 //! ```text
-//! etcdserverpb.KV/Put            the call, from its headers to its status      transport/grpc/call.rs
-//! └─ put                         the request, with etcd's name and attributes  transport/grpc/traced.rs
-//!    ├─ raft                     until the entry is given to the log           transport/member/propose.rs
+//! etcdserverpb.KV/Put            the call, from its headers to its status      api/grpc/call.rs
+//! └─ put                         the request, with etcd's name and attributes  api/grpc/traced.rs
+//!    ├─ raft                     until the entry is given to the log           member/propose.rs
 //!    ├─ log                      until it is on this member's disk
 //!    ├─ commit                   until a majority has it
 //!    ├─ apply                    until it is applied

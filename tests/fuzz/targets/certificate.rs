@@ -1,6 +1,6 @@
 //! Certificates, which every client may show, and revocation lists.
 
-use quorate::transport::san::Sans;
+use quorate::tls::san::Sans;
 use quorate_tls::crl::RevocationLists;
 use quorate_tls::{common_name, read_certificate};
 use rustls::pki_types::CertificateDer;

@@ -7,9 +7,9 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
 use quorate::core::types::MemberId;
-use quorate::transport::peer::codec::{CodecError, Decoder, Encoder, StreamKind};
-use quorate::transport::peer::snapshot::Incoming;
-use quorate::transport::peer::stream::{ChunkedDecoder, Head};
+use quorate::peer::codec::{CodecError, Decoder, Encoder, StreamKind};
+use quorate::peer::snapshot::Incoming;
+use quorate::peer::stream::{ChunkedDecoder, Head};
 use quorate_proto::raftpb::Message;
 
 use super::heap::bounded;

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate::core::raft::{Config, Node, ProposeError, RestoredState, StepError, confchange};
 use quorate::core::types::{Index, MemberId, Term};
-use quorate::transport::peer::codec::decode_message;
+use quorate::peer::codec::decode_message;
 use quorate_proto::raftpb::{
     ConfChange, ConfChangeType, ConfState, Entry, EntryType, HardState, Message, Snapshot,
     SnapshotMetadata,

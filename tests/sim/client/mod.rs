@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
+use quorate::api::grpc::kv::Kv;
+use quorate::api::grpc::lease::Lease;
+use quorate::api::grpc::watch::Watch;
 use quorate::core::types::LeaseId;
-use quorate::transport::grpc::kv::Kv;
-use quorate::transport::grpc::lease::Lease;
-use quorate::transport::grpc::watch::Watch;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_server::Kv as _;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::transport::grpc::kv::Kv;
+use quorate::api::grpc::kv::Kv;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
 use quorate_proto::etcdserverpb::request_op::Request as Op;

@@ -1,0 +1,101 @@
+//! Logins, and passwords on their way into the log.
+
+use std::time::Instant;
+
+use quorate_proto::etcdserverpb as pb;
+use tonic::Status;
+
+use super::{Access, Principal};
+use crate::auth::token::{Issue, IssueError};
+use crate::core::apply::Reply;
+use crate::core::auth::AuthError;
+use crate::core::auth::access::AccessRequest;
+use crate::core::command::Command;
+use crate::status;
+
+/// Characters of a user name that the log shows after a failed login: a name can be as long as a request.
+const NAME_SHOWN_MAX: usize = 128;
+
+impl Access {
+    /// The hash of a new password, in the form for the log. `principal` needs the permission for `asked`, the request that
+    /// sets the password. Hashing is expensive, so a caller without the permission is refused first.
+    ///
+    /// # Errors
+    /// The error that the client gets.
+    pub async fn hash_password(
+        &self,
+        clear: String,
+        principal: &Principal,
+        asked: AccessRequest<'_>,
+    ) -> Result<String, Status> {
+        self.permit_now(principal, asked).await?;
+        self.passwords.hash(clear).await
+    }
+
+    /// Logs a user in. The login goes through the log, so every member learns the token.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn log_in(
+        &self,
+        login: pb::AuthenticateRequest,
+    ) -> Result<pb::AuthenticateResponse, Status> {
+        let pb::AuthenticateRequest { name, password } = login;
+        let member = &self.member;
+        member.read_index().await?;
+        loop {
+            let checked = self.check_password(&name, &password).await?;
+            let (simple_token, signed) = match self.tokens.issue(&name, checked) {
+                Ok(Issue::Prefix(prefix)) => (prefix, None),
+                Ok(Issue::Signed(token)) => (String::new(), Some(token)),
+                Err(IssueError::VerifyOnly) => return Err(status::verify_only()),
+                Err(error @ (IssueError::NoProvider | IssueError::Failed)) => {
+                    tracing::warn!(user = name, %error, "failed to make a token");
+                    return Err(status::auth_failed());
+                }
+            };
+            // The password stays out of the log: it has been checked.
+            let entry = pb::InternalAuthenticateRequest {
+                name: name.clone(),
+                password: String::new(),
+                simple_token,
+            };
+            let answer = member.propose(&Principal::NOBODY, Command::Authenticate(entry)).await?;
+            let Reply::Authenticate { token, auth_revision } = answer.reply else {
+                unreachable!("a login answers a login")
+            };
+            if auth_revision == checked {
+                let revision = member.published().store.revision();
+                let header = member.header_at(revision, answer.term);
+                return Ok(pb::AuthenticateResponse { header, token: signed.unwrap_or(token) });
+            }
+            // The user may have another password by now.
+            tracing::info!(user = name, "revision when password checked became stale; retrying");
+        }
+    }
+
+    /// The revision of users and roles at which `clear` is the password of user `name`.
+    async fn check_password(&self, name: &str, clear: &str) -> Result<u64, Status> {
+        let (hash, revision) = {
+            let now = self.member.published();
+            let hash = match now.auth.password_of(name) {
+                Ok(hash) => Some(String::from_utf8_lossy(hash).into_owned()),
+                // An unknown user is refused as slowly as a wrong password.
+                Err(AuthError::AuthFailed) => None,
+                Err(error) => return Err(status::of(error)),
+            };
+            (hash, now.auth.revision())
+        };
+        let is_user = hash.is_some();
+        if self.passwords.compare(clear.to_string(), hash).await? {
+            return Ok(revision);
+        }
+        let shown = name.char_indices().nth(NAME_SHOWN_MAX).map_or(name, |(end, _)| &name[..end]);
+        // Invented names are counted together: otherwise they would crowd out the names of users.
+        let counted = if is_user { shown } else { "" };
+        if let Some(left_out) = self.denial_log.count("password", counted, Instant::now()) {
+            tracing::warn!(user = shown, "left-out" = left_out, "invalid password");
+        }
+        Err(status::auth_failed())
+    }
+}

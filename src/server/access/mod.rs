@@ -1,0 +1,310 @@
+//! Access control: lets a client's request in, or refuses it.
+//!
+//! Reads are checked against the same published state that they are read from, so that no change of users or roles
+//! comes in between. Every member checks a command when it applies the command. The check at ingress only refuses a command without
+//! a credential, so that strangers cannot fill the log.
+
+mod denial_log;
+mod login;
+mod permissions;
+mod v2;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+use tokio::sync::Semaphore;
+use tonic::{Code, Status};
+
+use self::denial_log::{Denial, DenialLog};
+pub use self::permissions::{Authorize, AuthorizeAt};
+use crate::actors::shared::PublishedState;
+use crate::auth::identity::{Credentials, Principal};
+use crate::auth::passwords::Passwords;
+use crate::auth::token::{Bearer, Tokens};
+use crate::core::auth::AuthError;
+use crate::core::auth::access::{AccessRequest, RequiredPermission, need};
+use crate::core::mvcc::{ReadError, ValueReader};
+use crate::member::Member;
+use crate::metrics::Method;
+use crate::status;
+
+/// The most long reads at a time, however many CPUs there are. Their results count as memory of a connection only
+/// when they are whole.
+const LONG_READS_MAX: usize = 8;
+
+/// Whether `principal` has the permissions of `need` in the state `now`.
+///
+/// # Errors
+/// The [`AuthError`] of the check.
+pub fn check(
+    now: &PublishedState,
+    principal: &Principal,
+    need: &RequiredPermission<'_>,
+) -> Result<(), AuthError> {
+    if !now.auth.enabled() {
+        return Ok(());
+    }
+    now.auth.check(&principal.at(&now.auth), need, &now.leases)
+}
+
+/// As [`check()`], for a read from `now`. A token may be of a later revision of users and roles than `now`: then this
+/// member does not know yet what its user may read.
+///
+/// # Errors
+/// Any of [`AuthError`] that a check answers.
+pub fn check_read(
+    now: &PublishedState,
+    principal: &Principal,
+    need: &RequiredPermission<'_>,
+) -> Result<(), AuthError> {
+    check(now, principal, need)?;
+    match principal.at(&now.auth).revision > now.auth.revision() {
+        true => Err(AuthError::OldRevision),
+        false => Ok(()),
+    }
+}
+
+/// Checks that `principal` may read all of `keys`, which are attached to a lease. Another member has sent them. Role root may
+/// read them with a token of any revision.
+///
+/// # Errors
+/// Any of [`AuthError`] that a check answers.
+pub fn check_attached(
+    now: &PublishedState,
+    principal: &Principal,
+    keys: &[Bytes],
+) -> Result<(), AuthError> {
+    if check(now, principal, &RequiredPermission::Root).is_ok() {
+        return Ok(());
+    }
+    keys.iter().try_for_each(|key| {
+        let range = pb::RangeRequest { key: key.clone(), ..Default::default() };
+        check(now, principal, &need(AccessRequest::Range(&range)))
+    })
+}
+
+/// The refusal of a token that is not valid.
+fn unknown_token() -> Status {
+    tracing::warn!("invalid auth token");
+    status::invalid_auth_token()
+}
+
+/// Access control for a member: it identifies callers and checks their permissions.
+pub struct Access {
+    pub member: Arc<Member>,
+    /// A permit for each long read that may run beside the transport threads.
+    pub long_reads: Arc<Semaphore>,
+    /// The same for long chunks of a range. Otherwise a stream would wait for a whole range with each of its chunks.
+    pub long_chunks: Arc<Semaphore>,
+    tokens: Arc<Tokens>,
+    passwords: Passwords,
+    /// Refusals that the log names.
+    denial_log: DenialLog,
+}
+
+impl Access {
+    /// Access control for `member`. `bcrypt_cost` is the cost of the hashes that this member makes.
+    pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
+        let (passwords, denial_log) = (Passwords::new(bcrypt_cost), DenialLog::default());
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let permits = || Arc::new(Semaphore::new(cpus.min(LONG_READS_MAX)));
+        let (long_reads, long_chunks) = (permits(), permits());
+        Arc::new(Access { member, long_reads, long_chunks, tokens, passwords, denial_log })
+    }
+
+    /// Lets a request in and answers who makes it, or refuses it.
+    ///
+    /// # Errors
+    /// As the client gets them: a fault in the request comes before a missing permission, see [`Authorize::check`].
+    pub async fn let_in<Q: Authorize>(
+        &self,
+        credentials: Credentials<&str>,
+        request: &Q,
+    ) -> Result<Principal, Status> {
+        let refusal = match self.judge(credentials, request).await {
+            Ok(principal) => return Ok(principal),
+            Err(refusal) => refusal,
+        };
+        request.check(self.member.limits().txn_ops_max)?;
+        Err(refusal)
+    }
+
+    async fn judge<Q: Authorize>(
+        &self,
+        credentials: Credentials<&str>,
+        request: &Q,
+    ) -> Result<Principal, Status> {
+        let place = request.checked_at();
+        if matches!(place, AuthorizeAt::Nowhere) {
+            return Ok(Principal::NOBODY);
+        }
+        let principal = self.principal(credentials).await?;
+        match place {
+            AuthorizeAt::Nowhere | AuthorizeAt::Token | AuthorizeAt::Read => {}
+            AuthorizeAt::Ingress(asked) => self.permit(&principal, asked)?,
+            AuthorizeAt::Apply => self.permit_known(&principal).await?,
+        }
+        Ok(principal)
+    }
+
+    /// The caller that `credentials` name. While authentication is off, they are not checked.
+    ///
+    /// # Errors
+    /// `InvalidAuthToken`, also for a client that shows a valid certificate beside a bad token.
+    pub async fn principal(&self, credentials: Credentials<&str>) -> Result<Principal, Status> {
+        let mut principal = self.known(credentials);
+        if principal.is_none()
+            && let Some(token) = credentials.token()
+            && self.login_applied(token).await
+        {
+            principal = self.known(credentials);
+        }
+        principal.ok_or_else(unknown_token)
+    }
+
+    /// The caller that `credentials` name. `None` if this member does not know the token.
+    fn known(&self, credentials: Credentials<&str>) -> Option<Principal> {
+        // As in etcd, the revision is read before the token is looked for. If the token ends at a later revision, the
+        // caller's revision is too old for every state in which the token has ended.
+        let revision = {
+            let now = self.member.published();
+            if !now.auth.enabled() {
+                return Some(Principal::NOBODY);
+            }
+            now.auth.revision()
+        };
+        let Some(token) = credentials.token() else {
+            let named = |name: &str| Principal::of(Bearer { user: name.into(), revision: None });
+            return Some(credentials.name().map_or(Principal::NOBODY, named));
+        };
+        let found = self.tokens.find(token)?;
+        Some(Principal::of(Bearer { revision: found.revision.or(Some(revision)), ..found }))
+    }
+
+    /// Waits until this member has applied the login that has given out `token`. Answers false if the token names no
+    /// login, or if the wait fails.
+    async fn login_applied(&self, token: &str) -> bool {
+        // Another member may have answered the login already. Then the login's entry was committed before this call,
+        // so a read index covers it. Waiting for the index that the token names would be wrong: anyone can write down
+        // a far index.
+        // The login is the entry at this index or the next.
+        let Some(named) = self.tokens.named_index(token) else { return false };
+        if self.member.published().applied <= named {
+            return self.member.read_index().await.is_ok();
+        }
+        true
+    }
+
+    /// Checks the permission for a call against the newest state of this member.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub fn permit(&self, principal: &Principal, asked: AccessRequest<'_>) -> Result<(), Status> {
+        let now = self.member.published();
+        if now.auth.enabled() {
+            check(&now, principal, &need(asked)).map_err(status::of)?;
+        }
+        Ok(())
+    }
+
+    /// As [`Access::permit`], after this member has applied everything that was committed before this call.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn permit_now(
+        &self,
+        principal: &Principal,
+        asked: AccessRequest<'_>,
+    ) -> Result<(), Status> {
+        if self.member.published().auth.enabled() {
+            self.member.read_index().await?;
+            self.permit(principal, asked)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a caller that shows no credential, once it is certain that authentication is on: this member may not
+    /// have applied yet that it is off.
+    async fn permit_known(&self, principal: &Principal) -> Result<(), Status> {
+        let enabled = || self.member.published().auth.enabled();
+        if principal.is_nobody() && enabled() {
+            self.member.read_index().await?;
+            if enabled() {
+                return Err(status::user_empty());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads for a client from the newest published state, after a check of its permission against the same state.
+    /// Reads again if a compaction has removed the data.
+    ///
+    /// Users may have changed since `principal` was let in, above all while a read waited for its index. Then `credentials`
+    /// are looked at again: a token may have ended, and authentication may have begun.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub fn read<'c, T>(
+        &self,
+        principal: &Principal,
+        credentials: impl FnOnce() -> Credentials<&'c str>,
+        asked: AccessRequest<'_>,
+        mut read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
+    ) -> Result<T, Status> {
+        let mut result = self.read_as(principal, asked, &mut read)?;
+        if matches!(result, Err(AuthError::OldRevision | AuthError::UserEmpty)) {
+            let principal = self.known(credentials()).ok_or_else(unknown_token)?;
+            result = self.read_as(&principal, asked, &mut read)?;
+        }
+        result.map_err(status::of)
+    }
+
+    fn read_as<T>(
+        &self,
+        principal: &Principal,
+        asked: AccessRequest<'_>,
+        read: &mut impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
+    ) -> Result<Result<T, AuthError>, Status> {
+        let result = self.member.read(|now, values| {
+            if now.auth.enabled()
+                && let Err(refusal) = check_read(now, principal, &need(asked))
+            {
+                return Ok(Err(refusal));
+            }
+            read(now, values).map(Ok)
+        });
+        result.map_err(status::of)
+    }
+
+    /// Logs a call that ended in `status`, if its user lacked the permission. `asked` describes the request beside its
+    /// method.
+    pub fn log_if_denied(
+        &self,
+        status: &Status,
+        credentials: Credentials<&str>,
+        method: Method,
+        asked: impl FnOnce() -> String,
+        remote: Option<SocketAddr>,
+    ) {
+        if status.code() != Code::PermissionDenied {
+            return;
+        }
+        let (user, from) = match (credentials.token(), credentials.name()) {
+            (Some(token), _) => match self.tokens.find(token) {
+                Some(bearer) => (bearer.user.to_string(), "token"),
+                None => return,
+            },
+            (None, Some(name)) => (name.to_owned(), "certificate"),
+            (None, None) => return,
+        };
+        if let Some(left_out) = self.denial_log.count(from, &user, Instant::now()) {
+            Denial { user: &user, from, method, asked: &asked(), remote, left_out }.log();
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,130 @@
+//! The permission that the request of each method needs, and the place where it is checked.
+//!
+//! [`crate::core::auth::access`] says which permission a request needs. A method can only be served if its request is
+//! [`Authorize`], and every case of [`AuthorizeAt`] is a decision. So no method is open by mistake.
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{health, v3electionpb, v3lockpb};
+use tonic::Status;
+
+use crate::core::auth::access::AccessRequest;
+use crate::core::types::LeaseId;
+use crate::core::validate;
+use crate::member::peer_urls;
+use crate::status;
+
+/// The place where the permission for a call is checked.
+#[derive(Debug)]
+pub enum AuthorizeAt<'a> {
+    /// Any client may make the call, even with a bad token.
+    Nowhere,
+    /// Any client may make the call. But if it shows a token, the token has to be valid.
+    Token,
+    /// At ingress, before the call runs.
+    Ingress(AccessRequest<'a>),
+    /// Where the state is read, by [`super::Access::read`].
+    Read,
+    /// On every member that applies the entry, which carries the caller's name. At ingress the caller only has to
+    /// show a credential.
+    Apply,
+}
+
+/// The request of a method.
+pub trait Authorize {
+    /// The permission that the request needs, and where it is checked.
+    fn checked_at(&self) -> AuthorizeAt<'_>;
+
+    /// Looks for faults in the request that can be found without the store. `ops_max` is the limit for [`validate::txn`].
+    ///
+    /// etcd first looks for space, then for faults in the request, and last at the caller's permission. Quorate looks at
+    /// the caller first, so that a stranger costs little. The answers have to be etcd's all the same. Therefore this runs
+    /// in two places: in [`super::Access::let_in`] for a refused caller, and in the service, after the check of the
+    /// quota, for other callers.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    fn check(&self, _ops_max: usize) -> Result<(), Status> {
+        Ok(())
+    }
+}
+
+macro_rules! permissions {
+    ($($request:ty => |$this:pat_param| $place:expr $(, checked by $check:expr)?;)*) => {
+        $(
+            impl Authorize for $request {
+                fn checked_at(&self) -> AuthorizeAt<'_> {
+                    let $this = self;
+                    $place
+                }
+                $(
+                    fn check(&self, ops_max: usize) -> Result<(), Status> {
+                        let check: fn(&$request, usize) -> Result<(), Status> = $check;
+                        check(self, ops_max)
+                    }
+                )?
+            }
+        )*
+    };
+}
+
+permissions! {
+    pb::RangeRequest => |_| AuthorizeAt::Read, checked by |this, _| validate::range(this).map_err(status::of);
+    pb::PutRequest => |_| AuthorizeAt::Apply, checked by |this, _| validate::put(this).map_err(status::of);
+    pb::DeleteRangeRequest => |_| AuthorizeAt::Apply, checked by |this, _| validate::delete_range(this).map_err(status::of);
+    // A transaction that only reads is checked again with the state that it reads. An empty transaction needs no
+    // permission.
+    pb::TxnRequest => |this| {
+        let empty = this.compare.is_empty() && this.success.is_empty() && this.failure.is_empty();
+        if empty { AuthorizeAt::Token } else { AuthorizeAt::Apply }
+    }, checked by |this, ops_max| validate::txn(this, ops_max).map_err(status::of);
+    pb::CompactionRequest => |_| AuthorizeAt::Ingress(AccessRequest::Compact);
+    pb::WatchCreateRequest => |this| AuthorizeAt::Ingress(AccessRequest::WatchCreate(this));
+    pb::LeaseGrantRequest => |_| AuthorizeAt::Ingress(AccessRequest::LeaseGrant);
+    pb::LeaseRevokeRequest => |_| AuthorizeAt::Apply;
+    pb::LeaseKeepAliveRequest => |this| AuthorizeAt::Ingress(AccessRequest::LeaseKeepAlive(LeaseId(this.id)));
+    pb::LeaseTimeToLiveRequest => |this| AuthorizeAt::Ingress(
+        AccessRequest::LeaseTimeToLive { id: LeaseId(this.id), keys: this.keys }
+    );
+    pb::LeaseLeasesRequest => |_| AuthorizeAt::Ingress(AccessRequest::LeaseLeases);
+    pb::MemberAddRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberAdd),
+        checked by |this, _| peer_urls(&this.peer_ur_ls).map(|_| ());
+    pb::MemberRemoveRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberRemove);
+    pb::MemberUpdateRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberUpdate);
+    pb::MemberPromoteRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberPromote);
+    pb::MemberListRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberList);
+    pb::AlarmRequest => |this| AuthorizeAt::Ingress(AccessRequest::Alarm(this));
+    pb::StatusRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
+    pb::DefragmentRequest => |_| AuthorizeAt::Ingress(AccessRequest::Defragment);
+    pb::HashRequest => |_| AuthorizeAt::Ingress(AccessRequest::Hash);
+    pb::HashKvRequest => |_| AuthorizeAt::Ingress(AccessRequest::HashKv);
+    pb::SnapshotRequest => |_| AuthorizeAt::Ingress(AccessRequest::Snapshot);
+    pb::MoveLeaderRequest => |_| AuthorizeAt::Ingress(AccessRequest::MoveLeader);
+    pb::DowngradeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Downgrade);
+    pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
+    pb::AuthDisableRequest => |_| AuthorizeAt::Apply;
+    pb::AuthStatusRequest => |_| AuthorizeAt::Token;
+    // A client whose token has expired asks for a new token.
+    pb::AuthenticateRequest => |_| AuthorizeAt::Nowhere;
+    pb::AuthUserAddRequest => |_| AuthorizeAt::Apply;
+    pb::AuthUserGetRequest => |_| AuthorizeAt::Apply;
+    pb::AuthUserListRequest => |_| AuthorizeAt::Apply;
+    pb::AuthUserDeleteRequest => |_| AuthorizeAt::Apply;
+    pb::AuthUserChangePasswordRequest => |_| AuthorizeAt::Apply;
+    pb::AuthUserGrantRoleRequest => |_| AuthorizeAt::Apply;
+    pb::AuthUserRevokeRoleRequest => |_| AuthorizeAt::Apply;
+    pb::AuthRoleAddRequest => |_| AuthorizeAt::Apply;
+    pb::AuthRoleGetRequest => |_| AuthorizeAt::Apply;
+    pb::AuthRoleListRequest => |_| AuthorizeAt::Apply;
+    pb::AuthRoleDeleteRequest => |_| AuthorizeAt::Apply;
+    pb::AuthRoleGrantPermissionRequest => |_| AuthorizeAt::Apply;
+    pb::AuthRoleRevokePermissionRequest => |_| AuthorizeAt::Apply;
+    // These calls consist of calls to other services, each of which is let in with the caller's credentials.
+    v3lockpb::LockRequest => |_| AuthorizeAt::Nowhere;
+    v3lockpb::UnlockRequest => |_| AuthorizeAt::Nowhere;
+    v3electionpb::CampaignRequest => |_| AuthorizeAt::Nowhere;
+    v3electionpb::ProclaimRequest => |_| AuthorizeAt::Nowhere;
+    v3electionpb::LeaderRequest => |_| AuthorizeAt::Nowhere;
+    v3electionpb::ResignRequest => |_| AuthorizeAt::Nowhere;
+    health::HealthCheckRequest => |_| AuthorizeAt::Nowhere;
+    health::HealthListRequest => |_| AuthorizeAt::Nowhere;
+}

@@ -1,0 +1,460 @@
+use std::path::Path;
+use std::time::Duration;
+
+use engine_api::Batch;
+use quorate_proto::authpb::{Permission, UserAddOptions, permission};
+use quorate_proto::health;
+use tonic::Extensions;
+use tonic::metadata::MetadataMap;
+
+use super::*;
+use crate::actors::applier::TokenSink as _;
+use crate::auth::identity::ClientCert;
+use crate::auth::token::SystemClock;
+use crate::config::AuthToken;
+use crate::core::apply::{StateMachine, TokenChange};
+use crate::core::auth::AuthStore;
+use crate::core::auth::password::Salt;
+use crate::core::membership::{Membership, Version};
+use crate::core::types::{ClusterId, Index, LeaseId, MemberId};
+use crate::member::tests::{Silent, asked_reads, silent_over};
+
+const TIMEOUT: Duration = Duration::from_millis(30);
+const SECRET_LEASE: i64 = 7;
+
+fn user(auth: &mut AuthStore, name: &str) {
+    let add = pb::AuthUserAddRequest {
+        name: name.into(),
+        options: Some(UserAddOptions { no_password: true }),
+        ..Default::default()
+    };
+    auth.user_add(&add, &Salt { id: 1, index: 1 }, &mut Batch::default()).unwrap();
+}
+
+/// Users root and alice, who may read and write from `a` to `b`. Key `secret` has a lease.
+fn machine(enabled: bool) -> StateMachine {
+    let members = Membership::new(ClusterId(1), MemberId(1), 1);
+    let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
+    machine.leases.grant(LeaseId(SECRET_LEASE), 60).unwrap();
+    machine.leases.attach(b"secret", LeaseId(SECRET_LEASE)).unwrap();
+    let (auth, batch) = (&mut machine.auth, &mut Batch::default());
+    user(auth, "root");
+    user(auth, "alice");
+    auth.user_grant_role("root", "root", batch).unwrap();
+    auth.role_add("r", batch).unwrap();
+    auth.user_grant_role("alice", "r", batch).unwrap();
+    let perm = Permission {
+        perm_type: permission::Type::Readwrite as i32,
+        key: "a".into(),
+        range_end: "b".into(),
+    };
+    let grant = pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(perm) };
+    auth.role_grant_permission(&grant, batch).unwrap();
+    if enabled {
+        auth.enable(batch).unwrap();
+    }
+    machine
+}
+
+/// Access control for `member`, which gives out simple tokens.
+pub fn test_access(member: Arc<Member>) -> Arc<Access> {
+    let clock = Box::new(SystemClock::default());
+    let tokens = Tokens::new(&AuthToken::Simple, Duration::from_secs(300), clock);
+    Access::new(member, Arc::new(tokens.expect("simple tokens need no key")), 4)
+}
+
+/// A member whose actors never answer, with its access control.
+struct Guarded {
+    access: Arc<Access>,
+    _silent: Silent,
+}
+
+fn guarded(enabled: bool) -> Guarded {
+    guarded_within(enabled, TIMEOUT)
+}
+
+fn guarded_within(enabled: bool, request_timeout: Duration) -> Guarded {
+    let silent = silent_over(&machine(enabled), request_timeout);
+    let access = test_access(silent.member.clone());
+    for (username, index) in [("root", 1), ("alice", 2)] {
+        let (username, token) = (username.to_string(), token(username, index));
+        access.tokens.changed(&TokenChange::Assigned { username, token });
+    }
+    Guarded { access, _silent: silent }
+}
+
+fn token(user: &str, index: u64) -> String {
+    format!("{user:z<16}.{index}")
+}
+
+fn shows(pairs: &[(&'static str, &str)]) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    for (key, value) in pairs {
+        metadata.insert(*key, value.parse().unwrap());
+    }
+    metadata
+}
+
+fn text<T: std::fmt::Debug>(result: Result<T, Status>) -> String {
+    result.unwrap_err().message().to_string()
+}
+
+/// The answer of `let_in` to a request of user `name`.
+async fn as_user<Q: Authorize>(access: &Access, name: &str, request: &Q) -> String {
+    let shown = match name {
+        "" => shows(&[]),
+        "root" => shows(&[("token", &token(name, 1))]),
+        "alice" => shows(&[("token", &token(name, 2))]),
+        other => shows(&[("token", other)]),
+    };
+    let extensions = Extensions::default();
+    match access.let_in(Credentials::of(&shown, &extensions), request).await {
+        Ok(_) => "in".into(),
+        Err(status) => status.message().trim_start_matches("etcdserver: ").into(),
+    }
+}
+
+/// The answers to callers without a credential, to alice, to root, and to a caller with a bad token.
+async fn told<Q: Authorize>(access: &Access, request: Q) -> [String; 4] {
+    [
+        as_user(access, "", &request).await,
+        as_user(access, "alice", &request).await,
+        as_user(access, "root", &request).await,
+        as_user(access, "bad", &request).await,
+    ]
+}
+
+const EMPTY: &str = "user name is empty";
+const DENIED: &str = "permission denied";
+const BAD: &str = "invalid auth token";
+/// The test's raft never says that authentication is on for certain.
+const UNSURE: &str = "request timed out";
+
+#[test]
+fn a_call_is_let_in_by_what_it_needs() {
+    actix::System::new().block_on(async {
+        let guarded = guarded(true);
+        let access = &guarded.access;
+        let root_only = [EMPTY, DENIED, "in", BAD];
+        let any_user = [EMPTY, "in", "in", BAD];
+        let logged = [UNSURE, "in", "in", BAD];
+        let anyone = ["in"; 4];
+        macro_rules! assert_told {
+            ($($request:expr => $expected:expr;)*) => {$(
+                let request = stringify!($request);
+                assert_eq!(told(access, $request).await, $expected, "{request}");
+            )*};
+        }
+        let keys = |key: &str| pb::WatchCreateRequest {
+            key: key.to_string().into(),
+            ..Default::default()
+        };
+        let range = |key: &str, end: &str| pb::WatchCreateRequest {
+            range_end: end.to_string().into(),
+            ..keys(key)
+        };
+        let ttl = |keys| pb::LeaseTimeToLiveRequest { id: SECRET_LEASE, keys };
+        let alarm = |action| pb::AlarmRequest { action, ..Default::default() };
+        assert_told! {
+            pb::CompactionRequest::default() => root_only;
+            keys("a") => any_user;
+            range("a", "b") => any_user;
+            range("a", "c") => root_only;
+            range("a", "\0") => root_only;
+            keys("secret") => root_only;
+            keys("") => root_only;
+            pb::LeaseGrantRequest::default() => any_user;
+            pb::LeaseRevokeRequest::default() => logged;
+            pb::LeaseKeepAliveRequest { id: SECRET_LEASE } => root_only;
+            pb::LeaseKeepAliveRequest { id: 8 } => any_user;
+            ttl(true) => root_only;
+            ttl(false) => any_user;
+            pb::LeaseLeasesRequest::default() => root_only;
+            pb::MemberAddRequest {
+                peer_ur_ls: vec!["http://h:2380".into()],
+                ..Default::default()
+            } => root_only;
+            pb::MemberRemoveRequest::default() => root_only;
+            pb::MemberUpdateRequest::default() => root_only;
+            pb::MemberPromoteRequest::default() => root_only;
+            pb::MemberListRequest::default() => any_user;
+            alarm(0) => any_user;
+            alarm(1) => root_only;
+            alarm(2) => root_only;
+            pb::StatusRequest::default() => any_user;
+            pb::DefragmentRequest::default() => root_only;
+            pb::HashRequest::default() => root_only;
+            pb::HashKvRequest::default() => root_only;
+            pb::SnapshotRequest::default() => root_only;
+            pb::MoveLeaderRequest::default() => root_only;
+            pb::DowngradeRequest::default() => root_only;
+            pb::AuthStatusRequest::default() => ["in", "in", "in", BAD];
+            pb::AuthenticateRequest::default() => anyone;
+            health::HealthCheckRequest::default() => anyone;
+            health::HealthListRequest::default() => anyone;
+            pb::RangeRequest { key: "a".into(), ..Default::default() } => ["in", "in", "in", BAD];
+            pb::PutRequest { key: "a".into(), ..Default::default() } => logged;
+            pb::DeleteRangeRequest { key: "a".into(), ..Default::default() } => logged;
+            pb::TxnRequest::default() => ["in", "in", "in", BAD];
+            pb::TxnRequest {
+                compare: vec![pb::Compare { key: "a".into(), ..Default::default() }],
+                ..Default::default()
+            } => logged;
+            pb::AuthEnableRequest::default() => logged;
+            pb::AuthDisableRequest::default() => logged;
+            pb::AuthUserAddRequest::default() => logged;
+            pb::AuthUserGetRequest::default() => logged;
+            pb::AuthRoleListRequest::default() => logged;
+        }
+    });
+}
+
+#[test]
+fn a_caller_that_is_refused_hears_of_a_fault_in_the_request_first() {
+    actix::System::new().block_on(async {
+        let guarded = guarded(true);
+        let access = &guarded.access;
+        let no_key = "key is not provided";
+        let put = pb::PutRequest::default();
+        assert_eq!(told(access, put).await, [no_key, "in", "in", no_key]);
+        let no_urls = "given member URLs are invalid";
+        let add = pb::MemberAddRequest::default();
+        assert_eq!(told(access, add).await, [no_urls, no_urls, "in", no_urls]);
+    });
+}
+
+#[test]
+fn while_authentication_is_off_nothing_is_looked_at() {
+    actix::System::new().block_on(async {
+        let guarded = guarded(false);
+        let access = &guarded.access;
+        for name in ["", "alice", "bad"] {
+            let told = as_user(access, name, &pb::CompactionRequest::default()).await;
+            assert_eq!(told, "in");
+            let told = as_user(access, name, &pb::PutRequest::default()).await;
+            assert_eq!(told, "in");
+        }
+        let shown = shows(&[("token", &token("alice", 2))]);
+        let principal = access.principal(Credentials::of(&shown, &Extensions::default())).await;
+        assert_eq!(principal.unwrap(), Principal::NOBODY);
+    });
+}
+
+#[test]
+fn the_first_credential_counts_whatever_it_is() {
+    actix::System::new().block_on(async {
+        let guarded = guarded(true);
+        let access = &guarded.access;
+        let (alice, root) = (token("alice", 2), token("root", 1));
+        let bearer = format!("Bearer {root}");
+        let cert = |name: Option<&str>| Some(ClientCert { common_name: name.map(Into::into) });
+        let gateway = ("grpcgateway-accept", "*/*");
+        for (shown, cert, expected) in [
+            (shows(&[]), None, Ok("")),
+            (shows(&[("token", &alice)]), None, Ok("alice")),
+            (shows(&[("authorization", &root)]), None, Ok("root")),
+            (shows(&[("authorization", &bearer)]), None, Ok("root")),
+            (shows(&[("token", &bearer)]), None, Ok("root")),
+            (shows(&[("token", &alice), ("authorization", &root)]), None, Ok("alice")),
+            (shows(&[("token", "x"), ("authorization", &root)]), None, Err(BAD)),
+            (shows(&[("token", &alice)]), cert(Some("root")), Ok("alice")),
+            (shows(&[("token", "x")]), cert(Some("root")), Err(BAD)),
+            (shows(&[("token", "")]), cert(Some("root")), Err(BAD)),
+            (shows(&[]), cert(Some("root")), Ok("root")),
+            (shows(&[]), cert(Some("")), Ok("")),
+            (shows(&[]), cert(None), Ok("")),
+            (shows(&[gateway]), cert(Some("root")), Ok("")),
+            (shows(&[gateway, ("authorization", &alice)]), cert(Some("root")), Ok("alice")),
+        ] {
+            let mut extensions = Extensions::default();
+            if let Some(cert) = cert.clone() {
+                extensions.insert(cert);
+            }
+            let credentials = Credentials::of(&shown, &extensions);
+            let (kept, now) = (credentials.to_owned(), access.member.now());
+            for credentials in [credentials, kept.borrowed()] {
+                let principal = access.principal(credentials).await;
+                let caller = principal.map(|principal| principal.at(&now.auth));
+                match expected {
+                    Ok(name) => {
+                        let caller = caller.unwrap();
+                        assert_eq!(caller.username, name, "{shown:?} {cert:?}");
+                        // A certificate without a name is a credential all the same.
+                        let shown = credentials != Credentials::default();
+                        let revision = if shown { now.auth.revision() } else { 0 };
+                        assert_eq!(caller.revision, revision, "{name} {cert:?}");
+                    }
+                    Err(why) => assert!(text(caller).ends_with(why), "{shown:?} {cert:?}"),
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is_up_to_date() {
+    actix::System::new().block_on(async {
+        let guarded = guarded_within(true, Duration::from_secs(60));
+        let (access, member) = (&guarded.access, &guarded.access.member);
+        let ask = |token: String| {
+            let access = access.clone();
+            actix::spawn(async move {
+                let shown = shows(&[("token", &token)]);
+                access.principal(Credentials::of(&shown, &Extensions::default())).await
+            })
+        };
+        let up_to_date = async || loop {
+            tokio::task::yield_now().await;
+            if let Some(reply) = asked_reads().pop() {
+                break reply;
+            }
+        };
+        let late = token("carol", 9);
+        let waiting = ask(late.clone());
+        let reply = up_to_date().await;
+        assert!(!waiting.is_finished());
+        let username = "alice".to_string();
+        access.tokens.changed(&TokenChange::Assigned { username, token: late });
+        let applied = PublishedState { applied: Index(9), ..PublishedState::clone(&member.now()) };
+        member.shared().published.store(Arc::new(applied));
+        reply.send(Ok(())).unwrap();
+        let principal = waiting.await.unwrap().unwrap();
+        assert_eq!(principal.at(&member.now().auth).username, "alice");
+        // The entry of this token is applied and the token is unknown. So the leader is not asked.
+        assert!(text(ask(token("dave", 8)).await.unwrap()).ends_with(BAD));
+        // The entry of this token does not exist, and its index is far ahead. The wait ends with the leader's answer,
+        // not with the entry.
+        let waiting = ask(token("dave", u64::MAX));
+        up_to_date().await.send(Ok(())).unwrap();
+        assert!(text(waiting.await.unwrap()).ends_with(BAD));
+        // A wait without an answer ends with a refusal as well. The login may be the entry after the index it names.
+        let waiting = ask(token("dave", 9));
+        drop(up_to_date().await);
+        assert!(text(waiting.await.unwrap()).ends_with(BAD));
+    });
+}
+
+/// Reads `key` for a caller. Answers the revision of users and roles that it was read at.
+fn read(
+    access: &Access,
+    principal: &Principal,
+    credentials: Credentials<&str>,
+    key: &str,
+) -> Result<u64, Status> {
+    let range = pb::RangeRequest { key: key.to_string().into(), ..Default::default() };
+    access.read(
+        principal,
+        || credentials,
+        AccessRequest::Range(&range),
+        |now, _| Ok(now.auth.revision()),
+    )
+}
+
+/// Publishes other users and roles.
+fn change_users(member: &Member, change: impl FnOnce(&mut AuthStore)) {
+    let mut auth = AuthStore::clone(&member.now().auth);
+    change(&mut auth);
+    let changed = PublishedState { auth: Arc::new(auth), ..PublishedState::clone(&member.now()) };
+    member.shared().published.store(Arc::new(changed));
+}
+
+#[test]
+fn a_read_is_checked_against_the_state_that_it_reads() {
+    actix::System::new().block_on(async {
+        let guarded = guarded(true);
+        let (access, member) = (&guarded.access, &guarded.access.member);
+        let (shown, extensions) = (shows(&[("token", &token("alice", 2))]), Extensions::default());
+        let credentials = || Credentials::of(&shown, &extensions);
+        let principal = access.principal(credentials()).await.unwrap();
+        let read = |key: &str| read(access, &principal, credentials(), key);
+        assert_eq!(read("a").unwrap(), member.now().auth.revision());
+        assert_eq!(text(read("secret")), status::permission_denied().message());
+        let told = |keys: &[Bytes]| check_attached(&member.now(), &principal, keys);
+        assert_eq!(told(&["a".into()]), Ok(()));
+        assert_eq!(told(&["a".into(), "secret".into()]), Err(AuthError::PermissionDenied));
+        // The role is taken away after the caller was let in.
+        change_users(member, |auth| {
+            auth.user_revoke_role("alice", "r", &mut Batch::default()).unwrap();
+        });
+        assert_eq!(text(read("a")), status::permission_denied().message());
+    });
+}
+
+/// A member that is behind lets the caller in, and learns of the new password while the call waits.
+#[test]
+fn a_token_that_ends_after_its_caller_was_let_in_is_refused() {
+    actix::System::new().block_on(async {
+        let guarded = guarded(true);
+        let (access, member) = (&guarded.access, &guarded.access.member);
+        let (shown, extensions) = (shows(&[("token", &token("alice", 2))]), Extensions::default());
+        let credentials = Credentials::of(&shown, &extensions);
+        let principal = access.principal(credentials).await.unwrap();
+        let put = pb::PutRequest { key: "a".into(), ..Default::default() };
+        let put = || check(&member.now(), &principal, &need(AccessRequest::Put(&put)));
+        assert_eq!(put(), Ok(()));
+        assert!(read(access, &principal, credentials, "a").is_ok());
+        let username = "alice".to_string();
+        access.tokens.changed(&TokenChange::Ended { username });
+        change_users(member, |auth| {
+            let change =
+                pb::AuthUserChangePasswordRequest { name: "alice".into(), ..Default::default() };
+            let salt = Salt { id: 2, index: 2 };
+            auth.user_change_password(&change, &salt, &mut Batch::default()).unwrap();
+        });
+        assert_eq!(put(), Err(AuthError::OldRevision));
+        assert!(text(read(access, &principal, credentials, "a")).ends_with(BAD));
+    });
+}
+
+/// Otherwise a member that is behind would say that the user name is empty.
+#[test]
+fn a_caller_that_was_let_in_before_authentication_began_reads_with_its_token() {
+    actix::System::new().block_on(async {
+        let guarded = guarded(false);
+        let (access, member) = (&guarded.access, &guarded.access.member);
+        let (shown, extensions) = (shows(&[("token", &token("alice", 2))]), Extensions::default());
+        let credentials = Credentials::of(&shown, &extensions);
+        let principal = access.principal(credentials).await.unwrap();
+        change_users(member, |auth| auth.enable(&mut Batch::default()).unwrap());
+        assert!(read(access, &principal, credentials, "a").is_ok());
+        assert!(text(read(access, &principal, Credentials::default(), "a")).ends_with(EMPTY));
+    });
+}
+
+#[test]
+fn a_signed_token_is_of_the_revision_that_it_names() {
+    actix::System::new().block_on(async {
+        use crate::auth::token::Issue;
+        use crate::config::JwtOptions;
+        let dir = tempfile::tempdir().unwrap();
+        let priv_key = dir.path().join("secret");
+        std::fs::write(&priv_key, "secret").unwrap();
+        let options = JwtOptions {
+            sign_method: "HS256".into(),
+            pub_key: Path::new("").into(),
+            priv_key,
+            ttl: Duration::from_secs(60),
+        };
+        let clock = Box::new(SystemClock::default());
+        let tokens = Tokens::new(&AuthToken::Jwt(options), TIMEOUT, clock).unwrap();
+        let Silent { member, .. } = silent_over(&machine(true), TIMEOUT);
+        let access = Access::new(member.clone(), Arc::new(tokens), 4);
+        let revision = member.now().auth.revision();
+        for (revision, keys, role) in
+            [(revision, "in", "in"), (revision - 1, "revision of auth store is old", "in")]
+        {
+            let Ok(Issue::Signed(token)) = access.tokens.issue("root", revision) else {
+                panic!("a signed token")
+            };
+            let watch = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+            assert_eq!(as_user(&access, &token, &watch).await, keys);
+            // Role root is enough under any revision.
+            let compaction = pb::CompactionRequest::default();
+            assert_eq!(as_user(&access, &token, &compaction).await, role);
+            let shown = shows(&[("token", &token)]);
+            let principal = access.principal(Credentials::of(&shown, &Extensions::default())).await;
+            let told = check_attached(&member.now(), &principal.unwrap(), &["secret".into()]);
+            assert_eq!(told, Ok(()), "{revision}");
+        }
+    });
+}

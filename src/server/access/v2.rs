@@ -1,0 +1,108 @@
+//! Access control of the v2 API. Its users and roles lie in its own tree.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use tonic::Status;
+
+use super::Access;
+use crate::auth::identity::ClientCert;
+use crate::core::v2::{self, Accounts, User};
+
+/// The sender of a request.
+enum Sender {
+    /// The request names no user.
+    Guest,
+    User(User),
+    /// The name or the password is wrong.
+    Unknown,
+}
+
+impl Access {
+    /// Whether a request for keys may be done.
+    ///
+    /// # Errors
+    /// If too many passwords wait to be compared.
+    pub async fn permit_v2(
+        &self,
+        request: &Parts,
+        needs: v2::RequiredPermission<'_>,
+    ) -> Result<bool, Status> {
+        let now = self.member.now();
+        let accounts = Accounts(now.v2.tree());
+        self.member.count_v2_get(accounts.have_directories());
+        if !accounts.are_enabled() {
+            return Ok(true);
+        }
+        Ok(match self.sender(accounts, request).await? {
+            Sender::Guest => accounts.permit(None, needs),
+            Sender::User(user) => accounts.permit(Some(&user), needs),
+            Sender::Unknown => false,
+        })
+    }
+
+    /// Whether a request may change users, roles and members.
+    ///
+    /// # Errors
+    /// As [`Access::permit_v2`].
+    pub async fn permit_v2_administration(&self, request: &Parts) -> Result<bool, Status> {
+        let now = self.member.now();
+        let accounts = Accounts(now.v2.tree());
+        if !accounts.are_enabled() {
+            return Ok(true);
+        }
+        Ok(match self.sender(accounts, request).await? {
+            Sender::User(user) => accounts.permit_administration(Some(&user)),
+            Sender::Guest | Sender::Unknown => false,
+        })
+    }
+
+    /// The hash of a password, as the tree holds it.
+    ///
+    /// # Errors
+    /// If the password is too long, or too many wait.
+    pub async fn hash_v2(&self, clear: String) -> Result<String, Status> {
+        self.passwords.hash_stored(clear).await
+    }
+
+    async fn sender(&self, accounts: Accounts<'_>, request: &Parts) -> Result<Sender, Status> {
+        // To etcd, an empty header is none.
+        let shown = request.headers.get(AUTHORIZATION).filter(|shown| !shown.is_empty());
+        let Some(shown) = shown else {
+            let certificate = request.extensions.get::<ClientCert>();
+            let name = certificate.and_then(|certificate| certificate.common_name.as_deref());
+            let user = name.and_then(|name| accounts.user(name).ok());
+            return Ok(user.map_or(Sender::Guest, Sender::User));
+        };
+        let Some((name, password)) = basic(shown.as_bytes()) else { return Ok(Sender::Unknown) };
+        let user = accounts.user(&name).ok();
+        let hash = user.as_ref().map(|user| user.password.clone());
+        let is_right = self.passwords.compare_again(password, hash).await?;
+        Ok(user.filter(|_| is_right).map_or(Sender::Unknown, Sender::User))
+    }
+}
+
+/// Name and password of HTTP Basic.
+fn basic(header: &[u8]) -> Option<(String, String)> {
+    let (scheme, encoded) = header.split_at_checked(6)?;
+    let decoded = STANDARD.decode(encoded).ok().filter(|_| scheme.eq_ignore_ascii_case(b"basic "));
+    let text = String::from_utf8(decoded?).ok()?;
+    let (name, password) = text.split_once(':')?;
+    Some((name.to_owned(), password.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_end_at_the_first_colon() {
+        let header = |text: &str| format!("basic {}", STANDARD.encode(text));
+        let found = basic(header("ann:a:b").as_bytes());
+        assert_eq!(found, Some(("ann".to_owned(), "a:b".to_owned())));
+        for bad in ["", "Basic", "Basic !", "Bearer YTpi", &header("ann")] {
+            assert_eq!(basic(bad.as_bytes()), None, "{bad}");
+        }
+    }
+}

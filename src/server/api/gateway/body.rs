@@ -1,0 +1,399 @@
+//! Reads the requests in a body while its bytes arrive.
+
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::body::Body;
+use bytes::{BufMut, Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::{Body as HttpBody, Frame};
+use prost::Message;
+use quorate_proto::json::{self, Json, Scanner};
+use tokio::sync::oneshot;
+use tonic::codec::{DecodeBuf, Decoder};
+use tonic::{Status, Streaming};
+
+use super::too_large;
+use crate::actors::spawn::task;
+use crate::admission::memory_budget::Account;
+use crate::admission::metered_body::PartialCharge;
+use crate::status;
+
+/// Bytes of JSON for each byte of a message. base64 makes four bytes of three, and a large request is mostly a value.
+const BYTES_PER_BYTE: usize = 2;
+
+/// Bytes that are read behind the request, to notice when the client leaves. Behind these, it is not noticed.
+const DISCARDED_MAX: usize = 1 << 20;
+
+/// JSON values that follow each other in a body.
+pub struct JsonValues {
+    body: Body,
+    /// The unread rest of the last part of the body.
+    part: Bytes,
+    /// The beginning of a value, from earlier parts.
+    begun: BytesMut,
+    /// Charges `begun` to the connection's account.
+    unfinished: Option<PartialCharge>,
+    scanner: Scanner,
+    bytes_max: usize,
+    ended: bool,
+    gone: Option<oneshot::Sender<()>>,
+}
+
+/// Notices a client that leaves before it has sent its request.
+pub struct DisconnectSignal(Option<oneshot::Receiver<()>>);
+
+impl DisconnectSignal {
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(gone) = &mut self.0 else { return Poll::Pending };
+        if ready!(Pin::new(gone).poll(cx)).is_ok() {
+            return Poll::Ready(());
+        }
+        // The client has sent its whole request.
+        self.0 = None;
+        Poll::Pending
+    }
+
+    /// Runs `work` until it ends or the client leaves.
+    ///
+    /// # Errors
+    /// `Canceled` if the client leaves; the errors of `work`.
+    pub async fn unless<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            done = work => done,
+            () = poll_fn(|cx| self.poll(cx)) => Err(status::canceled()),
+        }
+    }
+}
+
+impl JsonValues {
+    /// `receive_max` is the greatest message, in bytes of its gRPC form.
+    pub fn new(body: Body, receive_max: usize, account: Option<Arc<Account>>) -> Self {
+        JsonValues {
+            body,
+            part: Bytes::new(),
+            begun: BytesMut::new(),
+            unfinished: account.map(PartialCharge::new),
+            scanner: Scanner::default(),
+            bytes_max: receive_max.saturating_mul(BYTES_PER_BYTE),
+            ended: false,
+            gone: None,
+        }
+    }
+
+    /// The next message. `None` if there is no further message.
+    ///
+    /// # Errors
+    /// With the fault in the message. Nothing behind a faulty message is read.
+    pub async fn next<T: Json>(&mut self) -> Result<Option<T>, Status> {
+        poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    /// As [`JsonValues::next`], for a message that is not read yet: see [`decoded`].
+    ///
+    /// # Errors
+    /// If the body has no JSON value, or one that is too long.
+    pub async fn next_text(&mut self) -> Result<Option<Bytes>, Status> {
+        poll_fn(|cx| self.poll_text(cx)).await
+    }
+
+    /// Reads and drops the rest of the body, to notice when the client leaves.
+    pub fn discard(mut self) -> DisconnectSignal {
+        let gone = self.watch();
+        if gone.0.is_some() {
+            task(self.read_out());
+        }
+        gone
+    }
+
+    /// Notices from now on if the client leaves in the middle of its body. After the end of the body, hyper
+    /// itself drops the call of a client that leaves.
+    pub fn watch(&mut self) -> DisconnectSignal {
+        if self.body.is_end_stream() {
+            return DisconnectSignal(None);
+        }
+        let (sender, gone) = oneshot::channel();
+        self.gone = Some(sender);
+        DisconnectSignal(Some(gone))
+    }
+
+    async fn read_out(mut self) {
+        self.take_begun();
+        let mut left = DISCARDED_MAX;
+        while left > 0 {
+            match self.body.frame().await {
+                Some(Ok(frame)) => {
+                    left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+                }
+                Some(Err(_)) => return self.lost(),
+                None => return,
+            }
+        }
+    }
+
+    /// The client has gone away.
+    fn lost(&mut self) {
+        if let Some(gone) = self.gone.take() {
+            // The call may be at its end.
+            gone.send(()).ok();
+        }
+    }
+
+    fn poll_next<T: Json>(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, Status>> {
+        let message = ready!(self.poll_text(cx))?.map(|text| decoded(&text)).transpose();
+        self.ended |= message.is_err();
+        Poll::Ready(message)
+    }
+
+    fn poll_text(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        while !self.ended {
+            let step = ready!(self.poll_step(cx));
+            self.ended |= step.is_err();
+            if !matches!(step, Ok(None)) {
+                return Poll::Ready(step);
+            }
+        }
+        Poll::Ready(Ok(None))
+    }
+
+    /// Reads on in the body; answers the bytes of a value if the value ends in the current part.
+    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        if self.part.is_empty() {
+            if let Some(unfinished) = &mut self.unfinished {
+                ready!(unfinished.poll_capacity(cx));
+            }
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+                Some(Ok(frame)) => self.part = frame.into_data().unwrap_or_default(),
+                Some(Err(error)) => {
+                    self.lost();
+                    return Poll::Ready(Err(Status::invalid_argument(error.to_string())));
+                }
+                None => return Poll::Ready(self.finish()),
+            }
+        }
+        let found = self.scanner.feed(&self.part).map_err(refused)?;
+        let taken = found.unwrap_or(self.part.len());
+        let bytes = self.begun.len() + taken;
+        if bytes > self.bytes_max {
+            return Poll::Ready(Err(too_large(bytes, self.bytes_max / BYTES_PER_BYTE)));
+        }
+        let taken = self.part.split_to(taken);
+        if found.is_none() {
+            // White space before a value does not belong to it.
+            if !self.scanner.is_fresh() {
+                self.begun.extend_from_slice(&taken);
+                if let Some(unfinished) = &mut self.unfinished {
+                    unfinished.set(Some(self.begun.len()));
+                }
+            }
+            return Poll::Ready(Ok(None));
+        }
+        self.scanner = Scanner::default();
+        if self.begun.is_empty() {
+            return Poll::Ready(Ok(Some(taken)));
+        }
+        self.begun.extend_from_slice(&taken);
+        Poll::Ready(Ok(Some(self.take_begun())))
+    }
+
+    fn finish(&mut self) -> Result<Option<Bytes>, Status> {
+        self.ended = true;
+        if self.scanner.is_fresh() {
+            return Ok(None);
+        }
+        self.scanner.finish().map_err(refused)?;
+        Ok(Some(self.take_begun()))
+    }
+
+    /// The received part of a value whose rest is no longer waited for.
+    fn take_begun(&mut self) -> Bytes {
+        if let Some(unfinished) = &mut self.unfinished {
+            unfinished.set(None);
+        }
+        std::mem::take(&mut self.begun).freeze()
+    }
+}
+
+/// The message in a value of a body.
+pub fn decoded<T: Json>(text: &[u8]) -> Result<T, Status> {
+    json::decode_scanned(text).map_err(refused)
+}
+
+fn refused(error: json::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// The values of a body as messages of type `T` in gRPC's framing.
+pub struct FramedBody<T> {
+    first: Option<T>,
+    /// `None` once the messages have ended.
+    values: Option<JsonValues>,
+}
+
+impl<T: Json + Message + 'static> FramedBody<T> {
+    /// The messages for a service: `first` and the messages behind it. A message that cannot be read ends the stream,
+    /// as the end of the body does, and the service answers the messages before it.
+    pub fn stream(first: Option<T>, values: JsonValues, receive_max: usize) -> Streaming<T> {
+        let framed = FramedBody { first, values: Some(values) };
+        Streaming::new_request(FrameDecoder(PhantomData), framed, None, Some(receive_max))
+    }
+}
+
+// No field is pinned.
+impl<T> Unpin for FramedBody<T> {}
+
+impl<T: Json + Message> HttpBody for FramedBody<T> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let message = match (self.first.take(), &mut self.values) {
+            (Some(first), _) => first,
+            (None, Some(values)) => match ready!(values.poll_next::<T>(cx)) {
+                Ok(Some(message)) => message,
+                end => {
+                    if let Err(error) = end {
+                        tracing::debug!(%error, "cannot read a request of a JSON stream");
+                    }
+                    if let Some(values) = self.values.take().filter(|values| values.gone.is_some())
+                    {
+                        task(values.read_out());
+                    }
+                    return Poll::Ready(None);
+                }
+            },
+            (None, None) => return Poll::Ready(None),
+        };
+        let bytes = message.encoded_len();
+        let Ok(length) = u32::try_from(bytes) else {
+            return Poll::Ready(Some(Err(too_large(bytes, u32::MAX as usize))));
+        };
+        let mut frame = BytesMut::with_capacity(5 + bytes);
+        frame.put_u8(0);
+        frame.put_u32(length);
+        message.encode(&mut frame).expect("there is room for all of it");
+        Poll::Ready(Some(Ok(Frame::data(frame.freeze()))))
+    }
+}
+
+/// Decodes the messages that [`FramedBody`] encodes.
+struct FrameDecoder<T>(PhantomData<fn() -> T>);
+
+impl<T: Message + Default> Decoder for FrameDecoder<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn decode(&mut self, buf: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
+        T::decode(buf).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::task::Waker;
+
+    use futures_util::stream;
+    use quorate_proto::etcdserverpb as pb;
+    use tokio::sync::mpsc;
+    use tonic::Code;
+
+    use super::*;
+    use crate::admission::memory_budget::Budget;
+    use crate::metrics::Metrics;
+
+    fn body(parts: &[&str]) -> Body {
+        let parts: Vec<_> = parts.iter().map(|part| part.to_string()).collect();
+        Body::from_stream(stream::iter(parts.into_iter().map(Ok::<_, Infallible>)))
+    }
+
+    async fn ids(parts: &[&str], receive_max: usize) -> (Vec<i64>, Option<Status>) {
+        let mut values = JsonValues::new(body(parts), receive_max, None);
+        let mut found = Vec::new();
+        loop {
+            match values.next::<pb::LeaseKeepAliveRequest>().await {
+                Ok(Some(request)) => found.push(request.id),
+                Ok(None) => return (found, None),
+                Err(status) => {
+                    // Nothing behind a broken value is read.
+                    let after = values.next::<pb::LeaseKeepAliveRequest>().await;
+                    assert!(after.unwrap().is_none());
+                    return (found, Some(status));
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn values_come_out_however_they_came_in() {
+        for parts in [
+            &[r#"{"ID":1}{"ID":2}{"ID":3}"#][..],
+            &[r#"{"ID":1}"#, "\n", r#" {"I"#, r#"D":2"#, r#"} {"ID":3}"#, "  "],
+            &["{", "\"ID\":\"", "1\"", "}{\"ID\":2}{\"ID\":3", "}"],
+        ] {
+            let (found, error) = ids(parts, 64).await;
+            assert_eq!((found, error.map(|e| e.to_string())), (vec![1, 2, 3], None), "{parts:?}");
+        }
+        assert_eq!(ids(&[], 64).await.0, [0; 0]);
+        assert_eq!(ids(&[" ", "\n"], 64).await.0, [0; 0]);
+    }
+
+    #[tokio::test]
+    async fn what_is_not_whole_is_on_the_account() {
+        let budget = Budget::new(1 << 30, 10, &Metrics::new());
+        let account = budget.open(None, 1 << 20);
+        let (sender, texts) = mpsc::channel(1);
+        let texts = stream::unfold(texts, |mut texts: mpsc::Receiver<String>| async move {
+            texts.recv().await.map(|text| (Ok::<_, Infallible>(text), texts))
+        });
+        let mut values = JsonValues::new(Body::from_stream(texts), 1 << 20, Some(account.clone()));
+        let mut next = Box::pin(values.next::<pb::LeaseKeepAliveRequest>());
+        let begin = format!(r#"{{"x":"{}"#, "y".repeat(100_000));
+        sender.send(begin).await.unwrap();
+        let cx = &mut Context::from_waker(Waker::noop());
+        assert!(next.as_mut().poll(cx).is_pending());
+        assert!(account.held() > 100_000);
+        sender.send("\"}".into()).await.unwrap();
+        assert_eq!(next.await.unwrap(), Some(pb::LeaseKeepAliveRequest::default()));
+        assert_eq!(account.held(), 0);
+    }
+
+    #[tokio::test]
+    async fn what_is_broken_ends_the_values() {
+        for (parts, text) in [
+            (&[r#"{"ID":1}{"ID""#][..], "unexpected EOF"),
+            (&[r#"{"ID":1}x{"ID":2}"#], "invalid character 'x' looking for beginning of value"),
+            (
+                &[r#"{"ID":1}{"ID":"x"}{"ID":2}"#],
+                "proto: (line 1:7): invalid value for int64 field ID: \"x\"",
+            ),
+        ] {
+            let (found, error) = ids(parts, 64).await;
+            let error = error.expect("broken");
+            assert_eq!((found, error.code()), (vec![1], Code::InvalidArgument));
+            assert_eq!(error.message(), text);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_value_has_a_greatest_length_and_space_between_values_none() {
+        let filler = format!(r#"{{"x":"{}"}}"#, "y".repeat(200));
+        let (found, error) = ids(&[r#"{"ID":1}"#, &filler[..70], &filler[70..]], 64).await;
+        let error = error.expect("too long");
+        assert_eq!((found, error.code()), (vec![1], Code::ResourceExhausted));
+        assert!(error.message().starts_with("grpc: received message larger than max ("));
+        let space = " ".repeat(100);
+        let (found, error) = ids(&[&space, &space, r#"{"ID":1}"#, &space], 64).await;
+        assert_eq!((found, error.is_none()), (vec![1], true));
+    }
+}

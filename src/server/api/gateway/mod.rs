@@ -1,0 +1,156 @@
+//! The gRPC services as JSON over HTTP, below `/v3/`: docs/etcd/api.md, "JSON gateway".
+//!
+//! A request becomes the message that a gRPC client would have sent. The same service in this process answers it, and the
+//! reply is written as JSON. There is no second connection and no second copy of the services' checks, limits and
+//! accounting. `body.rs` reads requests and bounds their size, `metadata.rs` translates headers.
+
+mod body;
+mod header_case;
+mod metadata;
+mod reply;
+mod routes;
+pub mod websocket;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use axum::routing::any;
+use bytes::Bytes;
+use http::header::LOCATION;
+use http::{HeaderValue, Method, StatusCode};
+use prost::Message;
+use quorate_proto::json::Json;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Status, Streaming};
+
+use self::body::{DisconnectSignal, FramedBody, JsonValues};
+use self::routes::Route;
+use crate::admission::memory_budget::Account;
+use crate::api::grpc;
+
+/// The services behind the paths below `/v3/`.
+pub struct Gateway {
+    services: grpc::TonicRoutes,
+}
+
+impl Gateway {
+    /// The gateway to these services.
+    pub fn new(services: grpc::TonicRoutes) -> Self {
+        Gateway { services }
+    }
+
+    /// Answers everything below `/v3/`.
+    pub fn router(self) -> Router {
+        Router::new()
+            .route("/v3", any(moved))
+            .route("/v3/", any(serve))
+            .route("/v3/{*path}", any(serve))
+            .with_state(Arc::new(self))
+    }
+
+    async fn handle(&self, request: Request) -> Response {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path().strip_prefix("/v3/");
+        let Some(route) = path.and_then(Route::of) else {
+            return reply::refused(&Status::not_found("Not Found"));
+        };
+        if head.method != Method::POST {
+            return reply::refused(&Status::unimplemented("Method Not Allowed"));
+        }
+        match metadata::of(&head.headers) {
+            Ok(metadata) => {
+                let account = head.extensions.get::<Arc<Account>>();
+                let receive_max = self.services.receive_max;
+                let body = JsonValues::new(body, receive_max, account.cloned());
+                // Only the account is passed on. The other extensions hold the client's certificate, which gives a
+                // JSON call no permissions.
+                let mut extensions = Extensions::default();
+                if let Some(account) = account {
+                    extensions.insert(account.clone());
+                }
+                route.run(&self.services, Call { metadata, extensions, body, receive_max }).await
+            }
+            Err(status) => reply::refused(&status),
+        }
+    }
+}
+
+async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Response {
+    if websocket::is_upgrade(request.headers()) {
+        let spellings = Box::pin(header_case::websocket()).await;
+        let mut response = websocket::upgrade(gateway, request);
+        response.extensions_mut().extend(spellings);
+        return response;
+    }
+    gateway.handle(request).await
+}
+
+/// Redirects to the path with a slash at its end, as Go's server does: the client asks there by the same method.
+async fn moved() -> Response {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
+    response.headers_mut().insert(LOCATION, HeaderValue::from_static("/v3/"));
+    response
+}
+
+/// A call as the client sent it.
+struct Call {
+    metadata: MetadataMap,
+    extensions: Extensions,
+    body: JsonValues,
+    receive_max: usize,
+}
+
+impl Call {
+    /// The request of a method with a single request, and the body that it was in.
+    async fn single(self) -> Result<(JsonRequest, JsonValues), Status> {
+        let Call { metadata, extensions, mut body, receive_max } = self;
+        let text = body.next_text().await?;
+        Ok((JsonRequest { metadata, extensions, text, receive_max }, body))
+    }
+
+    /// The requests of a method with a stream of requests. This waits for the first, so that a client whose first request
+    /// is faulty gets an error at once.
+    async fn stream<T: Json + Message + 'static>(
+        mut self,
+    ) -> Result<(tonic::Request<Streaming<T>>, DisconnectSignal), Status> {
+        let first = self.body.next().await?;
+        let gone = self.body.watch();
+        let messages = FramedBody::stream(first, self.body, self.receive_max);
+        let request = tonic::Request::from_parts(self.metadata, self.extensions, messages);
+        Ok((request, gone))
+    }
+}
+
+/// The only request of a call, as JSON.
+struct JsonRequest {
+    metadata: MetadataMap,
+    extensions: Extensions,
+    /// `None` for an empty body, which is the empty message.
+    text: Option<Bytes>,
+    receive_max: usize,
+}
+
+impl JsonRequest {
+    fn read<T: Json + Message>(self) -> Result<tonic::Request<T>, Status> {
+        let message: T = match &self.text {
+            Some(text) => body::decoded(text)?,
+            None => T::default(),
+        };
+        let bytes = message.encoded_len();
+        if bytes > self.receive_max {
+            return Err(too_large(bytes, self.receive_max));
+        }
+        Ok(tonic::Request::from_parts(self.metadata, self.extensions, message))
+    }
+}
+
+/// The refusal of a large message, with the text of grpc-go.
+fn too_large(bytes: usize, max: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({bytes} vs. {max})"
+    ))
+}

@@ -1,0 +1,391 @@
+//! The same calls over WebSocket, which is the only way for browsers to send a stream. Each text from the client is a part
+//! of the request body, and each line of the response is a text to the client.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt};
+use http::header::{
+    AUTHORIZATION, CONNECTION, COOKIE, ORIGIN, REFERER, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
+    SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::{Body as HttpBody, Frame};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
+
+use super::Gateway;
+use crate::actors::spawn::task;
+use crate::admission::memory_budget::{Account, CallGuard, Charge};
+use crate::admission::metered_body::PartialCharge;
+use crate::api::http::response::text_error;
+
+/// Texts of the client that wait until the call reads them.
+const TEXTS_AHEAD: usize = 1;
+/// Time for the last lines of a call when the member stops, and for the last word to a client that closes.
+const STOPPING: Duration = Duration::from_secs(1);
+/// Bytes before the payload in a client's control frame.
+const CONTROL_HEADER: usize = 6;
+/// The sub-protocol that a client names before its token, and that the server selects.
+const BEARER: &str = "Bearer";
+const TOKEN_COOKIE: &str = "token";
+
+/// Whether a list in a header contains `wanted`.
+fn names(headers: &HeaderMap, header: HeaderName, wanted: &str) -> bool {
+    let lists = headers.get_all(header).into_iter().filter_map(|value| value.to_str().ok());
+    lists.flat_map(|list| list.split(',')).any(|item| item.trim().eq_ignore_ascii_case(wanted))
+}
+
+/// Whether a client wants a WebSocket.
+pub fn is_upgrade(headers: &HeaderMap) -> bool {
+    names(headers, CONNECTION, "upgrade") && names(headers, UPGRADE, "websocket")
+}
+
+/// The token in the headers of a handshake.
+fn authorization(headers: &HeaderMap) -> Option<HeaderValue> {
+    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let token = cookies.flat_map(|list| list.split(';')).find_map(|pair| {
+        let (name, value) = pair.trim().split_once('=')?;
+        (name == TOKEN_COOKIE).then(|| value.trim_matches('"'))
+    });
+    let token = token.or_else(|| {
+        let (_, token) =
+            headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?.split_once("Bearer,")?;
+        Some(token.trim_matches(' '))
+    });
+    HeaderValue::from_str(&format!("Bearer {}", token?)).ok()
+}
+
+/// Answers a handshake, and runs the call over the bytes behind it.
+pub fn upgrade(gateway: Arc<Gateway>, mut request: Request) -> Response {
+    let headers = request.headers();
+    let version = headers.get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
+    let key = headers.get(SEC_WEBSOCKET_KEY).map(|key| derive_accept_key(key.as_bytes()));
+    let accept = key.and_then(|key| HeaderValue::from_str(&key).ok());
+    let refused = |status: StatusCode| {
+        let mut response = text_error(status, status.canonical_reason().unwrap_or_default());
+        response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        response
+    };
+    if request.method() != Method::GET {
+        return refused(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    let (true, Some(accept)) = (version, accept) else {
+        return refused(StatusCode::BAD_REQUEST);
+    };
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let told = response.headers_mut();
+    told.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    told.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    told.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    let protocols = headers.get(SEC_WEBSOCKET_PROTOCOL);
+    if protocols.is_some_and(|list| list.as_bytes().starts_with(BEARER.as_bytes())) {
+        told.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
+    }
+    // The account of the connection, which has only this call from now on.
+    let account = request.extensions().get::<Arc<Account>>().cloned();
+    let counted = match &account {
+        None => None,
+        Some(account) => match account.call() {
+            None => return refused(StatusCode::SERVICE_UNAVAILABLE),
+            counted => counted,
+        },
+    };
+    let connection = hyper::upgrade::on(&mut request);
+    task(converse(gateway, request, connection, account, counted));
+    response
+}
+
+/// The call that the handshake asked for. `body` is the body that the client's messages will fill.
+fn call(handshake: &Request, body: Body) -> Request {
+    let mut call = Request::new(body);
+    *call.method_mut() = Method::POST;
+    *call.uri_mut() = handshake.uri().clone();
+    if let Some(account) = handshake.extensions().get::<Arc<Account>>() {
+        call.extensions_mut().insert(account.clone());
+    }
+    let (headers, given) = (call.headers_mut(), handshake.headers());
+    if let Some(authorization) = authorization(given) {
+        headers.insert(AUTHORIZATION, authorization);
+    }
+    for name in [ORIGIN, REFERER] {
+        if let Some(value) = given.get(&name) {
+            headers.insert(name, value.clone());
+        }
+    }
+    call
+}
+
+async fn converse(
+    gateway: Arc<Gateway>,
+    handshake: Request,
+    connection: OnUpgrade,
+    account: Option<Arc<Account>>,
+    _counted: Option<CallGuard>,
+) {
+    let io = match connection.await {
+        Ok(io) => TokioIo::new(io),
+        Err(error) => {
+            tracing::debug!(%error, "lost a connection before it became a WebSocket");
+            return;
+        }
+    };
+    let partial = Rc::new(RefCell::new(PartialMessage::new(account.clone())));
+    let io = MeteredIo { io, partial: partial.clone() };
+    let bytes_max = gateway.services.receive_max.saturating_mul(2);
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(bytes_max))
+        .max_frame_size(Some(bytes_max));
+    let socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
+    let (mut sink, mut source) = socket.split();
+    let (sender, texts) = mpsc::channel(TEXTS_AHEAD);
+    let call = call(&handshake, Body::new(MessageBody(texts)));
+    let hold = |bytes: &Bytes| account.as_ref().map(|account| account.hold(bytes.len()));
+    let listen = async {
+        while let Some(Ok(message)) = source.next().await {
+            let text = match message {
+                Message::Text(text) => Bytes::from(text),
+                Message::Binary(bytes) => bytes,
+                Message::Close(_) => return true,
+                // tungstenite answers pings by itself. They may come in the middle of a text.
+                Message::Ping(bytes) | Message::Pong(bytes) => {
+                    partial.borrow_mut().sub(CONTROL_HEADER + bytes.len());
+                    continue;
+                }
+                Message::Frame(_) => continue,
+            };
+            let charge = hold(&text);
+            partial.borrow_mut().whole();
+            drop(sender.send((text, charge)).await);
+        }
+        false
+    };
+    let answer = async {
+        let mut body = gateway.handle(call).await.into_body();
+        while let Some(Ok(part)) = body.frame().await {
+            let Ok(mut line) = part.into_data() else { continue };
+            if line.ends_with(b"\n") {
+                line.truncate(line.len() - 1);
+            }
+            let _charge = hold(&line);
+            let Ok(text) = Utf8Bytes::try_from(line) else { break };
+            if sink.send(Message::Text(text)).await.is_err() {
+                return;
+            }
+        }
+        // This fails if the client is gone.
+        drop(sink.send(Message::Close(None)).await);
+    };
+    let stopped = async {
+        gateway.services.access.member.stopped().await;
+        tokio::time::sleep(STOPPING).await;
+    };
+    // The HTTP server no longer watches this connection.
+    let ended = async {
+        match &account {
+            Some(account) => {
+                account.ended().await;
+            }
+            None => std::future::pending().await,
+        }
+    };
+    let is_closed = tokio::select! {
+        is_closed = listen => is_closed,
+        () = answer => false,
+        () = stopped => false,
+        () = ended => false,
+    };
+    // Without an answer to its close, the client would take the connection for lost.
+    if is_closed && let Ok(mut socket) = sink.reunite(source) {
+        let last_word = async {
+            // tungstenite has the answer ready, and writes it now. It does not flush the connection below after that.
+            socket.flush().await.ok();
+            socket.get_mut().flush().await.ok();
+        };
+        tokio::time::timeout(STOPPING, last_word).await.ok();
+    }
+}
+
+/// The received part of an unfinished text of the client.
+struct PartialMessage {
+    unfinished: Option<PartialCharge>,
+    come: usize,
+}
+
+impl PartialMessage {
+    fn new(account: Option<Arc<Account>>) -> Self {
+        PartialMessage { unfinished: account.map(PartialCharge::new), come: 0 }
+    }
+
+    fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.unfinished.as_mut().map_or(Poll::Ready(()), |unfinished| unfinished.poll_capacity(cx))
+    }
+
+    fn add(&mut self, bytes: usize) {
+        self.set(self.come + bytes);
+    }
+
+    fn sub(&mut self, bytes: usize) {
+        self.set(self.come.saturating_sub(bytes));
+    }
+
+    /// A text is complete. Of the next text, at most the bytes that were read with it have come.
+    fn whole(&mut self) {
+        self.set(0);
+    }
+
+    fn set(&mut self, come: usize) {
+        self.come = come;
+        if let Some(unfinished) = &mut self.unfinished {
+            unfinished.set((come > 0).then_some(come));
+        }
+    }
+}
+
+/// A connection that counts its received bytes, since tungstenite gathers a text without telling.
+struct MeteredIo<IO> {
+    io: IO,
+    partial: Rc<RefCell<PartialMessage>>,
+}
+
+impl<IO: AsyncRead + Unpin> AsyncRead for MeteredIo<IO> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        ready!(self.partial.borrow_mut().poll_capacity(cx));
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
+        self.partial.borrow_mut().add(buf.filled().len() - before);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<IO: AsyncWrite + Unpin> AsyncWrite for MeteredIo<IO> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+/// The texts of a client as a body.
+struct MessageBody(mpsc::Receiver<(Bytes, Option<Charge>)>);
+
+impl HttpBody for MessageBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        self.0.poll_recv(cx).map(|text| text.map(|(text, _)| Ok(Frame::data(text))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+    use crate::admission::memory_budget::Budget;
+    use crate::metrics::Metrics;
+
+    fn headers(pairs: &[(HeaderName, &'static str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value))).collect()
+    }
+
+    #[test]
+    fn a_handshake_is_told_from_other_requests() {
+        for (connection, upgrade, expected) in [
+            ("Upgrade", "websocket", true),
+            ("keep-alive, Upgrade", "WebSocket", true),
+            ("keep-alive", "websocket", false),
+            ("upgrade", "h2c", false),
+        ] {
+            let headers = headers(&[(CONNECTION, connection), (UPGRADE, upgrade)]);
+            assert_eq!(is_upgrade(&headers), expected, "{connection} {upgrade}");
+        }
+        assert!(!is_upgrade(&HeaderMap::new()));
+    }
+
+    #[test]
+    fn a_token_comes_as_a_protocol_or_a_cookie() {
+        for (given, expected) in [
+            (&[(SEC_WEBSOCKET_PROTOCOL, "Bearer, abc.7")][..], Some("Bearer abc.7")),
+            (&[(SEC_WEBSOCKET_PROTOCOL, "Bearer,abc")], Some("Bearer abc")),
+            (&[(SEC_WEBSOCKET_PROTOCOL, "Bearer")], None),
+            (&[(COOKIE, "a=b; token=xyz")], Some("Bearer xyz")),
+            (&[(SEC_WEBSOCKET_PROTOCOL, "Bearer, abc"), (COOKIE, "token=xyz")], Some("Bearer xyz")),
+            (&[(AUTHORIZATION, "abc")], None),
+        ] {
+            let found = authorization(&headers(given));
+            assert_eq!(found.as_ref().map(|v| v.to_str().unwrap()), expected, "{given:?}");
+        }
+    }
+
+    #[test]
+    fn only_some_headers_of_a_handshake_reach_the_call() {
+        let mut handshake = Request::new(Body::empty());
+        *handshake.uri_mut() = "/v3/watch".parse().unwrap();
+        *handshake.headers_mut() = headers(&[
+            (ORIGIN, "http://a"),
+            (REFERER, "http://b"),
+            (COOKIE, "token=t"),
+            (HeaderName::from_static("grpc-metadata-hasleader"), "true"),
+        ]);
+        let call = call(&handshake, Body::empty());
+        assert_eq!((call.method(), call.uri().path()), (&Method::POST, "/v3/watch"));
+        let mut names: Vec<_> = call.headers().keys().map(HeaderName::as_str).collect();
+        names.sort_unstable();
+        assert_eq!(names, ["authorization", "origin", "referer"]);
+    }
+
+    #[tokio::test]
+    async fn what_has_come_of_a_text_is_on_the_account() {
+        let budget = Budget::new(1 << 30, 10, &Metrics::new());
+        let account = budget.open(None, 1 << 20);
+        let partial = Rc::new(RefCell::new(PartialMessage::new(Some(account.clone()))));
+        let (mut client, io) = tokio::io::duplex(1 << 20);
+        let mut io = MeteredIo { io, partial: partial.clone() };
+        client.write_all(&[0; 100_000]).await.unwrap();
+        io.read_exact(&mut [0; 100_000]).await.unwrap();
+        let all = account.held();
+        assert!(all >= 100_000);
+        // A ping in the middle of a text does not count as a part of the text, and does not complete it.
+        partial.borrow_mut().sub(CONTROL_HEADER + 4);
+        assert_eq!(account.held(), all - 10);
+        partial.borrow_mut().whole();
+        assert_eq!(account.held(), 0);
+    }
+}

@@ -1,0 +1,172 @@
+//! `etcdserverpb.Auth`: users, roles and logins.
+
+use std::sync::Arc;
+
+use quorate_proto::etcdserverpb as pb;
+use tonic::{Request, Response, Status};
+
+use super::call::unary;
+use super::reply::propose;
+use crate::access::Access;
+use crate::core::auth::access::AccessRequest;
+use crate::core::command::Command;
+use crate::core::validate;
+use crate::metrics::Method;
+use crate::status;
+
+/// The service.
+#[derive(Clone)]
+pub struct Auth(pub Arc<Access>);
+
+/// A method whose request goes through the log as it is.
+macro_rules! proposed {
+    ($self:ident, $request:ident, $method:ident, $command:ident) => {{
+        let run =
+            |r, principal| async move { propose(&$self.0, &principal, Command::$command(r)).await };
+        unary(&$self.0, Method::$method, |_| false, $request, run).await
+    }};
+}
+
+#[async_trait::async_trait]
+impl pb::auth_server::Auth for Auth {
+    async fn auth_enable(
+        &self,
+        request: Request<pb::AuthEnableRequest>,
+    ) -> Result<Response<pb::AuthEnableResponse>, Status> {
+        proposed!(self, request, AuthEnable, AuthEnable)
+    }
+
+    async fn auth_disable(
+        &self,
+        request: Request<pb::AuthDisableRequest>,
+    ) -> Result<Response<pb::AuthDisableResponse>, Status> {
+        proposed!(self, request, AuthDisable, AuthDisable)
+    }
+
+    async fn auth_status(
+        &self,
+        request: Request<pb::AuthStatusRequest>,
+    ) -> Result<Response<pb::AuthStatusResponse>, Status> {
+        proposed!(self, request, AuthStatus, AuthStatus)
+    }
+
+    async fn authenticate(
+        &self,
+        request: Request<pb::AuthenticateRequest>,
+    ) -> Result<Response<pb::AuthenticateResponse>, Status> {
+        let run = |r, _| self.0.log_in(r);
+        unary(&self.0, Method::Authenticate, |_| false, request, run).await
+    }
+
+    async fn user_add(
+        &self,
+        request: Request<pb::AuthUserAddRequest>,
+    ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
+        let run = |mut add: pb::AuthUserAddRequest, principal| async move {
+            let clear = std::mem::take(&mut add.password);
+            if !add.options.is_some_and(|options| options.no_password) {
+                add.hashed_password =
+                    self.0.hash_password(clear, &principal, AccessRequest::UserAdd).await?;
+            }
+            validate::user_add(&add).map_err(status::of)?;
+            propose(&self.0, &principal, Command::AuthUserAdd(add)).await
+        };
+        unary(&self.0, Method::UserAdd, |_| false, request, run).await
+    }
+
+    async fn user_get(
+        &self,
+        request: Request<pb::AuthUserGetRequest>,
+    ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
+        proposed!(self, request, UserGet, AuthUserGet)
+    }
+
+    async fn user_list(
+        &self,
+        request: Request<pb::AuthUserListRequest>,
+    ) -> Result<Response<pb::AuthUserListResponse>, Status> {
+        proposed!(self, request, UserList, AuthUserList)
+    }
+
+    async fn user_delete(
+        &self,
+        request: Request<pb::AuthUserDeleteRequest>,
+    ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
+        proposed!(self, request, UserDelete, AuthUserDelete)
+    }
+
+    async fn user_change_password(
+        &self,
+        request: Request<pb::AuthUserChangePasswordRequest>,
+    ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
+        let run = |mut change: pb::AuthUserChangePasswordRequest, principal| async move {
+            let clear = std::mem::take(&mut change.password);
+            if !clear.is_empty() {
+                let asked = AccessRequest::UserChangePassword;
+                change.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
+            }
+            propose(&self.0, &principal, Command::AuthUserChangePassword(change)).await
+        };
+        unary(&self.0, Method::UserChangePassword, |_| false, request, run).await
+    }
+
+    async fn user_grant_role(
+        &self,
+        request: Request<pb::AuthUserGrantRoleRequest>,
+    ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
+        proposed!(self, request, UserGrantRole, AuthUserGrantRole)
+    }
+
+    async fn user_revoke_role(
+        &self,
+        request: Request<pb::AuthUserRevokeRoleRequest>,
+    ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
+        proposed!(self, request, UserRevokeRole, AuthUserRevokeRole)
+    }
+
+    async fn role_add(
+        &self,
+        request: Request<pb::AuthRoleAddRequest>,
+    ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
+        let run = |add: pb::AuthRoleAddRequest, principal| async move {
+            validate::role_add(&add).map_err(status::of)?;
+            propose(&self.0, &principal, Command::AuthRoleAdd(add)).await
+        };
+        unary(&self.0, Method::RoleAdd, |_| false, request, run).await
+    }
+
+    async fn role_get(
+        &self,
+        request: Request<pb::AuthRoleGetRequest>,
+    ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
+        proposed!(self, request, RoleGet, AuthRoleGet)
+    }
+
+    async fn role_list(
+        &self,
+        request: Request<pb::AuthRoleListRequest>,
+    ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
+        proposed!(self, request, RoleList, AuthRoleList)
+    }
+
+    async fn role_delete(
+        &self,
+        request: Request<pb::AuthRoleDeleteRequest>,
+    ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
+        proposed!(self, request, RoleDelete, AuthRoleDelete)
+    }
+
+    async fn role_grant_permission(
+        &self,
+        request: Request<pb::AuthRoleGrantPermissionRequest>,
+    ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
+        proposed!(self, request, RoleGrantPermission, AuthRoleGrantPermission)
+    }
+
+    async fn role_revoke_permission(
+        &self,
+        request: Request<pb::AuthRoleRevokePermissionRequest>,
+    ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
+        proposed!(self, request, RoleRevokePermission, AuthRoleRevokePermission)
+    }
+}

@@ -1,0 +1,429 @@
+//! Calls to this member's own services, as a client would make them.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, stream};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_proto::etcdserverpb::watch_create_request::FilterType;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Response, Status};
+
+use super::contender::{Contender, Entry, Lease};
+use super::queue::{Queue, created_at, op};
+use crate::access::Access;
+use crate::actors::spawn::task;
+use crate::api::grpc::{InternalCall, RequestContext, Responses, kv, lease, watch};
+use crate::status;
+
+/// The life in seconds of a lease that was granted for a caller without a lease. The lease is not renewed.
+const SESSION_TTL: i64 = 60;
+/// The pause before a read is tried again that found no leader, or too many requests.
+const READ_AGAIN: Duration = Duration::from_millis(25);
+/// The same pause for calls in the background.
+const WITHDRAW_AGAIN: Duration = Duration::from_millis(100);
+
+/// An error as the client of a lock or an election gets it. As in etcd, the error of another service keeps only its
+/// text: its code is lost on the way.
+pub fn told(status: Status) -> Status {
+    if status.message().starts_with("etcdserver: ") {
+        Status::unknown(status.message())
+    } else {
+        status
+    }
+}
+
+/// Whether a call that was refused with `status` may succeed a moment later.
+fn passes(status: &Status) -> bool {
+    let of = |other: Status| status.message() == other.message();
+    match status.code() {
+        Code::Unavailable => !of(status::stopped()),
+        // This member found no leader in time.
+        Code::DeadlineExceeded => true,
+        Code::Unknown => of(status::too_many_requests()) || of(status::proposal_dropped()),
+        _ => false,
+    }
+}
+
+/// The client of a lock or an election. It makes the calls to other services that the client's call consists of.
+#[derive(Clone)]
+pub struct Caller {
+    access: Arc<Access>,
+    identity: Arc<(MetadataMap, Extensions)>,
+}
+
+impl Caller {
+    /// The caller of a call that comes with `origin`.
+    pub fn of(access: &Arc<Access>, origin: RequestContext<'_>) -> Caller {
+        let mut metadata = origin.metadata.clone();
+        // The deadline and `hasleader` concern the client's call as a whole, and not the work that is left after its
+        // end.
+        metadata.remove("grpc-timeout");
+        metadata.remove("hasleader");
+        let mut extensions = origin.extensions.clone();
+        extensions.insert(InternalCall);
+        Caller { access: access.clone(), identity: Arc::new((metadata, extensions)) }
+    }
+
+    /// The header of a response about `revision`.
+    pub fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
+        self.access.member.header(revision)
+    }
+
+    fn step<T>(&self, body: T) -> Request<T> {
+        let (metadata, extensions) = &*self.identity;
+        Request::from_parts(metadata.clone(), extensions.clone(), body)
+    }
+
+    /// What the steps that need no request of their own come with.
+    fn origin(&self) -> RequestContext<'_> {
+        let (metadata, extensions) = &*self.identity;
+        RequestContext { metadata, extensions }
+    }
+
+    /// `KV.Txn`.
+    pub fn txn(&self, body: pb::TxnRequest) -> BoxFuture<'_, Result<pb::TxnResponse, Status>> {
+        Box::pin(async move {
+            let kv = kv::Kv(self.access.clone());
+            kv.serve_txn(self.origin(), body).await.map(|(reply, _)| reply)
+        })
+    }
+
+    /// `KV.Range`.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn range(&self, body: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+        let kv = kv::Kv(self.access.clone());
+        pb::kv_server::Kv::range(&kv, self.step(body)).await.map(Response::into_inner)
+    }
+
+    /// `KV.DeleteRange`.
+    pub fn delete(
+        &self,
+        body: pb::DeleteRangeRequest,
+    ) -> BoxFuture<'_, Result<pb::DeleteRangeResponse, Status>> {
+        Box::pin(async move {
+            let kv = kv::Kv(self.access.clone());
+            kv.serve_delete(self.origin(), body).await.map(|(reply, _)| reply)
+        })
+    }
+
+    pub async fn revoke(&self, id: i64) -> Result<(), Status> {
+        let lease = lease::Lease(self.access.clone());
+        let body = self.step(pb::LeaseRevokeRequest { id });
+        pb::lease_server::Lease::lease_revoke(&lease, body).await.map(|_| ())
+    }
+
+    /// Repeats a read until it is answered or refused for good: a change of the leader must not end a call that waits for
+    /// its turn. Only its client limits how long it waits.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn persist<T, F>(&self, mut read: impl FnMut() -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        loop {
+            match read().await {
+                Err(status) if passes(&status) => {}
+                answer => return answer,
+            }
+            tokio::select! {
+                () = self.access.member.stopped() => return Err(status::stopped()),
+                () = tokio::time::sleep(READ_AGAIN) => {}
+            }
+        }
+    }
+
+    fn watch(&self, create: pb::WatchCreateRequest) -> Result<Changes, Status> {
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = stream::iter([Ok(request)]);
+        let responses = watch::Watch(self.access.clone()).open(self.step(requests))?;
+        Ok(Changes(responses))
+    }
+
+    /// Watches a key from `start` on.
+    ///
+    /// # Errors
+    /// If this member takes no watches.
+    pub fn watch_key(&self, key: Bytes, start: i64) -> Result<Changes, Status> {
+        self.watch(pb::WatchCreateRequest { key, start_revision: start, ..Default::default() })
+    }
+
+    /// Watches for puts in a queue from `start` on.
+    ///
+    /// # Errors
+    /// If this member takes no watches.
+    pub fn watch_arrivals(&self, queue: &Queue, start: i64) -> Result<Changes, Status> {
+        self.watch(pb::WatchCreateRequest {
+            key: queue.prefix.clone(),
+            range_end: queue.end.clone(),
+            start_revision: start,
+            filters: vec![FilterType::Nodelete as i32],
+            ..Default::default()
+        })
+    }
+
+    /// Waits until a key that existed at revision `seen` is deleted, or until a compaction has removed that history.
+    pub async fn deletion(&self, key: Bytes, seen: i64) -> Result<(), Status> {
+        let mut changes = self.watch(pb::WatchCreateRequest {
+            key,
+            start_revision: seen + 1,
+            filters: vec![FilterType::Noput as i32],
+            ..Default::default()
+        })?;
+        changes.next().await.map(|_| ())
+    }
+
+    /// The lease to contend with: `id`, or a new lease if `id` is 0.
+    ///
+    /// # Errors
+    /// The errors of `Lease.LeaseGrant`.
+    pub async fn lease(&self, id: i64) -> Result<Lease, Status> {
+        if id != 0 {
+            return Ok(Lease::of_client(self.clone(), id));
+        }
+        let service = lease::Lease(self.access.clone());
+        let body = self.step(pb::LeaseGrantRequest { ttl: SESSION_TTL, id });
+        let granted = pb::lease_server::Lease::lease_grant(&service, body).await?;
+        Ok(Lease::granted(self.clone(), granted.into_inner().id))
+    }
+
+    /// Takes a place in a queue, or returns the place that this lease has there already.
+    ///
+    /// # Errors
+    /// The errors of the calls behind it.
+    pub async fn enter(&self, queue: Queue, lease: i64, value: Bytes) -> Result<Entry, Status> {
+        let caller = self.clone();
+        let entering = async move {
+            let lease = caller.lease(lease).await?;
+            Contender::enter(caller, queue, lease, value).await
+        };
+        PendingEnqueue(Some(Box::pin(entering))).await
+    }
+
+    /// Puts a new value under a contender's key, created at `created`. `None` if the key is gone.
+    ///
+    /// # Errors
+    /// The errors of `KV.Txn`.
+    pub async fn proclaim(
+        &self,
+        key: &Bytes,
+        created: i64,
+        lease: i64,
+        value: Bytes,
+    ) -> Result<Option<Option<pb::ResponseHeader>>, Status> {
+        let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
+        let reply = self
+            .txn(pb::TxnRequest {
+                compare: vec![created_at(key, created)],
+                success: vec![op(Op::RequestPut(put))],
+                failure: vec![],
+            })
+            .await?;
+        Ok(reply.succeeded.then_some(reply.header))
+    }
+
+    /// Deletes a contender's key, if it still is the key that was created at `created`.
+    ///
+    /// # Errors
+    /// The errors of `KV.Txn`.
+    pub async fn resign(
+        &self,
+        key: &Bytes,
+        created: i64,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
+        let reply = self
+            .txn(pb::TxnRequest {
+                compare: vec![created_at(key, created)],
+                success: vec![op(Op::RequestDeleteRange(delete))],
+                failure: vec![],
+            })
+            .await?;
+        Ok(reply.header)
+    }
+
+    /// Repeats `undo` in the background until it is done or refused for good, however long the cluster is without a
+    /// leader: a key that stayed would hold up all keys behind it for as long as its lease is renewed. `what` is the log
+    /// line for a refusal.
+    pub fn in_background<F>(
+        &self,
+        what: &'static str,
+        key: Bytes,
+        undo: impl Fn(Caller) -> F + 'static,
+    ) where
+        F: Future<Output = Result<(), Status>>,
+    {
+        // This member refuses requests from now on. The key ends with its lease.
+        if self.access.member.is_stopping() {
+            return;
+        }
+        let caller = self.clone();
+        task(async move {
+            while let Err(status) = undo(caller.clone()).await {
+                if !passes(&status) {
+                    let key = key.escape_ascii();
+                    return tracing::warn!(%key, error = status.message(), "{what}");
+                }
+                tokio::select! {
+                    () = caller.access.member.stopped() => return,
+                    () = tokio::time::sleep(WITHDRAW_AGAIN) => {}
+                }
+            }
+        });
+    }
+}
+
+/// The way into a queue. If the client leaves meanwhile, this goes on in the background, because only its end shows what has
+/// to be undone. A task from the start would cost each lock two more turns of the thread's loop.
+struct PendingEnqueue(Option<BoxFuture<'static, Result<Entry, Status>>>);
+
+impl Future for PendingEnqueue {
+    type Output = Result<Entry, Status>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let work = self.0.as_mut().expect("it is not polled after its end");
+        let entered = ready!(work.as_mut().poll(cx));
+        self.0 = None;
+        Poll::Ready(entered)
+    }
+}
+
+impl Drop for PendingEnqueue {
+    fn drop(&mut self) {
+        if let Some(work) = self.0.take() {
+            task(async { drop(work.await) });
+        }
+    }
+}
+
+/// The events of a watch.
+pub struct Changes(Responses<pb::WatchResponse>);
+
+impl Changes {
+    /// The next events. `None` if a compaction has removed them, which ends the watch.
+    ///
+    /// # Errors
+    /// If the watch is refused, or the member stops.
+    pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
+        loop {
+            let response = self.0.next().await.unwrap_or_else(|| Err(status::stopped()))?;
+            if response.compact_revision != 0 {
+                return Ok(None);
+            }
+            if response.canceled {
+                return Err(Status::failed_precondition(response.cancel_reason));
+            }
+            if !response.events.is_empty() {
+                return Ok(Some(response));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn who_leaves_on_the_way_into_a_queue_gets_there_all_the_same() {
+        actix::System::new().block_on(async {
+            let (enter, may_enter) = oneshot::channel::<()>();
+            let (tell, has_entered) = oneshot::channel();
+            let work = async move {
+                may_enter.await.ok();
+                tell.send(()).ok();
+                Err::<Entry, _>(status::stopped())
+            };
+            let mut entering = PendingEnqueue(Some(Box::pin(work)));
+            assert!((&mut entering).now_or_never().is_none());
+            drop(entering);
+            enter.send(()).expect("it goes on");
+            has_entered.await.expect("it comes to its end");
+        });
+    }
+
+    #[test]
+    fn the_errors_of_other_services_keep_their_texts_alone() {
+        let lost = told(status::lease_not_found());
+        let text = "etcdserver: requested lease not found";
+        assert_eq!((lost.code(), lost.message()), (Code::Unknown, text));
+        let late = told(status::deadline_exceeded());
+        assert_eq!(late.code(), Code::DeadlineExceeded);
+    }
+
+    fn changes(responses: Vec<Result<pb::WatchResponse, Status>>) -> Changes {
+        Changes(Box::pin(stream::iter(responses)))
+    }
+
+    fn put() -> pb::WatchResponse {
+        pb::WatchResponse { events: vec![Default::default()], ..Default::default() }
+    }
+
+    #[tokio::test]
+    async fn a_watch_tells_of_changes_and_of_their_loss() {
+        let created = pb::WatchResponse { created: true, ..Default::default() };
+        let compacted =
+            pb::WatchResponse { canceled: true, compact_revision: 7, ..Default::default() };
+        let progress = pb::WatchResponse::default();
+        let all = vec![created.clone(), put(), progress, put(), compacted];
+        let mut changes = changes(all.into_iter().map(Ok).collect());
+        assert_eq!(changes.next().await.unwrap(), Some(put()));
+        assert_eq!(changes.next().await.unwrap(), Some(put()));
+        assert_eq!(changes.next().await.unwrap(), None);
+        // A stream ends only when its member stops.
+        assert_eq!(changes.next().await.unwrap_err().message(), status::stopped().message());
+    }
+
+    #[tokio::test]
+    async fn a_watch_that_is_refused_says_why() {
+        let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+        let refused = pb::WatchResponse {
+            created: true,
+            canceled: true,
+            cancel_reason: reason.into(),
+            ..Default::default()
+        };
+        let refused = changes(vec![Ok(refused)]).next().await.unwrap_err();
+        assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, reason));
+        let ended = changes(vec![Err(status::stopped())]).next().await.unwrap_err();
+        assert_eq!(ended.code(), Code::Unavailable);
+    }
+
+    #[test]
+    fn what_passes_is_tried_again() {
+        for status in [
+            status::no_leader(),
+            status::leader_changed(),
+            status::timeout(),
+            status::timeout_due_to_leader_fail(),
+            status::timeout_due_to_connection_lost(),
+            status::deadline_exceeded(),
+            status::too_many_requests(),
+            status::proposal_dropped(),
+        ] {
+            assert!(passes(&status), "{status:?}");
+        }
+        for status in [
+            status::stopped(),
+            status::lease_not_found(),
+            status::no_space(),
+            status::corrupt(),
+            status::empty_key(),
+            status::unknown_method(),
+        ] {
+            assert!(!passes(&status), "{status:?}");
+        }
+    }
+}

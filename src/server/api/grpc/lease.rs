@@ -1,0 +1,312 @@
+//! `etcdserverpb.Lease`. docs/etcd/api.md, "Leases", has the answers of each call.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::stream::{FuturesOrdered, Stream, StreamExt};
+use hyper::body::Body;
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::call::{ChargedResponse, RequestContext, answer, open_session, response, unary};
+use super::deadline::Deadline;
+use super::reply::propose;
+use super::request_buffer::ReadAhead;
+use super::request_stream::RequestStream;
+use super::response_body::StreamingBody;
+use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
+use crate::access::{self, Access};
+use crate::api::poll_on_wake::PollOnWake;
+use crate::auth::identity::{Credentials, Principal};
+use crate::core::auth::AuthError;
+use crate::core::command::Command;
+use crate::core::types::LeaseId;
+use crate::metrics::{Method, ReceivedCounter};
+use crate::spans::{KeyValue, Trace};
+use crate::status;
+
+/// The service.
+#[derive(Clone)]
+pub struct Lease(pub Arc<Access>);
+
+/// Renewals of a stream that run at the same time. A client renews all its leases over the same stream, and each
+/// renewal may take a round trip to the leader.
+const RENEWALS_IN_FLIGHT: usize = 64;
+
+impl Lease {
+    async fn grant(
+        &self,
+        mut request: pb::LeaseGrantRequest,
+        principal: Principal,
+    ) -> Result<pb::LeaseGrantResponse, Status> {
+        let member = &self.0.member;
+        if request.id == 0 {
+            request.id = member.new_lease().0;
+        }
+        let command = Command::LeaseGrant(request);
+        member.check_quota(&command).await?;
+        propose(&self.0, &principal, command).await
+    }
+
+    /// As [`Lease::keep_alive`]. `None` if there is a caller to check, or anything to wait for.
+    fn keep_alive_now(&self, id: i64) -> Option<pb::LeaseKeepAliveResponse> {
+        let member = &self.0.member;
+        let now = member.published();
+        if now.auth.enabled() {
+            return None;
+        }
+        let header = member.header_of(&now);
+        Some(pb::LeaseKeepAliveResponse { header, id, ttl: member.keep_alive_now(LeaseId(id))? })
+    }
+
+    /// Renews a lease, here or at the leader.
+    async fn keep_alive(
+        self,
+        request: pb::LeaseKeepAliveRequest,
+        credentials: Arc<Credentials<String>>,
+    ) -> Result<pb::LeaseKeepAliveResponse, Status> {
+        let id = request.id;
+        let credentials = credentials.borrowed();
+        self.0.let_in(credentials, &request).await.inspect_err(|status| {
+            let lease = || format!("id:{id:x}");
+            self.0.log_if_denied(status, credentials, Method::LeaseKeepAlive, lease, None);
+        })?;
+        // As in etcd, the reply has the revision from before the renewal.
+        let header = self.0.member.current_header();
+        let ttl = self.0.member.keep_alive(LeaseId(id)).await?;
+        Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
+    }
+
+    async fn time_to_live(
+        self,
+        request: pb::LeaseTimeToLiveRequest,
+        principal: Principal,
+    ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+        let (member, id) = (&self.0.member, request.id);
+        let before = member.now().auth.revision();
+        let left = member.time_to_live(request).await?;
+        if let Some(left) = left.as_ref().filter(|_| request.keys) {
+            self.check_told(&principal, before, &left.keys)?;
+        }
+        // An unknown lease is no error.
+        let unknown = || pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
+        let left = left.unwrap_or_else(unknown);
+        Ok(pb::LeaseTimeToLiveResponse { header: member.current_header(), ..left })
+    }
+
+    /// Checks the permission for the keys in a reply: the leader may know of more keys than this member did at ingress,
+    /// and users and roles may have changed since.
+    fn check_told(&self, principal: &Principal, before: u64, keys: &[Bytes]) -> Result<(), Status> {
+        let now = self.0.member.published();
+        if !now.auth.enabled() {
+            return Ok(());
+        }
+        if now.auth.revision() != before {
+            return Err(status::of(AuthError::OldRevision));
+        }
+        access::check_attached(&now, principal, keys).map_err(status::of)
+    }
+
+    async fn leases(self) -> Result<pb::LeaseLeasesResponse, Status> {
+        let ids = self.0.member.leases().await?;
+        Ok(pb::LeaseLeasesResponse {
+            header: self.0.member.current_header(),
+            leases: ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect(),
+        })
+    }
+}
+
+type Renewal = BoxFuture<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
+
+/// The answers to a stream of keep-alives.
+struct KeepAlives<S> {
+    lease: Lease,
+    credentials: Arc<Credentials<String>>,
+    trace: Option<Arc<Trace>>,
+    requests: S,
+    /// Renewals under way, answered in the order of their requests.
+    renewals: FuturesOrdered<Renewal>,
+    received: ReceivedCounter,
+    end: PollOnWake<BoxFuture<'static, Status>>,
+    /// The client sends no more.
+    closed: bool,
+    ended: bool,
+}
+
+impl<S> KeepAlives<S>
+where
+    S: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Unpin,
+{
+    fn poll_renewed(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<pb::LeaseKeepAliveResponse, Status>>> {
+        loop {
+            if self.closed && self.renewals.is_empty() {
+                // A client that has closed its side ends the stream well, after pending replies.
+                return Poll::Ready(None);
+            }
+            // This comes first, or a client that always has another request would never see the end.
+            if let Poll::Ready(status) = Pin::new(&mut self.end).poll(cx) {
+                return Poll::Ready(Some(Err(status)));
+            }
+            if !self.renewals.is_empty()
+                && let Poll::Ready(renewed) = self.renewals.poll_next_unpin(cx)
+            {
+                return Poll::Ready(renewed);
+            }
+            if self.closed || self.renewals.len() == RENEWALS_IN_FLIGHT {
+                return Poll::Pending;
+            }
+            let Some(request) = ready!(self.requests.poll_next_unpin(cx)?) else {
+                self.closed = true;
+                continue;
+            };
+            self.received.count(request.encoded_len());
+            let id = || vec![KeyValue::new("id", request.id)];
+            let step = self.trace.as_ref().map(|trace| trace.step("lease_renew", id()));
+            // The leader answers most renewals at once.
+            if self.renewals.is_empty()
+                && let Some(renewed) = self.lease.keep_alive_now(request.id)
+            {
+                return Poll::Ready(Some(Ok(renewed)));
+            }
+            let renewal = self.lease.clone().keep_alive(request, self.credentials.clone());
+            self.renewals.push_back(Box::pin(renewal.inspect(move |_| drop(step))));
+        }
+    }
+}
+
+impl<S> Stream for KeepAlives<S>
+where
+    S: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Unpin,
+{
+    type Item = Result<pb::LeaseKeepAliveResponse, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        let next = ready!(self.poll_renewed(cx));
+        self.ended = !matches!(next, Some(Ok(_)));
+        Poll::Ready(next)
+    }
+}
+
+impl Lease {
+    fn keep_alives<S>(&self, request: Request<S>) -> Result<MeteredStream<KeepAlives<S>>, Status> {
+        let (metadata, extensions, requests) = request.into_parts();
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
+        let (call, credentials, trace) =
+            open_session(&self.0, Method::LeaseKeepAlive, origin, false)?;
+        let end = stopped_or_leaderless(&self.0.member, &metadata).boxed();
+        let deadline = Deadline::of(&metadata);
+        let replies = KeepAlives {
+            lease: self.clone(),
+            credentials: Arc::new(credentials),
+            trace,
+            received: call.receiver(),
+            // Without this, each keep-alive would look for the end.
+            end: PollOnWake::new(end),
+            requests,
+            renewals: FuturesOrdered::new(),
+            closed: false,
+            ended: false,
+        };
+        Ok(MeteredStream::new(replies, deadline, call))
+    }
+
+    /// Answers a call of `LeaseKeepAlive` whose messages are not compressed.
+    ///
+    /// # Errors
+    /// If this member takes no keep-alives now.
+    pub fn keep_alive_http(
+        &self,
+        request: http::Request<ReadAhead>,
+        length_max: usize,
+    ) -> Result<http::Response<impl Body<Data = Bytes, Error = Status> + use<>>, Status> {
+        let requests = |body| RequestStream::<_, pb::LeaseKeepAliveRequest>::new(body, length_max);
+        let request = request.map(requests);
+        self.keep_alives(Request::from_http(request)).map(StreamingBody::response)
+    }
+}
+
+/// The calls that `unary.rs` answers.
+impl Lease {
+    /// Answers a call of `LeaseGrant`.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn serve_grant(
+        &self,
+        origin: RequestContext<'_>,
+        request: pb::LeaseGrantRequest,
+    ) -> Result<ChargedResponse<pb::LeaseGrantResponse>, Status> {
+        let run = |r, principal| self.grant(r, principal);
+        answer(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await
+    }
+
+    /// Answers a call of `LeaseRevoke`.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn serve_revoke(
+        &self,
+        origin: RequestContext<'_>,
+        request: pb::LeaseRevokeRequest,
+    ) -> Result<ChargedResponse<pb::LeaseRevokeResponse>, Status> {
+        let run = |r, principal| async move {
+            propose(&self.0, &principal, Command::LeaseRevoke(r)).await
+        };
+        answer(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
+    }
+}
+
+#[async_trait::async_trait]
+impl pb::lease_server::Lease for Lease {
+    async fn lease_grant(
+        &self,
+        request: Request<pb::LeaseGrantRequest>,
+    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
+        self.serve_grant(origin, request).await.map(response)
+    }
+
+    async fn lease_revoke(
+        &self,
+        request: Request<pb::LeaseRevokeRequest>,
+    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
+        self.serve_revoke(origin, request).await.map(response)
+    }
+
+    type LeaseKeepAliveStream = Responses<pb::LeaseKeepAliveResponse>;
+
+    async fn lease_keep_alive(
+        &self,
+        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
+    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
+        Ok(Response::new(Box::pin(self.keep_alives(request)?)))
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
+        let run = |r, principal| self.clone().time_to_live(r, principal);
+        unary(&self.0, Method::LeaseTimeToLive, |_| false, request, run).await
+    }
+
+    async fn lease_leases(
+        &self,
+        request: Request<pb::LeaseLeasesRequest>,
+    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        unary(&self.0, Method::LeaseLeases, |_| false, request, |_, _| self.clone().leases()).await
+    }
+}

@@ -1,0 +1,88 @@
+//! `v3lockpb.Lock`: the contender at the head of a name's queue holds its lock.
+//!
+//! The client owns the lock as long as the key in the reply exists, and its transactions can depend on that key. The create
+//! revision of the key grows from holder to holder, so it can fence off a late holder.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::v3lockpb::lock_server;
+use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use tonic::{Request, Response, Status};
+
+use super::call::{ChargedResponse, RequestContext, answer, response};
+use super::concurrency::{Caller, Queue, WaitOutcome, told};
+use crate::access::Access;
+use crate::metrics::Method;
+
+/// The service.
+#[derive(Clone)]
+pub struct Lock(pub Arc<Access>);
+
+async fn lock(caller: Caller, request: LockRequest) -> Result<LockResponse, Status> {
+    let queue = Queue::of(&request.name);
+    let entry = caller.enter(queue, request.lease, Bytes::new()).await?;
+    let mut contender = entry.contender;
+    match contender.turn().await? {
+        WaitOutcome::Head(seen) => {
+            Ok(LockResponse { header: seen.or(entry.header), key: contender.keep() })
+        }
+        WaitOutcome::Lost => Err(Status::unknown("mutex: session is expired")),
+    }
+}
+
+async fn unlock(caller: Caller, request: UnlockRequest) -> Result<UnlockResponse, Status> {
+    let request = pb::DeleteRangeRequest { key: request.key, ..Default::default() };
+    let reply = caller.delete(request).await?;
+    Ok(UnlockResponse { header: reply.header })
+}
+
+/// The calls that `unary.rs` answers.
+impl Lock {
+    /// Answers a call of `Lock`. If this is dropped, the place in the queue is given up.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn serve_lock(
+        &self,
+        origin: RequestContext<'_>,
+        request: LockRequest,
+    ) -> Result<ChargedResponse<LockResponse>, Status> {
+        let caller = Caller::of(&self.0, origin);
+        let run = |request, _| async { lock(caller, request).await.map_err(told) };
+        answer(&self.0, Method::Lock, |_| false, origin, request, run).await
+    }
+
+    /// Answers a call of `Unlock`.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn serve_unlock(
+        &self,
+        origin: RequestContext<'_>,
+        request: UnlockRequest,
+    ) -> Result<ChargedResponse<UnlockResponse>, Status> {
+        let caller = Caller::of(&self.0, origin);
+        let run = |request, _| async { unlock(caller, request).await.map_err(told) };
+        answer(&self.0, Method::Unlock, |_| false, origin, request, run).await
+    }
+}
+
+#[async_trait::async_trait]
+impl lock_server::Lock for Lock {
+    async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
+        self.serve_lock(origin, request).await.map(response)
+    }
+
+    async fn unlock(
+        &self,
+        request: Request<UnlockRequest>,
+    ) -> Result<Response<UnlockResponse>, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
+        self.serve_unlock(origin, request).await.map(response)
+    }
+}

@@ -1,0 +1,90 @@
+//! Responses of the methods whose requests go through the log.
+//!
+//! The state machine makes a response alike on all members, so its header names only the revision. Here the response
+//! gets this member's own header about the same revision.
+
+use quorate_proto::etcdserverpb as pb;
+use tonic::Status;
+
+use crate::access::Access;
+use crate::actors::request::AppliedReply;
+use crate::auth::identity::Principal;
+use crate::core::apply::Reply;
+use crate::core::command::Command;
+use crate::member::Member;
+
+/// A response that the state machine makes.
+pub trait FromReply: Sized {
+    /// `None` if `reply` belongs to another kind of command.
+    fn from_reply(reply: Reply) -> Option<Self>;
+
+    fn header(&mut self) -> &mut Option<pb::ResponseHeader>;
+}
+
+macro_rules! applied {
+    ($($response:ident: $reply:pat => $value:expr;)*) => {$(
+        impl FromReply for pb::$response {
+            fn from_reply(reply: Reply) -> Option<Self> {
+                match reply {
+                    $reply => Some($value),
+                    _ => None,
+                }
+            }
+
+            fn header(&mut self) -> &mut Option<pb::ResponseHeader> {
+                &mut self.header
+            }
+        }
+    )*};
+}
+
+applied! {
+    PutResponse: Reply::Put(response) => response;
+    DeleteRangeResponse: Reply::DeleteRange(response) => response;
+    TxnResponse: Reply::Txn(response) => response;
+    CompactionResponse: Reply::Compact(response) => response;
+    LeaseGrantResponse: Reply::LeaseGrant(response) => response;
+    LeaseRevokeResponse: Reply::LeaseRevoke(response) => response;
+    AlarmResponse: Reply::Alarm(response) => response;
+    AuthStatusResponse: Reply::AuthStatus(response) => response;
+    AuthUserGetResponse: Reply::UserGet(response) => response;
+    AuthUserListResponse: Reply::UserList(response) => response;
+    AuthRoleGetResponse: Reply::RoleGet(response) => response;
+    AuthRoleListResponse: Reply::RoleList(response) => response;
+    // The other responses hold nothing but a header.
+    AuthEnableResponse: Reply::Done => Self::default();
+    AuthDisableResponse: Reply::Done => Self::default();
+    AuthUserAddResponse: Reply::Done => Self::default();
+    AuthUserDeleteResponse: Reply::Done => Self::default();
+    AuthUserChangePasswordResponse: Reply::Done => Self::default();
+    AuthUserGrantRoleResponse: Reply::Done => Self::default();
+    AuthUserRevokeRoleResponse: Reply::Done => Self::default();
+    AuthRoleAddResponse: Reply::Done => Self::default();
+    AuthRoleDeleteResponse: Reply::Done => Self::default();
+    AuthRoleGrantPermissionResponse: Reply::Done => Self::default();
+    AuthRoleRevokePermissionResponse: Reply::Done => Self::default();
+}
+
+/// The response to a command that was applied, with this member's header.
+///
+/// # Panics
+/// If `R` is the response to another kind of command.
+pub fn complete<R: FromReply>(member: &Member, answer: AppliedReply) -> R {
+    let mut response = R::from_reply(answer.reply).expect("a command is answered in kind");
+    let revision = match response.header() {
+        Some(header) => header.revision,
+        None => member.published().store.revision(),
+    };
+    *response.header() = member.header_at(revision, answer.term);
+    response
+}
+
+/// Proposes the command of a client; answers its response.
+pub fn propose<R: FromReply>(
+    access: &Access,
+    principal: &Principal,
+    command: Command,
+) -> impl Future<Output = Result<R, Status>> {
+    let answer = access.member.propose(principal, command);
+    async move { Ok(complete(&access.member, answer.await?)) }
+}

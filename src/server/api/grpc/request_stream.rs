@@ -1,0 +1,148 @@
+//! The requests of a stream, read from the body of its call.
+//!
+//! tonic keeps a buffer of 8 KiB for each stream, even for a silent one. Here a stream has memory only for bytes
+//! that it has not read yet.
+
+use std::error::Error;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::Stream;
+use hyper::body::Body;
+use prost::Message;
+use tonic::{Code, Status};
+
+use super::unary::length_of;
+use crate::admission::metered_body::PREFIX;
+
+/// The longest part in which a body comes: the payload of an HTTP/2 frame.
+pub(super) const PART_MAX: usize = 16 << 10;
+
+/// The requests in a body whose messages are not compressed. Its errors are those of tonic. After an error it
+/// must not be polled again.
+pub struct RequestStream<B, Q> {
+    body: B,
+    /// The length of the longest request.
+    length_max: usize,
+    /// Bytes that have come and are not read yet.
+    come: BytesMut,
+    kind: PhantomData<fn() -> Q>,
+}
+
+impl<B, Q> RequestStream<B, Q> {
+    /// Reads `body`. No request may be longer than `length_max`.
+    pub fn new(body: B, length_max: usize) -> Self {
+        RequestStream { body, length_max, come: BytesMut::new(), kind: PhantomData }
+    }
+}
+
+impl<B, Q> Stream for RequestStream<B, Q>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Into<Box<dyn Error + Send + Sync>>,
+    Q: Message + Default,
+{
+    type Item = Result<Q, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let RequestStream { body, length_max, come, .. } = &mut *self;
+        loop {
+            if let Some(length) = length_of(come, *length_max)?
+                && let Some(message) = come.get(PREFIX..PREFIX + length)
+            {
+                let request = Q::decode(message);
+                come.advance(PREFIX + length);
+                // The memory of a long request goes with it. What has come behind it is less than a part.
+                if come.is_empty() || length > PART_MAX {
+                    *come = BytesMut::from(&come[..]);
+                }
+                let request = request.map_err(|error| Status::internal(error.to_string()));
+                return Poll::Ready(Some(request));
+            }
+            match ready!(Pin::new(&mut *body).poll_frame(cx)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => come.extend_from_slice(&data),
+                    // The trailers of a request say nothing.
+                    Err(_) => return Poll::Ready(None),
+                },
+                Some(Err(error)) => {
+                    let status = Status::from_error(error.into());
+                    // A client that has given up sends nothing more.
+                    let has_left = status.code() == Code::Cancelled;
+                    return Poll::Ready((!has_left).then_some(Err(status)));
+                }
+                None if come.is_empty() => return Poll::Ready(None),
+                None => {
+                    let status = Status::internal("Unexpected EOF decoding stream.");
+                    return Poll::Ready(Some(Err(status)));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{StreamExt, TryStreamExt, stream};
+    use http_body_util::StreamBody;
+    use hyper::body::Frame;
+    use quorate_proto::etcdserverpb::PutRequest;
+
+    use super::*;
+    use crate::api::grpc::unary::put_framed;
+
+    /// The lengths of the values in a body that comes in these parts.
+    async fn read(parts: &[&[u8]]) -> Result<Vec<usize>, Status> {
+        let frame = |part: &&[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
+        let parts = parts.iter().map(frame);
+        let body = StreamBody::new(stream::iter(parts.collect::<Vec<_>>()));
+        let requests = RequestStream::<_, PutRequest>::new(body, 400);
+        requests.map_ok(|put| put.value.len()).try_collect().await
+    }
+
+    #[tokio::test]
+    async fn requests_are_read_however_they_are_cut() {
+        let lengths = [0, 1, 300, 0, 7];
+        let mut bytes = Vec::new();
+        for length in lengths {
+            let put = PutRequest { value: vec![7; length].into(), ..<_>::default() };
+            put_framed(&put, put.encoded_len(), &mut bytes);
+        }
+        for size in [1, 3, 5, 6, 100, bytes.len()] {
+            let parts: Vec<&[u8]> = bytes.chunks(size).collect();
+            assert_eq!(read(&parts).await.unwrap(), lengths, "in parts of {size}");
+        }
+        let cut = read(&[&bytes[..bytes.len() - 1]]).await.unwrap_err();
+        assert_eq!(cut.message(), "Unexpected EOF decoding stream.");
+        let long = read(&[&[0, 0, 0, 2, 0]]).await.unwrap_err();
+        assert!(long.message().contains("message length too large"), "{long}");
+    }
+
+    #[tokio::test]
+    async fn a_long_request_leaves_no_memory_to_the_next() {
+        let put = PutRequest { value: vec![7; 100_000].into(), ..<_>::default() };
+        let mut bytes = Vec::new();
+        put_framed(&put, put.encoded_len(), &mut bytes);
+        // The next one has begun.
+        bytes.push(0);
+        let part = |part: &[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
+        let parts: Vec<_> = bytes.chunks(PART_MAX).map(part).collect();
+        let body = StreamBody::new(stream::iter(parts));
+        let mut requests = RequestStream::<_, PutRequest>::new(body, 1 << 20);
+        assert_eq!(requests.next().await.unwrap().unwrap(), put);
+        assert!(requests.come.len() == 1 && requests.come.capacity() < 100);
+    }
+
+    #[tokio::test]
+    async fn a_client_that_gives_up_ends_its_requests() {
+        for (error, is_told) in [(Status::cancelled(""), false), (Status::unknown(""), true)] {
+            let frames = [Ok(Frame::data(Bytes::from_static(&[0; 5]))), Err(error)];
+            let body = StreamBody::new(stream::iter(frames));
+            let mut requests = RequestStream::<_, PutRequest>::new(body, 400);
+            assert_eq!(requests.next().await.unwrap().unwrap(), PutRequest::default());
+            assert_eq!(requests.next().await.is_some(), is_told);
+        }
+    }
+}

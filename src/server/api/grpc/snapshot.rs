@@ -1,0 +1,251 @@
+//! Snapshots of the database for clients: `Maintenance.Snapshot`.
+
+use std::fs::File;
+use std::io::{BufWriter, Read, Seek, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use engine_api::Table;
+use engine_shared::deferred_delete::DeferredDelete;
+use parking_lot::Mutex;
+use quorate_proto::etcdserverpb as pb;
+use rustc_hash::FxHashMap;
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Notify, mpsc};
+use tonic::Status;
+
+use crate::actors::spawn::blocking;
+use crate::config::duration::GoDuration;
+use crate::core::bbolt::{DigestWriter, ExportTarget, WriteError, write_tables};
+use crate::member::Member;
+use crate::metrics::InFlight;
+use crate::status;
+use crate::storage::sha::FastSha;
+
+/// Most bytes of a snapshot in a message.
+const CHUNK: usize = 32 * 1024;
+/// Length of the SHA-256 that ends a snapshot.
+const DIGEST: u64 = 32;
+
+/// Snapshots that are gathered or sent at once: each takes a thread, and as much of the disk as the data.
+const SNAPSHOTS_MAX: usize = 8;
+/// Snapshots that a connection may ask for at once.
+const SNAPSHOTS_OF_CONNECTION_MAX: usize = 2;
+/// A client that has read nothing of its snapshot for this long loses its place if another client waits.
+const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
+/// The pause between two tries to get a place.
+const SNAPSHOT_POLL: Duration = Duration::from_millis(100);
+
+/// A snapshot under way.
+struct Transfer {
+    /// When the snapshot's client last took a part of it. `None` while the snapshot is gathered.
+    moved: Mutex<Option<Instant>>,
+    ended: AtomicBool,
+    ending: Notify,
+}
+
+/// The snapshots under way, and those that wait for a place.
+pub struct Snapshots {
+    /// The directory where a snapshot is gathered before it is sent, on the disk of the data.
+    dir: PathBuf,
+    sending: Mutex<Vec<Arc<Transfer>>>,
+    /// The number of snapshots that each connection has asked for and not yet read to the end.
+    wanted: Mutex<FxHashMap<u64, usize>>,
+}
+
+impl Snapshots {
+    /// Snapshots are gathered in `dir`.
+    pub fn new(dir: PathBuf) -> Arc<Self> {
+        Arc::new(Snapshots { dir, sending: Mutex::default(), wanted: Mutex::default() })
+    }
+
+    /// Counts a snapshot of a connection. `None` if the connection has asked for enough snapshots.
+    pub fn want(self: &Arc<Self>, connection: u64) -> Option<ConnectionSlot> {
+        let mut wanted = self.wanted.lock();
+        let count = wanted.entry(connection).or_default();
+        if *count >= SNAPSHOTS_OF_CONNECTION_MAX {
+            return None;
+        }
+        *count += 1;
+        Some(ConnectionSlot { all: self.clone(), connection })
+    }
+
+    /// Waits for a place. A client that does not read its snapshot has to give its place up.
+    async fn enter(self: &Arc<Self>) -> Slot {
+        loop {
+            if let Some(slot) = self.try_enter() {
+                return slot;
+            }
+            tokio::time::sleep(SNAPSHOT_POLL).await;
+        }
+    }
+
+    fn try_enter(self: &Arc<Self>) -> Option<Slot> {
+        let mut all = self.sending.lock();
+        if all.len() < SNAPSHOTS_MAX {
+            let sending = Arc::new(Transfer {
+                moved: Mutex::new(None),
+                ended: AtomicBool::new(false),
+                ending: Notify::new(),
+            });
+            all.push(sending.clone());
+            return Some(Slot { all: self.clone(), sending });
+        }
+        for sending in all.iter() {
+            let stalled = sending.moved.lock().map(|moved| moved.elapsed());
+            if let Some(stalled) = stalled.filter(|stalled| *stalled >= SNAPSHOT_STALL)
+                && !sending.ended.swap(true, Ordering::AcqRel)
+            {
+                tracing::warn!(
+                    "stalled-ms" = stalled.as_millis() as u64,
+                    "gave up a snapshot whose client does not read it, to make room for another"
+                );
+                sending.ending.notify_one();
+                break;
+            }
+        }
+        None
+    }
+
+    /// Gathers a snapshot of `member` and sends it chunk by chunk.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn send(
+        self: Arc<Self>,
+        member: Arc<Member>,
+        chunks: mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    ) -> Result<(), Status> {
+        let slot = tokio::select! {
+            slot = self.enter() => slot,
+            // The client is gone.
+            () = chunks.closed() => return Ok(()),
+        };
+        member.checkpoint().await?;
+        let version = member.storage_version().map(|version| version.to_string());
+        let sink = chunks.clone();
+        let sending = blocking(move || {
+            let started = Instant::now();
+            let io = |error: std::io::Error| {
+                Status::unknown(format!("snapshot in {}: {error}", self.dir.display()))
+            };
+            let file = DeferredDelete::new(tempfile::tempfile_in(&self.dir).map_err(io)?);
+            let mut file = &*file;
+            // The engine's view is released when the file is written: a slow client keeps only the file.
+            gather(&member, file).map_err(|error| Status::unknown(format!("snapshot: {error}")))?;
+            let total = file.stream_position().map_err(io)?;
+            tracing::info!(
+                "total-bytes" = total - DIGEST,
+                size = total - DIGEST,
+                "sending database snapshot to client"
+            );
+            file.rewind().map_err(io)?;
+            let version = version.unwrap_or_default();
+            // From now on the client has to read.
+            *slot.sending.moved.lock() = Some(Instant::now());
+            if !send_chunks(file, total, version, &sink, &slot.sending).map_err(io)? {
+                return match slot.sending.ended.load(Ordering::Acquire) {
+                    true => Err(status::budget_exceeded()),
+                    false => Ok(()),
+                };
+            }
+            let took = started.elapsed();
+            member.metrics().backend_snapshot_seconds.record(took);
+            tracing::info!(
+                "total-bytes" = total - DIGEST,
+                took = %GoDuration::from(took),
+                "successfully sent database snapshot to client"
+            );
+            Ok(())
+        });
+        sending.await.map_err(|_| status::stopped())?
+    }
+}
+
+/// The place of a snapshot among the snapshots of its connection.
+pub struct ConnectionSlot {
+    all: Arc<Snapshots>,
+    connection: u64,
+}
+
+impl Drop for ConnectionSlot {
+    fn drop(&mut self) {
+        let mut wanted = self.all.wanted.lock();
+        if let Some(count) = wanted.get_mut(&self.connection) {
+            *count -= 1;
+            if *count == 0 {
+                wanted.remove(&self.connection);
+            }
+        }
+    }
+}
+
+/// The place of a snapshot among the snapshots under way.
+struct Slot {
+    all: Arc<Snapshots>,
+    sending: Arc<Transfer>,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.all.sending.lock().retain(|sending| !Arc::ptr_eq(sending, &self.sending));
+    }
+}
+
+/// Writes everything that the engine holds as a bbolt file with its digest.
+fn gather(member: &Member, file: &File) -> Result<(), WriteError> {
+    let now = member.now();
+    let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
+    let view = now.engine.view().map_err(|error| WriteError::Source {
+        bucket: Table::Key.name().into(),
+        source: Box::new(error),
+    })?;
+    let mut out = DigestWriter::with(BufWriter::with_capacity(1 << 20, file), FastSha::default());
+    write_tables(&*view, ExportTarget::Client, &mut out)?;
+    out.finish()?.flush()?;
+    Ok(())
+}
+
+/// Reads `total` bytes from `file` and sends them, the digest in a message of its own. Answers false if the client is
+/// gone or has to give its place up.
+fn send_chunks(
+    mut file: &File,
+    total: u64,
+    version: String,
+    chunks: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    sending: &Transfer,
+) -> std::io::Result<bool> {
+    let runtime = tokio::runtime::Handle::current();
+    let mut left = total;
+    while left > 0 {
+        let len = if left > DIGEST { (left - DIGEST).min(CHUNK as u64) } else { left };
+        let mut blob = BytesMut::zeroed(len as usize);
+        file.read_exact(&mut blob)?;
+        left -= len;
+        let chunk = pb::SnapshotResponse {
+            header: None,
+            // The digest does not count as remaining.
+            remaining_bytes: left.saturating_sub(DIGEST),
+            blob: Bytes::from(blob),
+            version: version.clone(),
+        };
+        let sent = match chunks.try_send(Ok(chunk)) {
+            Ok(()) => true,
+            Err(TrySendError::Closed(_)) => false,
+            Err(TrySendError::Full(chunk)) => runtime.block_on(async {
+                tokio::select! {
+                    sent = chunks.send(chunk) => sent.is_ok(),
+                    () = sending.ending.notified() => false,
+                }
+            }),
+        };
+        if !sent {
+            return Ok(false);
+        }
+        *sending.moved.lock() = Some(Instant::now());
+    }
+    Ok(true)
+}

@@ -1,0 +1,387 @@
+//! `etcdserverpb.Watch`: a stream's requests to the hub, the hub's responses to the stream.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use failpoint::failpoint;
+use futures_util::future::BoxFuture;
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::AbortHandle;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::call::{RequestContext, open_session, remote};
+use super::deadline::Deadline;
+use super::request_buffer::ReadAhead;
+use super::request_stream::RequestStream;
+use super::response_body::StreamingBody;
+use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
+use super::traced;
+use super::unary;
+use crate::access::Access;
+use crate::actors::spawn::task;
+use crate::core::watch::{self, CancelReason};
+use crate::member::{Member, WatchStream};
+use crate::metrics::{Method, Metrics};
+
+/// The service.
+#[derive(Clone)]
+pub struct Watch(pub Arc<Access>);
+
+/// Responses after which the hub gets their room back. This is a quarter of a stream's room: a client that reads never runs
+/// out of room, and the hub gets few messages.
+const CREDIT: usize = 32;
+/// Bytes of responses after which the hub gets their room back. The hub bounds the bytes too, so a few large responses
+/// would otherwise block the stream for ever.
+const CREDIT_BYTES: usize = 4 << 20;
+/// Bytes of messages that are made at once, if watchers share a response.
+const TOGETHER: usize = 16 << 10;
+
+/// The messages of a response, one for each of its watchers.
+pub struct Messages {
+    response: watch::Response,
+    /// Kept, because each watcher's ID counts for it.
+    length: usize,
+}
+
+impl Messages {
+    fn new(response: watch::Response) -> Self {
+        Messages { length: response.encoded_len(), response }
+    }
+}
+
+impl StreamItem for Messages {
+    fn count(&self) -> usize {
+        self.response.watchers()
+    }
+
+    fn length(&self) -> usize {
+        self.length
+    }
+
+    fn put_framed(&self, out: &mut Vec<u8>) {
+        self.response.encode(out, unary::put_prefix);
+    }
+}
+
+/// A response that is on its way into the connection. The connection asks for the next response when it has taken this
+/// one, which shows how slowly the client reads.
+struct InFlightResponse {
+    since: Instant,
+    kind: ResponseKind,
+}
+
+enum ResponseKind {
+    Events {
+        watchers: usize,
+        /// The events of each watcher.
+        events: usize,
+    },
+    /// The answer to a request, or the end of a watcher.
+    Control,
+    Progress,
+}
+
+impl InFlightResponse {
+    fn new(response: &watch::Response, since: Instant) -> Self {
+        let kind = match response.events.count() {
+            0 if response.head.created || response.head.canceled => ResponseKind::Control,
+            0 => ResponseKind::Progress,
+            events => ResponseKind::Events { watchers: response.watchers(), events },
+        };
+        InFlightResponse { since, kind }
+    }
+
+    fn taken(self, now: Instant, metrics: &Metrics) {
+        let took = now - self.since;
+        match self.kind {
+            ResponseKind::Events { watchers, events } => {
+                let each = took.as_secs_f64() / watchers as f64;
+                metrics.watch_loop_stream_seconds.record_many(each, watchers);
+                metrics.watch_loop_event_seconds.record_many(each / events as f64, watchers);
+            }
+            ResponseKind::Control => metrics.watch_loop_control_seconds.record(took),
+            ResponseKind::Progress => metrics.watch_loop_progress_seconds.record(took),
+        }
+    }
+}
+
+/// The responses of the hub on their way to the connection. The hub forgets the stream when this is dropped.
+pub struct ResponseStream {
+    member: Arc<Member>,
+    stream: WatchStream,
+    responses: mpsc::UnboundedReceiver<watch::Response>,
+    end: BoxFuture<'static, Status>,
+    /// What is left of a response that watchers share.
+    rest: Option<watch::Response>,
+    /// Bytes of messages that are made at once; 0: each message by itself.
+    together: usize,
+    delivered: usize,
+    delivered_bytes: usize,
+    leaving: Option<InFlightResponse>,
+    /// Reads the client's requests.
+    reader: AbortHandle,
+    ended: bool,
+}
+
+impl ResponseStream {
+    /// The hub's next response, with this member's header.
+    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Option<watch::Response>> {
+        let Some(mut response) = ready!(self.responses.poll_recv(cx)) else {
+            return Poll::Ready(None);
+        };
+        self.delivered += 1;
+        self.delivered_bytes += response.size();
+        if self.delivered >= CREDIT || self.delivered_bytes >= CREDIT_BYTES {
+            let count = std::mem::take(&mut self.delivered);
+            self.delivered_bytes = 0;
+            self.stream.delivered(count);
+        }
+        let revision = response.head.header.map_or(0, |header| header.revision);
+        response.head.header = self.member.header(revision);
+        Poll::Ready(Some(response))
+    }
+}
+
+impl Stream for ResponseStream {
+    type Item = Result<Messages, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.ended {
+            return Poll::Ready(None);
+        }
+        // Mostly the next response follows at once. Then one look at the clock serves both.
+        let now = self.leaving.take().map(|leaving| {
+            let now = Instant::now();
+            leaving.taken(now, self.member.metrics());
+            now
+        });
+        let next = match self.rest.take() {
+            Some(rest) => Poll::Ready(Some(rest)),
+            None => self.poll_response(cx),
+        };
+        match next {
+            Poll::Ready(Some(response)) => {
+                let (response, rest) = response.split(self.together);
+                self.rest = rest;
+                self.leaving =
+                    Some(InFlightResponse::new(&response, now.unwrap_or_else(Instant::now)));
+                failpoint!("beforeSendWatchResponse");
+                Poll::Ready(Some(Ok(Messages::new(response))))
+            }
+            Poll::Ready(None) => Poll::Ready(None),
+            Poll::Pending => {
+                let status = ready!(self.end.as_mut().poll(cx));
+                self.ended = true;
+                Poll::Ready(Some(Err(status)))
+            }
+        }
+    }
+}
+
+impl Drop for ResponseStream {
+    fn drop(&mut self) {
+        // The client's side of the stream stays open as long as the reader runs.
+        self.reader.abort();
+        self.stream.close();
+    }
+}
+
+/// The text of a refusal in a response, as in etcd. Clients compare it.
+fn in_words(status: &Status) -> String {
+    // The codes have the same names in Go and here.
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
+impl Watch {
+    /// Opens a stream for the requests of another service of this member, which reads the responses.
+    ///
+    /// # Errors
+    /// If this member takes no watches now.
+    pub fn open<S>(&self, request: Request<S>) -> Result<Responses<pb::WatchResponse>, Status>
+    where
+        S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
+    {
+        Ok(Box::pin(self.deliver(request, 0)?.map_ok(|messages| messages.response.message())))
+    }
+
+    /// Answers a call whose messages are not compressed.
+    ///
+    /// # Errors
+    /// If this member takes no watches now.
+    pub fn call_http(
+        &self,
+        request: http::Request<ReadAhead>,
+        length_max: usize,
+    ) -> Result<http::Response<StreamingBody<MeteredStream<ResponseStream>>>, Status> {
+        let request = request.map(|body| RequestStream::new(body, length_max));
+        self.deliver(Request::from_http(request), TOGETHER).map(StreamingBody::response)
+    }
+
+    fn deliver<S>(
+        &self,
+        request: Request<S>,
+        together: usize,
+    ) -> Result<MeteredStream<ResponseStream>, Status>
+    where
+        S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
+    {
+        let (access, member) = (self.0.clone(), self.0.member.clone());
+        let origin = RequestContext::of(&request);
+        let (call, credentials, trace) = open_session(&access, Method::Watch, origin, false)?;
+        let remote = remote(request.extensions());
+        let stopped = stopped_or_unchanging(&member, request.metadata());
+        let (unreadable, told) = oneshot::channel();
+        let end = Box::pin(async move {
+            tokio::select! {
+                biased;
+                Ok(status) = told => status,
+                status = stopped => status,
+            }
+        });
+        let deadline = Deadline::of(request.metadata());
+        let (stream, responses) = member.open_watch();
+
+        let (received, asking) = (call.receiver(), stream.clone());
+        let mut requests = request.into_inner();
+        let reader = task(async move {
+            // A client that closes its side goes on receiving; a client that is gone drops `ResponseStream`.
+            while let Some(request) = requests.next().await {
+                let request = match request {
+                    Ok(request) => request,
+                    Err(status) => {
+                        // Nobody listens any more if the client is gone.
+                        unreadable.send(status).ok();
+                        return;
+                    }
+                };
+                received.count(request.encoded_len());
+                let step = match (&trace, &request.request_union) {
+                    (Some(trace), Some(RequestUnion::CreateRequest(create))) => {
+                        Some(trace.step("watch", traced::of_watch(create)))
+                    }
+                    _ => None,
+                };
+                let permission = match &request.request_union {
+                    Some(RequestUnion::CreateRequest(create)) => {
+                        let credentials = credentials.borrowed();
+                        let permission = access.let_in(credentials, create).await;
+                        permission.map(|_| ()).inspect_err(|status| {
+                            let key = || format!("key:\"{}\"", create.key.escape_ascii());
+                            access.log_if_denied(status, credentials, Method::Watch, key, remote);
+                        })
+                    }
+                    // The client that opened the stream may cancel its watchers.
+                    _ => Ok(()),
+                };
+                let permission = permission.map_err(|status| CancelReason(in_words(&status)));
+                // This waits for room: a client that reads no responses gets no more of them by asking.
+                if !asking.ask(request, permission).await {
+                    return;
+                }
+                drop(step);
+            }
+        });
+        let responses = ResponseStream {
+            member,
+            stream,
+            responses,
+            end,
+            rest: None,
+            together,
+            delivered: 0,
+            delivered_bytes: 0,
+            leaving: None,
+            reader: reader.abort_handle(),
+            ended: false,
+        };
+        Ok(MeteredStream::new(responses, deadline, call))
+    }
+}
+
+#[async_trait::async_trait]
+impl pb::watch_server::Watch for Watch {
+    type WatchStream = Responses<pb::WatchResponse>;
+
+    async fn watch(
+        &self,
+        request: Request<Streaming<pb::WatchRequest>>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        self.open(request).map(Response::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::{FutureExt, stream};
+
+    use super::*;
+    use crate::access::tests::test_access;
+    use crate::member::tests::silent;
+
+    #[test]
+    fn a_request_that_cannot_be_read_ends_the_stream() {
+        actix::System::new().block_on(async {
+            let silent = silent(Duration::from_secs(60));
+            let watch = Watch(test_access(silent.member.clone()));
+            let open = |requests: Vec<Result<pb::WatchRequest, Status>>| {
+                watch.open(Request::new(stream::iter(requests))).unwrap()
+            };
+            let mut closed = open(Vec::new());
+            let mut broken = open(vec![Err(Status::internal("no request"))]);
+            let end = tokio::time::timeout(Duration::from_secs(20), broken.next()).await;
+            let end = end.expect("it ends").expect("a status").unwrap_err();
+            assert_eq!(end.message(), "no request");
+            // A client that has closed its side goes on receiving.
+            assert!(closed.next().now_or_never().is_none());
+        });
+    }
+
+    #[test]
+    fn watchers_that_share_a_response_get_a_message_each() {
+        actix::System::new().block_on(async {
+            let silent = silent(Duration::from_secs(60));
+            for (together, counts) in [(0, vec![1; 4]), (TOGETHER, vec![4])] {
+                let (hub, responses) = mpsc::unbounded_channel();
+                let mut deliveries = ResponseStream {
+                    member: silent.member.clone(),
+                    stream: silent.member.open_watch().0,
+                    responses,
+                    end: Box::pin(std::future::pending()),
+                    rest: None,
+                    together,
+                    delivered: 0,
+                    delivered_bytes: 0,
+                    leaving: None,
+                    reader: actix::spawn(std::future::pending::<()>()).abort_handle(),
+                    ended: false,
+                };
+                let head = pb::WatchResponse { watch_id: 1, ..Default::default() };
+                let others = [2, 3, 4].into();
+                hub.send(watch::Response { head, others, ..Default::default() }).unwrap();
+                let (mut made, mut bytes) = (Vec::new(), Vec::new());
+                while let Some(Some(Ok(messages))) = deliveries.next().now_or_never() {
+                    made.push(messages.count());
+                    messages.put_framed(&mut bytes);
+                }
+                assert_eq!(made, counts);
+                let (mut ids, mut rest) = (Vec::new(), &bytes[..]);
+                while let Some(([0, length @ ..], behind)) = rest.split_first_chunk::<5>() {
+                    let (message, behind) = behind.split_at(u32::from_be_bytes(*length) as usize);
+                    let message = pb::WatchResponse::decode(message).unwrap();
+                    assert_eq!(message.header.unwrap().member_id, 1);
+                    ids.push(message.watch_id);
+                    rest = behind;
+                }
+                assert_eq!((ids, rest.len()), (vec![1, 2, 3, 4], 0));
+            }
+        });
+    }
+}

@@ -1,0 +1,11 @@
+//! Plain HTTP on the client, peer and metrics ports.
+
+mod health;
+pub mod member;
+pub mod pages;
+pub mod pprof;
+pub mod profile;
+pub mod response;
+pub mod rules;
+#[cfg(test)]
+pub(super) mod test_support;

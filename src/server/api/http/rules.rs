@@ -1,0 +1,348 @@
+//! The rules that every HTTP request on a client port passes before a page or the JSON gateway answers it: hosts,
+//! origins, renamed paths. gRPC requests do not come here.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::middleware::{self, Next};
+use axum::response::Response;
+use http::header::{
+    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST,
+    ORIGIN,
+};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use http_body_util::BodyExt;
+
+use super::pages::PageSource;
+use super::response::text_error;
+use crate::auth::identity::ClientCert;
+use crate::socket::OverTls;
+
+/// The rules of a client port.
+pub struct ClientRules {
+    hosts: BTreeSet<String>,
+    origins: BTreeSet<String>,
+    member: Arc<dyn PageSource>,
+}
+
+impl ClientRules {
+    /// Rules from the settings `host-whitelist` (`hosts`) and `cors` (`origins`). An empty set, or a set with `*`,
+    /// allows all. Requests that came [`OverTls`] may name any host.
+    pub fn new(
+        hosts: impl IntoIterator<Item = String>,
+        origins: impl IntoIterator<Item = String>,
+        member: Arc<dyn PageSource>,
+    ) -> Self {
+        ClientRules {
+            hosts: hosts.into_iter().collect(),
+            origins: origins.into_iter().collect(),
+            member,
+        }
+    }
+
+    /// Puts the rules before `router`, which gets only requests that passed. Paths below `/v3beta/` are renamed to
+    /// `/v3/`.
+    pub fn guard(self, router: Router) -> Router {
+        // A fallback is entered after the path is renamed. A layer on the router itself would run after the route is
+        // chosen.
+        Router::new()
+            .fallback_service(router)
+            .layer(middleware::from_fn_with_state(Arc::new(self), pass))
+    }
+
+    fn host_allowed(&self, request: &Request, host: &str) -> bool {
+        request.extensions().get::<OverTls>().is_some() || allows(&self.hosts, host)
+    }
+
+    /// The value of Access-Control-Allow-Origin in the response.
+    fn origin_allowed(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        if allows(&self.origins, "*") {
+            return Some(HeaderValue::from_static("*"));
+        }
+        let origin = headers.get(ORIGIN)?;
+        self.origins.contains(origin.to_str().ok()?).then(|| origin.clone())
+    }
+}
+
+fn allows(set: &BTreeSet<String>, value: &str) -> bool {
+    set.is_empty() || set.contains("*") || set.contains(value)
+}
+
+async fn pass(State(rules): State<Arc<ClientRules>>, mut request: Request, next: Next) -> Response {
+    if let Some(uri) = renamed(request.uri()) {
+        *request.uri_mut() = uri;
+    }
+    let host = host_of(&request);
+    if !rules.host_allowed(&request, &host) {
+        tracing::warn!(host, "rejecting HTTP request from host that is not on the whitelist");
+        hear_out(request.into_body()).await;
+        return text_error(StatusCode::MISDIRECTED_REQUEST, &misdirected(&host));
+    }
+    if request.uri().path().starts_with("/v3/")
+        && request.extensions().get::<ClientCert>().is_some_and(|c| c.common_name.is_some())
+        && rules.member.auth_enabled()
+    {
+        hear_out(request.into_body()).await;
+        return text_error(
+            StatusCode::BAD_REQUEST,
+            "CommonName of client sending a request against gateway will be ignored and not used as expected",
+        );
+    }
+    let origin = rules.origin_allowed(request.headers());
+    let mut response = if request.method() == Method::OPTIONS {
+        Response::new(Body::empty())
+    } else {
+        next.run(request).await
+    };
+    if let Some(origin) = origin {
+        let headers = response.headers_mut();
+        headers.insert(
+            ACCESS_CONTROL_ALLOW_METHODS,
+            HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
+        );
+        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(
+            ACCESS_CONTROL_ALLOW_HEADERS,
+            HeaderValue::from_static("accept, content-type, authorization"),
+        );
+    }
+    response
+}
+
+/// Most bytes of a refused request that are read, and the time for this.
+const REFUSED_BODY_MAX: usize = 64 * 1024;
+const REFUSED_BODY_WAIT: Duration = Duration::from_secs(1);
+
+/// Reads the body of a request that is refused for its head. An HTTP/2 stream that is answered before its body was read
+/// is reset, and a client that still sends would report the reset instead of the answer.
+async fn hear_out(mut body: Body) {
+    let read = async {
+        let mut left = REFUSED_BODY_MAX;
+        while let Some(Ok(frame)) = body.frame().await {
+            match left.checked_sub(frame.data_ref().map_or(0, |data| data.len())) {
+                Some(less) => left = less,
+                None => return,
+            }
+        }
+    };
+    // A client that sends without end is answered all the same.
+    tokio::time::timeout(REFUSED_BODY_WAIT, read).await.ok();
+}
+
+/// The URI with its path below `/v3/`, if the path was below `/v3beta/`.
+fn renamed(uri: &Uri) -> Option<Uri> {
+    let rest = uri.path_and_query()?.as_str().strip_prefix("/v3beta/")?;
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(format!("/v3/{rest}").parse().ok()?);
+    Uri::from_parts(parts).ok()
+}
+
+/// The host that the client asked for, without its port. Empty if the client named no host.
+fn host_of(request: &Request) -> String {
+    let named = match request.uri().authority() {
+        Some(authority) => authority.as_str(),
+        None => match request.headers().get(HOST) {
+            Some(host) => host.to_str().unwrap_or_default(),
+            None => "",
+        },
+    };
+    // Go splits the text in the same way: an IPv6 address loses its brackets only together with a port.
+    match named.rsplit_once(':') {
+        Some((host, _)) if host.starts_with('[') && host.ends_with(']') => {
+            host[1..host.len() - 1].to_owned()
+        }
+        Some((host, _)) if !host.contains([':', '[', ']']) => host.to_owned(),
+        _ => named.to_owned(),
+    }
+}
+
+fn misdirected(host: &str) -> String {
+    format!(
+        "\nThe Host header of this request, \"{host}\", is not one that this server answers to.\n\n\
+         Over TLS every host is accepted. Without TLS, add the name that you use to the whitelist,\n\
+         e.g. --host-whitelist \"{host}\".\n\n\
+         The check protects against DNS rebinding (CVE-2018-5702).\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::routing::any;
+    use tower::Service;
+
+    use super::super::pages::client_router;
+    use super::super::test_support::{Fake, TEXT, leaked, send};
+    use super::*;
+
+    fn guarded(hosts: &[&str], origins: &[&str], auth: bool) -> Router {
+        let member: Arc<dyn PageSource> = Arc::new(Fake { auth, ..Fake::default() });
+        let owned = |set: &[&str]| set.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
+        let echo = any(|uri: Uri| async move { uri.to_string() });
+        let router = client_router(member.clone(), leaked()).route("/v3/{*rest}", echo);
+        ClientRules::new(owned(hosts), owned(origins), member).guard(router)
+    }
+
+    #[tokio::test]
+    async fn hosts_off_the_list_are_misdirected_in_plaintext_only() {
+        let cases = [
+            (&["a.example", "::1"][..], "a.example", true, 200),
+            (&["a.example", "::1"], "a.example:2379", true, 200),
+            (&["a.example", "::1"], "[::1]:2379", true, 200),
+            (&["a.example", "::1"], "[::1]", true, 421),
+            (&["a.example", "::1"], "evil.example", true, 421),
+            (&["a.example", "::1"], "A.example", true, 421),
+            (&["a.example", "::1"], "evil.example", false, 200),
+            (&["*"], "evil.example", true, 200),
+            (&[], "evil.example", true, 200),
+        ];
+        for (hosts, host, plaintext, status) in cases {
+            let router = guarded(hosts, &[], false);
+            let mut request = Request::get("/version").header("host", host);
+            if !plaintext {
+                request = request.extension(OverTls);
+            }
+            let answer = send(router, request).await;
+            assert_eq!(answer.status, status, "{host} of {hosts:?}");
+            if status == 421 {
+                assert_eq!(answer.header("content-type"), TEXT);
+                assert!(answer.text().contains("CVE-2018-5702") && answer.text().contains(host));
+            }
+        }
+        // HTTP/2 and a request in absolute form name the host in the address. This request names no host at all.
+        let router = guarded(&["a.example"], &[], false);
+        let request = Request::get("http://a.example:80/version").header("host", "evil.example");
+        assert_eq!(send(router.clone(), request).await.status, 200);
+        assert_eq!(send(router, Request::get("/version")).await.status, 421);
+    }
+
+    #[tokio::test]
+    async fn origins_allowed_are_told_so() {
+        let cases = [
+            (&[][..], None, Some("*")),
+            (&["*"], Some("http://b"), Some("*")),
+            (&["http://a", "http://b"], Some("http://b"), Some("http://b")),
+            (&["http://a"], Some("http://b"), None),
+            (&["http://a"], None, None),
+        ];
+        for (origins, origin, allowed) in cases {
+            for method in ["GET", "OPTIONS"] {
+                let mut request = Request::builder().method(method).uri("/version");
+                if let Some(origin) = origin {
+                    request = request.header("origin", origin);
+                }
+                let answer = send(guarded(&[], origins, false), request).await;
+                assert_eq!(answer.status, 200);
+                assert_eq!(answer.body.is_empty(), method == "OPTIONS");
+                assert_eq!(answer.header("access-control-allow-origin"), allowed, "{origins:?}");
+                let [methods, headers] = ["methods", "headers"].map(|n| {
+                    answer.header(&format!("access-control-allow-{n}")).map(str::to_owned)
+                });
+                let told = allowed.is_some();
+                assert_eq!(methods, told.then(|| "POST, GET, OPTIONS, PUT, DELETE".into()));
+                assert_eq!(headers, told.then(|| "accept, content-type, authorization".into()));
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn options_are_answered_even_for_unknown_paths() {
+        let request = Request::builder().method("OPTIONS").uri("/nope");
+        let answer = send(guarded(&[], &[], false), request).await;
+        assert_eq!((answer.status, answer.text()), (200, ""));
+    }
+
+    #[tokio::test]
+    async fn old_gateway_paths_are_renamed_once() {
+        for (path, seen) in [
+            ("/v3beta/kv/range?a=b", "/v3/kv/range?a=b"),
+            ("/v3beta/v3beta/x", "/v3/v3beta/x"),
+            ("/v3/kv/put", "/v3/kv/put"),
+        ] {
+            assert_eq!(send(guarded(&[], &[], false), Request::post(path)).await.text(), seen);
+        }
+        for path in ["/v3alpha/kv/range", "/v3beta"] {
+            let answer = send(guarded(&[], &[], false), Request::post(path)).await;
+            assert_eq!(answer.status, 404, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_certificate_with_a_name_cannot_use_the_gateway_once_auth_is_on() {
+        let cases = [
+            (true, "/v3/kv/range", "root", 400),
+            (true, "/v3beta/kv/range", "root", 400),
+            (true, "/v3/kv/range", "", 200),
+            (true, "/version", "root", 200),
+            (false, "/v3/kv/range", "root", 200),
+        ];
+        for (auth, path, name, status) in cases {
+            let common_name = Some(name.to_owned()).filter(|name| !name.is_empty());
+            let request =
+                Request::get(path).extension(OverTls).extension(ClientCert { common_name });
+            let answer = send(guarded(&[], &[], auth), request).await;
+            assert_eq!(answer.status, status, "{path} by {name:?}, auth {auth}");
+            if status == 400 {
+                assert!(answer.text().starts_with("CommonName of client sending a request"));
+            }
+        }
+    }
+
+    fn refused_for_their_heads(body: impl Fn() -> Body) -> [(Request, u16); 2] {
+        let named = ClientCert { common_name: Some("root".to_owned()) };
+        let turned_away = Request::post("/v3/kv/range").extension(OverTls).extension(named);
+        let misdirected = Request::post("/v3/kv/range").header("host", "evil.example");
+        [(turned_away.body(body()).unwrap(), 400), (misdirected.body(body()).unwrap(), 421)]
+    }
+
+    #[tokio::test]
+    async fn who_is_refused_for_the_head_of_a_request_may_finish_it() {
+        let senders = std::cell::RefCell::new(Vec::new());
+        let body = || {
+            let (sender, pieces) = tokio::sync::mpsc::unbounded_channel::<&str>();
+            senders.borrow_mut().push(sender);
+            Body::from_stream(tokio_stream::StreamExt::map(
+                tokio_stream::wrappers::UnboundedReceiverStream::new(pieces),
+                Ok::<_, std::io::Error>,
+            ))
+        };
+        for (request, status) in refused_for_their_heads(body) {
+            let sender = senders.borrow_mut().remove(0);
+            let mut router = guarded(&["a.example"], &[], true);
+            let mut answer = std::pin::pin!(router.call(request));
+            sender.send("{").unwrap();
+            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+            assert!(answer.as_mut().poll(&mut context).is_pending(), "{status}");
+            sender.send("}").unwrap();
+            drop(sender);
+            assert_eq!(answer.await.unwrap().status().as_u16(), status);
+        }
+    }
+
+    #[tokio::test]
+    async fn who_is_refused_for_the_head_of_a_request_need_not_finish_it() {
+        use futures_util::stream::{self, StreamExt};
+        use std::sync::atomic::{AtomicUsize, Ordering};
+        let read = Arc::new(AtomicUsize::new(0));
+        let endless = || {
+            let read = read.clone();
+            Body::from_stream(stream::repeat([0; 1024].to_vec()).map(move |piece| {
+                read.fetch_add(piece.len(), Ordering::Relaxed);
+                Ok::<_, std::io::Error>(piece)
+            }))
+        };
+        for (request, status) in refused_for_their_heads(endless) {
+            let answer = guarded(&["a.example"], &[], true).call(request).await.unwrap();
+            assert_eq!(answer.status().as_u16(), status);
+            assert_eq!(read.swap(0, Ordering::Relaxed), REFUSED_BODY_MAX + 1024);
+        }
+        let silent = || Body::from_stream(stream::pending::<Result<Vec<u8>, std::io::Error>>());
+        for (request, status) in refused_for_their_heads(silent) {
+            let answer = guarded(&["a.example"], &[], true).call(request).await.unwrap();
+            assert_eq!(answer.status().as_u16(), status);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Runs hyper on a connection: its protocol settings, and its end.
+//!
+//! The layers from the socket up: TLS, write coalescing, the [`Guard`], hyper, the [`Dispatcher`].
+
+use std::error::Error;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use quorate_tls::http2_limits;
+use quorate_tls::write_coalescing::{FlushHandle, coalesce_writes};
+use tokio::sync::watch;
+
+use super::dispatch::Dispatcher;
+use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
+use crate::admission::memory_budget::{Account, Charge, CloseMode};
+use crate::api::poll_on_wake::PollOnWake;
+use crate::socket::{AcceptedConnection, ConnectionScoped, Stream};
+use quorate_tls::connection_guard::{
+    Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
+};
+
+/// Time that a client has to send the head of an HTTP/1.1 request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
+/// The least time between two pings of a client where HTTP is served over TLS too. etcd does not count pings there, so
+/// clients ping as they like. The limit stops only a client that does nothing else.
+const TLS_PING_INTERVAL: Duration = Duration::from_millis(100);
+/// Time that a client has to finish the headers of an HTTP/2 request. Honest clients send them in one piece, and
+/// unfinished headers take memory.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for a connection's last calls once it was asked to make room for another.
+const CAPACITY_GRACE: Duration = Duration::from_secs(1);
+
+/// Runs a connection's requests on the thread that the connection belongs to.
+#[derive(Clone, Copy)]
+struct LocalExecutor;
+
+impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
+    fn execute(&self, future: F) {
+        // `spawn::task` would cost each request another allocation.
+        actix::spawn(future);
+    }
+}
+
+/// Polls hyper's connection until it ends. All that a poll has written leaves in one system call. `unsent` is the charge
+/// for the bytes that the socket has not taken.
+async fn drive<C: Future>(
+    mut connection: Pin<&mut C>,
+    flush_handle: &FlushHandle<Stream>,
+    unsent: &mut Charge,
+) -> C::Output {
+    poll_fn(|cx| {
+        let ended = connection.as_mut().poll(cx);
+        unsent.set(flush_handle.send(cx));
+        ended
+    })
+    .await
+}
+
+/// hyper, with the limits of a port.
+fn http_builder(
+    served: &ListenerServices,
+    options: &Options,
+    tls: bool,
+) -> auto::Builder<LocalExecutor> {
+    let interval = Some(options.keepalive_interval)
+        .filter(|interval| !interval.is_zero() && !options.keepalive_timeout.is_zero());
+    // As in etcd, a gRPC response has no date. Only a port with TLS also serves plain HTTP over HTTP/2.
+    let dated = served.http.is_some() && (tls || served.grpc.is_none());
+    let mut builder = auto::Builder::new(LocalExecutor);
+    // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
+    builder.http1().title_case_headers(true);
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(true);
+    http2_limits::configure(&mut builder, options.max_concurrent_streams);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(interval)
+        .keep_alive_timeout(options.keepalive_timeout)
+        .auto_date_header(dated);
+    builder
+}
+
+/// What the guard of a port lets a client do.
+fn rules(served: &ListenerServices, options: &Options, tls: bool) -> Rules {
+    let ping_interval = if tls && served.http.is_some() {
+        PingInterval { open: TLS_PING_INTERVAL, idle: TLS_PING_INTERVAL }
+    } else {
+        let open = match options.keepalive_min_time {
+            Duration::ZERO => PING_INTERVAL_DEFAULT,
+            set => set,
+        };
+        PingInterval { open, idle: IDLE_PING_INTERVAL }
+    };
+    Rules {
+        handshake: HANDSHAKE_TIMEOUT,
+        headers: HEADERS_TIMEOUT,
+        // These are gRPC's rules. Plain HTTP has no rules about pings.
+        ping_interval: served.grpc.is_some().then_some(ping_interval),
+    }
+}
+
+/// Ends after `time`; with `None`, never.
+async fn after(time: Option<Duration>) {
+    match time {
+        Some(time) => tokio::time::sleep(time).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Waits until a connection is to end: it is old, has to make room for another, or `stop` turns true. Answers the time
+/// for its last calls, which may be without a limit, or `None` if the connection ends at once.
+fn end_is_due(
+    options: &Options,
+    account: &Account,
+    stop: &mut watch::Receiver<bool>,
+) -> impl Future<Output = Option<Option<Duration>>> {
+    let age = options.connection_age.map(|age| account.spread(age));
+    async move {
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => Some(None),
+            () = after(age) => Some(options.connection_age_grace),
+            end = account.ended() => match end {
+                CloseMode::Now => None,
+                CloseMode::Gracefully => Some(Some(CAPACITY_GRACE)),
+            },
+        }
+    }
+}
+
+/// Serves a connection until it ends, ages, makes room for another, or `stop` turns true.
+pub async fn serve(
+    opened: AcceptedConnection,
+    served: ListenerServices,
+    account: Arc<Account>,
+    kept: ConnectionScoped,
+    options: Options,
+    mut stop: watch::Receiver<bool>,
+) {
+    let tls = opened.is_tls();
+    let builder = http_builder(&served, &options, tls);
+    let rules = rules(&served, &options, tls);
+    let dispatcher = Dispatcher::new(served, &opened, account.clone(), kept);
+    let service = service_fn(move |request| dispatcher.clone().dispatch(request));
+    let (stream, flush_handle) = coalesce_writes(opened.stream);
+    let stream = TokioIo::new(Guard::new(stream, &rules));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
+    let mut unsent = account.hold(0);
+    let ending = pin!(end_is_due(&options, &account, &mut stop));
+    let time_left = tokio::select! {
+        // hyper reads first: a shutdown before that would drop a request that has begun to come.
+        biased;
+        ended = drive(connection.as_mut(), &flush_handle, &mut unsent) => return log_end(&account, ended),
+        time_left = PollOnWake::new(ending) => time_left,
+    };
+    let Some(time_left) = time_left else { return };
+    connection.as_mut().graceful_shutdown();
+    tokio::select! {
+        ended = drive(connection, &flush_handle, &mut unsent) => log_end(&account, ended),
+        () = after(time_left) => {}
+        () = account.ended_now() => {}
+    }
+}
+
+fn log_end(account: &Account, ended: Result<(), Box<dyn Error + Send + Sync>>) {
+    if let Err(error) = ended {
+        http2_limits::log_connection_error(account.remote(), &*error);
+    }
+}

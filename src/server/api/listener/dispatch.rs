@@ -1,0 +1,133 @@
+//! The entry point of every request: gRPC, JSON, WebSocket handshakes, the v2 API and the pages.
+//!
+//! hyper hands each request of each port to [`Dispatcher::dispatch`], and nothing else leads from a socket to a service.
+//! So a policy for all requests belongs there. A policy by v3 method and caller belongs in `begin` of `grpc/call.rs`.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use axum::response::IntoResponse;
+use futures_util::future::LocalBoxFuture;
+use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version, header};
+use http_body_util::Either;
+use hyper::body::Incoming;
+use tower::Service as _;
+
+use super::ListenerServices;
+use crate::admission::memory_budget::Account;
+use crate::admission::metered_body;
+use crate::api::grpc::unary::GrpcBody;
+use crate::socket::{AcceptedConnection, ConnectionScoped, OverTls};
+use crate::status;
+
+type Body = Either<
+    metered_body::MeteredResponse<GrpcBody>,
+    metered_body::MeteredResponse<axum::body::Body>,
+>;
+/// Boxed, so that a long-lived stream does not keep the memory that its start needed.
+type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+/// Hands the requests of a connection to the services of its port.
+pub struct Dispatcher {
+    served: ListenerServices,
+    account: Arc<Account>,
+    tls: bool,
+    /// What the services know about the connection. Frequent calls borrow it, which saves them its allocations.
+    extensions: Extensions,
+    /// The value that a request gets if it turns the connection into a WebSocket.
+    kept: ConnectionScoped,
+}
+
+impl Dispatcher {
+    pub fn new(
+        served: ListenerServices,
+        opened: &AcceptedConnection,
+        account: Arc<Account>,
+        kept: ConnectionScoped,
+    ) -> Rc<Self> {
+        let (mut extensions, tls) = (Extensions::new(), opened.is_tls());
+        extensions.insert(account.clone());
+        if let Some(client) = &opened.client {
+            extensions.insert(client.clone());
+        }
+        if tls {
+            extensions.insert(OverTls);
+        }
+        Rc::new(Dispatcher { served, account, tls, extensions, kept })
+    }
+
+    /// Admits a request, charges it to its connection, and calls its service. The body has not been read yet.
+    pub fn dispatch(self: Rc<Self>, mut request: Request<Incoming>) -> ResponseFuture {
+        let account = self.account.clone();
+        let for_grpc = self.is_for_grpc(&request);
+        let Some(call) = account.call() else {
+            return self.refuse(match for_grpc {
+                true => status::budget_exceeded().into_http(),
+                false => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+            });
+        };
+        let headers =
+            metered_body::header_bytes(request.headers()).map(|bytes| account.hold(bytes));
+        match (&self.served.grpc, &self.served.http) {
+            (Some(services), _) if for_grpc && has_grpc_content_type(&request) => {
+                let services = services.clone();
+                let request =
+                    request.map(|body| metered_body::MeteredRequest::new(body, account.clone()));
+                Box::pin(async move {
+                    let response = services.call(request, &self.extensions).await;
+                    drop(headers);
+                    Ok(metered_body::MeteredResponse::of(response, account, Some(call))
+                        .map(Either::Left))
+                })
+            }
+            (_, Some(router)) if !for_grpc => {
+                request.extensions_mut().extend(self.extensions.clone());
+                if request.headers().contains_key(header::UPGRADE) {
+                    request.extensions_mut().insert(self.kept.clone());
+                }
+                let waits = request.headers().contains_key(header::EXPECT);
+                let request = request.map(|body| metered_body::DrainOnDrop::new(body, waits));
+                let mut router = router.clone();
+                Box::pin(async move {
+                    let response = router.call(request).await?;
+                    drop(headers);
+                    Ok(metered_body::MeteredResponse::of(response, account, Some(call))
+                        .map(Either::Right))
+                })
+            }
+            _ => self.refuse(not_grpc()),
+        }
+    }
+
+    fn is_for_grpc(&self, request: &Request<Incoming>) -> bool {
+        // Over TLS a single server does both, as in etcd, and paths below /v3/ are always the gateway's.
+        let for_http = self.tls
+            && self.served.http.is_some()
+            && (content_subtype(request).is_none() || request.uri().path().starts_with("/v3/"));
+        self.served.grpc.is_some() && request.version() == Version::HTTP_2 && !for_http
+    }
+
+    fn refuse(&self, response: Response<axum::body::Body>) -> ResponseFuture {
+        let response = metered_body::MeteredResponse::of(response, self.account.clone(), None);
+        Box::pin(ready(Ok(response.map(Either::Right))))
+    }
+}
+
+/// What follows `application/grpc` in the content type.
+fn content_subtype(request: &Request<Incoming>) -> Option<&[u8]> {
+    request.headers().get(header::CONTENT_TYPE)?.as_bytes().strip_prefix(b"application/grpc")
+}
+
+/// `application/grpc+proto` is gRPC; `application/grpc-web` is another protocol.
+fn has_grpc_content_type(request: &Request<Incoming>) -> bool {
+    matches!(content_subtype(request), Some([] | [b'+' | b';', ..]))
+}
+
+fn not_grpc() -> Response<axum::body::Body> {
+    let mut response = StatusCode::UNSUPPORTED_MEDIA_TYPE.into_response();
+    let accept = HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(header::ACCEPT, accept);
+    response
+}

@@ -1,0 +1,168 @@
+//! The gRPC services of the client port, and which of them answers a request.
+
+use axum::Router;
+use http::{Extensions, Request, Response, StatusCode};
+use http_body_util::Full;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
+use tower::Service as _;
+
+use crate::admission::metered_body;
+use crate::api::grpc;
+use crate::api::grpc::unary::{GrpcBody, UnaryServices, is_plain, receive};
+use crate::api::grpc::{ReadAhead, RequestContext, deadline};
+use crate::metrics::Method;
+use crate::status;
+
+/// The gRPC services of the client port.
+#[derive(Clone)]
+pub struct Services {
+    direct: UnaryServices,
+    all: grpc::TonicRoutes,
+    reflection: Option<Router>,
+}
+
+impl Services {
+    /// The services in `all`, and reflection.
+    pub fn new(all: grpc::TonicRoutes) -> Self {
+        let grpc::TonicRoutes { kv, lease, lock, .. } = all.clone();
+        Services { direct: UnaryServices { kv, lease, lock }, all, reflection: reflection() }
+    }
+
+    /// The same services for calls that come as JSON, so that their limits hold for both ways together.
+    pub fn all(&self) -> &grpc::TonicRoutes {
+        &self.all
+    }
+
+    /// Answers a gRPC request. `connection` has what the services may know about its connection.
+    pub(super) async fn call(
+        &self,
+        request: Request<metered_body::MeteredRequest>,
+        connection: &Extensions,
+    ) -> Response<GrpcBody> {
+        if let Some(refused) =
+            deadline::malformed(request.headers()).or_else(|| not_post(request.method()))
+        {
+            return refused.map(GrpcBody::Tonic);
+        }
+        let path = request.uri().path();
+        let answered = match Method::from_path(path) {
+            Some(method @ (Method::Watch | Method::LeaseKeepAlive)) => {
+                self.call_streaming(method, request.map(ReadAhead::new), connection).await
+            }
+            Some(method) => self.call_single(method, request, connection).await,
+            None if path.starts_with("/grpc.reflection.") => {
+                Ok(self.reflect(request).await.map(GrpcBody::Tonic))
+            }
+            None => Ok(unknown(path).map(GrpcBody::Tonic)),
+        };
+        answered.unwrap_or_else(|status| in_etcds_words(status.into_http()).map(GrpcBody::Tonic))
+    }
+
+    /// Answers a call with a single request message.
+    async fn call_single(
+        &self,
+        method: Method,
+        request: Request<metered_body::MeteredRequest>,
+        connection: &Extensions,
+    ) -> Result<Response<GrpcBody>, Status> {
+        let (head, body) = request.into_parts();
+        let message = receive(body, is_plain(&head.headers), self.all.receive_max);
+        let mut metadata = MetadataMap::from_headers(head.headers);
+        let message = deadline::await_message(&mut metadata, message).await?;
+        if UnaryServices::answers(method, metadata.as_ref()) {
+            let origin = RequestContext { metadata: &metadata, extensions: connection };
+            return Ok(self.direct.call(method, origin, message).await?.map(GrpcBody::Unary));
+        }
+        let mut request = Request::new(Body::new(Full::new(message)));
+        *request.headers_mut() = metadata.into_headers();
+        *request.extensions_mut() = connection.clone();
+        Ok(self.call_tonic(method, request).await)
+    }
+
+    /// Answers a call with a stream of request messages.
+    async fn call_streaming(
+        &self,
+        method: Method,
+        mut request: Request<ReadAhead>,
+        connection: &Extensions,
+    ) -> Result<Response<GrpcBody>, Status> {
+        *request.extensions_mut() = connection.clone();
+        let grpc::TonicRoutes { watch, lease, receive_max, .. } = &self.all;
+        Ok(if !is_plain(request.headers()) {
+            self.call_tonic(method, request.map(Body::new)).await
+        } else if method == Method::Watch {
+            watch.call_http(request, *receive_max)?.map(|feed| GrpcBody::Stream(Box::pin(feed)))
+        } else {
+            lease
+                .keep_alive_http(request, *receive_max)?
+                .map(|feed| GrpcBody::Stream(Box::pin(feed)))
+        })
+    }
+
+    async fn call_tonic(&self, method: Method, request: Request<Body>) -> Response<GrpcBody> {
+        // Boxed, because all calls have as much room as the largest of them needs.
+        in_etcds_words(Box::pin(self.all.call(method, request)).await).map(GrpcBody::Tonic)
+    }
+
+    async fn reflect(&self, request: Request<metered_body::MeteredRequest>) -> Response<Body> {
+        match self.reflection.clone() {
+            Some(mut router) => match router.call(request).await {
+                Ok(response) => response.map(Body::new),
+                Err(never) => match never {},
+            },
+            None => unknown(request.uri().path()),
+        }
+    }
+}
+
+const REFLECTION_V1: &str = "/grpc.reflection.v1.ServerReflection/{method}";
+const REFLECTION_V1ALPHA: &str = "/grpc.reflection.v1alpha.ServerReflection/{method}";
+
+/// Server reflection, which etcd does not have: tools can list the services and call them.
+fn reflection() -> Option<Router> {
+    let builder = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(quorate_proto::DESCRIPTORS)
+    };
+    let v1 = builder().build_v1().ok()?;
+    let v1alpha = builder().build_v1alpha().ok()?;
+    Some(Router::new().route_service(REFLECTION_V1, v1).route_service(REFLECTION_V1ALPHA, v1alpha))
+}
+
+/// The answer to a call of an unknown service or method.
+fn unknown(path: &str) -> Response<Body> {
+    let text = match path.strip_prefix('/').and_then(|path| path.rsplit_once('/')) {
+        Some((service, method)) => {
+            if Method::ALL.iter().any(|known| known.parts().0 == service) {
+                format!("unknown method {method} for service {service}")
+            } else {
+                format!("unknown service {service}")
+            }
+        }
+        None => format!("malformed method name: {path:?}"),
+    };
+    Status::unimplemented(text).into_http()
+}
+
+/// The refusal of a call whose HTTP method is not POST, with etcd's text.
+fn not_post(method: &http::Method) -> Option<Response<Body>> {
+    (method != http::Method::POST).then(|| {
+        let text =
+            format!("Received a HEADERS frame with :method \"{method}\" which should be POST");
+        let mut response = Status::internal(text).into_http();
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+        response
+    })
+}
+
+/// Translates the errors of tonic into errors that etcd's clients know.
+fn in_etcds_words(response: Response<Body>) -> Response<Body> {
+    if !response.headers().contains_key("grpc-status") {
+        return response;
+    }
+    let told = Status::from_header_map(response.headers());
+    let said = told.and_then(|told| status::in_etcds_words(&told));
+    said.map_or(response, Status::into_http)
+}

@@ -1,0 +1,249 @@
+//! `/v2/keys`: gets, watches and writes.
+
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::sync::{Arc, LazyLock};
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use bytes::Bytes;
+use futures_util::stream;
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use http_body_util::BodyExt;
+use metrics::Counter;
+
+use super::form::Form;
+use super::metrics::MethodCounters;
+use super::params::{Call, Operation};
+use super::reply::{of_keys, of_request, refused, with_cluster};
+use crate::access::Access;
+use crate::actors::request::RequestError;
+use crate::actors::spawn::blocking;
+use crate::actors::v2::Events;
+use crate::admission::memory_budget::Account;
+use crate::admission::metered_body::PartialCharge;
+use crate::core::command::V2Request;
+use crate::core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
+use crate::member::Member;
+use crate::metrics::Metrics;
+
+/// Go's limit on a form.
+const FORM_MAX: usize = 10 << 20;
+/// In a tree with more nodes the text of a directory is made apart from the thread that serves others.
+const LISTED_HERE_MAX: usize = 10_000;
+
+/// Gets, as the metrics of etcd count them.
+static GETS: LazyLock<Counter> = LazyLock::new(|| Metrics::global().store_reads.with(&["get"]));
+
+/// An extension of requests that this process makes itself: watchers get no event of the write.
+#[derive(Clone, Copy, Debug)]
+pub struct SuppressEvents;
+
+/// Answers a request whose path behind `/v2/keys` is `key`.
+pub async fn serve(access: &Arc<Access>, request: Request, key: &[u8]) -> Response {
+    let (head, body) = request.into_parts();
+    let response = respond(access, &head, body, key).await;
+    with_cluster(&access.member, response.unwrap_or_else(|error| refused(&error)))
+}
+
+async fn respond(
+    access: &Arc<Access>,
+    head: &Parts,
+    body: Body,
+    key: &[u8],
+) -> Result<Response, Error> {
+    let member = &access.member;
+    let posted = tokio::select! {
+        biased;
+        posted = posted(head, body) => posted?,
+        // A shutdown does not wait for the rest of a request that would be refused.
+        () = member.stopped() => return Err(of_request(RequestError::Stopped)),
+    };
+    let form = Form::parse(&posted, head.uri.query().unwrap_or_default().as_bytes());
+    let form = form.map_err(|cause| Error::of_request(Code::InvalidForm, cause))?;
+    let mut call = Call::parse(&head.method, key, &form, member.moment())?;
+    if let Operation::Write(request) = &mut call.operation
+        && head.extensions.get::<SuppressEvents>().is_some()
+    {
+        request.refresh = Some(true);
+    }
+    if guard(member) == AuthMode::On {
+        let write = matches!(call.operation, Operation::Write(_));
+        let needs = v2::RequiredPermission { key, write, recursive: call.recursive };
+        let permitted = access.permit_v2(head, needs).await;
+        if !permitted.map_err(|error| Error::of_request(Code::RaftInternal, error.message()))? {
+            return Err(Error::of_request(Code::Unauthorized, "Insufficient credentials"));
+        }
+    }
+    if !matches!(call.operation, Operation::Write(_))
+        && let Some(account) = head.extensions.get::<Arc<Account>>()
+    {
+        let budget_exceeded =
+            |_| Error::of_request(Code::RaftInternal, "etcdserver: too many requests");
+        account.wait_for_capacity().await.map_err(budget_exceeded)?;
+    }
+    let Call { operation, path, recursive, is_short } = call;
+    let handled = MethodCounters::of(&head.method, &operation);
+    match operation {
+        Operation::Watch { since, is_stream } => {
+            watch(member, Watch { path, recursive, stream: is_stream, since }).await
+        }
+        Operation::Get { with_quorum } => {
+            handled.count(get(member, &path, recursive, with_quorum)).await
+        }
+        Operation::Write(request) => handled.count(write(member, request, is_short)).await,
+    }
+}
+
+/// Whether a request for keys has to be permitted. As in etcd, the question counts as a get if it is answered here.
+fn guard(member: &Member) -> AuthMode {
+    let guard = member.published().v2.guard();
+    if guard != AuthMode::On {
+        member.count_v2_get(guard == AuthMode::Off);
+    }
+    guard
+}
+
+/// Proposes a write and waits until this member has applied it. With `is_short`, the reply leaves its nodes out.
+async fn write(
+    member: &Arc<Member>,
+    request: V2Request,
+    is_short: bool,
+) -> Result<Response, Error> {
+    let event = match member.propose_v2(request).await.map_err(of_request)? {
+        Reply::Event(event) => event,
+        other => unreachable!("a write is answered by {other:?}"),
+    };
+    let mut body = Vec::new();
+    match is_short {
+        true => event.write_short_json(&mut body),
+        false => event.write_json(&mut body),
+    }
+    let status = if event.has_created() { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(of_keys(member, status, event.index(), body))
+}
+
+/// The form in the body.
+async fn posted(head: &Parts, mut body: Body) -> Result<Vec<u8>, Error> {
+    let refuse = |cause: String| Error::of_request(Code::InvalidForm, cause);
+    let mut bytes = Vec::new();
+    let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media_type = content_type.and_then(|value| value.split(';').next()).unwrap_or_default();
+    if matches!(head.method, Method::PUT | Method::POST)
+        && media_type.trim().eq_ignore_ascii_case("application/x-www-form-urlencoded")
+    {
+        let account = head.extensions.get::<Arc<Account>>();
+        let mut held = account.map(|account| PartialCharge::new(account.clone()));
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| refuse(error.to_string()))?;
+            bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
+            if bytes.len() > FORM_MAX {
+                return Err(refuse("http: POST too large".to_owned()));
+            }
+            if let Some(held) = &mut held {
+                held.set(Some(bytes.len()));
+                poll_fn(|cx| held.poll_capacity(cx)).await;
+            }
+        }
+    }
+    Ok(bytes)
+}
+
+/// Waits until this member has applied everything that was committed before.
+///
+/// # Errors
+/// `TimedOut`, `Fenced`, `Stopped`.
+pub async fn catch_up(member: &Arc<Member>) -> Result<(), RequestError> {
+    let caught_up = async {
+        loop {
+            match member.read_index().await {
+                // There is another one to ask.
+                Err(RequestError::LeaderChanged) => {}
+                known => return known,
+            }
+        }
+    };
+    let in_time = tokio::time::timeout(member.limits().request_timeout, caught_up).await;
+    in_time.unwrap_or(Err(RequestError::TimedOut))
+}
+
+/// What a get has found.
+enum GetResult {
+    /// With the tree's index and the body of the reply.
+    File(u64, Vec<u8>),
+    Directory(Listing),
+}
+
+async fn get(
+    member: &Arc<Member>,
+    path: &Path,
+    recursive: bool,
+    with_quorum: bool,
+) -> Result<Response, Error> {
+    if with_quorum {
+        catch_up(member).await.map_err(of_request)?;
+    }
+    let found = {
+        let (published, now) = (member.published(), member.moment());
+        let tree = published.v2.tree();
+        match tree.file(path) {
+            Some(file) => {
+                let mut body = Vec::new();
+                file.write_json(now, &mut body);
+                Ok(GetResult::File(tree.index(), body))
+            }
+            None => tree.get(path, recursive, now).map(GetResult::Directory),
+        }
+    };
+    member.count_v2_get(found.is_ok());
+    GETS.increment(found.is_ok().into());
+    let (index, body) = match found? {
+        GetResult::File(index, body) => (index, body),
+        GetResult::Directory(listing) => (listing.index(), list(member, listing).await?),
+    };
+    Ok(of_keys(member, StatusCode::OK, index, body))
+}
+
+/// The text of a directory.
+async fn list(member: &Member, listing: Listing) -> Result<Vec<u8>, Error> {
+    if member.published().v2.tree().size() <= LISTED_HERE_MAX {
+        return Ok(listing.to_json());
+    }
+    let made = blocking(move || listing.to_json()).await;
+    made.map_err(|_| Error::of_request(Code::RaftInternal, "etcdserver: server stopped"))
+}
+
+/// Headers at once, then each event when it comes.
+async fn watch(member: &Arc<Member>, watch: Watch) -> Result<Response, Error> {
+    let is_stream = watch.stream;
+    let watching = member.watch_v2(watch).await.map_err(of_request)?;
+    let index = watching.index;
+    let state = Some((Some(watching.events), member.clone()));
+    let body = stream::unfold(state, move |state| async move {
+        let (mut events, member) = state?;
+        let event = tokio::select! {
+            event = next(&mut events) => event?,
+            () = member.stopped() => return None,
+        };
+        let event = Ok::<_, Infallible>(Bytes::from(event.to_json()));
+        Some((event, is_stream.then_some((events, member))))
+    });
+    Ok(of_keys(member, StatusCode::OK, index, Body::from_stream(body)))
+}
+
+/// The next event; `None` if the watcher has ended.
+async fn next(events: &mut Option<Events>) -> Option<Arc<v2::Event>> {
+    match events {
+        Some(Events::Live(live)) => live.next().await,
+        Some(Events::Past(event)) => {
+            let event = event.clone();
+            *events = None;
+            Some(event)
+        }
+        // As in etcd, a stream stays open and says nothing more.
+        None => pending().await,
+    }
+}

@@ -1,0 +1,343 @@
+//! Hashes and compares passwords on threads of low priority.
+//!
+//! bcrypt is slow on purpose: tens of milliseconds by default. Logins wait in a bounded queue, so that any number of them
+//! does not slow down other requests.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+use bcrypt::HashParts;
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use super::password_cache::PasswordCache;
+use crate::core::auth::password;
+use crate::status;
+use engine_shared::priority;
+
+/// Jobs that may wait for each thread. At the default cost a thread does about twenty a second, so the last job is done
+/// before its caller gives up.
+const WAITING_MAX: usize = 128;
+
+struct Job {
+    /// Held by the caller for as long as it waits.
+    wanted: Weak<()>,
+    run: Box<dyn FnOnce() + Send>,
+}
+
+impl Job {
+    fn is_wanted(&self) -> bool {
+        self.wanted.strong_count() > 0
+    }
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: VecDeque<Job>,
+    /// No more jobs will come.
+    closed: bool,
+    started: bool,
+}
+
+struct Inner {
+    queue: Mutex<Queue>,
+    more: Condvar,
+}
+
+/// The threads and their queue. The threads start with the first job and end with this value.
+pub struct Passwords {
+    inner: Arc<Inner>,
+    threads: usize,
+    cost: u32,
+    /// The hash that takes the place of a missing hash, so that the duration of a login does not reveal whether the user
+    /// exists.
+    decoy: String,
+    password_cache: Arc<PasswordCache>,
+}
+
+impl Passwords {
+    /// Uses half of the CPUs, at least one. `cost` is the bcrypt cost of new hashes.
+    pub fn new(cost: u32) -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        Passwords::with_threads((cores / 2).max(1), cost)
+    }
+
+    fn with_threads(threads: usize, cost: u32) -> Self {
+        let inner = Inner { queue: Mutex::default(), more: Condvar::new() };
+        // Salt and hash are all zero bits. No password with this hash is known.
+        let decoy = format!("$2a${cost:02}${}", ".".repeat(53));
+        Passwords { inner: Arc::new(inner), threads, cost, decoy, password_cache: Arc::default() }
+    }
+
+    /// The hash of a password, in the form for the log. The password itself never enters the log.
+    ///
+    /// # Errors
+    /// If the password is too long, or too many jobs wait; the errors of bcrypt.
+    pub async fn hash(&self, clear: String) -> Result<String, Status> {
+        Ok(password::proposed(&self.hash_parts(clear).await?))
+    }
+
+    /// The hash of a password, as etcd stores it.
+    ///
+    /// # Errors
+    /// As [`Passwords::hash`].
+    pub async fn hash_stored(&self, clear: String) -> Result<String, Status> {
+        Ok(password::stored(&self.hash_parts(clear).await?))
+    }
+
+    async fn hash_parts(&self, clear: String) -> Result<HashParts, Status> {
+        if clear.len() > password::BYTES_MAX {
+            return Err(status::password_too_long());
+        }
+        let cost = self.cost;
+        let hashed = self.run(move || bcrypt::hash_with_result(clear, cost)).await?;
+        hashed.map_err(|error| Status::unknown(error.to_string()))
+    }
+
+    /// Whether `clear` is the password of `hash`. Without a hash the answer is no, and takes as long.
+    ///
+    /// # Errors
+    /// If too many jobs wait.
+    pub async fn compare(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
+        let decoy = self.decoy.clone();
+        self.run(move || is_right(&clear, hash.as_deref(), &decoy)).await
+    }
+
+    /// [`Passwords::compare`] for clients that show a password with each request. A password that was right for `hash`
+    /// needs no bcrypt any more. A wrong password always does.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn compare_again(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
+        let Some(hash) = hash else { return self.compare(clear, None).await };
+        let mac = self.password_cache.mac(&clear, &hash);
+        if self.password_cache.has(&mac) {
+            return Ok(true);
+        }
+        let (password_cache, decoy) = (self.password_cache.clone(), self.decoy.clone());
+        let compare = move || {
+            // Many first requests of a client may wait here together.
+            let is_right = password_cache.has(&mac) || is_right(&clear, Some(&hash), &decoy);
+            if is_right {
+                password_cache.add(mac);
+            }
+            is_right
+        };
+        self.run(compare).await
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let (reply, done) = oneshot::channel();
+        let waits = Arc::new(());
+        let run = Box::new(move || drop(reply.send(job())));
+        let job = Job { wanted: Arc::downgrade(&waits), run };
+        {
+            let mut queue = self.inner.queue.lock();
+            let max = WAITING_MAX * self.threads;
+            if queue.waiting.len() >= max {
+                queue.waiting.retain(Job::is_wanted);
+            }
+            if queue.waiting.len() >= max {
+                return Err(status::too_many_requests());
+            }
+            if !queue.started {
+                self.start()?;
+                queue.started = true;
+            }
+            queue.waiting.push_back(job);
+        }
+        self.inner.more.notify_one();
+        done.await.map_err(|_| status::stopped())
+    }
+
+    fn start(&self) -> Result<(), Status> {
+        for _ in 0..self.threads {
+            let inner = self.inner.clone();
+            let thread = std::thread::Builder::new().name("passwords".into());
+            let started = thread.spawn(move || work(&inner));
+            started.map_err(|error| Status::unknown(format!("cannot start a thread: {error}")))?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Passwords {
+    fn drop(&mut self) {
+        self.inner.queue.lock().closed = true;
+        self.inner.more.notify_all();
+    }
+}
+
+fn work(inner: &Inner) {
+    priority::lower_priority(NICE);
+    let mut queue = inner.queue.lock();
+    loop {
+        if let Some(job) = queue.waiting.pop_front() {
+            // The job of a caller that has given up is skipped.
+            if job.is_wanted() {
+                MutexGuard::unlocked(&mut queue, job.run);
+            }
+        } else if queue.closed {
+            return;
+        } else {
+            inner.more.wait(&mut queue);
+        }
+    }
+}
+
+/// Whether `clear` is the password of `hash`. Without a hash, a comparison with `decoy` takes the same time.
+fn is_right(clear: &str, hash: Option<&str>, decoy: &str) -> bool {
+    match hash.map(|hash| bcrypt::verify(clear, hash)) {
+        Some(Ok(right)) => right,
+        None | Some(Err(_)) => {
+            std::hint::black_box(bcrypt::verify(clear, decoy)).ok();
+            false
+        }
+    }
+}
+
+/// The nice value of the threads. A thread that answers puts gets five times their share of a core. A higher value would
+/// make logins impossible on a machine that is busy with other programs.
+const NICE: i32 = 7;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    const CLEAR: &str = "secret";
+
+    fn stored(clear: &str, cost: u32) -> String {
+        bcrypt::hash_with_result(clear, cost).unwrap().to_string()
+    }
+
+    #[tokio::test]
+    async fn only_the_right_password_is_right() {
+        let passwords = Passwords::with_threads(1, 4);
+        let compare = async |clear: &str, hash: Option<&str>| {
+            passwords.compare(clear.into(), hash.map(Into::into)).await.unwrap()
+        };
+        let hash = stored(CLEAR, 4);
+        assert!(compare(CLEAR, Some(&hash)).await);
+        assert!(!compare("other", Some(&hash)).await);
+        for hash in [None, Some(""), Some("no hash"), Some(&passwords.decoy)] {
+            for clear in ["", CLEAR] {
+                assert!(!compare(clear, hash).await, "{clear:?} {hash:?}");
+            }
+        }
+        let proposed = passwords.hash(CLEAR.into()).await.unwrap();
+        assert!(!proposed.contains(CLEAR));
+        let long = passwords.hash("x".repeat(password::BYTES_MAX + 1)).await;
+        assert_eq!(long.unwrap_err().message(), status::password_too_long().message());
+    }
+
+    #[tokio::test]
+    async fn a_password_that_was_right_needs_no_thread() {
+        let passwords = Arc::new(Passwords::with_threads(1, 4));
+        let hash = stored(CLEAR, 4);
+        let compare = async |clear: &str, hash: &str| {
+            passwords.compare_again(clear.into(), Some(hash.into())).await.unwrap()
+        };
+        assert!(!compare("other", &hash).await);
+        assert!(compare(CLEAR, &hash).await);
+        assert!(!compare("other", &hash).await);
+        assert!(!passwords.compare_again(CLEAR.into(), None).await.unwrap());
+
+        // The only thread is busy until `release` is dropped.
+        let (release, held) = mpsc::channel::<()>();
+        let (entered, working) = oneshot::channel();
+        let busy = tokio::spawn({
+            let passwords = passwords.clone();
+            let job = move || {
+                entered.send(()).unwrap();
+                held.recv().is_err()
+            };
+            async move { passwords.run(job).await }
+        });
+        working.await.unwrap();
+        assert!(compare(CLEAR, &hash).await);
+        drop(release);
+        assert!(busy.await.unwrap().unwrap());
+        assert!(!compare(CLEAR, &stored("new", 4)).await, "the user has another password");
+    }
+
+    /// The CPU time of this thread, to which other programs add nothing.
+    fn worked() -> Duration {
+        use nix::time::{ClockId, clock_gettime};
+        clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()
+    }
+
+    #[test]
+    fn who_does_not_exist_takes_as_long_to_refuse() {
+        // At this cost, the hashes take far longer than everything else in the test.
+        let passwords = Passwords::with_threads(1, 8);
+        let hash = stored(CLEAR, 8);
+        let time = |hash: Option<&str>| {
+            let once = || {
+                let started = worked();
+                assert!(!is_right("wrong", hash, &passwords.decoy));
+                worked() - started
+            };
+            (0..5).map(|_| once()).min().unwrap()
+        };
+        let known = time(Some(&hash));
+        for hash in [None, Some(""), Some("no hash")] {
+            let unknown = time(hash);
+            assert!(unknown * 2 > known && known * 2 > unknown, "{known:?} against {unknown:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_queue_is_bounded_and_those_who_leave_make_room() {
+        let passwords = Arc::new(Passwords::with_threads(1, 4));
+        let (release, held) = mpsc::channel::<()>();
+        let (entered, working) = oneshot::channel();
+        let blocking = tokio::spawn({
+            let passwords = passwords.clone();
+            async move {
+                let job = move || {
+                    entered.send(()).unwrap();
+                    held.recv().unwrap();
+                };
+                passwords.run(job).await
+            }
+        });
+        working.await.unwrap();
+        let waiting: Vec<_> = (0..WAITING_MAX)
+            .map(|n| {
+                let passwords = passwords.clone();
+                tokio::spawn(async move { passwords.run(move || n).await })
+            })
+            .collect();
+        while passwords.inner.queue.lock().waiting.len() < WAITING_MAX {
+            tokio::task::yield_now().await;
+        }
+        let refused = passwords.run(|| ()).await.unwrap_err();
+        assert_eq!(refused.message(), status::too_many_requests().message());
+        for waits in &waiting[1..] {
+            waits.abort();
+        }
+        let last = tokio::spawn({
+            let passwords = passwords.clone();
+            async move { passwords.run(|| 7).await }
+        });
+        while passwords.inner.queue.lock().waiting.len() > 2 {
+            tokio::task::yield_now().await;
+        }
+        release.send(()).unwrap();
+        blocking.await.unwrap().unwrap();
+        assert_eq!(last.await.unwrap().unwrap(), 7);
+        for (n, waits) in waiting.into_iter().enumerate() {
+            match waits.await {
+                Ok(done) => assert_eq!((n, done.unwrap()), (0, 0)),
+                Err(error) => assert!(error.is_cancelled()),
+            }
+        }
+    }
+}

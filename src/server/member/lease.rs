@@ -1,0 +1,160 @@
+//! Leases: only the leader keeps their time, so a follower passes each question on.
+
+use std::sync::Arc;
+
+use failpoint::failpoint;
+use quorate_proto::etcdserverpb as pb;
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::{Member, RETRY};
+use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, renew_now};
+use crate::actors::request::RequestError;
+use crate::core::lease::LessorError;
+use crate::core::types::LeaseId;
+use crate::status;
+
+/// This member's lessor does not keep the time of leases: another member leads, or this one has not applied the first
+/// entry of its term.
+#[derive(Clone, Copy, Debug)]
+pub struct NotPrimary;
+
+impl Member {
+    /// The time at which a question to the leader is given up.
+    pub(super) fn deadline(&self) -> Instant {
+        Instant::now() + self.limits.request_timeout
+    }
+
+    /// An ID for the lease of a client that has chosen none.
+    pub fn new_lease(&self) -> LeaseId {
+        loop {
+            let id = (self.shared.next_id() & i64::MAX as u64) as i64;
+            if id != 0 {
+                return LeaseId(id);
+            }
+        }
+    }
+
+    /// As [`Member::keep_alive`]. `None` if there is anything to wait for.
+    pub fn keep_alive_now(&self, id: LeaseId) -> Option<i64> {
+        let shared = &self.shared;
+        // A lease that can be renewed at once is a known one.
+        let is_ready = self.limits.fast_keep_alive || shared.apply_lag() == 0;
+        if !is_ready || !self.is_leading() {
+            return None;
+        }
+        let ttl = renew_now(shared, id)?;
+        // This comes last. Otherwise the process could be paused and this member replaced right before the renewal.
+        shared.ticks(self.limits.heartbeat).then_some(ttl)
+    }
+
+    /// Renews a lease here or at the leader; answers its TTL, 0 if there is no such lease.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn keep_alive(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
+        let deadline = self.deadline();
+        loop {
+            if self.is_leading() {
+                if !self.leads().await {
+                    return Err(status::not_primary());
+                }
+                match self.renew_here(id).await? {
+                    RenewResult::Ttl(ttl) => return Ok(ttl),
+                    RenewResult::Gone => return Ok(0),
+                    RenewResult::NotPrimary if Instant::now() + RETRY >= deadline => {
+                        return Err(status::no_leader());
+                    }
+                    RenewResult::NotPrimary => {
+                        tokio::time::sleep(RETRY).await;
+                        continue;
+                    }
+                }
+            }
+            if let Some(ttl) = self.leader.renew(id, deadline).await? {
+                return Ok(ttl);
+            }
+        }
+    }
+
+    /// Renews a lease if this member leads. The caller has made sure of that with [`Member::leads`].
+    ///
+    /// # Errors
+    /// `NotApplied`, `Stopped`.
+    pub async fn renew_here(self: &Arc<Self>, id: LeaseId) -> Result<RenewResult, RequestError> {
+        let known =
+            self.limits.fast_keep_alive && self.shared.published.load().leases.get(id).is_some();
+        if !known {
+            self.wait_applied().await?;
+        }
+        self.renew(id).await
+    }
+
+    /// The time left of a lease, here or at the leader. `None` if there is no such lease. The answer has no header.
+    ///
+    /// # Errors
+    /// The error that the client gets.
+    pub async fn time_to_live(
+        self: &Arc<Self>,
+        request: pb::LeaseTimeToLiveRequest,
+    ) -> Result<Option<pb::LeaseTimeToLiveResponse>, Status> {
+        let deadline = self.deadline();
+        loop {
+            if self.is_leading() {
+                if !self.leads().await {
+                    return Err(status::not_primary());
+                }
+                self.wait_applied().await?;
+                match self.time_to_live_here(request).await? {
+                    Ok(left) => return Ok(left),
+                    Err(NotPrimary) if !self.is_leading() => return Err(status::leader_changed()),
+                    Err(NotPrimary) if Instant::now() + RETRY >= deadline => {
+                        return Err(status::no_leader());
+                    }
+                    Err(NotPrimary) => {
+                        tokio::time::sleep(RETRY).await;
+                        continue;
+                    }
+                }
+            }
+            if let Some(left) = self.leader.time_to_live(request, deadline).await? {
+                return Ok(left);
+            }
+        }
+    }
+
+    /// The time left of a lease as this member's lessor knows it, with the keys that are attached to the lease.
+    ///
+    /// # Errors
+    /// `Stopped`.
+    pub async fn time_to_live_here(
+        &self,
+        request: pb::LeaseTimeToLiveRequest,
+    ) -> Result<Result<Option<pb::LeaseTimeToLiveResponse>, NotPrimary>, RequestError> {
+        let id = LeaseId(request.id);
+        failpoint!("beforeLookupWhenLeaseTimeToLive");
+        let left = self.actors.leases.send(GetTimeToLive(id)).await;
+        let ttl = match left.map_err(|_| RequestError::Stopped)? {
+            Ok(left) => left,
+            Err(LessorError::Unknown(_)) => return Ok(Ok(None)),
+            Err(LessorError::NotPrimary) => return Ok(Err(NotPrimary)),
+        };
+        let now = self.shared.published.load();
+        // A lease that was revoked since then is unknown.
+        Ok(Ok(now.leases.get(id).map(|lease| pb::LeaseTimeToLiveResponse {
+            header: None,
+            id: request.id,
+            ttl,
+            granted_ttl: lease.ttl,
+            keys: if request.keys { lease.keys().cloned().collect() } else { Vec::new() },
+        })))
+    }
+
+    /// All leases, in the order in which they end.
+    ///
+    /// # Errors
+    /// `Stopped`.
+    pub async fn leases(&self) -> Result<Vec<LeaseId>, RequestError> {
+        self.actors.leases.send(ListLeases).await.map_err(|_| RequestError::Stopped)
+    }
+}

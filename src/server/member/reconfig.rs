@@ -1,0 +1,333 @@
+//! Changes of the members of the cluster, and of the leader among them.
+
+use std::sync::Arc;
+
+use quorate_proto::raftpb;
+use quorate_proto::raftpb::ConfChangeType as Type;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use super::{Member, NoAnswer};
+use crate::actors::raft::{ChangeConf, ConfChangeCheck, TransferLeader};
+use crate::actors::request::RequestError;
+use crate::actors::shared::Shared;
+use crate::config::Url;
+use crate::config::duration::GoDuration;
+use crate::core::apply::ApplyError;
+use crate::core::membership::{
+    ChangeContext, MemberRecord, Membership, MembershipError, member_id,
+};
+use crate::core::raft::Role;
+use crate::core::reconfig::{self, ReconfigError};
+use crate::core::types::MemberId;
+use crate::status;
+
+/// Why a change of the members is refused.
+#[derive(thiserror::Error, Debug)]
+pub enum ChangeError {
+    #[error(transparent)]
+    Request(RequestError),
+    #[error(transparent)]
+    Reconfig(#[from] ReconfigError),
+    #[error("member is not in the cluster")]
+    NotFound,
+    #[error("member is not a learner")]
+    NotLearner,
+    #[error("learner is not in sync with the leader")]
+    NotReady,
+    /// Only the leader knows how far a learner has got.
+    #[error("this member does not lead")]
+    NotLeader,
+    /// No leader was found within the request timeout.
+    #[error("no leader is known")]
+    NoLeader,
+}
+
+impl ChangeError {
+    /// etcd's own text for the error: a metric's label, and the answer to another member.
+    pub fn text(&self) -> String {
+        let status = match self {
+            ChangeError::NotFound => return NOT_FOUND.into(),
+            ChangeError::NotLearner => return NOT_LEARNER.into(),
+            ChangeError::Request(RequestError::NotApplied) => status::timeout_wait_applied_index(),
+            ChangeError::Request(RequestError::Stopped) => status::stopped(),
+            ChangeError::Request(error) => return error.to_string(),
+            ChangeError::Reconfig(error) => status::of(*error),
+            ChangeError::NotReady => status::learner_not_ready(),
+            ChangeError::NotLeader => status::not_leader(),
+            ChangeError::NoLeader => status::no_leader(),
+        };
+        status.message().into()
+    }
+}
+
+const NOT_FOUND: &str = "membership: ID not found";
+/// The leader's answer to a follower that asks to promote a voter.
+pub const NOT_LEARNER: &str = "membership: can only promote a learner member";
+
+impl From<RequestError> for ChangeError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Apply(ApplyError::Membership(
+                MembershipError::NotFound(_) | MembershipError::Removed(_),
+            )) => ChangeError::NotFound,
+            RequestError::Apply(ApplyError::Membership(MembershipError::NotLearner(_))) => {
+                ChangeError::NotLearner
+            }
+            RequestError::Reconfig(error) => ChangeError::Reconfig(error),
+            error => ChangeError::Request(error),
+        }
+    }
+}
+
+impl From<NoAnswer> for ChangeError {
+    fn from(error: NoAnswer) -> Self {
+        match error {
+            NoAnswer::NoLeader => ChangeError::NoLeader,
+            NoAnswer::TimedOut => ChangeError::Request(RequestError::TimedOut),
+        }
+    }
+}
+
+impl From<ChangeError> for Status {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Request(error) => error.into(),
+            ChangeError::Reconfig(error) => status::of(error),
+            ChangeError::NotFound => status::member_not_found(),
+            ChangeError::NotLearner => status::member_not_learner(),
+            ChangeError::NotReady => status::learner_not_ready(),
+            ChangeError::NotLeader => status::not_leader(),
+            ChangeError::NoLeader => status::no_leader(),
+        }
+    }
+}
+
+/// The peer URLs of a member that is to be added, sorted.
+///
+/// # Errors
+/// `MemberBadUrls` if there is no URL, or a URL that no member can have.
+pub fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
+    let urls: Result<Vec<Url>, _> = urls.iter().map(|url| Url::parse(url)).collect();
+    let mut urls = urls.map_err(|_| status::member_bad_urls())?;
+    if urls.is_empty() {
+        return Err(status::member_bad_urls());
+    }
+    urls.sort();
+    Ok(urls.iter().map(|url| url.as_str().to_string()).collect())
+}
+
+fn change(kind: Type, id: MemberId, context: Option<&ChangeContext>) -> raftpb::ConfChange {
+    let json = |context| serde_json::to_vec(context).expect("a member is always JSON");
+    raftpb::ConfChange {
+        id: 0,
+        r#type: kind as i32,
+        node_id: id.0,
+        context: context.map(json).unwrap_or_default().into(),
+    }
+}
+
+impl Member {
+    /// The check that refuses a change which would cost the cluster its quorum, if the configuration asks for that. Each
+    /// call looks at the members of the moment.
+    fn allowed(
+        &self,
+        strict: impl Fn(&Membership, &Shared) -> Result<(), ReconfigError> + Send + 'static,
+    ) -> ConfChangeCheck {
+        let (shared, is_checked) = (self.shared.clone(), self.limits.strict_reconfig);
+        Box::new(move || {
+            if !is_checked {
+                return Ok(());
+            }
+            strict(&shared.published.load().members, &shared).inspect_err(|error| {
+                tracing::warn!(
+                    "local-member-id" = %shared.member_id,
+                    %error,
+                    "rejecting a membership change"
+                );
+            })
+        })
+    }
+
+    /// Adds a member that other members reach at `peer_urls`, sorted; answers its record.
+    ///
+    /// # Errors
+    /// `Reconfig`, `Request`.
+    pub async fn add_member(
+        &self,
+        peer_urls: Vec<String>,
+        is_learner: bool,
+    ) -> Result<MemberRecord, ChangeError> {
+        let unix_s = self.shared.unix_s();
+        let id = member_id(&peer_urls, "", Some(unix_s));
+        let allowed = self.allowed(move |now, shared| {
+            reconfig::may_add(now, is_learner, |id| shared.contact(id))
+        });
+        let member = MemberRecord { id: id.0, peer_urls, is_learner, ..MemberRecord::default() };
+        let kind = if is_learner { Type::AddLearnerNode } else { Type::AddNode };
+        let context = ChangeContext { member, is_promote: false };
+        self.change_conf(change(kind, id, Some(&context)), allowed).await?;
+        Ok(context.member)
+    }
+
+    /// Removes member `id`.
+    ///
+    /// # Errors
+    /// `Reconfig`, `Request`.
+    pub async fn remove_member(&self, id: MemberId) -> Result<(), ChangeError> {
+        let allowed =
+            self.allowed(move |now, shared| reconfig::may_remove(now, id, |id| shared.contact(id)));
+        Ok(self.change_conf(change(Type::RemoveNode, id, None), allowed).await?)
+    }
+
+    /// Gives member `id` other peer URLs.
+    ///
+    /// # Errors
+    /// `Request`.
+    pub async fn update_member(
+        &self,
+        id: MemberId,
+        peer_urls: Vec<String>,
+    ) -> Result<(), ChangeError> {
+        let member = MemberRecord { id: id.0, peer_urls, ..MemberRecord::default() };
+        let context = ChangeContext { member, is_promote: false };
+        let allowed: ConfChangeCheck = Box::new(|| Ok(()));
+        Ok(self.change_conf(change(Type::UpdateNode, id, Some(&context)), allowed).await?)
+    }
+
+    /// Makes learner `id` a voter, here or at the leader, for a client that shows `token`; answers the members after
+    /// that.
+    ///
+    /// # Errors
+    /// [`ChangeError`]; never `NotLeader`.
+    pub async fn promote_member(
+        self: &Arc<Self>,
+        id: MemberId,
+        token: Option<&str>,
+    ) -> Result<Vec<MemberRecord>, ChangeError> {
+        loop {
+            match self.promote_here(id).await {
+                Ok(()) => {
+                    self.metrics.learner_promote_successes.increment(1);
+                    return Ok(self.now().members.members().cloned().collect());
+                }
+                Err(ChangeError::NotLeader) => {
+                    if let Some(answer) = self.leader.promote(id, token, self.deadline()).await? {
+                        return answer;
+                    }
+                }
+                Err(error) => {
+                    self.metrics.learner_promote_failures.with(&[&error.text()]).increment(1);
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    async fn promote_here(&self, id: MemberId) -> Result<(), ChangeError> {
+        self.wait_applied().await?;
+        let status = self.raft_status().await?;
+        if status.role != Role::Leader {
+            return Err(ChangeError::NotLeader);
+        }
+        let matched =
+            |id| status.progress.iter().find(|peer| peer.id == id).map(|peer| peer.matched);
+        let learner = matched(id).ok_or(ChangeError::NotFound)?;
+        let leader = matched(status.id).ok_or(ChangeError::NotLeader)?;
+        if !reconfig::is_ready(learner, leader) {
+            return Err(ChangeError::NotReady);
+        }
+        let allowed = self.allowed(|now, _| reconfig::may_promote(now));
+        let member = MemberRecord { id: id.0, ..MemberRecord::default() };
+        let context = ChangeContext { member, is_promote: true };
+        Ok(self.change_conf(change(Type::AddNode, id, Some(&context)), allowed).await?)
+    }
+
+    /// Proposes a change of the members and waits, as long as its caller does, until this member and its raft node have
+    /// applied it.
+    ///
+    /// # Errors
+    /// `Reconfig`, `Stopped`, `Fenced`; the reason if the change is refused when it is applied.
+    pub(super) async fn change_conf(
+        &self,
+        mut change: raftpb::ConfChange,
+        allowed: ConfChangeCheck,
+    ) -> Result<(), RequestError> {
+        allowed()?;
+        if self.shared.is_fenced() {
+            return Err(RequestError::Fenced);
+        }
+        change.id = self.shared.next_id();
+        let (kind, node) = (change.r#type(), MemberId(change.node_id));
+        let (reply, answer) = oneshot::channel();
+        let sent = self.actors.raft.send(ChangeConf { change, allowed, reply }).await;
+        sent.map_err(|_| RequestError::Stopped)?;
+        let answer = answer.await;
+        answer.map_err(|_| RequestError::Stopped)??;
+        tracing::info!(
+            "local-member-id" = %self.shared.member_id,
+            "raft-conf-change" = kind.as_str_name(),
+            "raft-conf-change-node-id" = %node,
+            "applied a configuration change through raft"
+        );
+        Ok(())
+    }
+
+    /// Hands leadership to voter `to` and waits, as long as the caller does, until it leads.
+    ///
+    /// # Errors
+    /// `Stopped`.
+    pub async fn transfer_leader(&self, to: MemberId) -> Result<(), RequestError> {
+        let started = tokio::time::Instant::now();
+        let local = self.shared.member_id;
+        tracing::info!(
+            "local-member-id" = %local,
+            "current-leader-member-id" = %self.shared.leader().unwrap_or_default(),
+            "transferee-member-id" = %to,
+            "leadership transfer starting"
+        );
+        self.actors.raft.send(TransferLeader(to)).await.map_err(|_| RequestError::Stopped)?;
+        self.shared.leader_that(|leader| leader == to).await;
+        tracing::info!(
+            "local-member-id" = %local,
+            "old-leader-member-id" = %local,
+            "new-leader-member-id" = %to,
+            took = %GoDuration::from(started.elapsed()),
+            "leadership transfer finished"
+        );
+        Ok(())
+    }
+
+    /// Hands leadership to another member before this one stops, if it leads and any other can.
+    pub async fn hand_over(&self) {
+        let (shared, local) = (&self.shared, self.shared.member_id);
+        if !self.is_leading() {
+            return tracing::info!(
+                "local-member-id" = %local,
+                "skipped leadership transfer; local server is not leader"
+            );
+        }
+        let members = self.now().members.clone();
+        if members.conf_state().voters == [local.0] {
+            return tracing::info!(
+                "local-member-id" = %local,
+                "skipped leadership transfer for single voting member cluster"
+            );
+        }
+        let deadline = tokio::time::Instant::now() + self.limits.request_timeout;
+        // Raft gives a transfer up after an election timeout. Then the next voter has its turn.
+        for to in reconfig::transferees(&members, |id| shared.reachable.since(id)) {
+            let until = deadline.min(tokio::time::Instant::now() + self.limits.election);
+            tokio::select! {
+                moved = self.transfer_leader(to) => match moved {
+                    Ok(()) => return,
+                    Err(_) => break,
+                },
+                // A third member was elected meanwhile.
+                _ = shared.leader_that(|leader| leader != local && leader != to) => return,
+                () = tokio::time::sleep_until(until) => {}
+            }
+        }
+        tracing::warn!("local-member-id" = %local, "leadership transfer failed");
+    }
+}

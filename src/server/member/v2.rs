@@ -1,0 +1,81 @@
+//! Requests of the v2 API. Its users are looked at before: see `access`.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::Member;
+use crate::actors::append_stats::AppendStats;
+use crate::actors::raft::GetAppends;
+use crate::actors::request::RequestError;
+use crate::actors::v2::{GetStats, StartedWatch, Watch};
+use crate::core::apply;
+use crate::core::command::{Command, V2Request};
+use crate::core::quota::Sizes;
+use crate::core::v2::{self, Stats, TEXT_BYTES_MAX};
+
+/// The bytes that a node takes beside its path and its value.
+const NODE_OVERHEAD: u64 = 256;
+
+impl Member {
+    /// Proposes a request and waits until this member has applied it.
+    ///
+    /// # Errors
+    /// Any [`RequestError`]; the store's refusals are `Apply`.
+    pub async fn propose_v2(
+        self: &Arc<Self>,
+        request: V2Request,
+    ) -> Result<v2::Reply, RequestError> {
+        // Deletions, and new TTLs, need no room.
+        if matches!(&*request.method, "PUT" | "POST") && request.refresh != Some(true) {
+            self.check_v2_quota(NODE_OVERHEAD + (request.path.len() + request.value.len()) as u64)?;
+        }
+        match self.propose_own(Command::V2(request)).await?.reply {
+            apply::Reply::V2(reply) => Ok(reply),
+            other => unreachable!("a request of the v2 API is answered by {other:?}"),
+        }
+    }
+
+    /// Refuses a write that leaves the state of the v2 API larger than a snapshot may be, or, together with the engine,
+    /// larger than the space quota.
+    fn check_v2_quota(&self, cost: u64) -> Result<(), RequestError> {
+        let held = self.shared.published.load().v2.text_bytes();
+        let Sizes { live, physical } = self.shared.sizes();
+        let sizes = Sizes { live: live + held, physical };
+        let quota = self.shared.quota(self.limits.quota);
+        if held + cost > TEXT_BYTES_MAX || quota.exceeded(sizes, cost).is_some() {
+            return Err(RequestError::OverQuota);
+        }
+        Ok(())
+    }
+
+    /// The appends of this member.
+    ///
+    /// # Errors
+    /// `Stopped`.
+    pub async fn appends(&self) -> Result<AppendStats, RequestError> {
+        let appends = self.actors.raft.send(GetAppends).await;
+        Ok(appends.map_err(|_| RequestError::Stopped)?.unwrap_or_default())
+    }
+
+    /// Begins a watch.
+    ///
+    /// # Errors
+    /// `Stopped`; `Apply` if the history no longer has the index that the watch begins with.
+    pub async fn watch_v2(&self, watch: v2::Watch) -> Result<StartedWatch, RequestError> {
+        let (reply, watching) = oneshot::channel();
+        self.actors.applier.do_send(Watch { watch, reply });
+        let watching = watching.await.map_err(|_| RequestError::Stopped)?;
+        watching.map_err(|error| RequestError::Apply(error.into()))
+    }
+
+    /// The statistics of this member's store.
+    ///
+    /// # Errors
+    /// `Stopped`.
+    pub async fn v2_stats(&self) -> Result<Stats, RequestError> {
+        let (reply, stats) = oneshot::channel();
+        self.actors.applier.do_send(GetStats(reply));
+        stats.await.map_err(|_| RequestError::Stopped)
+    }
+}

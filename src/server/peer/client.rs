@@ -1,0 +1,307 @@
+//! A single request to another member's peer URL, over a connection of its own.
+//!
+//! This serves rare questions: members, versions, hashes, leases, promotions. Raft's messages go over streams.
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderValue, Request, Response, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::client::conn::http1::SendRequest;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::UnixStream;
+use tokio::task::JoinHandle;
+
+use super::dial;
+use crate::config::Url;
+use crate::tls;
+
+/// A connection to a peer.
+pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
+
+/// A TLS stream with readable errors. A server may refuse this member's certificate only after the handshake, and then a
+/// read fails.
+struct ReadableTlsErrors<S>(S);
+
+impl<S: AsyncRead + Unpin> AsyncRead for ReadableTlsErrors<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.0).poll_read(cx, buf);
+        read.map_err(|error| io::Error::new(error.kind(), tls::reason(&error)))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ReadableTlsErrors<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+type ConnectFuture = BoxFuture<'static, io::Result<Box<dyn Connection>>>;
+
+/// A network that takes the place of the machine's, for the simulator.
+pub type Network = Arc<dyn Fn(&Url) -> ConnectFuture + Send + Sync>;
+
+/// Makes connections to peer URLs.
+#[derive(Clone)]
+pub struct Dialer {
+    /// The time limit for a connection, handshake included.
+    pub timeout: Duration,
+    /// The address of this machine that connections come from. `None`: the system chooses.
+    pub from: Option<IpAddr>,
+    /// The name that certificates must have; `None`: the host of the URL.
+    pub server_name: Option<String>,
+    /// The settings for https URLs.
+    tls: Option<tls::Client>,
+    network: Option<Network>,
+}
+
+impl Dialer {
+    /// A dialler that uses TLS if a URL asks for it.
+    pub fn new(timeout: Duration, tls: tls::Client) -> Self {
+        Dialer { timeout, from: None, server_name: None, tls: Some(tls), network: None }
+    }
+
+    /// A dialler without TLS.
+    pub fn clear(timeout: Duration) -> Self {
+        Dialer { timeout, from: None, server_name: None, tls: None, network: None }
+    }
+
+    /// A dialler that uses a network of the caller, without TLS.
+    pub fn through(network: Network, timeout: Duration) -> Self {
+        Dialer { timeout, from: None, server_name: None, tls: None, network: Some(network) }
+    }
+
+    /// The same dialler with another time limit.
+    pub fn within(&self, timeout: Duration) -> Self {
+        Dialer { timeout, ..self.clone() }
+    }
+
+    /// Connects to `url`. Connections over a unix socket use no TLS, whatever their URL says, because no peer's
+    /// listener has TLS there.
+    ///
+    /// # Errors
+    /// Errors of the system and of the handshake; `TimedOut`; `Unsupported` for TLS without a setting.
+    pub async fn connect(&self, url: &Url) -> io::Result<Box<dyn Connection>> {
+        let connecting = async {
+            if let Some(network) = &self.network {
+                return network(url).await;
+            }
+            if let Some(path) = url.socket_path() {
+                return Ok(Box::new(UnixStream::connect(path).await?) as Box<dyn Connection>);
+            }
+            let stream =
+                dial::connect(url.host_name(), url.port(), self.from, self.timeout).await?;
+            stream.set_nodelay(true)?;
+            if !url.scheme().is_tls() {
+                return Ok(Box::new(stream) as Box<dyn Connection>);
+            }
+            let tls = self.tls.as_ref().ok_or_else(|| {
+                io::Error::new(io::ErrorKind::Unsupported, "this dialler has no TLS")
+            })?;
+            let name = self.server_name.as_deref().unwrap_or(url.host_name());
+            let name = ServerName::try_from(name.to_owned()).map_err(|_| {
+                let why = format!("{name:?} is no name that a certificate can have");
+                io::Error::new(io::ErrorKind::InvalidInput, why)
+            })?;
+            match tls.connect(name, stream).await {
+                Ok(stream) => Ok(Box::new(ReadableTlsErrors(stream)) as Box<dyn Connection>),
+                // The text of the original error, which the library only wraps.
+                Err(error) => {
+                    let why = format!("TLS handshake failed: {}", tls::reason(&error));
+                    Err(io::Error::new(error.kind(), why))
+                }
+            }
+        };
+        match tokio::time::timeout(self.timeout, connecting).await {
+            Ok(connected) => connected,
+            Err(_) => Err(io::ErrorKind::TimedOut.into()),
+        }
+    }
+}
+
+/// The host that a request to `url` names.
+pub fn host(url: &Url) -> &str {
+    match url.scheme().is_unix() {
+        true => "localhost",
+        false => url.host(),
+    }
+}
+
+/// The host of `url` as a header. A host may hold any character but control characters, which no URL has.
+pub fn host_header(url: &Url) -> HeaderValue {
+    HeaderValue::from_bytes(host(url).as_bytes()).expect("a URL has no control characters")
+}
+
+/// Why a request got no answer.
+#[derive(thiserror::Error, Debug)]
+pub enum CallError {
+    #[error("cannot connect to {url}")]
+    Connect {
+        url: String,
+        #[source]
+        source: io::Error,
+    },
+    #[error("request to {url} failed")]
+    Http {
+        url: String,
+        #[source]
+        source: hyper::Error,
+    },
+    #[error("answer from {url} is larger than {limit} bytes, or was cut short")]
+    Body { url: String, limit: usize },
+    #[error("{url} did not answer within {within:?}")]
+    TimedOut { url: String, within: Duration },
+}
+
+/// The most that an answer may hold.
+const ANSWER_MAX: usize = 16 * 1024 * 1024;
+
+/// Opens a connection for requests to `url`; it is driven by a task of this thread.
+///
+/// # Errors
+/// `Connect`, `Http`.
+pub async fn open(
+    dialer: &Dialer,
+    url: &Url,
+) -> Result<(SendRequest<Full<Bytes>>, JoinHandle<hyper::Result<()>>), CallError> {
+    let name = || url.as_str().to_string();
+    let stream = dialer.connect(url).await;
+    let stream = stream.map_err(|source| CallError::Connect { url: name(), source })?;
+    let shaken = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
+    let (sender, connection) = shaken.map_err(|source| CallError::Http { url: name(), source })?;
+    Ok((sender, tokio::spawn(connection)))
+}
+
+/// Sends `request` (its URI a path) over an open connection to `url` and reads the whole answer.
+///
+/// # Errors
+/// `Http`, `Body`.
+pub async fn send(
+    sender: &mut SendRequest<Full<Bytes>>,
+    url: &Url,
+    mut request: Request<Full<Bytes>>,
+) -> Result<Response<Bytes>, CallError> {
+    let name = || url.as_str().to_string();
+    request.headers_mut().insert(header::HOST, host_header(url));
+    let answered = sender.send_request(request).await;
+    let response = answered.map_err(|source| CallError::Http { url: name(), source })?;
+    let (parts, body) = response.into_parts();
+    match Limited::new(body, ANSWER_MAX).collect().await {
+        Ok(body) => Ok(Response::from_parts(parts, body.to_bytes())),
+        Err(_) => Err(CallError::Body { url: name(), limit: ANSWER_MAX }),
+    }
+}
+
+/// Sends `request` (its URI a path) to `url` and reads the whole answer, within `timeout`.
+///
+/// # Errors
+/// [`CallError`]; an answer with any status is not an error.
+pub async fn call(
+    dialer: &Dialer,
+    url: &Url,
+    request: Request<Full<Bytes>>,
+    timeout: Duration,
+) -> Result<Response<Bytes>, CallError> {
+    let calling = async {
+        let (mut sender, driving) = open(dialer, url).await?;
+        let result = send(&mut sender, url, request).await;
+        driving.abort();
+        result
+    };
+    match tokio::time::timeout(timeout, calling).await {
+        Ok(result) => result,
+        Err(_) => Err(CallError::TimedOut { url: url.as_str().to_string(), within: timeout }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(5);
+
+    fn get(path: &str) -> Request<Full<Bytes>> {
+        Request::get(path).body(Full::default()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_connection_comes_from_the_address_that_was_chosen() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
+        let from = |own: &str| Dialer { from: own.parse().ok(), ..Dialer::clear(PATIENCE) };
+        let _connected = from("127.0.0.7").connect(&url).await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1.ip(), IpAddr::from([127, 0, 0, 7]));
+        let refused = from("::1").connect(&url).await.err().expect("refused");
+        assert_eq!(refused.to_string(), "127.0.0.1 has no address that can be reached from ::1");
+    }
+
+    #[tokio::test]
+    async fn an_answer_is_read_whole_and_silence_is_an_error() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
+        let serving = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut asked = vec![0; 1024];
+            let n = stream.read(&mut asked).await.unwrap();
+            let answer = b"HTTP/1.1 418 I'm a teapot\r\ncontent-length: 5\r\n\r\nhello";
+            stream.write_all(answer).await.unwrap();
+            // The second connection is accepted and never answered.
+            let second = listener.accept().await.unwrap();
+            (String::from_utf8_lossy(&asked[..n]).into_owned(), second)
+        });
+        let answer = call(&Dialer::clear(PATIENCE), &url, get("/version"), Duration::from_secs(5))
+            .await
+            .unwrap();
+        assert_eq!((answer.status().as_u16(), &answer.body()[..]), (418, &b"hello"[..]));
+        let silent =
+            call(&Dialer::clear(PATIENCE), &url, get("/"), Duration::from_millis(20)).await;
+        assert!(matches!(silent, Err(CallError::TimedOut { .. })));
+        let (asked, _second) = serving.await.unwrap();
+        assert!(asked.starts_with("GET /version HTTP/1.1\r\n"), "{asked}");
+        assert!(asked.contains(&format!("host: 127.0.0.1:{port}\r\n")), "{asked}");
+        let closed = call(&Dialer::clear(PATIENCE), &url, get("/"), Duration::from_secs(5)).await;
+        assert!(matches!(closed, Err(CallError::Connect { .. })));
+    }
+}

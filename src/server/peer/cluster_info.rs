@@ -1,0 +1,271 @@
+//! Questions of a starting member to the other members, over their peer URLs.
+
+use std::fmt;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode};
+use http_body_util::Full;
+use serde::Deserialize;
+
+use crate::config::Url;
+use crate::core::membership::MemberRecord;
+use crate::core::types::{ClusterId, MemberId};
+use crate::logging::with_causes;
+use crate::peer::client::{self, CallError, Dialer};
+use crate::peer::v2::{self, Count};
+
+/// The header with the cluster ID of the member that answers.
+const CLUSTER_ID: &str = "X-Etcd-Cluster-ID";
+
+/// The header of `/members` with [`RemoteCluster::founding_revision`].
+pub const FOUNDING_REVISION: &str = "X-Quorate-Founding-Revision";
+
+/// A cluster as one of its members describes it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RemoteCluster {
+    pub id: ClusterId,
+    /// By ID; at least one.
+    pub members: Vec<MemberRecord>,
+    /// The revision with which the member has founded the cluster: 1, or that of a backup. Only a member of Quorate
+    /// tells it, until it restarts.
+    pub founding_revision: Option<i64>,
+}
+
+/// Why no member described the cluster.
+#[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
+pub enum RemoteError {
+    #[error("could not retrieve cluster information from the given URLs")]
+    NoAnswer,
+    #[error("failed to get raft cluster member(s) from the given URLs")]
+    NoMembers,
+}
+
+/// Why an answer cannot be used.
+#[derive(thiserror::Error, Debug)]
+pub enum AnswerError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("status {0}")]
+    Status(StatusCode),
+    #[error("the body is not what was asked for: {0}")]
+    Body(String),
+    #[error("header {CLUSTER_ID} has {0:?}, which is no cluster ID")]
+    ClusterId(String),
+    #[error("it lists member {0} twice")]
+    Twice(MemberId),
+    #[error("it lists a member with ID 0")]
+    ZeroId,
+}
+
+/// Asks the members behind `urls` one after the other for the members of their cluster; the first good answer counts.
+/// The time limit of `dialer` holds for each connection and for each answer. `told`: bad answers are logged.
+///
+/// # Errors
+/// [`RemoteError`].
+pub async fn cluster(
+    dialer: &Dialer,
+    urls: &[Url],
+    told: bool,
+) -> Result<RemoteCluster, RemoteError> {
+    for url in urls {
+        match get(dialer, url, "/members").await.and_then(|answer| read_cluster(&answer)) {
+            Ok(cluster) if cluster.members.is_empty() => return Err(RemoteError::NoMembers),
+            Ok(cluster) => return Ok(cluster),
+            Err(error) if told => tracing::warn!(
+                address = %format_args!("{url}/members"),
+                error = %with_causes(&error),
+                "failed to get cluster response"
+            ),
+            Err(_) => {}
+        }
+    }
+    Err(RemoteError::NoAnswer)
+}
+
+/// The member's peer URLs, without those that do not parse.
+pub fn peer_urls(peer: &MemberRecord) -> Vec<Url> {
+    peer.peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect()
+}
+
+/// Gets `path` from the member at `url`. A redirect counts as an error, as every status but 200.
+async fn get(dialer: &Dialer, url: &Url, path: &str) -> Result<Response<Bytes>, AnswerError> {
+    let request = Request::get(path).body(Full::default()).expect("a path makes a request");
+    let answer = client::call(dialer, url, request, dialer.timeout).await?;
+    match answer.status() {
+        StatusCode::OK => Ok(answer),
+        other => Err(AnswerError::Status(other)),
+    }
+}
+
+/// Reads an answer to `/members`.
+fn read_cluster(answer: &Response<Bytes>) -> Result<RemoteCluster, AnswerError> {
+    let mut members: Vec<MemberRecord> = serde_json::from_slice::<Option<_>>(answer.body())
+        .map_err(|error| AnswerError::Body(error.to_string()))?
+        .unwrap_or_default();
+    let header = answer.headers().get(CLUSTER_ID).map_or(&[][..], |value| value.as_bytes());
+    let id = std::str::from_utf8(header).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
+    let id =
+        id.ok_or_else(|| AnswerError::ClusterId(String::from_utf8_lossy(header).into_owned()))?;
+    members.sort_by_key(|member| member.id);
+    if members.first().is_some_and(|first| first.id == 0) {
+        return Err(AnswerError::ZeroId);
+    }
+    if let Some(pair) = members.windows(2).find(|pair| pair[0].id == pair[1].id) {
+        return Err(AnswerError::Twice(MemberId(pair[0].id)));
+    }
+    let founding_revision =
+        answer.headers().get(FOUNDING_REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
+    Ok(RemoteCluster { id: ClusterId(id), members, founding_revision })
+}
+
+/// The versions that a member names.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Deserialize)]
+pub struct Versions {
+    #[serde(default, rename = "etcdserver")]
+    pub server: String,
+    /// `not_decided` before the cluster has one.
+    #[serde(default, rename = "etcdcluster")]
+    pub cluster: String,
+}
+
+/// The versions at a member; `None`, with a log line for each URL, without a good answer.
+pub async fn versions(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Versions> {
+    ask(dialer, id, urls, "/version", "failed to get version", None, |body| {
+        serde_json::from_slice(body).map_err(|error| AnswerError::Body(error.to_string()))
+    })
+    .await
+}
+
+/// Whether a member knows of a downgrade under way; `None`, with a log line for each URL, without a good answer. A release
+/// without this page knows no downgrades.
+pub async fn downgrading(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<bool> {
+    let failed = "failed to get downgrade enabled status";
+    ask(dialer, id, urls, "/downgrade/enabled", failed, Some(false), |body| match body {
+        b"true" => Ok(true),
+        b"false" => Ok(false),
+        other => Err(AnswerError::Body(format!(
+            "{:?} is neither true nor false",
+            String::from_utf8_lossy(&other[..other.len().min(64)])
+        ))),
+    })
+    .await
+}
+
+/// Whether a member reads the entries of a downgrade; `None`, with a log line for each URL, without an answer. Quorate 0.1
+/// stops at such an entry. It has no page about downgrades.
+pub async fn reads_downgrades(dialer: &Dialer, member: &MemberRecord) -> Option<bool> {
+    for url in &peer_urls(member) {
+        match get(dialer, url, "/downgrade/enabled").await {
+            Ok(_) => return Some(true),
+            // A member that fails to answer the question has the page all the same.
+            Err(AnswerError::Status(status)) => return Some(status != StatusCode::NOT_FOUND),
+            Err(error) => tracing::warn!(
+                address = %format_args!("{url}/downgrade/enabled"),
+                "remote-member-id" = %MemberId(member.id),
+                error = %with_causes(&error),
+                "failed to get downgrade enabled status"
+            ),
+        }
+    }
+    None
+}
+
+/// How a member counts changes of the v2 API; `None` without a good answer, and `Some(None)` if the member has no such page.
+pub async fn v2_count(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Option<Count>> {
+    let failed = "failed to get the index of the v2 API";
+    ask(dialer, id, urls, v2::PATH, failed, Some(None), |body| {
+        serde_json::from_slice(body).map(Some).map_err(|error| AnswerError::Body(error.to_string()))
+    })
+    .await
+}
+
+/// Asks the URLs of a member one after the other. `absent` is the answer of a release without the page; `None` makes that
+/// an error.
+async fn ask<T>(
+    dialer: &Dialer,
+    id: MemberId,
+    urls: &[Url],
+    path: &str,
+    failed: &str,
+    absent: Option<T>,
+    read: impl Fn(&[u8]) -> Result<T, AnswerError>,
+) -> Option<T> {
+    for url in urls {
+        match get(dialer, url, path).await.and_then(|answer| read(answer.body())) {
+            Ok(answer) => return Some(answer),
+            Err(AnswerError::Status(StatusCode::NOT_FOUND)) if absent.is_some() => return absent,
+            Err(error) => tracing::warn!(
+                address = %format_args!("{url}{path}"),
+                "remote-member-id" = %id,
+                error = %with_causes(&error),
+                "{failed}"
+            ),
+        }
+    }
+    None
+}
+
+/// As etcd prints a cluster in an error.
+impl fmt::Display for RemoteCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{{ClusterID:{} Members:[", self.id)?;
+        for (n, member) in self.members.iter().enumerate() {
+            write!(
+                f,
+                "{}&{{ID:{:x} RaftAttributes:{{PeerURLs:[{}] IsLearner:{}}} \
+                 Attributes:{{Name:{} ClientURLs:[{}]}}}}",
+                if n == 0 { "" } else { " " },
+                member.id,
+                member.peer_urls.join(" "),
+                member.is_learner,
+                member.name,
+                member.client_urls.join(" "),
+            )?;
+        }
+        write!(f, "] RemovedMemberIDs:[]}}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(id: Option<&str>, body: &'static str) -> Response<Bytes> {
+        let mut response = Response::builder();
+        if let Some(id) = id {
+            response = response.header(CLUSTER_ID, id);
+        }
+        response.body(Bytes::from_static(body.as_bytes())).unwrap()
+    }
+
+    #[test]
+    fn a_cluster_is_read_and_printed_as_etcd_does() {
+        let two = r#"[{"id":11,"peerURLs":["http://b:1"],"isLearner":true},
+            {"id":10,"peerURLs":["http://a:1","http://a:2"],"name":"a","clientURLs":["http://a:3"]}]"#;
+        let read = read_cluster(&answer(Some("ef37ad9dc622a7c4"), two)).unwrap();
+        assert_eq!(read.members.iter().map(|m| m.id).collect::<Vec<_>>(), [10, 11]);
+        assert_eq!(
+            read.to_string(),
+            "{ClusterID:ef37ad9dc622a7c4 Members:[\
+             &{ID:a RaftAttributes:{PeerURLs:[http://a:1 http://a:2] IsLearner:false} \
+             Attributes:{Name:a ClientURLs:[http://a:3]}} \
+             &{ID:b RaftAttributes:{PeerURLs:[http://b:1] IsLearner:true} \
+             Attributes:{Name: ClientURLs:[]}}] RemovedMemberIDs:[]}"
+        );
+    }
+
+    #[test]
+    fn a_bad_answer_says_what_is_bad() {
+        for (id, body, text) in [
+            (None, "[]", r#"header X-Etcd-Cluster-ID has "", which is no cluster ID"#),
+            (Some("xyz"), "[]", r#"header X-Etcd-Cluster-ID has "xyz", which is no cluster ID"#),
+            (Some("1"), r#"[{"id":3},{"id":3}]"#, "it lists member 3 twice"),
+            (Some("1"), r#"[{"id":0}]"#, "it lists a member with ID 0"),
+        ] {
+            assert_eq!(read_cluster(&answer(id, body)).unwrap_err().to_string(), text);
+        }
+        let error = read_cluster(&answer(Some("1"), "404 page not found")).unwrap_err();
+        assert!(error.to_string().starts_with("the body is not what was asked for: "), "{error}");
+        assert_eq!(read_cluster(&answer(Some("1"), "null")).unwrap().members, []);
+    }
+}

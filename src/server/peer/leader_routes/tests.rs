@@ -1,0 +1,314 @@
+use std::net::TcpListener;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::Arbiter;
+use axum::middleware;
+use http_body_util::Full;
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::super::client::{self, Dialer};
+use super::super::leader_client::LeaderClient;
+use super::*;
+use crate::access::tests::test_access;
+use crate::actors::lease::{LeaseManager, Promoted};
+use crate::actors::raft::RaftActor;
+use crate::actors::shared::Shared;
+use crate::actors::spawn::Mailbox;
+use crate::api::listener::{self, BoundSocket, ListenerServices, Workers, accept};
+use crate::config::Url;
+use crate::core::apply::StateMachine;
+use crate::core::lease::LessorOptions;
+use crate::core::membership::{MemberRecord, Membership, Version};
+use crate::core::types::{ClusterId, Term};
+use crate::member::tests::{Silent, silent_beside};
+use crate::member::{Leader as _, Member, NoAnswer};
+use crate::socket::Security;
+use crate::status;
+
+const LEASE: LeaseId = LeaseId(7);
+const PATIENCE: Duration = Duration::from_secs(30);
+
+fn port() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    (listener, url)
+}
+
+/// The way to the leader that `shared` names.
+fn asking(shared: &Arc<Shared>) -> LeaderClient {
+    LeaderClient::new(shared.clone(), Dialer::clear(Duration::from_secs(1)))
+}
+
+/// The member `id` of a cluster whose members have these `urls` and the IDs from 1 on. It knows lease 7 of 60 s, with
+/// a key.
+fn member(id: u64, urls: &[&str], timeout: Duration) -> Silent {
+    let mut members = Membership::new(ClusterId(1), MemberId(id), 1);
+    let records = urls.iter().zip(1..).map(|(url, id)| MemberRecord {
+        id,
+        peer_urls: vec![url.to_string()],
+        ..MemberRecord::default()
+    });
+    members.restore(records.collect::<Vec<_>>(), []);
+    let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
+    machine.leases.grant(LEASE, 60).unwrap();
+    machine.leases.attach(b"key", LEASE).unwrap();
+    silent_beside(&machine, timeout, |shared| Box::new(asking(shared)))
+}
+
+/// Makes a silent member lead, with its leases, and serve on `listener`.
+fn lead(silent: Silent, listener: TcpListener) -> Serving {
+    lead_with(silent, listener, |router| router)
+}
+
+/// The same with other paths.
+fn lead_with(
+    silent: Silent,
+    listener: TcpListener,
+    change: impl FnOnce(Router) -> Router,
+) -> Serving {
+    let Silent { member, raft, leases, .. } = silent;
+    let (shared, to_raft) = (member.shared().clone(), raft.addr());
+    shared.set_leader(shared.member_id);
+    shared.raft.term.store(1, Ordering::Release);
+    let manager = leases.addr();
+    leases.start_in(&Arbiter::current(), move || {
+        let options = LessorOptions::default();
+        LeaseManager::new(shared, to_raft, options, Duration::from_millis(10))
+    });
+    manager.do_send(Promoted(Term(1)));
+    let options = listener::Options {
+        max_concurrent_streams: 1,
+        keepalive_min_time: Duration::ZERO,
+        keepalive_interval: Duration::ZERO,
+        keepalive_timeout: Duration::ZERO,
+        receive_max: 0,
+        reuse_port: false,
+        reuse_address: false,
+        write_timeout: None,
+        connection_age: None,
+        connection_age_grace: None,
+    };
+    let workers = Workers::new(vec![Arbiter::current()], 16);
+    let stop = watch::Sender::new(false);
+    let served = ListenerServices { grpc: None, http: Some(change(router(test_access(member)))) };
+    let bound = BoundSocket::Tcp(listener);
+    let accepting =
+        accept(bound, served, Security::Clear, workers.clone(), options, stop.subscribe());
+    actix::spawn(async move { accepting.await.expect("a listener on the loopback accepts") });
+    Serving { workers, _stop: stop, _raft: raft }
+}
+
+/// A leader that serves.
+struct Serving {
+    workers: Workers,
+    _stop: watch::Sender<bool>,
+    _raft: Mailbox<RaftActor>,
+}
+
+fn asks(id: i64, keys: bool) -> pb::LeaseTimeToLiveRequest {
+    pb::LeaseTimeToLiveRequest { id, keys }
+}
+
+#[test]
+fn a_follower_asks_the_leader_over_one_connection() {
+    actix::System::new().block_on(async {
+        let (listener, url) = port();
+        let urls = [url.as_str(), "http://127.0.0.1:1"];
+        let leader = lead(member(1, &urls, PATIENCE), listener);
+        let follower = member(2, &urls, PATIENCE).member;
+        follower.shared().set_leader(MemberId(1));
+        for _ in 0..20 {
+            assert_eq!(follower.keep_alive(LEASE).await.unwrap(), 60);
+        }
+        assert_eq!(follower.keep_alive(LeaseId(8)).await.unwrap(), 0);
+        let left = follower.time_to_live(asks(7, true)).await.unwrap().unwrap();
+        assert_eq!((left.id, left.granted_ttl, left.keys), (7, 60, vec!["key".into()]));
+        assert!((58..=60).contains(&left.ttl), "{}", left.ttl);
+        let left = follower.time_to_live(asks(7, false)).await.unwrap().unwrap();
+        assert_eq!(left.keys, [""; 0]);
+        assert_eq!(follower.time_to_live(asks(8, false)).await.unwrap(), None);
+        assert_eq!(leader.workers.connections(), 1);
+    });
+}
+
+/// The paths of the requests that a leader has got.
+type Paths = Arc<parking_lot::Mutex<Vec<String>>>;
+
+/// A leader that notes its requests, and a follower of it. Like etcd, the leader may lack the path for several keep-alives.
+fn noting(has_path: bool) -> (Serving, Paths, Arc<Member>) {
+    let ((listener, url), paths) = (port(), Paths::default());
+    let urls = [url.as_str(), "http://127.0.0.1:1"];
+    let noted = paths.clone();
+    let note = middleware::from_fn(move |request: Request<Body>, next: middleware::Next| {
+        noted.lock().push(request.uri().path().to_owned());
+        async move {
+            match has_path || request.uri().path() != renewals::PATH {
+                true => next.run(request).await,
+                false => StatusCode::NOT_FOUND.into_response(),
+            }
+        }
+    });
+    let leader = lead_with(member(1, &urls, PATIENCE), listener, |router| router.layer(note));
+    let follower = member(2, &urls, PATIENCE).member;
+    follower.shared().set_leader(MemberId(1));
+    (leader, paths, follower)
+}
+
+/// Renews these leases in the same turn, and answers their TTLs.
+async fn renewed(follower: &Arc<Member>, ids: &[i64]) -> Vec<i64> {
+    let all = ids.iter().map(|id| follower.keep_alive(LeaseId(*id)));
+    futures_util::future::try_join_all(all).await.unwrap()
+}
+
+#[test]
+fn keep_alives_of_a_turn_reach_the_leader_together() {
+    actix::System::new().block_on(async {
+        let (_leader, paths, follower) = noting(true);
+        let asked = || std::mem::take(&mut *paths.lock());
+        assert_eq!(renewed(&follower, &[7]).await, [60]);
+        assert_eq!(asked(), ["/leases"]);
+        assert_eq!(renewed(&follower, &[7, 8, 7]).await, [60, 0, 60]);
+        assert_eq!(asked(), [renewals::PATH, "/leases"], "the unknown lease goes alone");
+        let many = vec![7; renewals::LEASES_MAX + 2];
+        assert_eq!(renewed(&follower, &many).await, vec![60; many.len()]);
+        assert!(asked().iter().filter(|path| *path == renewals::PATH).count() >= 2);
+    });
+}
+
+#[test]
+fn a_leader_that_lacks_the_path_for_several_keep_alives_gets_each_alone() {
+    actix::System::new().block_on(async {
+        let (_leader, paths, follower) = noting(false);
+        for _ in 0..2 {
+            assert_eq!(renewed(&follower, &[7, 7]).await, [60, 60]);
+        }
+        assert_eq!(*paths.lock(), [renewals::PATH, "/leases", "/leases", "/leases", "/leases"]);
+    });
+}
+
+#[test]
+fn a_member_without_a_page_about_downgrades_does_not_read_their_entries() {
+    actix::System::new().block_on(async {
+        // Like Quorate 0.1, this server has no such page.
+        let (listener, url) = port();
+        let _old = lead(member(1, &[url.as_str()], PATIENCE), listener);
+        let own = member(2, &[url.as_str()], PATIENCE).member;
+        let others = LeaderClient::new(own.shared().clone(), Dialer::clear(PATIENCE));
+        for (url, reads) in [(url.as_str(), Some(false)), ("http://127.0.0.1:1", None)] {
+            let other = MemberRecord { peer_urls: vec![url.to_owned()], ..MemberRecord::default() };
+            assert_eq!(others.reads_downgrades(&other).await, reads, "{url}");
+        }
+    });
+}
+
+#[test]
+fn a_leader_that_hangs_is_left_for_the_next_one() {
+    // A keep-alive alone, and two together.
+    for ids in [&[7][..], &[7, 7]] {
+        actix::System::new().block_on(async {
+            // This socket accepts, and never answers.
+            let (hanging, hung) = port();
+            let hanging = tokio::net::TcpListener::from_std(hanging).unwrap();
+            let (listener, url) = port();
+            let urls = [hung.as_str(), url.as_str(), "http://127.0.0.1:1"];
+            let _leader = lead(member(2, &urls, PATIENCE), listener);
+            let follower = member(3, &urls, PATIENCE).member;
+            follower.shared().set_leader(MemberId(1));
+            let renewing = actix::spawn({
+                let follower = follower.clone();
+                async move { renewed(&follower, ids).await }
+            });
+            let asked = tokio::time::timeout(PATIENCE, hanging.accept()).await;
+            let _open = asked.expect("the first leader is asked").unwrap();
+            follower.shared().set_leader(MemberId(0));
+            follower.shared().set_leader(MemberId(2));
+            let started = Instant::now();
+            assert_eq!(renewing.await.unwrap(), vec![60; ids.len()]);
+            assert!(started.elapsed() < PATIENCE / 2);
+        });
+    }
+}
+
+#[test]
+fn without_an_answer_the_client_is_told_why() {
+    actix::System::new().block_on(async {
+        let timeout = Duration::from_millis(200);
+        let (_hung, hung) = port();
+        let urls = [hung.as_str(), "http://127.0.0.1:1"];
+        let follower = member(2, &urls, timeout).member;
+        let message = |status: tonic::Status| status.message().to_string();
+        let id = MemberId(9);
+        let none = follower.keep_alive(LEASE).await.map_err(message);
+        assert_eq!(none.unwrap_err(), status::no_leader().message());
+        let none = follower.time_to_live(asks(7, false)).await.map_err(message);
+        assert_eq!(none.unwrap_err(), status::no_leader().message());
+        let promote = async || {
+            let deadline = Instant::now() + timeout;
+            asking(follower.shared()).promote(id, None, deadline).await.map(|_| ())
+        };
+        assert_eq!(promote().await, Err(NoAnswer::NoLeader));
+        follower.shared().set_leader(MemberId(1));
+        let none = follower.keep_alive(LEASE).await.map_err(message);
+        assert_eq!(none.unwrap_err(), status::timeout().message());
+        assert_eq!(promote().await, Err(NoAnswer::TimedOut));
+    });
+}
+
+async fn said(url: &str, method: Method, path: &str, body: Vec<u8>) -> (u16, String) {
+    let request = Request::builder().method(method).uri(path);
+    let request = request.body(Full::from(body)).unwrap();
+    let dialer = Dialer::clear(PATIENCE);
+    let url = Url::parse(url).unwrap();
+    let answer = client::call(&dialer, &url, request, PATIENCE).await.unwrap();
+    let text = String::from_utf8_lossy(answer.body()).into_owned();
+    (answer.status().as_u16(), text)
+}
+
+#[test]
+fn refusals_are_those_of_the_protocol() {
+    actix::System::new().block_on(async {
+        let (listener, url) = port();
+        let silent = member(1, &[&url], PATIENCE);
+        let shared = silent.member.shared().clone();
+        let _leader = lead(silent, listener);
+        let renew = |id| pb::LeaseKeepAliveRequest { id }.encode_to_vec();
+        let internal = |request| {
+            leasepb::LeaseInternalRequest { lease_time_to_live_request: request }.encode_to_vec()
+        };
+        let post = Method::POST;
+        let about = internal(Some(asks(8, false)));
+        for (method, path, body, code, text) in [
+            (Method::GET, "/leases", vec![], 405, "Method Not Allowed"),
+            (Method::PUT, "/leases/internal", vec![], 405, "Method Not Allowed"),
+            (Method::GET, "/members/promote/1", vec![], 405, "Method Not Allowed"),
+            (post.clone(), "/leases", vec![0xff], 400, "error unmarshalling request"),
+            (post.clone(), renewals::PATH, vec![0; 9], 400, "error unmarshalling request"),
+            (post.clone(), "/leases/internal", vec![], 400, "error unmarshalling request"),
+            (post.clone(), "/leases", vec![0; 65537], 413, "request body is too large"),
+            (post.clone(), "/leases", renew(8), 404, LEASE_NOT_FOUND),
+            (post.clone(), "/leases/internal", about.clone(), 404, LEASE_NOT_FOUND),
+            (post.clone(), "/members/promote/x", vec![], 404, "member x not found in cluster"),
+        ] {
+            let answer = said(&url, method.clone(), path, body).await;
+            assert_eq!(answer, (code, format!("{text}\n")), "{method} {path}");
+        }
+        // A leader that lags, and a member that no longer leads.
+        shared.raft.committed.store(1, Ordering::Release);
+        let (code, _) = said(&url, post.clone(), "/leases/internal", about.clone()).await;
+        assert_eq!(code, 408);
+        let (code, text) = said(&url, post.clone(), "/leases", renew(7)).await;
+        assert_eq!(code, 200, "a known lease does not wait: {text}");
+        shared.set_leader(MemberId(2));
+        let not_primary = format!("{NOT_PRIMARY}\n");
+        let answer = said(&url, post.clone(), "/leases", renew(7)).await;
+        assert_eq!(answer, (400, not_primary.clone()));
+        let answer = said(&url, post.clone(), renewals::PATH, 7i64.to_le_bytes().into()).await;
+        assert_eq!(answer, (200, "\0".repeat(8)), "it renews nothing");
+        let answer = said(&url, post.clone(), "/leases/internal", about).await;
+        assert_eq!(answer, (500, not_primary));
+    });
+}

@@ -1,0 +1,118 @@
+//! The peer port, and the network of members behind it (docs/etcd/peers.md, "Paths").
+//!
+//! [`network`] has a [`peer`] for every other member; all of them share [`context`]. [`stream`], [`pipeline`] and
+//! [`snapshot`] carry messages to a peer, [`codec`] makes their bytes. [`raft_routes`] takes the messages of the others.
+
+pub mod client;
+pub mod cluster_info;
+pub mod codec;
+pub mod context;
+mod dial;
+pub mod hashkv;
+pub mod leader_client;
+pub mod leader_routes;
+pub mod network;
+#[allow(clippy::module_inception, reason = "one peer, among those who make the network")]
+pub mod peer;
+pub mod pipeline;
+pub mod prober;
+pub mod raft_routes;
+mod renewals;
+pub mod snapshot;
+pub mod stream;
+mod urls;
+pub mod v2;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderValue, Method, Request, StatusCode, header};
+use axum::middleware;
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+
+use self::raft_routes::PeerHandler;
+use crate::access::Access;
+use crate::api::http::member::HttpMember;
+use crate::api::http::pages::version_page;
+use crate::api::http::response::{method_not_allowed, not_found, text_error};
+use crate::member::Member;
+
+/// Answers every path of the peer port; others with 404.
+pub fn router(access: Arc<Access>, peer_handler: Arc<PeerHandler>) -> Router {
+    let admit = middleware::from_fn_with_state(access.member.clone(), v2::admit);
+    questions(access).merge(raft_routes::router(peer_handler).route_layer(admit))
+}
+
+/// The paths that are not raft's.
+pub fn questions(access: Arc<Access>) -> Router {
+    let member = access.member.clone();
+    Router::new()
+        .route("/version", any(version))
+        .route("/members", any(members))
+        .route("/downgrade/enabled", any(downgrading))
+        .route("/raft/probing", any(probing))
+        .route(v2::PATH, any(v2::page))
+        .fallback(not_found)
+        .with_state(member.clone())
+        .merge(hashkv::router(member))
+        .merge(leader_routes::router(access))
+}
+
+async fn version(State(member): State<Arc<Member>>, method: Method) -> Response {
+    version_page(&HttpMember(member), &method)
+}
+
+async fn members(
+    State(member): State<Arc<Member>>,
+    request: Request<axum::body::Body>,
+) -> Response {
+    if request.method() != Method::GET {
+        return method_not_allowed("GET");
+    }
+    // An older list could hide from a wiped member that it has run before.
+    member.wait_replayed().await;
+    let now = member.now();
+    let list: Vec<_> = now.members.members().collect();
+    let mut json = serde_json::to_string(&list).expect("members are always JSON");
+    json.push('\n');
+    let json_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    let founded =
+        member.founding_revision().map(|revision| [(cluster_info::FOUNDING_REVISION, revision)]);
+    of_cluster(&member, ([json_type], founded, json).into_response())
+}
+
+/// Whether only the release before the cluster's version may join. A member asks this before it joins. The answer is
+/// true from the start of a downgrade until the cluster's version is lowered. In etcd, it stays true until the
+/// downgrade ends, and after the version is lowered, no member can join.
+async fn downgrading(State(member): State<Arc<Member>>, method: Method) -> Response {
+    if method != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let response = match member.read_index().await {
+        Ok(()) => {
+            let members = &member.published().members;
+            let is_next =
+                members.downgrade.is_some() && members.downgrade != members.cluster_version;
+            if is_next { "true" } else { "false" }.into_response()
+        }
+        Err(error) => {
+            let text = format!("failed linearized read: {error}");
+            text_error(StatusCode::INTERNAL_SERVER_ERROR, &text)
+        }
+    };
+    of_cluster(&member, response)
+}
+
+fn of_cluster(member: &Member, mut response: Response) -> Response {
+    let id = member.cluster_id().to_string();
+    let id = HeaderValue::from_str(&id).expect("hex is a header value");
+    response.headers_mut().insert("X-Etcd-Cluster-ID", id);
+    response
+}
+
+async fn probing() -> Response {
+    let now = crate::logging::rfc3339_nanos(std::time::SystemTime::now());
+    format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n").into_response()
+}

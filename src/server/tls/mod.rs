@@ -1,0 +1,340 @@
+//! TLS as the configuration wants it, counted and logged. `quorate-tls` does the work.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+use quorate_tls::{
+    AllowedNames, ClientSettings, Observer, Pair, Policy, ServerSettings, Source, Trust,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use quorate_tls::{
+    AcceptedTls, Client, HANDSHAKE_TIMEOUT, HandshakeFailure, Handshakes, TlsError, common_name,
+    reason,
+};
+
+use crate::config::{self, Config, Url};
+use crate::metrics::Metrics;
+
+/// Sessions that a server remembers so that they can be resumed. Go's clients do not resume, so few
+/// use it; each is a few KiB.
+const SESSIONS_MAX: usize = 1024;
+
+/// The kind of connections: with clients, or between members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TlsRole {
+    Client,
+    Peer,
+}
+
+impl TlsRole {
+    /// The word in metrics, directories and log lines.
+    pub const fn name(self) -> &'static str {
+        match self {
+            TlsRole::Client => "client",
+            TlsRole::Peer => "peer",
+        }
+    }
+
+    const fn flags(self) -> Flags {
+        match self {
+            TlsRole::Client => Flags {
+                certificate: "--cert-file",
+                client_certificate: "--client-cert-file",
+                ca_certs: "--trusted-ca-file",
+                revoked: "--client-crl-file",
+            },
+            TlsRole::Peer => Flags {
+                certificate: "--peer-cert-file",
+                client_certificate: "--peer-client-cert-file",
+                ca_certs: "--peer-trusted-ca-file",
+                revoked: "--peer-crl-file",
+            },
+        }
+    }
+}
+
+/// The flags by which errors name the files.
+struct Flags {
+    certificate: &'static str,
+    client_certificate: &'static str,
+    ca_certs: &'static str,
+    revoked: &'static str,
+}
+
+fn given(path: &Path) -> bool {
+    !path.as_os_str().is_empty()
+}
+
+/// Logs and counts the reloads of the files of one end.
+struct ReloadObserver {
+    side: TlsRole,
+    metrics: &'static Metrics,
+    /// The kinds of files that cannot be used now. The ends of a side may differ: each looks when it gets a connection.
+    unusable: Mutex<BTreeSet<&'static str>>,
+}
+
+impl Observer for ReloadObserver {
+    fn reloaded(&self, file: &'static str, result: Result<(), String>) {
+        let side = self.side.name();
+        let count = |result| self.metrics.tls_reloads.with(&[side, file, result]).increment(1);
+        let unusable = self.metrics.tls_files_unusable.with(&[side, file]);
+        match result {
+            Ok(()) => {
+                count("done");
+                if self.unusable.lock().remove(file) {
+                    unusable.decrement(1.0);
+                }
+                tracing::info!(side, file, "reloaded a TLS file");
+            }
+            Err(error) => {
+                count("failed");
+                if self.unusable.lock().insert(file) {
+                    unusable.increment(1.0);
+                }
+                tracing::warn!(side, file, error, "cannot reload a TLS file");
+            }
+        }
+    }
+
+    fn shows(&self, role: &'static str, not_after_s: i64) {
+        let side = self.side.name();
+        self.metrics.tls_certificate_expiry.with(&[side, role]).set(not_after_s as f64);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        if now.is_ok_and(|now| now.as_secs() as i64 > not_after_s) {
+            tracing::warn!(side, r#use = role, "a certificate of this member has expired");
+        }
+    }
+}
+
+/// A side's configuration, checked.
+struct Settings {
+    side: TlsRole,
+    tls: config::Tls,
+    allowed: AllowedNames,
+    policy: Policy,
+    /// Certificate and key were made by the member, now or at an earlier start.
+    self_signed: bool,
+    metrics: &'static Metrics,
+}
+
+impl Settings {
+    /// The settings of a side. Makes a certificate for the hosts of `urls` if the configuration asks for it.
+    fn of(
+        config: &Config,
+        side: TlsRole,
+        urls: &[&[Url]],
+        metrics: &'static Metrics,
+    ) -> Result<Self, TlsError> {
+        let mut tls = match side {
+            TlsRole::Client => config.client_tls.clone(),
+            TlsRole::Peer => config.peer_tls.clone(),
+        };
+        if given(&tls.cert_file) != given(&tls.key_file) {
+            return Err(TlsError::HalfPair { key: tls.key_file, cert: tls.cert_file });
+        }
+        if given(&tls.client_cert_file) != given(&tls.client_key_file) {
+            return Err(TlsError::HalfClientPair {
+                key: tls.client_key_file,
+                cert: tls.client_cert_file,
+            });
+        }
+        let allowed = AllowedNames::of(&tls.allowed_cn, &tls.allowed_hostname)?;
+        let mut self_signed = false;
+        if tls.auto {
+            if given(&tls.cert_file) {
+                tracing::warn!("ignoring {} auto TLS since certs given", side.name());
+            } else {
+                let dir = config.member.data_dir.join("fixtures").join(side.name());
+                let hosts = urls.iter().flat_map(|urls| urls.iter()).map(Url::host_name);
+                let years = config.tls.self_signed_validity_years;
+                let made = quorate_tls::own_certificate(&dir, hosts, years)?;
+                (tls.cert_file, tls.key_file) = (made.certificate, made.key);
+                self_signed = true;
+            }
+        }
+        let common = &config.tls;
+        let policy = Policy::new(&common.min_version, &common.max_version, &common.cipher_suites)?;
+        Ok(Settings { side, tls, allowed, policy, self_signed, metrics })
+    }
+
+    fn observer(&self) -> Arc<dyn Observer> {
+        Arc::new(ReloadObserver {
+            side: self.side,
+            metrics: self.metrics,
+            unusable: Mutex::default(),
+        })
+    }
+
+    /// The certificate that this member shows where it accepts.
+    fn certificate(&self) -> Option<Pair> {
+        given(&self.tls.cert_file).then(|| Pair {
+            flag: self.side.flags().certificate,
+            certificate: self.tls.cert_file.clone(),
+            key: self.tls.key_file.clone(),
+        })
+    }
+
+    /// The certificate that it shows where it dials, if there is an extra certificate for that.
+    fn client_certificate(&self) -> Option<Pair> {
+        given(&self.tls.client_cert_file).then(|| Pair {
+            flag: self.side.flags().client_certificate,
+            certificate: self.tls.client_cert_file.clone(),
+            key: self.tls.client_key_file.clone(),
+        })
+    }
+
+    fn ca_certs(&self) -> Source {
+        Source { flag: self.side.flags().ca_certs, path: self.tls.trusted_ca_file.clone() }
+    }
+
+    /// Whether a client must show a certificate. A file of CAs is enough to ask for it.
+    fn demands_certificates(&self) -> bool {
+        self.tls.client_cert_auth || given(&self.tls.trusted_ca_file)
+    }
+}
+
+/// The accepting side of TLS; a handle that is cheap to clone.
+#[derive(Clone)]
+pub struct Server {
+    tls: quorate_tls::Server,
+    demands_certificates: bool,
+    client_cert_auth: bool,
+    handshakes: Arc<HandshakeCounters>,
+}
+
+/// How handshakes ended.
+struct HandshakeCounters {
+    done: metrics::Counter,
+    failed: metrics::Counter,
+    cut_off: metrics::Counter,
+}
+
+impl Server {
+    /// TLS for the client and the metrics listeners. `None` without a certificate.
+    ///
+    /// # Errors
+    /// The first fault in the configuration or its files.
+    pub fn for_clients(
+        config: &Config,
+        metrics: &'static Metrics,
+    ) -> Result<Option<Server>, TlsError> {
+        let listen = &config.listen;
+        let urls: [&[Url]; 2] = [&listen.client_urls, &listen.client_http_urls];
+        let settings = Settings::of(config, TlsRole::Client, &urls, metrics)?;
+        if let Some(unused) = settings.client_certificate() {
+            // The gateway never shows this certificate, because it calls its services without a connection.
+            unused.check(&settings.policy)?;
+        }
+        Self::with(&settings)
+    }
+
+    /// The server alone, for listeners that count nothing.
+    pub fn plain(&self) -> quorate_tls::Server {
+        self.tls.clone()
+    }
+
+    /// TLS for the peer listeners. `None` without a certificate.
+    ///
+    /// # Errors
+    /// The first fault in the configuration or its files.
+    pub fn for_peers(
+        config: &Config,
+        metrics: &'static Metrics,
+    ) -> Result<Option<Server>, TlsError> {
+        let urls: [&[Url]; 1] = [&config.listen.peer_urls];
+        Self::with(&Settings::of(config, TlsRole::Peer, &urls, metrics)?)
+    }
+
+    fn with(settings: &Settings) -> Result<Option<Server>, TlsError> {
+        let Some(identity) = settings.certificate() else { return Ok(None) };
+        let (side, crl) = (settings.side, &settings.tls.crl_file);
+        let counted = |result: &str| settings.metrics.tls_handshakes.with(&[side.name(), result]);
+        let handshakes = HandshakeCounters {
+            done: counted("done"),
+            failed: counted("failed"),
+            cut_off: counted("cut_off"),
+        };
+        let demands_certificates = settings.demands_certificates();
+        let (protocols, sessions_max): (&[&str], _) = match side {
+            TlsRole::Client => (&["h2", "http/1.1"], SESSIONS_MAX),
+            // Members keep their connections and do not ask for their sessions.
+            TlsRole::Peer => (&["http/1.1"], 0),
+        };
+        let tls = quorate_tls::Server::new(ServerSettings {
+            identity,
+            ca_certs: demands_certificates.then(|| settings.ca_certs()),
+            allowed: settings.allowed.clone(),
+            revoked: given(crl).then(|| Source { flag: side.flags().revoked, path: crl.clone() }),
+            policy: settings.policy.clone(),
+            protocols,
+            sessions_max,
+            observer: settings.observer(),
+        })?;
+        Ok(Some(Server {
+            tls,
+            demands_certificates,
+            client_cert_auth: settings.tls.client_cert_auth,
+            handshakes: Arc::new(handshakes),
+        }))
+    }
+
+    /// Whether the common name of a certificate names a user.
+    pub fn names_users(&self) -> bool {
+        self.client_cert_auth
+    }
+
+    /// Whether a client must show a certificate.
+    pub fn demands_certificates(&self) -> bool {
+        self.demands_certificates
+    }
+
+    /// Does the handshake. The caller bounds its time, see [`HANDSHAKE_TIMEOUT`].
+    ///
+    /// # Errors
+    /// Why the other side is refused. The other side has got an alert.
+    pub async fn accept<IO>(&self, io: IO) -> Result<AcceptedTls<IO>, HandshakeFailure>
+    where
+        IO: AsyncRead + AsyncWrite + Unpin,
+    {
+        let done = self.tls.accept(io).await;
+        let counted = &self.handshakes;
+        if done.is_ok() { &counted.done } else { &counted.failed }.increment(1);
+        done
+    }
+
+    /// Counts a handshake that the caller gave no more time.
+    pub fn count_cut_off(&self) {
+        self.handshakes.cut_off.increment(1);
+    }
+}
+
+/// TLS for dialling members. It exists without any setting, too. The system's CAs are read when the first
+/// member is dialled.
+///
+/// # Errors
+/// The first fault in the configuration or its files.
+pub fn client_for_peers(config: &Config, metrics: &'static Metrics) -> Result<Client, TlsError> {
+    let urls: [&[Url]; 1] = [&config.listen.peer_urls];
+    let settings = Settings::of(config, TlsRole::Peer, &urls, metrics)?;
+    Client::new(ClientSettings {
+        identity: settings.client_certificate().or_else(|| settings.certificate()),
+        // Members that have made their certificates themselves know no CA.
+        trust: match settings.self_signed {
+            true => Trust::Everybody,
+            false => Trust::CaCerts(settings.ca_certs()),
+        },
+        allowed: settings.allowed.clone(),
+        policy: settings.policy.clone(),
+        // Never h2: etcd's peer server would agree to it and not speak it.
+        protocols: &["http/1.1"],
+        observer: settings.observer(),
+    })
+}
+
+pub mod san;
+#[cfg(test)]
+pub(crate) mod tests;
