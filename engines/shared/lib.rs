@@ -6,7 +6,6 @@
 //! - [`long_keys`] stores keys that are longer than a file can hold.
 //! - [`sigbus`] says why a process ends when a mapped file cannot be read.
 //! - [`poison`] stops an engine after a failure.
-//! - [`priority`] says which threads go first.
 //! - [`write_back`] and [`deferred_delete`] keep the syncs and the removal of a file from holding up the syncs of others.
 
 #[cfg(not(target_os = "linux"))]
@@ -19,7 +18,6 @@ pub mod deferred_delete;
 pub mod files;
 pub mod long_keys;
 pub mod poison;
-pub mod priority;
 pub mod reclaim;
 pub mod replace;
 pub mod sigbus;

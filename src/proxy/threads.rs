@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, thread};
 
-use engine_shared::priority;
 use tokio::runtime::{Builder, Handle};
 
 /// More threads do not help: the members behind a proxy are busy first.
@@ -29,7 +28,7 @@ impl Threads {
                 let handle = runtime.handle().clone();
                 thread::Builder::new().name(format!("proxy-{number}")).spawn(move || {
                     // Members and clients on the same machine do the same, and would go first each time.
-                    priority::prompt();
+                    quorate_sched::prompt();
                     runtime.block_on(std::future::pending::<()>());
                 })?;
                 Ok(handle)

@@ -1,7 +1,7 @@
 //! A member of a cluster: its files, actors and services. The crate `quorate` runs it as a process.
 //!
 //! A module imports only from lower layers: `core` (pure) ← `storage` ← `actors` ← `member` ← `api` ← `assembly`.
-//! ARCHITECTURE.md has the layers, and a map of the code. All but [`logging`] may change in any release.
+//! ARCHITECTURE.md has the layers, and a map of the code. All but [`quorate_telemetry::logging`] may change in any release.
 
 pub mod access;
 pub mod actors;
@@ -10,16 +10,14 @@ pub mod api;
 pub mod assembly;
 pub mod auth;
 pub mod bootstrap;
-pub mod logging;
 pub mod member;
-pub mod metrics;
 pub mod peer;
 pub mod socket;
-pub mod spans;
 pub mod status;
-pub mod storage;
 pub mod tls;
 
 pub use engine_built_in as engines;
 pub use quorate_config as config;
 pub use quorate_core as core;
+pub use quorate_storage as storage;
+pub use quorate_telemetry::{fatal, logging, metrics, profiler, spans};

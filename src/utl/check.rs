@@ -11,11 +11,11 @@ use serde::Serialize;
 use quorate_core::membership::REPLACE_MEMBER;
 use quorate_core::mvcc::Store;
 use quorate_core::snap::{SnapName, decode};
-use quorate_server::storage::FileError;
-use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::snap_dir::SnapDir;
-use quorate_server::storage::snap_fallback::{self, Fallback, lost_snapshot_remedy};
-use quorate_server::storage::wal::{self, WalError, newest};
+use quorate_storage::FileError;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::snap_fallback::{self, Fallback, lost_snapshot_remedy};
+use quorate_storage::wal::{self, WalError, newest};
 
 use super::directory::agreement::{Consistency, DataDir, check_consistency};
 use super::opened::{Backend, engine_of};
@@ -263,8 +263,8 @@ fn check_engine(backend: &Backend, engine: &str) -> Result<String, OfflineError>
 
 #[cfg(test)]
 mod tests {
-    use quorate_server::storage::disk::SharedDisk;
-    use quorate_server::storage::wal::{WalLog, WalOptions};
+    use quorate_storage::disk::SharedDisk;
+    use quorate_storage::wal::{WalLog, WalOptions};
 
     use super::*;
 

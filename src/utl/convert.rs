@@ -28,10 +28,10 @@ use engine_built_in::BuiltIn;
 use engine_built_in::Home;
 use quorate_core::bbolt::Reader;
 use quorate_core::mvcc::saved_index::MARKS;
-use quorate_server::storage::FileError;
-use quorate_server::storage::bulk_load::foreign_buckets;
-use quorate_server::storage::disk::{Disk, OpenMode, OsDisk};
-use quorate_server::storage::snap_dir::SnapDir;
+use quorate_storage::FileError;
+use quorate_storage::bulk_load::foreign_buckets;
+use quorate_storage::disk::{Disk, OpenMode, OsDisk};
+use quorate_storage::snap_dir::SnapDir;
 
 use super::directory::agreement::{DataDir, check_consistency};
 use super::directory::files::{check_free_space, give, remove, sync_below};

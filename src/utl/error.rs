@@ -3,8 +3,8 @@
 use std::io;
 
 use quorate_core::storage_version::MigrationError;
-use quorate_server::storage::FileError;
-use quorate_server::storage::wal::WalError;
+use quorate_storage::FileError;
+use quorate_storage::wal::WalError;
 
 use crate::offline_error::OfflineError;
 

@@ -122,8 +122,7 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
                     "snapshot status requires exactly one argument".to_owned(),
                 ));
             };
-            std::fs::metadata(file)
-                .map_err(quorate_server::storage::FileError::at("find", file))?;
+            std::fs::metadata(file).map_err(quorate_storage::FileError::at("find", file))?;
             let form = Format::named(&write_out)?;
             let status = snapshot::status::status(file, job)?;
             print(&formatted(form, &status.cells(), &status))?;

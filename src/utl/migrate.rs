@@ -7,8 +7,8 @@ use quorate_proto::walpb;
 
 use quorate_core::membership::Version;
 use quorate_core::storage_version::{Migration, detect, migrate, needed_by, store};
-use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::wal;
 
 use super::error::UtlError;
 use super::opened::LockedEngine;

@@ -7,10 +7,10 @@ use engine_api::EngineError;
 use quorate_core::bbolt::{BboltError, DigestError};
 use quorate_core::membership_recovery::FromLogError;
 use quorate_core::mvcc::ReadError;
-use quorate_server::storage::FileError;
-use quorate_server::storage::lock::LockError;
-use quorate_server::storage::snap_dir::SnapError;
-use quorate_server::storage::wal::WalError;
+use quorate_storage::FileError;
+use quorate_storage::lock::LockError;
+use quorate_storage::snap_dir::SnapError;
+use quorate_storage::wal::WalError;
 
 use super::verify::Difference;
 

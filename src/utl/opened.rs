@@ -13,10 +13,10 @@ use engine_shared::files::private_file;
 use engine_shared::replace::own_like;
 use quorate_core::bbolt::{LONG_KEYS, ReadAt, Reader};
 use quorate_core::mvcc::ReadError;
-use quorate_server::storage::FileError;
-use quorate_server::storage::bulk_load::{Visit, fill};
-use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::lock::{DataDirLock, LockError};
+use quorate_storage::FileError;
+use quorate_storage::bulk_load::{Visit, fill};
+use quorate_storage::disk::OsDisk;
+use quorate_storage::lock::{DataDirLock, LockError};
 
 use super::owner::AsOwner;
 use crate::job::Job;

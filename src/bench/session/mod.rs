@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use engine_shared::priority;
 use hdrhistogram::Histogram;
 use quorate_client::{Dialer, Endpoint, Options};
 use tokio::sync::mpsc as commands;
@@ -202,7 +201,7 @@ impl Session {
                 .name(format!("bench-{thread}"))
                 .spawn(move || {
                     // Otherwise the thread would measure its own wait for a CPU.
-                    priority::prompt();
+                    quorate_sched::prompt();
                     context.main(receiver)
                 })
                 .map_err(BenchError::Runtime)?;

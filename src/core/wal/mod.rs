@@ -1,5 +1,5 @@
 //! The write-ahead log as bytes: etcd's segments, frames, records and checksums. `replay` makes a member's state from a
-//! list of records. `storage/wal/` handles the files.
+//! list of records. `src/storage/wal/` handles the files.
 //!
 //! A segment is a sequence of frames, each a multiple of 8 bytes:
 //!

@@ -58,7 +58,7 @@ impl Actor for BatchCommitter {
         // The niceness stays: under overload, writes are throttled to the speed of this thread. The simulator's thread
         // is not the committer's alone.
         if !blocks_here() {
-            engine_shared::priority::patient();
+            quorate_sched::patient();
         }
     }
 }

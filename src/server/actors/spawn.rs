@@ -16,8 +16,6 @@ use actix::prelude::*;
 use futures_util::TryFutureExt;
 use tokio::task::{JoinError, JoinHandle};
 
-use engine_shared::priority;
-
 /// An actor's address before the actor runs. Messages to the actor wait in its mailbox.
 pub struct Mailbox<A: Actor> {
     addr: Addr<A>,
@@ -88,7 +86,7 @@ impl Threads for Arbiters {
 thread_local! {
     static BLOCKS_HERE: Cell<bool> = const { Cell::new(false) };
     /// Initialised once for each thread that does such work.
-    static LOW_PRIORITY: () = priority::lower_priority(5);
+    static LOW_PRIORITY: () = quorate_sched::lower_priority(5);
 }
 
 /// From now on, [`blocking`] runs its work on this thread. Then nothing else runs at the same time, and a run can be
@@ -176,7 +174,7 @@ pub fn hand_over<T: Send>(
 pub fn arbiter(name: &'static str) -> Arbiter {
     let arbiter = Arbiter::new();
     arbiter.spawn_fn(move || {
-        priority::prompt();
+        quorate_sched::prompt();
         // Only a debugging aid: a kernel that refuses it changes nothing.
         let name = std::ffi::CString::new(name).expect("names have no zero byte");
         nix::sys::prctl::set_name(&name).ok();

@@ -14,7 +14,6 @@ use tonic::Status;
 use super::password_cache::PasswordCache;
 use crate::core::auth::password;
 use crate::status;
-use engine_shared::priority;
 
 /// Jobs that may wait for each thread. At the default cost a thread does about twenty a second, so the last job is done
 /// before its caller gives up.
@@ -173,7 +172,7 @@ impl Drop for Passwords {
 }
 
 fn work(inner: &Inner) {
-    priority::lower_priority(NICE);
+    quorate_sched::lower_priority(NICE);
     let mut queue = inner.queue.lock();
     loop {
         if let Some(job) = queue.waiting.pop_front() {

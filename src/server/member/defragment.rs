@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use engine_api::Reclaim;
-use engine_shared::priority;
 use failpoint::failpoint;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -83,7 +82,7 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
         // The pace of the copy leaves room for calls. With less than an equal share of a busy CPU, the copy would
         // take longer than its clients wait.
-        priority::lower_priority(0);
+        quorate_sched::lower_priority(0);
         let ended = run(&member);
         end.send_replace(Some(ended));
     });

@@ -12,8 +12,8 @@ use quorate_core::membership_recovery::{self, Votes};
 use quorate_core::snap::db_name;
 use quorate_core::storage_version::STORAGE_VERSION;
 use quorate_core::types::{ClusterId, MemberId};
-use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::wal;
 
 /// A data directory, and its names in messages.
 pub struct DataDir<'a> {

@@ -14,8 +14,8 @@ use engine_shared::files::LOST_FOUND;
 use engine_shared::write_back;
 use nix::sys::statvfs::statvfs;
 
-use quorate_server::storage::FileError;
-use quorate_server::storage::disk::data_from;
+use quorate_storage::FileError;
+use quorate_storage::disk::data_from;
 
 use crate::job::Job;
 use crate::offline_error::OfflineError;

@@ -10,10 +10,10 @@ use nix::fcntl::{FcntlArg, fcntl};
 
 use engine_built_in::{self as engines, BuiltIn};
 use quorate_core::wal::SegmentName;
-use quorate_server::storage::FileError;
-use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::lock::LockError;
-use quorate_server::storage::wal;
+use quorate_storage::FileError;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::lock::LockError;
+use quorate_storage::wal;
 
 use super::files::Tree;
 use super::target::CONVERTING;
@@ -213,7 +213,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use quorate_server::storage::lock::DataDirLock;
+    use quorate_storage::lock::DataDirLock;
 
     fn refusal(dir: &Path) -> String {
         match Source::take(dir, None, &Job::silent()) {

@@ -10,8 +10,8 @@ use engine_shared::files::LOST_FOUND;
 use engine_shared::replace::follow_links;
 use serde_json::json;
 
-use quorate_server::storage::FileError;
-use quorate_server::storage::disk::{Disk, DiskFile, LockKind, OpenMode, OsDisk};
+use quorate_storage::FileError;
+use quorate_storage::disk::{Disk, DiskFile, LockKind, OpenMode, OsDisk};
 
 use super::files::{create_dir, remove, sync_dir};
 use crate::job::Progress;

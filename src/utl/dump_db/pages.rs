@@ -12,7 +12,7 @@ use crate::opened::{LockedFile, open_locked};
 use crate::output::{print, tell};
 use quorate_core::bbolt::ReadAt;
 use quorate_core::mvcc::keyspace::parse_revision_key;
-use quorate_server::storage::FileError;
+use quorate_storage::FileError;
 
 use super::row;
 

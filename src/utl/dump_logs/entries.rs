@@ -6,8 +6,8 @@ use prost::Message;
 use quorate_proto::{raftpb, walpb};
 
 use quorate_core::wal::RecordKind;
-use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal::{self, TornWrite, WalError};
+use quorate_storage::disk::OsDisk;
+use quorate_storage::wal::{self, TornWrite, WalError};
 
 /// The content of a log, up to its end or to the first damage.
 #[derive(Default, Debug)]

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use quorate_core::meta::conf_state_json;
 use quorate_core::snap::{SnapDamage, decode};
-use quorate_server::storage::FileError;
+use quorate_storage::FileError;
 
 use super::check::snapshot_names;
 use super::error::UtlError;

@@ -9,8 +9,8 @@ use crate::error::UtlError;
 use crate::output::print;
 use crate::quote::{Escapes, quoted};
 use quorate_core::wal::RecordKind;
-use quorate_server::storage::disk::OsDisk;
-use quorate_server::storage::wal::{Record, dump};
+use quorate_storage::disk::OsDisk;
+use quorate_storage::wal::{Record, dump};
 
 /// Bytes that are gathered before they are written.
 const GATHERED_BYTES: usize = 1 << 20;

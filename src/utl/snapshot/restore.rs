@@ -41,13 +41,13 @@ use quorate_core::mvcc::keyspace::{parse_revision_key, revision_key};
 use quorate_core::snap::{V2Member, V2Membership};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::SegmentName;
-use quorate_server::storage::FileError;
-use quorate_server::storage::bulk_load::foreign_buckets;
-use quorate_server::storage::disk::{OsDisk, SharedDisk};
-use quorate_server::storage::initial_log::{InitialLog, initial_log};
-use quorate_server::storage::sha::FastSha;
-use quorate_server::storage::snap_dir::SnapDir;
-use quorate_server::storage::wal::{self, WalLog, WalOptions};
+use quorate_storage::FileError;
+use quorate_storage::bulk_load::foreign_buckets;
+use quorate_storage::disk::{OsDisk, SharedDisk};
+use quorate_storage::initial_log::{InitialLog, initial_log};
+use quorate_storage::sha::FastSha;
+use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::wal::{self, WalLog, WalOptions};
 
 /// The plan of a restore: the source, and the new member.
 #[derive(Debug)]

@@ -9,7 +9,7 @@ use quorate_ctl::size;
 use quorate_server::bootstrap::resolve;
 use quorate_server::config::validate::parse_initial;
 use quorate_server::config::{Config, Url};
-use quorate_server::storage::initial_log::{founders, own};
+use quorate_storage::initial_log::{founders, own};
 
 use crate::arguments::RestoreArgs;
 use crate::error::UtlError;

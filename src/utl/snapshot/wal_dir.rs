@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use engine_shared::replace::dir_of;
-use quorate_server::storage::FileError;
-use quorate_server::storage::disk::{Disk, OsDisk};
-use quorate_server::storage::wal::{WalError, has_log};
+use quorate_storage::FileError;
+use quorate_storage::disk::{Disk, OsDisk};
+use quorate_storage::wal::{WalError, has_log};
 
 use crate::directory::files::{create_dir, remove, sync_dir};
 use crate::offline_error::OfflineError;

@@ -4,7 +4,6 @@ mod health;
 pub mod member;
 pub mod pages;
 pub mod pprof;
-pub mod profile;
 pub mod response;
 pub mod rules;
 #[cfg(test)]

@@ -17,10 +17,10 @@ use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, Limited};
 
 use super::pages::query_values;
-use super::profile::{self, Encoding};
 use super::response::{PLAIN_TEXT, page, plain, text_error};
 use crate::actors::spawn::blocking;
 use crate::metrics::anonymous_bytes;
+use crate::profiler::{self, Encoding};
 
 /// The length of a CPU profile, unless the request names a length.
 const SECONDS: u64 = 30;
@@ -104,7 +104,7 @@ async fn symbol(request: Request) -> Response {
     work(move |_| {
         let parse = |part: &str| u64::from_str_radix(part.trim().trim_start_matches("0x"), 16).ok();
         let mut text = String::from("num_symbols: 1\n");
-        for (address, function) in profile::symbols(asked.split('+').filter_map(parse)) {
+        for (address, function) in profiler::symbols(asked.split('+').filter_map(parse)) {
             let _ = writeln!(text, "{address:#x} {function}");
         }
         plain(StatusCode::OK, text)
@@ -161,7 +161,7 @@ async fn cpu(request: Request) -> Response {
     let seconds = seconds.first().and_then(|it| it.parse().ok()).filter(|seconds| *seconds > 0);
     let duration = Duration::from_secs(seconds.unwrap_or(SECONDS).min(SECONDS_MAX));
     work(move |gone| {
-        let taken = profile::cpu(duration, || gone.load(Ordering::Acquire));
+        let taken = profiler::cpu(duration, || gone.load(Ordering::Acquire));
         taken.map_or_else(busy, |taken| respond("profile", Encoding::Pprof, taken))
     })
     .await
@@ -170,19 +170,19 @@ async fn cpu(request: Request) -> Response {
 async fn threads(request: Request) -> Response {
     let encoding = encoding(&request);
     work(move |_| {
-        profile::threads(encoding).map_or_else(busy, |taken| respond("goroutine", encoding, taken))
+        profiler::threads(encoding).map_or_else(busy, |taken| respond("goroutine", encoding, taken))
     })
     .await
 }
 
 async fn thread_counts(request: Request) -> Response {
     let encoding = encoding(&request);
-    respond("threadcreate", encoding, profile::thread_counts(encoding))
+    respond("threadcreate", encoding, profiler::thread_counts(encoding))
 }
 
 async fn heap(request: Request) -> Response {
     let encoding = encoding(&request);
-    respond("heap", encoding, profile::heap(anonymous_bytes(), encoding))
+    respond("heap", encoding, profiler::heap(anonymous_bytes(), encoding))
 }
 
 #[cfg(test)]
@@ -194,7 +194,7 @@ mod tests {
     use prost::Message as _;
 
     use super::super::test_support::{Answer, send};
-    use super::profile::format::{self, Profile};
+    use super::profiler::format::{self, Profile};
     use super::*;
 
     async fn get(path: &str) -> Answer {

@@ -1,0 +1,133 @@
+//! Fills an empty engine with the rows of another engine, or of etcd's database.
+
+use std::ops::ControlFlow;
+
+use bytes::{Bytes, BytesMut};
+use engine_api::{Batch, Durability, Table};
+
+use quorate_core::bbolt::{BboltError, ReadAt, Reader};
+use quorate_core::mvcc::saved_index::MARKS;
+
+/// Most operations, and about the most bytes, in an engine commit.
+const COMMIT_OPERATIONS: usize = 10_000;
+const COMMIT_BYTES: u64 = 8 << 20;
+/// Bytes after which a commit is durable, so that an engine never holds back more.
+const DURABLE_BYTES: u64 = 256 << 20;
+
+/// Short keys and values share buffers of this length. A buffer for each would take longer to get and to free than to fill.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// Takes a key and its value; answers whether to go on.
+pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
+
+/// Copies all tables, without the marks of the saved indexes of another engine. `scan` visits the rows of a table, and
+/// `commit` puts a batch of them into the engine. All rows are durable when the last commit is.
+///
+/// # Errors
+/// The first error of `scan` or `commit`.
+pub fn fill<E>(
+    scan: &mut dyn FnMut(Table, &mut Visit<'_>) -> Result<(), E>,
+    commit: &mut dyn FnMut(Batch, Durability) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
+    let mut copied = |part: &[u8]| {
+        if part.len() > BUFFER_BYTES / 16 {
+            return Bytes::copy_from_slice(part);
+        }
+        buffer.extend_from_slice(part);
+        buffer.split().freeze()
+    };
+    let mut batch = Batch::default();
+    let (mut bytes, mut buffered) = (0, 0);
+    for table in Table::ALL {
+        let mut committed = Ok(());
+        scan(table, &mut |key, value| {
+            if (table, key) == (Table::Meta, MARKS) {
+                return ControlFlow::Continue(());
+            }
+            bytes += (key.len() + value.len()) as u64;
+            batch.put(table, copied(key), copied(value));
+            if batch.len() < COMMIT_OPERATIONS && bytes < COMMIT_BYTES {
+                return ControlFlow::Continue(());
+            }
+            buffered += std::mem::take(&mut bytes);
+            let durability = match buffered >= DURABLE_BYTES {
+                true => Durability::Durable,
+                false => Durability::Buffered,
+            };
+            if durability == Durability::Durable {
+                buffered = 0;
+            }
+            committed = commit(std::mem::take(&mut batch), durability);
+            if committed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        committed?;
+    }
+    commit(batch, Durability::Durable)
+}
+
+/// The names of the buckets that are not etcd's: no engine has a table for them, so [`fill`] leaves them out.
+///
+/// # Errors
+/// As [`Reader::buckets`].
+pub fn foreign_buckets(reader: &Reader<impl ReadAt>) -> Result<Vec<String>, BboltError> {
+    let mut names = reader.buckets()?;
+    names.retain(|name| Table::ALL.iter().all(|table| table.name().as_bytes() != name));
+    Ok(names.iter().map(|name| name.escape_ascii().to_string()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commits_are_bounded_and_now_and_then_durable() {
+        let value = vec![7; 1 << 20];
+        let mut commits = Vec::new();
+        let rows = |table| if table == Table::Key { 600 } else { 1 };
+        fill::<()>(
+            &mut |table, visit| {
+                assert!(
+                    (0..rows(table)).all(|n: u64| visit(&n.to_be_bytes(), &value).is_continue())
+                );
+                Ok(())
+            },
+            &mut |batch, durability| {
+                let bytes: usize = batch.ops.iter().map(|op| op.len()).sum();
+                commits.push((batch.len(), bytes as u64, durability));
+                Ok(())
+            },
+        )
+        .unwrap();
+        let rows: usize = commits.iter().map(|(rows, ..)| rows).sum();
+        assert_eq!(rows, 609);
+        assert!(commits.iter().all(|(_, bytes, _)| *bytes < COMMIT_BYTES + (2 << 20)));
+        let durable = |commit: &&(usize, u64, Durability)| commit.2 == Durability::Durable;
+        assert_eq!(commits.iter().filter(durable).count(), 3);
+        assert!(commits.last().is_some_and(|last| durable(&last)));
+        let buffered = commits.split(|commit| durable(&commit));
+        assert!(
+            buffered
+                .map(|some| some.iter().map(|(_, bytes, _)| bytes).sum())
+                .all(|bytes: u64| bytes < DURABLE_BYTES)
+        );
+    }
+
+    #[test]
+    fn the_first_error_ends_it() {
+        let mut commits = 0;
+        let visited = fill(
+            &mut |_, visit| {
+                let ended = (0..100_000_u64).find(|n| visit(&n.to_be_bytes(), b"").is_break());
+                assert_eq!(ended, Some(COMMIT_OPERATIONS as u64 - 1));
+                Ok(())
+            },
+            &mut |_, _| {
+                commits += 1;
+                Err("the disk is full")
+            },
+        );
+        assert_eq!((visited, commits), (Err("the disk is full"), 1));
+        assert_eq!(fill(&mut |_, _| Err("damaged"), &mut |_, _| Ok(())), Err("damaged"));
+    }
+}

@@ -1,0 +1,135 @@
+//! Writes the content of an engine as a snapshot for another member: the reverse of [`install`](super::install).
+//!
+//! Index, term, configuration, members and data belong together, so all are read from a single view of the engine.
+
+use std::cell::Cell;
+use std::fs::File;
+use std::io::{BufWriter, Seek, Write};
+use std::path::{Path, PathBuf};
+
+use engine_api::{Engine, EngineError};
+use quorate_proto::raftpb;
+
+use quorate_core::apply::StoredState;
+use quorate_core::bbolt::{ExportTarget, WriteError, write_tables};
+use quorate_core::membership::Membership;
+use quorate_core::types::Index;
+use quorate_core::v2::StoreSnapshot;
+use quorate_telemetry::metrics::{InFlight, Metrics};
+
+/// Bytes gathered before they are written.
+const BUFFER_BYTES: usize = 1 << 20;
+/// How many views are opened to find one whose entry is still known. Each takes microseconds, a batch a millisecond.
+const VIEWS_MAX: usize = 100;
+
+/// A snapshot for another member.
+#[derive(Debug)]
+pub struct ExportedSnapshot {
+    /// Position, configuration and, as JSON, the state of the v2 API with the members: all as of the file.
+    pub snapshot: raftpb::Snapshot,
+    /// The database, at its beginning. It has no name: it is gone when it is closed.
+    pub db: File,
+    /// Bytes of the database.
+    pub size: u64,
+    /// Whether the state of the v2 API has keys, users or roles.
+    pub has_v2_keys: bool,
+}
+
+/// Why there is no snapshot.
+#[derive(thiserror::Error, Debug)]
+pub enum ExportError {
+    #[error("member is stopping")]
+    Stopped,
+    #[error("nothing is applied yet")]
+    Empty,
+    #[error(
+        "the state of the v2 API at entry {0} is not known any more; the snapshot is asked for again"
+    )]
+    Passed(Index),
+    #[error(
+        "this member missed writes of the v2 API; make another member the leader (etcdctl move-leader), then remove this \
+         member and add it again with an empty directory"
+    )]
+    Astray,
+    #[error("storage engine: {0}")]
+    Engine(#[from] EngineError),
+    #[error("{operation} a file in {}: {source}", dir.display())]
+    File {
+        operation: &'static str,
+        dir: PathBuf,
+        #[source]
+        source: std::io::Error,
+    },
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
+/// Writes a snapshot for another member to a file in `dir`.
+///
+/// # Errors
+/// [`ExportError`]; no file is left.
+pub fn write_in(
+    engine: &dyn Engine,
+    members: &Membership,
+    v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
+    dir: &Path,
+) -> Result<ExportedSnapshot, ExportError> {
+    let failed =
+        |operation| move |source| ExportError::File { operation, dir: dir.to_path_buf(), source };
+    let mut db = tempfile::tempfile_in(dir).map_err(failed("create"))?;
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, &mut db);
+    let has_v2_keys = Cell::new(false);
+    let noted = |index| {
+        let v2 = v2_at(index)?;
+        has_v2_keys.set(v2.tree().is_used());
+        Some(v2)
+    };
+    let (snapshot, size) = write_snapshot(engine, members, &noted, &mut out)?;
+    out.flush().map_err(failed("write"))?;
+    drop(out);
+    db.rewind().map_err(failed("rewind"))?;
+    Ok(ExportedSnapshot { snapshot, db, size, has_v2_keys: has_v2_keys.get() })
+}
+
+/// Writes the content of `engine` as the database of a snapshot for another member. Returns the snapshot, and the
+/// length of the database in bytes. `members` names the cluster. `v2_at` gives the state of the v2 API at the entry
+/// that the engine has applied.
+///
+/// # Errors
+/// `Empty`, `Engine`, `Write`, `Passed`, `Astray`.
+pub fn write_snapshot(
+    engine: &dyn Engine,
+    members: &Membership,
+    v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
+    out: &mut dyn Write,
+) -> Result<(raftpb::Snapshot, u64), ExportError> {
+    let _reading = InFlight::new(Metrics::global().db_open_read_txns.clone());
+    let Membership { cluster_id, local, learners_max, .. } = *members;
+    let mut tries = VIEWS_MAX;
+    let (view, stored, v2) = loop {
+        let view = engine.view()?;
+        let stored = StoredState::read(&*view, Membership::new(cluster_id, local, learners_max))?;
+        if stored.applied == Index(0) {
+            return Err(ExportError::Empty);
+        }
+        // The engine may have been given more batches since the view was opened.
+        match v2_at(stored.applied) {
+            Some(v2) => break (view, stored, v2),
+            None if tries == 0 => return Err(ExportError::Passed(stored.applied)),
+            None => tries -= 1,
+        }
+    };
+    if v2.is_astray() {
+        return Err(ExportError::Astray);
+    }
+    let size = write_tables(&*view, ExportTarget::Member, out)?;
+    let snapshot = raftpb::Snapshot {
+        data: v2.to_json().into(),
+        metadata: Some(raftpb::SnapshotMetadata {
+            conf_state: Some(stored.members.conf_state()),
+            index: stored.applied.0,
+            term: stored.term.0,
+        }),
+    };
+    Ok((snapshot, size))
+}

@@ -1,0 +1,121 @@
+//! The file of a saved index, beside the engine. Its content is in `core::mvcc::saved`.
+//!
+//! A new file is written beside the old file and takes its name at the end. Nothing here waits for the disk, because a
+//! reader finds out whether the file is whole.
+
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+use super::disk::{DiskFile, OpenMode, SharedDisk};
+use quorate_core::mvcc::saved_index::{SavedIndex, SavedIndexError};
+
+/// The place of a saved index.
+#[derive(Clone, Debug)]
+pub struct IndexFile {
+    disk: SharedDisk,
+    path: PathBuf,
+}
+
+/// Bytes read at a time.
+const READ_BYTES: usize = 1 << 20;
+
+impl IndexFile {
+    /// The file that belongs to the engine in the directory `engine`.
+    pub fn beside(disk: SharedDisk, engine: &Path) -> Self {
+        let mut path = engine.as_os_str().to_owned();
+        path.push(".index");
+        IndexFile { disk, path: path.into() }
+    }
+
+    /// The path of the file.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Reads the index; `None` if there is no file.
+    ///
+    /// # Errors
+    /// [`SavedIndexError`]: the file is of no use.
+    pub fn read(&self) -> Result<Option<SavedIndex>, SavedIndexError> {
+        let file = match self.disk.open(&self.path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let mut input = BufReader::with_capacity(READ_BYTES, Reader { file, at: 0 });
+        SavedIndex::read(&mut input).map(Some)
+    }
+
+    /// Begins a new file.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn create(&self) -> io::Result<NewFile> {
+        let mut path = self.path.clone().into_os_string();
+        path.push(".new");
+        let path = PathBuf::from(path);
+        let file = self.disk.open(&path, OpenMode::Truncate)?;
+        Ok(NewFile { of: self.clone(), path, file, bytes: 0 })
+    }
+}
+
+/// A file that is being written. Without [`NewFile::finish`] it is removed.
+#[derive(Debug)]
+pub struct NewFile {
+    of: IndexFile,
+    path: PathBuf,
+    file: Box<dyn DiskFile>,
+    bytes: u64,
+}
+
+impl NewFile {
+    /// Appends bytes.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.file.write_at(bytes, self.bytes)?;
+        self.bytes += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Sends what was appended to the disk, so that it does not pile up before a sync of the log.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn send(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    /// Puts the file in the place of the old file; answers its length.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn finish(mut self) -> io::Result<u64> {
+        self.of.disk.rename(&self.path, &self.of.path)?;
+        self.path = PathBuf::new();
+        Ok(self.bytes)
+    }
+}
+
+impl Drop for NewFile {
+    fn drop(&mut self) {
+        if !self.path.as_os_str().is_empty() {
+            // The next file takes the name anyway.
+            self.of.disk.remove_file(&self.path).ok();
+        }
+    }
+}
+
+/// Reads a file from its beginning.
+struct Reader {
+    file: Box<dyn DiskFile>,
+    at: u64,
+}
+
+impl Read for Reader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.file.read_at(buffer, self.at)?;
+        self.at += read as u64;
+        Ok(read)
+    }
+}

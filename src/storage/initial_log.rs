@@ -1,0 +1,204 @@
+//! The WAL that a member begins with, after a first start or a restore.
+//!
+//! The IDs of a new cluster follow from its peer URLs and token. So each founder computes the same IDs by itself, and
+//! all logs begin with the same entries.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quorate_proto::{raftpb, walpb};
+
+use super::disk::SharedDisk;
+use super::wal::{WalError, WalLog, WalOptions};
+use quorate_config::Url;
+use quorate_core::membership::{ChangeContext, MemberRecord, cluster_id, member_id};
+use quorate_core::raft::confchange;
+use quorate_core::types::{ClusterId, MemberId};
+
+/// The term of the entries with which a founded or restored log begins. Any leader has a higher term.
+pub const FOUNDING_TERM: u64 = 1;
+
+/// Why the founders of a cluster cannot get their IDs.
+#[derive(thiserror::Error, Debug)]
+pub enum MemberIdError {
+    #[error("member exists with identical ID {id} (members {name:?} and {other:?})")]
+    SameId { id: MemberId, name: String, other: String },
+    #[error("cannot use 0 as member id (member {0:?})")]
+    ZeroId(String),
+}
+
+/// The state that a new member begins with.
+#[derive(Clone, PartialEq, Debug)]
+pub struct InitialLog {
+    pub member_id: MemberId,
+    pub cluster_id: ClusterId,
+    /// The first entries of the log. A member that joins has none, because the leader sends them.
+    pub entries: Vec<raftpb::Entry>,
+    /// All zero if there are no entries.
+    pub hard_state: raftpb::HardState,
+    /// The other members, if the log does not contain them yet. This member may dial them before it has read the log.
+    pub remotes: Vec<(MemberId, Vec<Url>)>,
+}
+
+impl InitialLog {
+    /// The member and the cluster that the log names.
+    pub fn metadata(&self) -> walpb::Metadata {
+        walpb::Metadata { node_id: Some(self.member_id.0), cluster_id: Some(self.cluster_id.0) }
+    }
+
+    /// Writes the log that the member begins with to the disk. After a crash, the log is there whole or not at all.
+    ///
+    /// # Errors
+    /// The errors of [`WalLog::create_holding`].
+    pub fn write_log(
+        &self,
+        disk: &SharedDisk,
+        wal_dir: &Path,
+        options: WalOptions,
+    ) -> Result<(), WalError> {
+        let metadata = self.metadata();
+        let (entries, state) = (&self.entries, &self.hard_state);
+        WalLog::create_holding(disk.clone(), wal_dir, &metadata, entries, state, options)?.close()
+    }
+}
+
+/// The members that a configuration names, by the identities that they get.
+///
+/// # Errors
+/// `SameId`, `ZeroId`.
+pub fn founders(
+    initial: &BTreeMap<String, Vec<Url>>,
+    token: &str,
+) -> Result<BTreeMap<MemberId, MemberRecord>, MemberIdError> {
+    let mut members: BTreeMap<MemberId, MemberRecord> = BTreeMap::new();
+    for (name, urls) in initial {
+        let mut peer_urls: Vec<String> = urls.iter().map(|url| url.as_str().to_owned()).collect();
+        peer_urls.sort();
+        let id = member_id(&peer_urls, token, None);
+        if id.0 == 0 {
+            return Err(MemberIdError::ZeroId(name.clone()));
+        }
+        let member =
+            MemberRecord { id: id.0, peer_urls, name: name.clone(), ..MemberRecord::default() };
+        if let Some(other) = members.insert(id, member) {
+            return Err(MemberIdError::SameId { id, name: name.clone(), other: other.name });
+        }
+    }
+    Ok(members)
+}
+
+/// The log that the founder `own` of a cluster begins with: an addition for each member, in the order of their IDs,
+/// all committed in term 1.
+pub fn initial_log(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) -> InitialLog {
+    let entries: Vec<raftpb::Entry> = (1..)
+        .zip(members)
+        .map(|(index, (id, member))| {
+            let context = ChangeContext { member: member.clone(), is_promote: false };
+            let change = raftpb::ConfChange {
+                id: 0,
+                r#type: raftpb::ConfChangeType::AddNode as i32,
+                node_id: id.0,
+                context: serde_json::to_vec(&context).expect("a member is always JSON").into(),
+            };
+            raftpb::Entry {
+                r#type: raftpb::EntryType::EntryConfChange as i32,
+                term: FOUNDING_TERM,
+                index,
+                data: confchange::encode(&change),
+            }
+        })
+        .collect();
+    InitialLog {
+        member_id: own,
+        cluster_id: cluster_id(members.keys().copied()),
+        hard_state: raftpb::HardState {
+            term: FOUNDING_TERM,
+            vote: 0,
+            commit: entries.len() as u64,
+        },
+        entries,
+        remotes: Vec::new(),
+    }
+}
+
+/// The identity of the member called `name`.
+///
+/// # Panics
+/// If no member has this name. The configuration was checked for it.
+pub fn own(members: &BTreeMap<MemberId, MemberRecord>, name: &str) -> MemberId {
+    let found = members.iter().find(|(_, member)| member.name == name);
+    *found.expect("a checked configuration names its own member").0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn initial(members: &[(&str, &str)]) -> BTreeMap<String, Vec<Url>> {
+        let mut initial: BTreeMap<String, Vec<Url>> = BTreeMap::new();
+        for (name, url) in members {
+            initial.entry((*name).to_owned()).or_default().push(Url::parse(url).unwrap());
+        }
+        initial
+    }
+
+    fn three() -> BTreeMap<String, Vec<Url>> {
+        initial(&[
+            ("infra1", "http://127.0.0.1:12380"),
+            ("infra2", "http://127.0.0.1:22380"),
+            ("infra3", "http://127.0.0.1:32380"),
+        ])
+    }
+
+    #[test]
+    fn every_founder_begins_with_the_same_log() {
+        let members = founders(&three(), "etcd-cluster-1").unwrap();
+        let ids = ["infra1", "infra2", "infra3"].map(|name| own(&members, name));
+        assert_eq!(
+            ids.map(|id| id.to_string()),
+            ["8211f1d0f64f3269", "91bc3c398fb3c146", "fd422379fda50e48"]
+        );
+        let births = ids.map(|id| initial_log(&members, id));
+        for (id, born) in ids.iter().zip(&births) {
+            assert_eq!(born.member_id, *id);
+            assert_eq!(born.cluster_id.to_string(), "ef37ad9dc622a7c4");
+            assert_eq!(born.entries, births[0].entries);
+            assert_eq!(born.hard_state, raftpb::HardState { term: 1, vote: 0, commit: 3 });
+            assert_eq!(born.remotes, []);
+        }
+        for (n, (entry, id)) in births[0].entries.iter().zip(&ids).enumerate() {
+            assert_eq!((entry.term, entry.index), (1, n as u64 + 1));
+            let change = confchange::decode(&entry.data).unwrap();
+            assert_eq!((change.id, change.node_id), (0, id.0));
+            let port = ["12380", "22380", "32380"][n];
+            assert_eq!(
+                std::str::from_utf8(&change.context).unwrap(),
+                format!(
+                    r#"{{"id":{},"peerURLs":["http://127.0.0.1:{port}"],"name":"infra{}"}}"#,
+                    id.0,
+                    n + 1
+                )
+            );
+        }
+    }
+
+    #[test]
+    fn a_member_of_several_urls_is_one_member() {
+        let initial = initial(&[("a", "http://b:1"), ("a", "http://a:1"), ("b", "http://c:1")]);
+        let members = founders(&initial, "t").unwrap();
+        assert_eq!(members.len(), 2);
+        let urls = ["http://a:1".to_owned(), "http://b:1".to_owned()];
+        assert_eq!(members[&own(&members, "a")].peer_urls, urls);
+        assert_eq!(own(&members, "a"), member_id(&urls, "t", None));
+    }
+
+    #[test]
+    fn equal_identities_are_refused() {
+        let initial = initial(&[("a", "http://h:1"), ("b", "http://h:1")]);
+        let id = member_id(&["http://h:1".to_owned()], "t", None);
+        assert_eq!(
+            founders(&initial, "t").unwrap_err().to_string(),
+            format!("member exists with identical ID {id} (members \"b\" and \"a\")")
+        );
+    }
+}

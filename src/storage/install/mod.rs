@@ -1,0 +1,309 @@
+//! Puts a database that a leader has sent in the place of the engine.
+//!
+//! A new engine is filled beside the old engine and takes its name when all of it is on disk:
+//!
+//! ```text
+//! engine-redb.installing   filled, durable                        removed at start
+//! engine-redb.replaced     the old engine, out of the way         renamed back at start if there is
+//!                                                                 no engine-redb, else removed
+//! ```
+//!
+//! If an engine shares its directory with other files, only its own file changes places: the new file is renamed over
+//! the old file.
+//!
+//! A crash at any point leaves the old engine or the new engine. If it leaves the old engine, the log says that this
+//! engine is behind. The received database is still there, and the start installs it again.
+
+use std::ops::{Bound, ControlFlow};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use engine_api::{Durability, Engine, EngineError, Table};
+use engine_shared::replace::follow_links;
+use quorate_proto::raftpb;
+
+use super::FileError;
+use super::bulk_load::{fill, foreign_buckets};
+use super::index_file::IndexFile;
+use super::snap_dir::{SnapDir, SnapError};
+use crate::disk::{OpenMode, SharedDisk};
+use engine_built_in::Home;
+use quorate_core::apply::StoredState;
+use quorate_core::bbolt::{BboltError, LONG_KEYS, Reader};
+use quorate_core::membership::{Membership, Version};
+use quorate_core::membership_recovery::{self, FromLogError};
+use quorate_core::meta::CONSISTENT_INDEX;
+use quorate_core::storage_version::STORAGE_VERSION;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_core::v2::ReplayError;
+use quorate_telemetry::logging::list;
+
+/// Opens the configured engine in a directory, which an engine without files ignores.
+pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync>;
+
+/// Why a received database does not take the engine's place. The engine is unchanged, or the member has to start again.
+#[derive(thiserror::Error, Debug)]
+pub enum InstallError {
+    #[error(transparent)]
+    Io(#[from] FileError),
+    #[error(transparent)]
+    Snapshots(#[from] SnapError),
+    #[error("storage engine: {0}")]
+    Engine(#[from] EngineError),
+    #[error("database {}: {source}", path.display())]
+    Database {
+        path: PathBuf,
+        #[source]
+        source: BboltError,
+    },
+    #[error("database file ({} index {found}) does not match with snapshot (index {index})", path.display())]
+    Behind { path: PathBuf, found: u64, index: u64 },
+    #[error(
+        "database {} has storage version {found:?}, newer than this server's {}.{}",
+        path.display(), server.major, server.minor
+    )]
+    TooNew { path: PathBuf, found: String, server: Version },
+    #[error("database {}: {source}", path.display())]
+    Members {
+        path: PathBuf,
+        #[source]
+        source: FromLogError,
+    },
+    #[error("state of the v2 API: {0}")]
+    V2(#[from] ReplayError),
+}
+
+/// Installs the databases that were received in `snaps`.
+#[derive(Clone)]
+pub struct Installer {
+    disk: SharedDisk,
+    snaps: SnapDir,
+    /// The engine's files; `None` for an engine that has none.
+    home: Option<Home>,
+    open: OpenEngine,
+    server: Version,
+}
+
+impl Installer {
+    /// An installer for the engine at `home` that `open` opens.
+    pub fn new(
+        disk: SharedDisk,
+        snaps: SnapDir,
+        home: Option<Home>,
+        open: OpenEngine,
+        server: Version,
+    ) -> Self {
+        Installer { disk, snaps, home, open, server }
+    }
+
+    /// Whether an installed engine outlives the process.
+    pub fn is_persistent(&self) -> bool {
+        self.home.is_some()
+    }
+
+    /// The place of the engine's saved index. An engine that shares its directory has none: other programs use its file,
+    /// and would neither keep nor forget the marks in it.
+    pub fn index_file(&self) -> Option<IndexFile> {
+        let home = self.home.as_ref().filter(|home| home.file.is_none())?;
+        Some(IndexFile::beside(self.disk.clone(), &home.dir))
+    }
+
+    /// Opens the engine as it is. Call [`Installer::clean`] before, which removes the rest of an interrupted
+    /// installation.
+    ///
+    /// # Errors
+    /// `Engine`.
+    pub fn open(&self) -> Result<Arc<dyn Engine>, InstallError> {
+        let dir = self.home.as_ref().map_or(Path::new(""), |home| &home.dir);
+        Ok((self.open)(dir)?)
+    }
+
+    /// The path at which the engine's files are missing. `None` if they are there, or if the engine has no files.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn missing(&self) -> Result<Option<PathBuf>, InstallError> {
+        let Some(path) = self.home.as_ref().map(Home::path) else { return Ok(None) };
+        Ok((!self.exists(&path)?).then_some(path))
+    }
+
+    /// Undoes an installation that a crash has interrupted. The engine must not be open.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn clean(&self) -> Result<(), InstallError> {
+        let Some(home) = &self.home else { return Ok(()) };
+        let old = home.replaced();
+        if home.file.is_none() && self.exists(&old)? && !self.exists(&home.dir)? {
+            self.rename(&old, &home.dir)?;
+            self.sync_parent(&home.dir)?;
+        }
+        self.clear(home)
+    }
+
+    /// Removes the directories beside the engine.
+    fn clear(&self, home: &Home) -> Result<(), InstallError> {
+        let mut removed = false;
+        for path in [home.replaced(), home.installing()] {
+            if self.exists(&path)? {
+                self.disk.remove_dir_all(&path).map_err(FileError::at("remove", &path))?;
+                removed = true;
+            }
+        }
+        if removed {
+            // The file's new name has to be on disk before the removals are.
+            if home.file.is_some() {
+                self.sync(&home.dir)?;
+            }
+            self.sync_parent(&home.dir)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the database for the snapshot at `index` has been received and is still there.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn has_received(&self, index: u64) -> Result<bool, InstallError> {
+        Ok(self.snaps.received_db(index)?.is_some())
+    }
+
+    /// Makes an engine of the database received for `snapshot`, and puts it in the place of the old engine. Readers
+    /// keep the old engine until they are done. The call blocks for as long as the disk takes.
+    ///
+    /// From now on, the old engine must get no writes, and must not give space back.
+    ///
+    /// # Errors
+    /// [`InstallError`].
+    pub fn install(&self, snapshot: &raftpb::Snapshot) -> Result<Arc<dyn Engine>, InstallError> {
+        let index = index_of(snapshot);
+        let Some(path) = self.snaps.received_db(index)? else {
+            let path = self.snaps.dir().join(quorate_core::snap::db_name(index));
+            return Err(SnapError::NoDb { path, index }.into());
+        };
+        let Some(home) = &self.home else {
+            let engine = self.open()?;
+            self.fill(&*engine, &path, snapshot)?;
+            return Ok(engine);
+        };
+        let aside = home.installing();
+        self.clear(home)?;
+        let engine = (self.open)(&aside)?;
+        self.fill(&*engine, &path, snapshot)?;
+        // An engine knows its files by their names, which change now.
+        drop(engine);
+        if let Some(file) = home.file {
+            // Its readers go on in the old file, which has no name any more.
+            let place = follow_links(&home.path()).map_err(FileError::at("find", &home.path()))?;
+            self.rename(&aside.join(file), &place)?;
+            self.sync_parent(&place)?;
+        } else {
+            if self.exists(&home.dir)? {
+                self.rename(&home.dir, &home.replaced())?;
+            }
+            self.rename(&aside, &home.dir)?;
+            self.sync_parent(&home.dir)?;
+        }
+        let engine = self.open()?;
+        self.clear(home)?;
+        Ok(engine)
+    }
+
+    /// Copies a database into an empty engine, and makes it durable.
+    fn fill(
+        &self,
+        engine: &dyn Engine,
+        path: &Path,
+        snapshot: &raftpb::Snapshot,
+    ) -> Result<(), InstallError> {
+        let damaged =
+            |source: BboltError| InstallError::Database { path: path.to_path_buf(), source };
+        let file = self.disk.open(path, OpenMode::Read).map_err(FileError::at("open", path))?;
+        let reader = Reader::open(file).map_err(damaged)?;
+        self.check(&reader, path, index_of(snapshot))?;
+        let foreign = foreign_buckets(&reader).map_err(damaged)?;
+        if !foreign.is_empty() {
+            tracing::warn!(
+                path = %path.display(),
+                buckets = list(&foreign).value(),
+                "left out buckets of the received database that are not etcd's"
+            );
+        }
+        fill::<InstallError>(
+            &mut |table, visit| {
+                let bucket = reader.bucket(table.name().as_bytes()).map_err(damaged)?;
+                let Some(bucket) = bucket else { return Ok(()) };
+                let mut unfolded = Ok(ControlFlow::Continue(()));
+                let scanned = bucket.scan(Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
+                    unfolded = LONG_KEYS.unfold(key, value, visit);
+                    *unfolded.as_ref().unwrap_or(&ControlFlow::Break(()))
+                });
+                scanned.map_err(damaged)?;
+                unfolded.map(drop)?;
+                Ok(())
+            },
+            &mut |batch, durability| Ok(engine.commit(&batch, durability)?),
+        )?;
+        // The tables of an older release may lack the term, a promotion or a removal.
+        let stored =
+            StoredState::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
+        let membership_repair = membership_recovery::repair(&stored, false, snapshot, &[])
+            .map_err(|source| InstallError::Members { path: path.to_path_buf(), source })?;
+        engine.commit(&membership_repair.batch, Durability::Durable)?;
+        Ok(())
+    }
+
+    /// Refuses a database that its snapshot cannot stand for.
+    fn check<R: quorate_core::bbolt::ReadAt>(
+        &self,
+        reader: &Reader<R>,
+        path: &Path,
+        index: u64,
+    ) -> Result<(), InstallError> {
+        let damaged =
+            |source: BboltError| InstallError::Database { path: path.to_path_buf(), source };
+        let meta = reader.bucket(Table::Meta.name().as_bytes()).map_err(damaged)?;
+        let get = |key: &[u8]| match &meta {
+            Some(meta) => meta.get(key).map_err(damaged),
+            None => Ok(None),
+        };
+        let found = get(CONSISTENT_INDEX)?
+            .and_then(|value| <[u8; 8]>::try_from(&value[..]).ok())
+            .map_or(0, u64::from_be_bytes);
+        if found < index {
+            return Err(InstallError::Behind { path: path.to_path_buf(), found, index });
+        }
+        if let Some(stored) = get(STORAGE_VERSION)? {
+            let found = String::from_utf8_lossy(&stored).into_owned();
+            let server = self.server;
+            let version = Version::parse(&found);
+            if version.is_none_or(|v| (v.major, v.minor) > (server.major, server.minor)) {
+                return Err(InstallError::TooNew { path: path.to_path_buf(), found, server });
+            }
+        }
+        Ok(())
+    }
+
+    fn exists(&self, path: &Path) -> Result<bool, InstallError> {
+        Ok(self.disk.exists(path).map_err(FileError::at("examine", path))?)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> Result<(), InstallError> {
+        Ok(self.disk.rename(from, to).map_err(FileError::at("rename", from))?)
+    }
+
+    fn sync_parent(&self, dir: &Path) -> Result<(), InstallError> {
+        self.sync(super::above(dir))
+    }
+
+    fn sync(&self, dir: &Path) -> Result<(), InstallError> {
+        Ok(self.disk.sync_dir(dir).map_err(FileError::at("sync", dir))?)
+    }
+}
+
+fn index_of(snapshot: &raftpb::Snapshot) -> u64 {
+    snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index)
+}
+
+#[cfg(test)]
+mod tests;

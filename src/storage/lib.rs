@@ -1,0 +1,123 @@
+//! The files of a data directory beside the engine's own files: the write-ahead log, snapshot files, locks. This crate
+//! does not know actix: an actor owns each of these values, and calls it on a thread that may wait for a disk.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::disk::{Disk, LockKind, OpenMode};
+
+pub mod bulk_load;
+pub mod disk;
+pub mod export;
+pub mod index_file;
+pub mod initial_log;
+pub mod install;
+pub mod lock;
+pub mod page_cache;
+pub mod sha;
+pub mod snap_dir;
+pub mod snap_fallback;
+#[cfg(any(test, feature = "test-support"))]
+pub mod test_support;
+pub mod wal;
+
+/// An operation that the operating system refused.
+#[derive(thiserror::Error, Clone, Debug)]
+#[error("{operation} {}: {source}", path.display())]
+pub struct FileError {
+    /// The failed operation, as a verb: "write".
+    pub operation: &'static str,
+    pub path: PathBuf,
+    /// Shared, because a poisoned log returns the same error again and again.
+    pub source: Arc<io::Error>,
+}
+
+impl FileError {
+    /// A function for `map_err`, which adds the operation and the path to an error.
+    pub fn at(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileError {
+        move |source| FileError { operation, path: path.to_path_buf(), source: Arc::new(source) }
+    }
+
+    /// Whether the disk is full.
+    pub fn is_full(&self) -> bool {
+        matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    }
+}
+
+/// The directory that holds the name of `path`. For a name alone, this is the working directory, which `Path::parent`
+/// calls the empty path.
+fn above(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
+        Some(parent) => parent,
+        None => path,
+    }
+}
+
+/// Makes `dir` and the missing directories above it, and syncs their names.
+fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
+    let parent = above(dir);
+    if parent != dir && !disk.exists(parent).map_err(FileError::at("examine", parent))? {
+        create_dir_durably(disk, parent)?;
+    }
+    disk.create_dir_all(dir).map_err(FileError::at("create", dir))?;
+    match disk.sync_dir(parent) {
+        // Somebody else has made `dir` for this user, below a directory that the user may not read.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        synced => synced.map_err(FileError::at("sync", parent)),
+    }
+}
+
+/// Removes the files of `dir` that `matches` accepts, in the order of their names, until `keep` are left or a file is
+/// locked; 0 keeps all. Returns the removed files.
+fn purge(
+    disk: &dyn Disk,
+    dir: &Path,
+    keep: usize,
+    matches: impl Fn(&str) -> bool,
+) -> Result<Vec<PathBuf>, FileError> {
+    if keep == 0 {
+        return Ok(Vec::new());
+    }
+    let mut names = disk.list(dir).map_err(FileError::at("list", dir))?;
+    names.retain(|name| matches(name));
+    let surplus = names.len().saturating_sub(keep);
+    remove_until_locked(disk, names[..surplus].iter().map(|name| dir.join(name)))
+}
+
+/// Returns the removed files.
+fn remove_until_locked(
+    disk: &dyn Disk,
+    paths: impl Iterator<Item = PathBuf>,
+) -> Result<Vec<PathBuf>, FileError> {
+    let mut removed = Vec::new();
+    for path in paths {
+        let file = match disk.open(&path, OpenMode::Write) {
+            Ok(file) => file,
+            // Another process has removed the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(FileError::at("open", &path)(error)),
+        };
+        if !file.try_lock(LockKind::Range).map_err(FileError::at("lock", &path))? {
+            break;
+        }
+        disk.remove_file(&path).map_err(FileError::at("remove", &path))?;
+        removed.push(path);
+    }
+    Ok(removed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_alone_is_in_the_directory_of_the_process() {
+        for (path, expected) in
+            [("wal", "."), ("./wal", "."), ("a/wal", "a"), ("/wal", "/"), ("/", "/")]
+        {
+            assert_eq!(above(Path::new(path)), Path::new(expected), "{path}");
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! What a member starts from if its newest snapshot file is missing or damaged. A start and `quorate utl check` both
+//! ask here, so they agree. Nothing is changed.
+
+use std::path::Path;
+
+use quorate_proto::{raftpb, walpb};
+
+use super::disk::Disk;
+use super::snap_dir::{SnapDir, SnapError};
+use super::wal;
+use quorate_config::flags::DROP_V2;
+use quorate_core::membership::REPLACE_MEMBER;
+
+/// A snapshot that leads to the same state as the lost one.
+#[derive(Debug)]
+pub enum Fallback {
+    /// The copy of the lost file.
+    Copy(raftpb::Snapshot),
+    /// An older snapshot with its record, or the beginning of the log.
+    Older(walpb::Snapshot, raftpb::Snapshot),
+}
+
+/// Looks for a fallback for the snapshot of the record `lost`. The engine has applied the entry `applied`.
+///
+/// # Errors
+/// `Io`.
+pub fn find(
+    disk: &dyn Disk,
+    snapshots: &SnapDir,
+    wal_dir: &Path,
+    lost: &walpb::Snapshot,
+    applied: u64,
+) -> Result<Option<Fallback>, SnapError> {
+    if let Some(copy) = snapshots.load_copy(lost)? {
+        return Ok(Some(Fallback::Copy(copy)));
+    }
+    let read_from = |record: &walpb::Snapshot| match wal::read(disk, wal_dir, |_| record.clone()) {
+        Err(wal::WalError::Io(error)) => Err(error),
+        read => Ok(read.ok()),
+    };
+    // An older file counts only with its record, which may be in any segment.
+    let mut records = read_from(lost)?.map_or_else(Vec::new, |log| log.snapshots);
+    // The engine is not replaced, so it has to hold the older snapshot.
+    records.retain(|record| record.index() < lost.index() && record.index() <= applied);
+    records.sort_by_key(walpb::Snapshot::index);
+    let (record, snapshot) = loop {
+        let Some(record) = records.pop() else { break Default::default() };
+        if let Some(snapshot) = snapshots.load(&record)? {
+            break (record, snapshot);
+        }
+    };
+    // An entry with the index and the term of the lost snapshot proves that all entries before it are the cluster's:
+    // a snapshot that a leader has sent may have replaced others.
+    let is_proof = |entry: &raftpb::Entry| (entry.index, entry.term) == (lost.index(), lost.term());
+    let leads_there = read_from(&record)?.is_some_and(|log| log.entries.iter().any(is_proof));
+    Ok(leads_there.then_some(Fallback::Older(record, snapshot)))
+}
+
+/// The way out if the newest snapshot file is lost, and nothing can take its place.
+pub fn lost_snapshot_remedy() -> String {
+    format!(
+        "It has no sound copy, and the write-ahead log does not reach back to an older one. Keys of the v2 API were only \
+         there. If the cluster has no such keys, start this member once with --v2-deprecation={DROP_V2}. Otherwise copy \
+         the file from a backup, or {REPLACE_MEMBER}"
+    )
+}

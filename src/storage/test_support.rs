@@ -1,0 +1,45 @@
+//! For tests: an installer of snapshots in a directory, and what a thread reads and writes.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::disk::SharedDisk;
+use super::install::{Installer, OpenEngine};
+use super::snap_dir::SnapDir;
+use engine_built_in::Home;
+use quorate_core::membership::Version;
+
+pub fn version() -> Version {
+    Version::parse("3.7.1").expect("a version")
+}
+
+/// Opens redb in a directory. It gives space back so slowly that a test can see it under way.
+pub fn open_redb() -> OpenEngine {
+    Arc::new(|dir| {
+        let slow = [("reclaim-mib-per-second".to_owned(), "1".to_owned())].into();
+        let options = engine_api::Options::new(&engine_redb::ABOUT, &slow).expect("its options");
+        Ok(Arc::new(engine_redb::Redb::open(dir, &options)?))
+    })
+}
+
+/// An installer for `dir`, like the installer of a member there.
+pub fn installer(disk: SharedDisk, dir: &Path, persistent: bool) -> Installer {
+    let snaps = SnapDir::open(disk.clone(), &dir.join("snap")).expect("a directory");
+    let open: OpenEngine = match persistent {
+        true => open_redb(),
+        false => Arc::new(|_| Ok(Arc::new(engine_memory::Memory::new()))),
+    };
+    let engine = persistent.then(|| Home::own(dir.join("engine-redb")));
+    Installer::new(disk, snaps, engine, open, version())
+}
+
+/// The bytes that Linux adds to this counter of the thread during `work`. A file system in memory counts none.
+pub fn counted(counter: &str, work: impl FnOnce()) -> u64 {
+    let now = || {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+        counts.lines().find_map(|line| line.strip_prefix(counter)?.parse().ok()).unwrap_or(0)
+    };
+    let before: u64 = now();
+    work();
+    now() - before
+}

@@ -1,0 +1,476 @@
+//! The write-ahead log on a disk, in etcd's files (docs/etcd/formats.md, "Log records").
+//!
+//! A single value owns the tail. [`WalLog::append`] puts records into a buffer. [`WalLog::sync`] writes them and waits
+//! for the disk, once for all appended records. Records that a returned sync covers survive any crash. Other records
+//! may survive in part, never with a hole.
+//!
+//! Segments are allocated whole before they are used. A thread of the log fills them with zeros: a write into such a
+//! file changes no metadata, which halves the time of a sync. The first segment, and a segment that an earlier process
+//! began, are not filled in advance. The segment after them gets zeros only for what this process writes. Where zeros
+//! are missing, they are written some way ahead of the data. A long sync gets no zeros, because they would take the
+//! disk as long as its data.
+//!
+//! After any I/O error the log is poisoned, because the state of the tail is unknown. Each further call returns the
+//! first error. Opening the log again finds everything that was synced.
+
+mod open;
+mod preallocate;
+mod read;
+mod sync_mark;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use failpoint::failpoint;
+use quorate_proto::{raftpb, walpb};
+
+pub use self::open::InspectedWal;
+use self::preallocate::{Preallocator, SPARES, prepare};
+pub use self::read::{
+    Record, RecoveredWal, TornWrite, dump, has_log, indexes, newest, read, read_near, verify_tail,
+};
+use self::sync_mark::MarkFile;
+pub use self::sync_mark::SYNC_MARK;
+use super::FileError;
+use crate::disk::{BLOCK, Disk, DiskFile, SharedDisk, append_cached};
+use quorate_core::wal::{
+    Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, SyncMark, must_sync,
+};
+
+/// The buffer is written without waiting for a sync when it has grown to this. Each write waits for the disk, so there
+/// are few of them.
+const BUFFER_BYTES: usize = 1 << 20;
+/// Bytes in a sync from which zeros cost more than they save. A buffer that is written before the sync has more.
+const LONG_SYNC_BYTES: u64 = 256 << 10;
+
+/// Why the log cannot be used. Each of these errors concerns this member alone, which stops serving.
+#[derive(thiserror::Error, Clone, Debug)]
+pub enum WalError {
+    #[error(transparent)]
+    Io(#[from] FileError),
+    #[error("{} is corrupt at byte {at}: {damage}", path.display())]
+    Corrupt {
+        path: PathBuf,
+        at: u64,
+        #[source]
+        damage: Damage,
+    },
+    #[error(
+        "{} has lost synced records: its sound data ends at byte {at}, but {SYNC_MARK} says that {} was synced up to \
+         byte {}. No crash explains this, and acknowledged writes may be missing",
+        path.display(), synced.segment, synced.offset
+    )]
+    Truncated { path: PathBuf, at: u64, synced: SyncMark },
+    #[error("no write-ahead log in {}", dir.display())]
+    Missing { dir: PathBuf },
+    #[error("{} already holds a write-ahead log", dir.display())]
+    Exists { dir: PathBuf },
+    #[error("write-ahead log in {}: {source}", dir.display())]
+    Segments {
+        dir: PathBuf,
+        #[source]
+        source: SegmentsError,
+    },
+    #[error("{} is locked: another process uses this log", path.display())]
+    Locked { path: PathBuf },
+}
+
+impl WalError {
+    /// Whether the files do not hold what was written to them.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::Corrupt { .. } | Self::Truncated { .. } | Self::Segments { .. })
+    }
+}
+
+/// How a log is written. The defaults make etcd's files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WalOptions {
+    /// Bytes after which a segment ends, and that are allocated for each.
+    pub segment_bytes: u64,
+    /// How far zeros are written ahead of the data, in a segment that is not filled with zeros. 0 writes no zeros.
+    /// With `prepare_ahead`, a log of small writes goes twice as far.
+    pub zero_ahead_bytes: u64,
+    /// Whether a thread makes the next segment ahead of time. Otherwise the segment is made when it is needed,
+    /// without zeros.
+    pub prepare_ahead: bool,
+    /// Whether writes go through the system's cache. That costs more, but only a sync waits for the disk then.
+    pub cached: bool,
+}
+
+impl WalOptions {
+    /// Writes `bytes`, and zeros behind them, at the end of the data in a segment.
+    fn append(&self, file: &dyn DiskFile, bytes: &[u8], at: u64, zeros: u64) -> io::Result<()> {
+        match self.cached {
+            true => append_cached(file, bytes, at, zeros),
+            false => file.append_at(bytes, at, zeros),
+        }
+    }
+}
+
+impl Default for WalOptions {
+    fn default() -> Self {
+        WalOptions {
+            segment_bytes: SEGMENT_BYTES,
+            zero_ahead_bytes: 512 << 10,
+            prepare_ahead: true,
+            cached: false,
+        }
+    }
+}
+
+/// An open log, locked against other processes.
+#[derive(Debug)]
+pub struct WalLog {
+    disk: SharedDisk,
+    dir: PathBuf,
+    options: WalOptions,
+    /// Encoded, because all segments must hold the same bytes.
+    metadata: Bytes,
+    encoder: Encoder,
+    /// The segments that are still locked, oldest first; the last is the tail. Never empty.
+    segments: VecDeque<Segment>,
+    /// The place in the tail where the buffer will be written.
+    tail_at: u64,
+    /// Up to here the tail is known to be made of written zeros.
+    tail_zeroed: u64,
+    buffer: Vec<u8>,
+    /// Bytes of the tail that no sync covers.
+    unsynced: u64,
+    /// The time that the disk has taken for the writes of the next sync.
+    waited: Duration,
+    /// Bytes of the tail that an earlier process wrote, or that were written in long syncs. The next segment gets no
+    /// zeros for them.
+    unmatched: u64,
+    /// Whether an append since the last sync has to be durable before it is acknowledged.
+    sync_needed: bool,
+    /// The last hard state that was not empty.
+    hard_state: raftpb::HardState,
+    last_index: u64,
+    written_bytes: u64,
+    mark: MarkFile,
+    preallocator: Option<Preallocator>,
+    failed: Option<WalError>,
+}
+
+#[derive(Debug)]
+struct Segment {
+    name: SegmentName,
+    path: PathBuf,
+    file: Box<dyn DiskFile>,
+}
+
+impl WalLog {
+    /// Puts `entries` and then `hard_state`, unless it is all zero, behind the records that were appended before. No
+    /// part of it may be acknowledged before [`WalLog::sync`] has returned. A segment that is full afterwards is closed
+    /// and synced, and the next segment begins.
+    ///
+    /// `entries[0].index` is at most the last index + 1; a lower one voids the entries from it on.
+    ///
+    /// # Errors
+    /// `Io`: the tail is unknown, nothing may be acknowledged, the member stops.
+    /// # Panics
+    /// If the entries leave a gap: the raft node never asks for that.
+    pub fn append(
+        &mut self,
+        entries: &[raftpb::Entry],
+        hard_state: Option<&raftpb::HardState>,
+    ) -> Result<(), WalError> {
+        self.check()?;
+        for entry in entries {
+            assert!(
+                entry.index <= self.last_index + 1,
+                "entry {} does not follow entry {}",
+                entry.index,
+                self.last_index
+            );
+            self.encoder.entry(entry, &mut self.buffer);
+            self.last_index = entry.index;
+            if self.buffer.len() >= BUFFER_BYTES {
+                let outcome = self.flush_for_sync();
+                self.keep(outcome)?;
+            }
+        }
+        self.sync_needed |= !entries.is_empty();
+        if let Some(state) = hard_state.filter(|state| **state != raftpb::HardState::default()) {
+            self.sync_needed |= must_sync(&self.hard_state, state, entries.len());
+            self.hard_state = *state;
+            self.encoder.hard_state(state, &mut self.buffer);
+        }
+        let outcome = if self.tail_at + self.buffer.len() as u64 >= self.options.segment_bytes {
+            self.cut()
+        } else {
+            Ok(())
+        };
+        self.keep(outcome)
+    }
+
+    /// Makes all appended records durable, with a write and a sync. Does nothing if there are no new records. Answers
+    /// how long the disk took for the records: their writes and the sync.
+    ///
+    /// # Errors
+    /// `Io`, as [`WalLog::append`].
+    pub fn sync(&mut self) -> Result<Duration, WalError> {
+        self.check()?;
+        let outcome = self.sync_tail();
+        self.keep(outcome)
+    }
+
+    /// Records that the snapshot file for `snapshot` is on disk, durably. The last index becomes at
+    /// least that of the snapshot.
+    ///
+    /// # Errors
+    /// `Io`, as [`WalLog::append`].
+    /// # Panics
+    /// If the index is above 0 and the configuration is missing: etcd refuses to read that.
+    pub fn save_snapshot(&mut self, snapshot: &walpb::Snapshot) -> Result<Duration, WalError> {
+        assert!(
+            snapshot.index() == 0 || snapshot.conf_state.is_some(),
+            "a snapshot record has a configuration"
+        );
+        self.check()?;
+        self.encoder.snapshot(snapshot, &mut self.buffer);
+        self.last_index = self.last_index.max(snapshot.index());
+        let outcome = self.sync_tail();
+        self.keep(outcome)
+    }
+
+    /// Replaces all entries by a snapshot from the leader, whose file is on disk. The commit index moves with it. A
+    /// snapshot record above the commit index does not count, so a crash leaves either the snapshot or the old log.
+    /// As after [`WalLog::append`], the caller has to sync.
+    ///
+    /// # Errors
+    /// `Io`, as [`WalLog::append`].
+    /// # Panics
+    /// If the record has no configuration, because etcd refuses to read such a record.
+    pub fn replace(&mut self, snapshot: &walpb::Snapshot) -> Result<(), WalError> {
+        assert!(snapshot.conf_state.is_some(), "a snapshot record has a configuration");
+        self.check()?;
+        self.encoder.snapshot(snapshot, &mut self.buffer);
+        self.last_index = snapshot.index();
+        self.sync_needed = true;
+        if self.hard_state.commit < snapshot.index() {
+            self.hard_state.commit = snapshot.index();
+            self.encoder.hard_state(&self.hard_state, &mut self.buffer);
+        }
+        Ok(())
+    }
+
+    /// Gives up the locks of segments that hold only entries below `index`, so that [`purge`] may
+    /// remove them; the segment with the entry itself is kept.
+    pub fn release_to(&mut self, index: u64) {
+        while self.segments.get(1).is_some_and(|next| next.name.index < index) {
+            self.segments.pop_front();
+        }
+    }
+
+    /// Gives up the segment that is made ahead of time, before the log is closed.
+    pub fn stop_preparing(&mut self) {
+        self.preallocator = None;
+    }
+
+    /// Makes all records and their sync mark durable, at an orderly stop.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn sync_with_mark(&mut self) -> Result<(), WalError> {
+        self.sync()?;
+        Ok(self.mark.sync()?)
+    }
+
+    /// Writes and syncs the rest of the buffer, and gives up the locks.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn close(mut self) -> Result<(), WalError> {
+        self.sync_with_mark()
+    }
+
+    /// The hard state appended last.
+    pub fn hard_state(&self) -> raftpb::HardState {
+        self.hard_state
+    }
+
+    /// Whether the appended records may be acknowledged only after a sync. A commit index that moved alone need not
+    /// be durable.
+    pub fn sync_needed(&self) -> bool {
+        self.sync_needed
+    }
+
+    /// Index of the last entry or snapshot appended.
+    pub fn last_index(&self) -> u64 {
+        self.last_index
+    }
+
+    /// Bytes of records appended since the log was opened, with their frames.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes + self.buffer.len() as u64
+    }
+
+    /// The directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    fn check(&self) -> Result<(), WalError> {
+        self.failed.clone().map_or(Ok(()), Err)
+    }
+
+    fn keep<T>(&mut self, outcome: Result<T, WalError>) -> Result<T, WalError> {
+        if let Err(error) = &outcome {
+            self.failed = Some(error.clone());
+        }
+        outcome
+    }
+
+    fn tail(&self) -> &Segment {
+        self.segments.back().expect("a log has a tail")
+    }
+
+    fn header(&mut self) {
+        self.encoder.crc_record(&mut self.buffer);
+        self.encoder.metadata(&self.metadata, &mut self.buffer);
+        if self.hard_state != raftpb::HardState::default() {
+            self.encoder.hard_state(&self.hard_state, &mut self.buffer);
+        }
+    }
+
+    /// Writes the appended records without a sync. They then survive the end of this process, but no loss of power.
+    ///
+    /// # Errors
+    /// `Io`, as [`WalLog::append`].
+    pub fn flush(&mut self) -> Result<(), WalError> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let data_bytes = self.buffer.len() as u64;
+        let end = self.tail_at + data_bytes;
+        let unsynced = self.unsynced + data_bytes;
+        let is_long = unsynced >= LONG_SYNC_BYTES;
+        let mut zeros = 0;
+        if !is_long && end > self.tail_zeroed && self.options.zero_ahead_bytes > 0 {
+            let are_small = self.preallocator.as_ref().is_some_and(Preallocator::has_small_writes);
+            let run = self.options.zero_ahead_bytes * if are_small { 2 } else { 1 };
+            let ahead = (end + run).next_multiple_of(BLOCK as u64);
+            self.tail_zeroed = ahead.min(self.options.segment_bytes).max(end);
+            zeros = self.tail_zeroed - end;
+        }
+        let tail = self.segments.back().expect("a log has a tail");
+        let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
+        outcome.map_err(FileError::at("write", &tail.path))?;
+        self.buffer.clear();
+        // A huge entry must not hold its memory for ever.
+        self.buffer.shrink_to(2 * BUFFER_BYTES);
+        self.tail_at = end;
+        self.written_bytes += data_bytes;
+        self.unsynced = unsynced;
+        if is_long {
+            self.unmatched += data_bytes;
+        }
+        if let Some(preallocator) = &mut self.preallocator {
+            preallocator.advance(end - self.unmatched);
+        }
+        Ok(())
+    }
+
+    /// Writes records that a sync is going to cover. With direct I/O, a disk does most of the sync's work here, or all of it.
+    fn flush_for_sync(&mut self) -> Result<(), WalError> {
+        let begun = Instant::now();
+        self.flush()?;
+        self.waited += begun.elapsed();
+        Ok(())
+    }
+
+    fn sync_tail(&mut self) -> Result<Duration, WalError> {
+        self.flush_for_sync()?;
+        let begun = Instant::now();
+        if self.unsynced > 0 {
+            failpoint!("walBeforeSync");
+            let tail = self.tail();
+            tail.file.sync_data().map_err(FileError::at("sync", &tail.path))?;
+            failpoint!("walAfterSync");
+            self.unsynced = 0;
+            self.mark_synced()?;
+        }
+        self.sync_needed = false;
+        Ok(std::mem::take(&mut self.waited) + begun.elapsed())
+    }
+
+    /// Notes that all written records are on disk.
+    fn mark_synced(&self) -> Result<(), WalError> {
+        debug_assert_eq!(self.unsynced, 0);
+        Ok(self.mark.write(SyncMark { segment: self.tail().name, offset: self.tail_at })?)
+    }
+
+    /// Closes the tail and begins the next segment. At no moment is there a name that leads to a
+    /// segment without its header.
+    fn cut(&mut self) -> Result<(), WalError> {
+        self.flush()?;
+        let tail = self.tail();
+        tail.file.set_size(self.tail_at).map_err(FileError::at("truncate", &tail.path))?;
+        tail.file.sync_all().map_err(FileError::at("sync", &tail.path))?;
+        let seq = tail.name.seq.checked_add(1).expect("2^64 segments are never written");
+        self.unsynced = 0;
+        self.waited = Duration::ZERO;
+        self.unmatched = 0;
+        self.sync_needed = false;
+
+        let name = SegmentName { seq, index: self.last_index + 1 };
+        let path = self.dir.join(name.to_string());
+        let prepared = match self.preallocator.as_mut().and_then(Preallocator::take) {
+            Some(prepared) => prepared,
+            None => prepare(&*self.disk, &self.dir.join(SPARES[0]), self.options.segment_bytes)?,
+        };
+        debug_assert!(self.buffer.is_empty());
+        self.header();
+        let header_bytes = self.buffer.len() as u64;
+        let write = self.options.append(&*prepared.file, &self.buffer, 0, 0);
+        write.map_err(FileError::at("write", &prepared.path))?;
+        self.buffer.clear();
+        prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;
+        self.disk.rename(&prepared.path, &path).map_err(FileError::at("rename", &prepared.path))?;
+        self.disk.sync_dir(&self.dir).map_err(FileError::at("sync", &self.dir))?;
+        // The lock belongs to the open file and went along with the new name.
+        self.segments.push_back(Segment { name, path, file: prepared.file });
+        self.tail_at = header_bytes;
+        self.tail_zeroed = prepared.zeroed;
+        self.written_bytes += header_bytes;
+        if let Some(preallocator) = &mut self.preallocator {
+            preallocator.proceed();
+        }
+        self.mark_synced()
+    }
+}
+
+/// Whether a file of this name in a log's directory is part of the closed log. The user may have other files there.
+pub fn is_part(name: &str) -> bool {
+    let segment = name.strip_suffix(".broken").unwrap_or(name);
+    SegmentName::parse(segment).is_some() || name == SYNC_MARK
+}
+
+/// Removes the oldest segments that no log holds locked, until `keep` remain; 0 keeps all. Returns the removed files.
+///
+/// `recorded` is the index of a snapshot whose record is on disk. The segments that a start reads from there on stay in
+/// any case. Locks alone do not protect them, because a member that stops closes its log while other threads still run.
+///
+/// # Errors
+/// `Io`.
+pub fn purge(
+    disk: &dyn Disk,
+    dir: &Path,
+    keep: usize,
+    recorded: u64,
+) -> Result<Vec<PathBuf>, WalError> {
+    if keep == 0 {
+        return Ok(Vec::new());
+    }
+    let names = disk.list(dir).map_err(FileError::at("list", dir))?;
+    let segments: Vec<_> = names.iter().filter_map(|name| SegmentName::parse(name)).collect();
+    let surplus = segments.windows(2).take(segments.len().saturating_sub(keep));
+    let old = surplus.take_while(|pair| pair[1].index < recorded);
+    Ok(super::remove_until_locked(disk, old.map(|pair| dir.join(pair[0].to_string())))?)
+}

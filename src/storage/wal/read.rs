@@ -1,0 +1,442 @@
+//! Reads a log back from its segments, and repairs the torn end that a crash has left.
+
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::{raftpb, walpb};
+
+use super::{Segment, WalError, sync_mark};
+use crate::FileError;
+use crate::disk::{Disk, OpenMode};
+use quorate_core::wal::{
+    Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, SyncMark, first_segment,
+};
+
+/// Bytes in a single read while the log is opened.
+const READ_BYTES: usize = 256 << 10;
+
+/// The content of a log at its opening.
+#[derive(Clone, Debug)]
+pub struct RecoveredWal {
+    /// The identities of member and cluster.
+    pub metadata: walpb::Metadata,
+    /// The last hard state in the log, or all zero if there is none. Its commit index can be behind the engine's
+    /// applied index, because it is synced only together with other records.
+    pub hard_state: raftpb::HardState,
+    /// The entries after `start`, without holes, committed or not.
+    pub entries: Vec<raftpb::Entry>,
+    /// Snapshot records that may be started from, in the order of the log. Older ones may be missing after
+    /// [`InspectedWal::read`](super::InspectedWal::read).
+    pub snapshots: Vec<walpb::Snapshot>,
+    /// The chosen snapshot record.
+    pub start: walpb::Snapshot,
+    /// The index of the last entry. Without entries, the index of `start`.
+    pub last_index: u64,
+    /// The record that a crash had cut short, if there was one.
+    pub torn: Option<TornWrite>,
+}
+
+/// A record cut short by a crash, at the end of the log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TornWrite {
+    pub segment: PathBuf,
+    /// The end of the last sound record, in bytes from the beginning of the segment.
+    pub at: u64,
+    /// The copy of the torn end. `None` if the log was opened only to be read, or if the disk was full.
+    pub copy: Option<PathBuf>,
+}
+
+/// The record to start from: the log before it may have been replaced.
+pub fn newest(valid: &[walpb::Snapshot]) -> walpb::Snapshot {
+    valid.iter().max_by_key(|record| record.index()).cloned().unwrap_or_default()
+}
+
+/// Whether `dir` holds a segment.
+///
+/// # Errors
+/// `Io`.
+pub fn has_log(disk: &dyn Disk, dir: &Path) -> Result<bool, WalError> {
+    Ok(!segment_names(disk, dir)?.is_empty())
+}
+
+/// Reads a log without changing anything or taking locks, also while a server writes it; a record
+/// cut short at the end is left out. `choose` as for [`InspectedWal::read`](super::InspectedWal::read).
+///
+/// # Errors
+/// As [`InspectedWal::read`](super::InspectedWal::read), but never `Locked`.
+pub fn read(
+    disk: &dyn Disk,
+    dir: &Path,
+    choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
+) -> Result<RecoveredWal, WalError> {
+    read_near(disk, dir, 0, choose)
+}
+
+/// As [`read`], with `near` as for [`InspectedWal::read`](super::InspectedWal::read).
+///
+/// # Errors
+/// As [`read`].
+pub fn read_near(
+    disk: &dyn Disk,
+    dir: &Path,
+    near: u64,
+    choose: impl FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot,
+) -> Result<RecoveredWal, WalError> {
+    // The mark first, because a running member moves it on.
+    let synced = sync_mark::read(disk, dir)?;
+    let segments = open_segments(disk, dir, OpenMode::Read)?;
+    Ok(read_segments(dir, &segments, synced, near, Box::new(choose))?.recovered)
+}
+
+/// The indexes from the newest snapshot to the last entry, by the segments alone: the sync mark may be another log's.
+///
+/// # Errors
+/// As [`read`], but never `Truncated`.
+pub fn indexes(disk: &dyn Disk, dir: &Path) -> Result<RangeInclusive<u64>, WalError> {
+    let segments = open_segments(disk, dir, OpenMode::Read)?;
+    let log = read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered;
+    Ok(log.start.index()..=log.last_index)
+}
+
+/// Reads only the last segment, as [`read`] does, and checks that it reaches the sync mark. Answers its last hard state.
+///
+/// # Errors
+/// As [`read`].
+pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, WalError> {
+    let synced = sync_mark::read(disk, dir)?;
+    let last = open_segments(disk, dir, OpenMode::Read)?.pop().expect("a log has a segment");
+    let mut state = raftpb::HardState::default();
+    let tail = read_all(std::slice::from_ref(&last), &mut Decoder::default(), |record| {
+        if record.kind == RecordKind::State {
+            state = raftpb::HardState::decode(record.data)
+                .map_err(|source| Damage::Undecodable { kind: record.kind, source })?;
+        }
+        Ok(())
+    });
+    match tail {
+        // A running member may be writing there. Whoever holds the lock judges this part.
+        Err(WalError::Corrupt { at, .. }) if check_reaches(&last, at, synced).is_ok() => {}
+        tail => check_reaches(&last, tail?.at, synced)?,
+    }
+    Ok(state)
+}
+
+/// Refuses a log whose sound records end at byte `at` of `last`, if more than that was synced.
+fn check_reaches(last: &Segment, at: u64, synced: Option<SyncMark>) -> Result<(), WalError> {
+    match synced.filter(|synced| SyncMark { segment: last.name, offset: at } < *synced) {
+        Some(synced) => Err(WalError::Truncated { path: last.path.clone(), at, synced }),
+        None => Ok(()),
+    }
+}
+
+/// A record, as [`dump`] shows it.
+#[derive(Debug)]
+pub struct Record<'a> {
+    pub segment: &'a Path,
+    /// Bytes from the beginning of the segment to the record's frame.
+    pub at: u64,
+    pub kind: RecordKind,
+    pub data: &'a [u8],
+    /// The checksum of the log up to here.
+    pub crc: u32,
+}
+
+/// Shows every record of a log in order, the first to last segment that exists; for tools. Answers
+/// where the log ends in a record cut short, if it does.
+///
+/// # Errors
+/// As [`read`].
+pub fn dump(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut show: impl FnMut(Record<'_>),
+) -> Result<Option<TornWrite>, WalError> {
+    let segments = open_segments(disk, dir, OpenMode::Read)?;
+    let mut decoder = Decoder::default();
+    let tail = read_all(&segments, &mut decoder, |record| {
+        show(record);
+        Ok(())
+    })?;
+    Ok(tail.torn.then(|| TornWrite {
+        segment: segments.last().expect("a log has a segment").path.clone(),
+        at: tail.at,
+        copy: None,
+    }))
+}
+
+fn segment_names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
+    let names = match disk.list(dir) {
+        Ok(names) => names,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        Err(error) => return Err(FileError::at("list", dir)(error).into()),
+    };
+    // The order of the names as text is the order of their numbers.
+    Ok(names.iter().filter_map(|name| SegmentName::parse(name)).collect())
+}
+
+pub(super) fn open_segments(
+    disk: &dyn Disk,
+    dir: &Path,
+    how: OpenMode,
+) -> Result<Vec<Segment>, WalError> {
+    open_listed(disk, dir, segment_names(disk, dir)?, how)
+}
+
+/// A tool may read beside a running member, which may have purged some of `names` since they were listed.
+pub(super) fn open_listed(
+    disk: &dyn Disk,
+    dir: &Path,
+    mut names: Vec<SegmentName>,
+    how: OpenMode,
+) -> Result<Vec<Segment>, WalError> {
+    let open = |name: &SegmentName| {
+        let path = dir.join(name.to_string());
+        let file = disk.open(&path, how).map_err(FileError::at("open", &path))?;
+        Ok(Segment { name: *name, path, file })
+    };
+    while let Some(&first) = names.first() {
+        let opened: Result<_, WalError> = names.iter().map(open).collect();
+        if opened.is_err() {
+            names = segment_names(disk, dir)?;
+        }
+        if names.contains(&first) {
+            return opened;
+        }
+    }
+    Err(WalError::Missing { dir: dir.to_path_buf() })
+}
+
+/// A segment read in pieces from the front.
+struct Reader<'a> {
+    segment: &'a Segment,
+    size: u64,
+    buffer: Vec<u8>,
+    /// The position in the file at which the buffer begins.
+    buffer_at: u64,
+}
+
+impl<'a> Reader<'a> {
+    fn new(segment: &'a Segment, buffer: Vec<u8>) -> Result<Self, WalError> {
+        let size = segment.file.size().map_err(FileError::at("examine", &segment.path))?;
+        Ok(Reader { segment, size, buffer, buffer_at: 0 })
+    }
+
+    /// The bytes from `at` on that are at hand, at least `need` of them if the file has as many.
+    fn window(&mut self, at: u64, need: usize) -> Result<&[u8], WalError> {
+        let held = at
+            .checked_sub(self.buffer_at)
+            .map_or(0, |skip| (self.buffer.len() as u64).saturating_sub(skip) as usize);
+        if held < need {
+            let wanted = need.max(READ_BYTES).min((self.size - at) as usize);
+            self.buffer.resize(wanted, 0);
+            let read = self.segment.file.read_at(&mut self.buffer, at);
+            let read = read.map_err(FileError::at("read", &self.segment.path))?;
+            self.buffer.truncate(read);
+            self.buffer_at = at;
+        }
+        Ok(&self.buffer[(at - self.buffer_at) as usize..])
+    }
+}
+
+/// The end of a log's data.
+struct Tail {
+    /// The place in the last segment.
+    at: u64,
+    torn: bool,
+}
+
+fn read_all(
+    segments: &[Segment],
+    decoder: &mut Decoder,
+    mut take: impl FnMut(Record<'_>) -> Result<(), Damage>,
+) -> Result<Tail, WalError> {
+    let mut tail = Tail { at: 0, torn: false };
+    let mut buffer = Vec::new();
+    for (n, segment) in segments.iter().enumerate() {
+        let last = n + 1 == segments.len();
+        let mut reader = Reader::new(segment, std::mem::take(&mut buffer))?;
+        let size = reader.size;
+        let mut need = 0;
+        tail.at = 0;
+        loop {
+            let at = tail.at;
+            let corrupt = |damage| WalError::Corrupt { path: segment.path.clone(), at, damage };
+            let window = reader.window(at, need)?;
+            if window.len() < need {
+                // The file has become shorter while it was read.
+                return Err(corrupt(Damage::CutShort));
+            }
+            match decoder.step(window, at, size - at, last).map_err(corrupt)? {
+                Step::Need(bytes) => need = bytes,
+                Step::Record { kind, data, frame_bytes } => {
+                    let crc = decoder.crc();
+                    let record = Record { segment: &segment.path, at, kind, data, crc };
+                    take(record).map_err(corrupt)?;
+                    tail.at = at + frame_bytes as u64;
+                    need = 0;
+                }
+                Step::End => break,
+                Step::Torn => {
+                    tail.torn = true;
+                    break;
+                }
+            }
+        }
+        buffer = reader.buffer;
+        buffer.clear();
+    }
+    Ok(tail)
+}
+
+#[derive(Debug)]
+pub(super) struct ReadResult {
+    pub(super) recovered: RecoveredWal,
+    /// Position of the first segment that is needed.
+    pub(super) first: usize,
+    pub(super) metadata: Bytes,
+    pub(super) crc: u32,
+    pub(super) tail_at: u64,
+}
+
+/// The snapshot records in `segments` that may be started from, and the end of the log.
+fn scan(segments: &[Segment]) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
+    let mut scan = SnapshotScan::default();
+    let tail =
+        read_all(segments, &mut Decoder::default(), |record| scan.take(record.kind, record.data))?;
+    Ok((scan.valid(), tail))
+}
+
+/// As [`scan`], but without the segments before the one at `from` if the newest record does not need them.
+fn scan_from(segments: &[Segment], from: usize) -> Result<(Vec<walpb::Snapshot>, Tail), WalError> {
+    let (snapshots, tail) = scan(&segments[from..])?;
+    // A segment is named after the index that follows the log before it, snapshots included. So an earlier segment has no
+    // valid record that is newer than this one.
+    let is_enough = snapshots.iter().any(|record| record.index() >= segments[from].name.index);
+    if is_enough || from == 0 { Ok((snapshots, tail)) } else { scan(segments) }
+}
+
+/// Reads twice: first for the snapshot records, then for the entries. `near` as for
+/// [`InspectedWal::read`](super::InspectedWal::read).
+pub(super) fn read_segments(
+    dir: &Path,
+    segments: &[Segment],
+    synced: Option<SyncMark>,
+    near: u64,
+    choose: Box<dyn FnOnce(&[walpb::Snapshot]) -> walpb::Snapshot + '_>,
+) -> Result<ReadResult, WalError> {
+    let tail_segment = segments.last().expect("a log has a segment");
+    let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
+    let from = if near == 0 { 0 } else { first_segment(&names, near).unwrap_or(0) };
+    let (snapshots, tail) = scan_from(segments, from)?;
+    check_reaches(tail_segment, tail.at, synced)?;
+    let start = choose(&snapshots);
+
+    let first = first_segment(&names, start.index())
+        .map_err(|source| WalError::Segments { dir: dir.to_path_buf(), source })?;
+    let mut decoder = Decoder::default();
+    let mut replay = Replay::new(start.index(), start.term());
+    let again =
+        read_all(&segments[first..], &mut decoder, |record| replay.take(record.kind, record.data))?;
+    let corrupt =
+        |damage| WalError::Corrupt { path: tail_segment.path.clone(), at: again.at, damage };
+    let replayed = replay.finish().map_err(corrupt)?;
+    let metadata = walpb::Metadata::decode(replayed.metadata.clone())
+        .map_err(|source| corrupt(Damage::Undecodable { kind: RecordKind::Metadata, source }))?;
+    // The sectors of an unsynced write reach the disk in any order, so bytes may follow what looks like the end.
+    let is_torn = again.torn || !only_zeros(tail_segment, again.at)?;
+    let torn =
+        is_torn.then(|| TornWrite { segment: tail_segment.path.clone(), at: again.at, copy: None });
+    Ok(ReadResult {
+        recovered: RecoveredWal {
+            metadata,
+            hard_state: replayed.hard_state,
+            entries: replayed.entries,
+            snapshots,
+            start,
+            last_index: replayed.last_index,
+            torn,
+        },
+        first,
+        metadata: replayed.metadata,
+        crc: decoder.crc(),
+        tail_at: again.at,
+    })
+}
+
+/// Keeps a copy of the torn end, and cuts the segment back to its sound part. Answers the path of the copy. On a full
+/// disk there is no copy, because the member has to start there, too.
+pub(super) fn repair(
+    disk: &dyn Disk,
+    dir: &Path,
+    tail: &Segment,
+    at: u64,
+) -> Result<Option<PathBuf>, WalError> {
+    let path = dir.join(format!("{}.broken", tail.name));
+    let copy = match copy_end(disk, tail, at, &path) {
+        Ok(()) => Some(path),
+        Err(error) if error.is_full() => {
+            disk.remove_file(&path).ok();
+            None
+        }
+        Err(error) => return Err(error.into()),
+    };
+    disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
+    tail.file.set_size(at).map_err(FileError::at("truncate", &tail.path))?;
+    tail.file.sync_all().map_err(FileError::at("sync", &tail.path))?;
+    Ok(copy)
+}
+
+/// Copies a segment from `at` on. Every byte keeps its place, so the copy begins with a hole. Zeros take no space either.
+fn copy_end(disk: &dyn Disk, tail: &Segment, at: u64, path: &Path) -> Result<(), FileError> {
+    let copy = disk.open(path, OpenMode::Truncate).map_err(FileError::at("create", path))?;
+    let mut buffer = vec![0; READ_BYTES];
+    let mut from = at;
+    loop {
+        let read = tail.file.read_at(&mut buffer, from);
+        let read = read.map_err(FileError::at("read", &tail.path))?;
+        if read == 0 {
+            break;
+        }
+        if let Some(last) = buffer[..read].iter().rposition(|byte| *byte != 0) {
+            copy.write_at(&buffer[..=last], from).map_err(FileError::at("write", path))?;
+        }
+        from += read as u64;
+    }
+    copy.set_size(from).map_err(FileError::at("lengthen", path))?;
+    copy.sync_all().map_err(FileError::at("sync", path))
+}
+
+/// Gives the last segment room up to the usual size. The segment is on the disk when this returns.
+pub(super) fn allocate_tail(tail: &Segment, segment_bytes: u64) -> Result<(), WalError> {
+    let size = tail.file.size().map_err(FileError::at("examine", &tail.path))?;
+    if size < segment_bytes {
+        tail.file.allocate(segment_bytes).map_err(FileError::at("allocate", &tail.path))?;
+    }
+    tail.file.sync_all().map_err(FileError::at("sync", &tail.path))?;
+    // Linux keeps pages together that it has read together, up to 2 MiB of them. Each later write into them would look
+    // at all of them.
+    tail.file.forget();
+    Ok(())
+}
+
+pub(super) fn only_zeros(tail: &Segment, mut at: u64) -> Result<bool, WalError> {
+    // Slices are compared many bytes at a time, and a start may have a segment's worth of them.
+    static ZEROS: [u8; READ_BYTES] = [0; READ_BYTES];
+    let mut buffer = vec![0; READ_BYTES];
+    // To read the space that was only allocated would take most of a small member's start.
+    let end = tail.file.data_end().map_err(FileError::at("examine", &tail.path))?;
+    while at < end {
+        let read = tail.file.read_at(&mut buffer, at);
+        let read = read.map_err(FileError::at("read", &tail.path))?;
+        if read == 0 {
+            break;
+        }
+        if buffer[..read] != ZEROS[..read] {
+            return Ok(false);
+        }
+        at += read as u64;
+    }
+    Ok(true)
+}

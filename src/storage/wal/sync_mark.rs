@@ -1,0 +1,71 @@
+//! The file beside the segments that holds their [`SyncMark`].
+//!
+//! The mark is written after each sync of the log, before anything is acknowledged, but only into the page cache. So it
+//! costs no second sync, and it is never ahead of the log. It is exact after the end of the process. After a power
+//! loss it is as old as the kernel's last writeback.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::FileError;
+use crate::disk::{Disk, DiskFile, OpenMode};
+use quorate_core::wal::SyncMark;
+
+/// The name of the file. etcd warns of any file in this directory that is no segment, unless it ends in `.tmp`.
+pub const SYNC_MARK: &str = "synced.tmp";
+
+/// The mark of the log in `dir`. `None` if there is no sound mark, as in a directory of etcd.
+pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<SyncMark>, FileError> {
+    let path = dir.join(SYNC_MARK);
+    let mut bytes = [0; SyncMark::BYTES];
+    match disk.open(&path, OpenMode::Read).and_then(|file| file.read_at(&mut bytes, 0)) {
+        Ok(_) => Ok(SyncMark::decode(&bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(FileError::at("read", &path)(error)),
+    }
+}
+
+/// Writes the mark. A full disk is no error here: an older mark is still true, and the log has its space already.
+#[derive(Debug)]
+pub(super) struct MarkFile {
+    path: PathBuf,
+    /// `None` if the disk had no room for it.
+    file: Option<Box<dyn DiskFile>>,
+}
+
+impl MarkFile {
+    /// The file for a new log. The mark of an earlier log is gone for good when this returns.
+    pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<Self, FileError> {
+        let path = dir.join(SYNC_MARK);
+        let file = disk.open(&path, OpenMode::Truncate).map_err(FileError::at("create", &path))?;
+        file.sync_all().map_err(FileError::at("sync", &path))?;
+        Ok(MarkFile { path, file: Some(file) })
+    }
+
+    pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, FileError> {
+        let path = dir.join(SYNC_MARK);
+        let file = unless_full("open", &path, disk.open(&path, OpenMode::WriteOrCreate))?;
+        Ok(MarkFile { path, file })
+    }
+
+    pub(super) fn write(&self, mark: SyncMark) -> Result<(), FileError> {
+        let Some(file) = &self.file else { return Ok(()) };
+        unless_full("write", &self.path, file.write_at(&mark.encode(), 0)).map(drop)
+    }
+
+    pub(super) fn sync(&self) -> Result<(), FileError> {
+        let Some(file) = &self.file else { return Ok(()) };
+        unless_full("sync", &self.path, file.sync_data()).map(drop)
+    }
+}
+
+fn unless_full<T>(
+    operation: &'static str,
+    path: &Path,
+    outcome: io::Result<T>,
+) -> Result<Option<T>, FileError> {
+    match outcome.map_err(FileError::at(operation, path)) {
+        Err(error) if error.is_full() => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}

@@ -1,0 +1,106 @@
+//! Writes lines as entries of systemd's journal, in its native protocol: a datagram of named fields.
+
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+
+use super::{Line, Sink};
+use quorate_config::LogLevel;
+
+/// The socket on which the journal receives entries.
+pub(super) const SOCKET: &str = "/run/systemd/journal/socket";
+/// The journal refuses a datagram that is too long for the socket. The line is then cut to this many bytes.
+const BYTES_MAX: usize = 48 * 1024;
+
+/// A connection to the journal.
+pub(super) struct Journal {
+    socket: UnixDatagram,
+    /// The name of this program in the journal.
+    identifier: String,
+}
+
+impl Journal {
+    /// Connects to the journal's socket.
+    ///
+    /// # Errors
+    /// The system's.
+    pub(super) fn connect(path: &Path) -> io::Result<Self> {
+        let socket = UnixDatagram::unbound()?;
+        socket.connect(path)?;
+        let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
+        let identifier = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(Journal { socket, identifier })
+    }
+
+    fn entry(&self, line: &Line<'_>, text: &str) -> Vec<u8> {
+        let priority = match line.level {
+            LogLevel::Debug => "7",
+            LogLevel::Info => "6",
+            LogLevel::Warn => "4",
+            LogLevel::Error => "3",
+            LogLevel::Dpanic | LogLevel::Panic | LogLevel::Fatal => "2",
+        };
+        let package = line.file.rsplit_once('/').map_or("", |(directory, _)| directory);
+        let mut entry = Vec::with_capacity(text.len() + 96);
+        for (name, value) in [
+            ("MESSAGE", text.trim_end_matches('\n')),
+            ("PRIORITY", priority),
+            ("PACKAGE", package),
+            ("SYSLOG_IDENTIFIER", &self.identifier),
+        ] {
+            entry.extend_from_slice(name.as_bytes());
+            if value.contains('\n') {
+                // The length comes before a value that has several lines.
+                entry.push(b'\n');
+                entry.extend_from_slice(&(value.len() as u64).to_le_bytes());
+            } else {
+                entry.push(b'=');
+            }
+            entry.extend_from_slice(value.as_bytes());
+            entry.push(b'\n');
+        }
+        entry
+    }
+}
+
+impl Sink for Journal {
+    fn write(&self, line: &Line<'_>) -> io::Result<()> {
+        match self.socket.send(&self.entry(line, line.text)) {
+            Err(error) if error.raw_os_error() == Some(nix::libc::EMSGSIZE) => {
+                let end = line.text.floor_char_boundary(BYTES_MAX);
+                self.socket.send(&self.entry(line, &line.text[..end]))?;
+            }
+            sent => {
+                sent?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_journal_is_sent_fields() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let path = directory.path().join("socket");
+        let receiver = UnixDatagram::bind(&path).expect("a socket of the test");
+        let mut journal = Journal::connect(&path).expect("it listens");
+        journal.identifier = "q".to_owned();
+        for (text, message) in [
+            ("one\n", b"MESSAGE=one\n".to_vec()),
+            ("one\ntwo\n", b"MESSAGE\n\x07\0\0\0\0\0\0\0one\ntwo\n".to_vec()),
+        ] {
+            let line = Line { text, level: LogLevel::Error, file: "actors/raft.rs" };
+            journal.write(&line).expect("it is sent");
+            let mut entry = [0; 256];
+            let bytes = receiver.recv(&mut entry).expect("it has come");
+            let rest = b"PRIORITY=3\nPACKAGE=actors\nSYSLOG_IDENTIFIER=q\n";
+            assert_eq!(entry[..bytes], [&message[..], rest].concat());
+        }
+        let absent = Journal::connect(&directory.path().join("absent"));
+        assert!(absent.is_err());
+    }
+}

@@ -1,0 +1,280 @@
+//! A log file that is renamed when it is full. The renamed files are compressed, and deleted later.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use engine_shared::replace::{follow_links, own_like};
+use parking_lot::Mutex;
+
+use super::timestamp::{file_stamp, is_file_stamp};
+use super::{Line, Sink};
+use quorate_config::Rotation;
+
+/// The file that is written to, and the rules for the files before it.
+pub(super) struct RotatingFile {
+    path: PathBuf,
+    rotation: Rotation,
+    state: Mutex<RotatingState>,
+    /// Whether a thread is compressing and deleting old files.
+    tidying: Arc<AtomicBool>,
+}
+
+struct RotatingState {
+    file: File,
+    bytes: u64,
+}
+
+impl RotatingFile {
+    /// Opens the file, and sees to the old files beside it. Of a symlink, the target is rotated.
+    ///
+    /// # Errors
+    /// The system's.
+    pub(super) fn open(path: &Path, rotation: &Rotation) -> io::Result<Self> {
+        let path = follow_links(path)?;
+        let (file, bytes) = Self::open_file(&path)?;
+        let rotating = RotatingFile {
+            path,
+            rotation: rotation.clone(),
+            state: Mutex::new(RotatingState { file, bytes }),
+            tidying: Arc::default(),
+        };
+        rotating.tidy();
+        Ok(rotating)
+    }
+
+    fn open_file(path: &Path) -> io::Result<(File, u64)> {
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)?;
+        }
+        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        let bytes = file.metadata()?.len();
+        Ok((file, bytes))
+    }
+
+    fn bytes_max(&self) -> u64 {
+        let megabytes = if self.rotation.maxsize == 0 { 100 } else { self.rotation.maxsize };
+        megabytes.saturating_mul(1024 * 1024)
+    }
+
+    fn rotate(&self, state: &mut RotatingState, now: SystemTime) -> io::Result<()> {
+        let stamp = file_stamp(now, self.rotation.localtime);
+        let (stem, extension) = stem_and_extension(&self.path);
+        let old = self.path.with_file_name(format!("{stem}-{stamp}{extension}"));
+        match fs::rename(&self.path, &old) {
+            // Another program has moved it, or the last rotation could not open a new file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
+        let (file, bytes) = Self::open_file(&self.path)?;
+        own_like(&file, &old);
+        *state = RotatingState { file, bytes };
+        self.tidy();
+        Ok(())
+    }
+
+    /// Compresses and deletes old files on a thread of its own. At most one such thread runs.
+    fn tidy(&self) {
+        let Rotation { maxage, maxbackups, compress, .. } = self.rotation;
+        if maxage == 0 && maxbackups == 0 && !compress {
+            return;
+        }
+        if self.tidying.swap(true, Ordering::AcqRel) {
+            return; // the next rotation sees to the files that it leaves
+        }
+        let (path, rotation, tidying) =
+            (self.path.clone(), self.rotation.clone(), Arc::clone(&self.tidying));
+        let spawned =
+            std::thread::Builder::new().name("log-rotation".to_owned()).spawn(move || {
+                if let Err(error) = tidy_files(&path, &rotation, SystemTime::now()) {
+                    tracing::warn!(path = %path.display(), %error, "cannot tidy old log files");
+                }
+                tidying.store(false, Ordering::Release);
+            });
+        if spawned.is_err() {
+            self.tidying.store(false, Ordering::Release);
+        }
+    }
+}
+
+impl Sink for RotatingFile {
+    fn write(&self, line: &Line<'_>) -> io::Result<()> {
+        let bytes = line.text.len() as u64;
+        let mut state = self.state.lock();
+        let full = state.bytes > 0 && state.bytes + bytes > self.bytes_max();
+        // If the file cannot be renamed, the line still goes into it: a file that is too long is better than a lost
+        // line.
+        let rotated = if full { self.rotate(&mut state, SystemTime::now()) } else { Ok(()) };
+        state.file.write_all(line.text.as_bytes())?;
+        state.bytes += bytes;
+        rotated
+    }
+}
+
+/// The name of a file before its extension, and the extension with its dot.
+fn stem_and_extension(path: &Path) -> (String, String) {
+    let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+    let extension = path.extension().map(|extension| extension.to_string_lossy());
+    (stem.into_owned(), extension.map_or_else(String::new, |extension| format!(".{extension}")))
+}
+
+/// Deletes old files that are too many or too old, and compresses the others, as `rotation` says.
+fn tidy_files(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()> {
+    let (stem, extension) = stem_and_extension(path);
+    let directory = match path.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => directory,
+        _ => Path::new("."),
+    };
+    // The stamps of old files. A file and its compressed form have the same stamp, which is listed once.
+    let mut stamps: Vec<String> = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let name = entry?.file_name();
+        let Some(name) = name.to_str() else { continue };
+        let plain = name.strip_suffix(".gz").unwrap_or(name);
+        let stamp = plain
+            .strip_prefix(&stem)
+            .and_then(|rest| rest.strip_prefix('-'))
+            .and_then(|rest| rest.strip_suffix(&extension));
+        if let Some(stamp) = stamp.filter(|stamp| is_file_stamp(stamp)) {
+            stamps.push(stamp.to_owned());
+        }
+    }
+    stamps.sort_unstable_by(|a, b| b.cmp(a));
+    stamps.dedup();
+    let oldest = (rotation.maxage > 0).then(|| {
+        let age = Duration::from_secs(rotation.maxage.saturating_mul(86_400));
+        let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+        file_stamp(UNIX_EPOCH + since_epoch.saturating_sub(age), rotation.localtime)
+    });
+    // An error with one file is no reason to keep the others.
+    let mut done = Ok(());
+    let mut kept = Vec::new();
+    for (n, stamp) in stamps.iter().enumerate() {
+        let old = directory.join(format!("{stem}-{stamp}{extension}"));
+        let compressed = directory.join(format!("{stem}-{stamp}{extension}.gz"));
+        let too_many = rotation.maxbackups > 0 && n as u64 >= rotation.maxbackups;
+        if too_many || oldest.as_ref().is_some_and(|oldest| stamp < oldest) {
+            for file in [&old, &compressed] {
+                match fs::remove_file(file) {
+                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                        done = done.and(Err(error));
+                    }
+                    _ => {}
+                }
+            }
+        } else if rotation.compress && old.exists() {
+            kept.push((old, compressed));
+        }
+    }
+    // Not earlier: on a full disk, this needs the space of the files that go.
+    for (old, compressed) in kept {
+        done = done.and(compress(&old, &compressed));
+    }
+    done
+}
+
+/// Replaces `old` by its compressed form once that is whole on disk.
+fn compress(old: &Path, compressed: &Path) -> io::Result<()> {
+    let partial = compressed.with_extension("gz.part");
+    let written = || -> io::Result<()> {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let level = flate2::Compression::default();
+        let file = options.open(&partial)?;
+        own_like(&file, old);
+        let mut encoder = flate2::write::GzEncoder::new(file, level);
+        io::copy(&mut File::open(old)?, &mut encoder)?;
+        encoder.finish()?.sync_all()?;
+        fs::rename(&partial, compressed)
+    };
+    if let Err(error) = written() {
+        // A full disk needs its space. If it stays, the next attempt replaces it.
+        let _ = fs::remove_file(&partial);
+        return Err(error);
+    }
+    fs::remove_file(old)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_config::LogLevel;
+
+    #[test]
+    fn a_full_file_is_put_aside_and_old_ones_go() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let path = directory.path().join("q.log");
+        let rotation = Rotation { maxsize: 1, maxbackups: 1, compress: true, ..Default::default() };
+        for day in ["01", "02"] {
+            let name = format!("q-2020-01-{day}T00-00-00.000.log");
+            fs::write(directory.path().join(&name), "old").expect("a file of the test");
+        }
+        fs::write(directory.path().join("q-other.log"), "not ours").expect("a file of the test");
+        tidy_files(&path, &rotation, SystemTime::now()).expect("the directory can be read");
+        let mut names: Vec<String> = fs::read_dir(directory.path())
+            .expect("the directory can be read")
+            .map(|entry| entry.expect("it can").file_name().into_string().expect("it is UTF-8"))
+            .collect();
+        names.sort();
+        assert_eq!(names, ["q-2020-01-02T00-00-00.000.log.gz", "q-other.log"]);
+        let mut text = String::new();
+        let file = File::open(directory.path().join(&names[0])).expect("it is there");
+        io::Read::read_to_string(&mut flate2::read::GzDecoder::new(file), &mut text)
+            .expect("it is gzip");
+        assert_eq!(text, "old");
+
+        let rotation = Rotation { maxsize: 1, ..Default::default() };
+        let rotating = RotatingFile::open(&path, &rotation).expect("the file can be made");
+        let text = "x".repeat(700 * 1024) + "\n";
+        let line = Line { text: &text, level: LogLevel::Info, file: "a/b.rs" };
+        rotating.write(&line).expect("there is room");
+        rotating.write(&line).expect("there is room in the next file");
+        assert_eq!(fs::metadata(&path).expect("it is there").len(), text.len() as u64);
+        assert_eq!(fs::read_dir(directory.path()).expect("it can be read").count(), 4);
+
+        fs::remove_file(&path).expect("it is there");
+        rotating.write(&line).expect("a file that was taken away is made anew");
+        assert_eq!(fs::metadata(&path).expect("it is there").len(), text.len() as u64);
+    }
+
+    #[test]
+    fn old_files_go_even_if_the_others_cannot_be_compressed() {
+        let directory = tempfile::tempdir().expect("a directory for the test");
+        let rotation = Rotation { maxbackups: 1, compress: true, ..Default::default() };
+        let old = ["01", "02"]
+            .map(|day| directory.path().join(format!("q-2020-01-{day}T00-00-00.000.log")));
+        for file in &old {
+            fs::write(file, "old").expect("a file of the test");
+        }
+        // Nothing can be written there, as on a full disk.
+        fs::create_dir(old[1].with_extension("log.gz.part")).expect("a directory of the test");
+        let path = directory.path().join("q.log");
+        tidy_files(&path, &rotation, SystemTime::now()).expect_err("one cannot be compressed");
+        assert_eq!(old.map(|file| file.exists()), [false, true]);
+    }
+
+    #[test]
+    fn a_symlink_and_the_mode_stay() {
+        use std::os::unix::fs::{PermissionsExt, symlink};
+
+        let [here, there] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (link, target) = (here.path().join("q.log"), there.path().join("q.log"));
+        fs::write(&target, "old").unwrap();
+        fs::set_permissions(&target, fs::Permissions::from_mode(0o640)).unwrap();
+        symlink(&target, &link).unwrap();
+        let rotating = RotatingFile::open(&link, &Rotation::default()).unwrap();
+        rotating.rotate(&mut rotating.state.lock(), SystemTime::now()).unwrap();
+        let compressing = Rotation { compress: true, ..Default::default() };
+        tidy_files(&target, &compressing, SystemTime::now()).unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(fs::read(&link).unwrap(), b"");
+        let files = fs::read_dir(there.path()).unwrap();
+        let modes =
+            files.map(|file| file.unwrap().metadata().unwrap().permissions().mode() & 0o777);
+        assert_eq!(modes.collect::<Vec<_>>(), [0o640; 2]);
+    }
+}
