@@ -14,6 +14,7 @@ pub mod index_file;
 pub mod initial_log;
 pub mod install;
 pub mod lock;
+pub mod offline;
 pub mod page_cache;
 pub mod sha;
 pub mod snap_dir;

@@ -6,8 +6,8 @@ use engine_api::{Reclaim, Reclaimed};
 use quorate_ctl::size;
 
 use super::error::UtlError;
-use super::opened::LockedEngine;
-use crate::job::Job;
+use quorate_storage::offline::backend::LockedEngine;
+use quorate_storage::offline::job::Job;
 
 /// Gives space back in the data directory `dir`. Waits for a member that uses it. Answers the text to
 /// print.

@@ -6,7 +6,7 @@ use quorate_core::storage_version::MigrationError;
 use quorate_storage::FileError;
 use quorate_storage::wal::WalError;
 
-use crate::offline_error::OfflineError;
+use quorate_storage::offline::error::OfflineError;
 
 /// Why a command failed.
 #[derive(thiserror::Error, Debug)]

@@ -8,9 +8,9 @@ use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, Store};
 
 use super::error::UtlError;
-use super::opened::Backend;
 use super::output::Cell;
-use crate::job::Job;
+use quorate_storage::offline::backend::Backend;
+use quorate_storage::offline::job::Job;
 
 /// The hash, as `-w json` has it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Debug)]

@@ -2,25 +2,17 @@
 //! `etcd-dump-db`, with their arguments, output and exit codes.
 
 mod arguments;
-pub mod check;
-pub mod convert;
 mod defrag;
-pub mod directory;
 mod dump_db;
 mod dump_logs;
 mod error;
 mod hashkv;
-mod job;
 mod migrate;
-mod offline_error;
-mod opened;
 mod output;
-mod owner;
 mod progress;
 mod quote;
 mod signals;
 pub mod snapshot;
-mod verify;
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -34,15 +26,15 @@ use quorate_core::membership::ETCD_VERSION;
 use quorate_server::config::slot::parse_options;
 
 use arguments::{Cli, ConvertArgs, EngineTask, SnapshotTask, Task, with_two_dashes};
-use convert::{Converted, convert};
 use error::UtlError;
-use job::Job;
-use offline_error::OfflineError;
 use output::{Format, formatted, print, tell};
 use progress::TerminalProgress;
+use quorate_storage::offline::convert::{Converted, convert};
+use quorate_storage::offline::error::OfflineError;
+use quorate_storage::offline::job::Job;
+use quorate_storage::offline::restore::restore;
 use signals::{end_by_signal, is_signalled, note_signals};
-use snapshot::restore::restore;
-use snapshot::restore_command;
+use snapshot::restore;
 
 /// The tools of etcd that the binary becomes through links with their names, and their commands here.
 const LINKS: [(&str, Option<&str>); 3] =
@@ -128,12 +120,12 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             print(&formatted(form, &status.cells(), &status))?;
         }
         Task::Snapshot(SnapshotTask::Restore(args)) => {
-            let plan = restore_command::plan(args)?;
+            let plan = restore::plan(args)?;
             note_signals();
             let begun = Instant::now();
             let restored = restore(&plan, job)?;
             progress.finish();
-            tell(restore_command::summary(&restored, begun.elapsed().as_secs_f64(), &plan));
+            tell(restore::summary(&restored, begun.elapsed().as_secs_f64(), &plan));
         }
         Task::Hashkv(args) => {
             let form = Format::named(&write_out)?;
@@ -147,7 +139,8 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
         }
         Task::Check(args) => {
             let json = Format::is_json(&write_out)?;
-            let report = check::check(&args.dir, args.wal_dir.as_deref(), job)?;
+            let report =
+                quorate_storage::offline::check::check(&args.dir, args.wal_dir.as_deref(), job)?;
             print(&match json {
                 true => format!("{}\n", serde_json::json!(report)),
                 false => report.text(),
@@ -197,11 +190,11 @@ fn engine(name: &str, options: &str) -> Result<(&'static BuiltIn, Options), UtlE
     Ok((engine, options))
 }
 
-fn convert_plan(args: ConvertArgs) -> Result<convert::Plan, UtlError> {
+fn convert_plan(args: ConvertArgs) -> Result<quorate_storage::offline::convert::Plan, UtlError> {
     let (engine, options) = engine(&args.engine, &args.engine_options)?;
     let from_options = parse_options(&args.from_engine_options)
         .map_err(|what| UtlError::Refused(format!("--from-engine-options: {what}")))?;
-    Ok(convert::Plan {
+    Ok(quorate_storage::offline::convert::Plan {
         from: args.from_dir,
         from_wal: args.from_wal_dir,
         from_options,

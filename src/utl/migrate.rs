@@ -11,9 +11,9 @@ use quorate_storage::disk::OsDisk;
 use quorate_storage::wal;
 
 use super::error::UtlError;
-use super::opened::LockedEngine;
 use super::output::tell;
-use crate::job::Job;
+use quorate_storage::offline::backend::LockedEngine;
+use quorate_storage::offline::job::Job;
 
 /// The oldest version that there is a way to.
 const OLDEST: Version = Version { major: 3, minor: 5, patch: 0 };

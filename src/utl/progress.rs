@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use crate::job::Progress;
 use crate::output::tell;
+use quorate_storage::offline::job::Progress;
 
 /// A bar that appears with the first step.
 pub struct TerminalProgress(ProgressBar);

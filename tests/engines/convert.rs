@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use quorate::core::bbolt::{BucketSource, PAGE_BYTES, Pairs, Reader, write_compact};
 use quorate::engines::{ALL, BuiltIn, DEFAULT, etcds};
-use quorate::utl::directory::target::CONVERTING;
+use quorate::storage::offline::directory::target::CONVERTING;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use serde_json::Value;

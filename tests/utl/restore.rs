@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate::engines::{DEFAULT, names};
-use quorate::utl::directory::target::RESTORING;
+use quorate::storage::offline::directory::target::RESTORING;
 
 use crate::process::{BINARY, Setup, files, limit_file_bytes, runtime};
 use crate::tmpfs::Tmpfs;

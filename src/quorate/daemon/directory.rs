@@ -15,8 +15,8 @@ use crate::core::types::{ClusterId, MemberId};
 use crate::engines::{self, BuiltIn};
 use crate::storage::disk::{Disk, OsDisk};
 use crate::storage::lock::{DataDirLock, LockError};
+use crate::storage::offline::directory::target::{CONVERTING, RESTORING};
 use crate::storage::wal;
-use crate::utl::directory::target::{CONVERTING, RESTORING};
 
 /// How long a start waits for the process that uses the directory. A member that is started anew at once needs it, because
 /// the process before may still be writing its last bytes.

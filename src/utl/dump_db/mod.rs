@@ -12,9 +12,9 @@ use engine_api::Table;
 use quorate_core::mvcc::hash::hash_all;
 
 use super::error::UtlError;
-use super::opened::Backend;
 use super::output::print;
-use crate::job::Job;
+use quorate_storage::offline::backend::Backend;
+use quorate_storage::offline::job::Job;
 
 #[derive(Subcommand, Debug)]
 pub enum DbCommand {
@@ -107,7 +107,7 @@ fn is_own(bucket: &[u8], key: &[u8]) -> bool {
     bucket == b"meta" && matches!(key, b"consistent_index" | b"term" | b"storageVersion")
 }
 
-fn hash_file(database: &super::opened::Database) -> Result<u32, UtlError> {
+fn hash_file(database: &quorate_storage::offline::backend::Database) -> Result<u32, UtlError> {
     let damaged = |error| database.damaged(error);
     let mut hash = 0;
     for name in database.reader.buckets().map_err(damaged)? {

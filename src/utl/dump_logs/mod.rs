@@ -17,13 +17,13 @@ use quorate_core::meta::conf_state_json;
 use quorate_core::snap::{SnapDamage, decode};
 use quorate_storage::FileError;
 
-use super::check::snapshot_names;
 use super::error::UtlError;
 use super::output::{print, tell};
 use decoder::Decoder;
 use entries::Content;
 use kind::is_filter;
 use message::Messages;
+use quorate_storage::offline::check::snapshot_names;
 
 /// The type of a request in the log.
 const REQUEST: &str = ".etcdserverpb.InternalRaftRequest";

@@ -1,502 +1,80 @@
-//! Makes the data directory of a new cluster's member from a backup.
-//!
-//! The directory is built beside its place and gets its name when all of it is on disk:
-//!
-//! ```text
-//! DIR/member.restoring/snap/db      a copy of the backup, for the engine `bbolt`
-//!                      engine-X/    the rows of the backup, for another engine
-//!                      snap/        the snapshot that the log begins with
-//!                      wal/         the log, unless `--wal-dir` names another place
-//! DIR/member                         the new name of member.restoring
-//! ```
-//!
-//! A thread of its own computes the SHA-256 while the backup is copied and the new engine is opened. Another thread lets
-//! the disk write the copy.
+//! `snapshot restore`: turns the flags into a plan, and tells the result.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::fs::File;
-use std::io;
-use std::ops::{Bound, ControlFlow};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::error::Error;
 
-use engine_api::{Batch, Durability, EngineError, Options, Table, View};
-use quorate_proto::{raftpb, walpb};
-
-use super::wal_dir::WalDir;
-use crate::directory::files::{check_free_space, copy_part, create_dir, remove, sync_below};
-use crate::directory::target::{RESTORE, RESTORING, Target, place};
-use crate::job::Job;
-use crate::offline_error::OfflineError;
-use crate::opened::{Backend, NamedEngine};
-use crate::owner::AsOwner;
-use engine_built_in::BuiltIn;
-use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
 use quorate_core::membership::MemberRecord;
-use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
-use quorate_core::mvcc::compact::SCHEDULED;
-use quorate_core::mvcc::keyspace::{parse_revision_key, revision_key};
-use quorate_core::snap::{V2Member, V2Membership};
-use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::SegmentName;
-use quorate_storage::FileError;
-use quorate_storage::bulk_load::foreign_buckets;
-use quorate_storage::disk::{OsDisk, SharedDisk};
-use quorate_storage::initial_log::{InitialLog, initial_log};
-use quorate_storage::sha::FastSha;
-use quorate_storage::snap_dir::SnapDir;
-use quorate_storage::wal::{self, WalLog, WalOptions};
+use quorate_core::types::MemberId;
+use quorate_ctl::size;
+use quorate_server::bootstrap::resolve;
+use quorate_server::config::validate::parse_initial;
+use quorate_server::config::{Config, Url};
+use quorate_storage::initial_log::{founders, own};
 
-/// The plan of a restore: the source, and the new member.
-#[derive(Debug)]
-pub struct Plan {
-    /// A backup, a copy of etcd's `db`, or the data directory of a member that does not run.
-    pub from: PathBuf,
-    /// Whether a file without a SHA-256, or with a wrong one, is taken too.
-    pub skip_hash_check: bool,
-    /// The founders of the new cluster.
-    pub members: BTreeMap<MemberId, MemberRecord>,
-    /// The one of `members` whose directory this becomes.
-    pub member: MemberId,
-    pub data_dir: PathBuf,
-    /// The directory of the log, if it is not to be in the data directory.
-    pub wal_dir: Option<PathBuf>,
-    /// How far the revision is raised; 0 leaves it. All revisions up to the new one become compacted.
-    pub bump_revision: u64,
-    pub engine: &'static BuiltIn,
-    pub options: Options,
-}
+use crate::arguments::RestoreArgs;
+use crate::error::UtlError;
+use quorate_storage::offline::restore::{Plan, Restored};
 
-/// The result of a restore.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Restored {
-    pub data_dir: PathBuf,
-    pub engine: &'static str,
-    /// This member.
-    pub member: MemberId,
-    /// All members of the new cluster.
-    pub members: Vec<MemberRecord>,
-    pub revision: i64,
-    /// Whether one of `members` has the ID of a member in the backup.
-    pub reuses_ids: bool,
-}
-
-impl fmt::Display for Restored {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // etcdutl's words: scripts wait for them.
-        for MemberRecord { id, name, peer_urls, .. } in &self.members {
-            writeln!(f, "added member {id:x} ({name}) at {}", peer_urls.join(","))?;
-        }
-        let Restored { data_dir, engine, member, revision, .. } = self;
-        let dir = data_dir.display();
-        write!(f, "restored {dir} for member {member} (engine {engine}), revision {revision}")
-    }
-}
-
-/// Makes the data directory of `plan`.
-///
 /// # Errors
-/// [`OfflineError`]; the new directory is removed.
-pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
-    let members = &plan.members;
-    let mut born = initial_log(members, plan.member);
-    // As etcdutl writes it: the first member's vote.
-    born.hard_state.vote = members.keys().next().map_or(0, |id| id.0);
-    if plan.engine.home_in(Path::new("")).is_none() {
-        return Err(OfflineError::Refused(format!(
-            "engine {} has no files, so nothing can be restored to it",
-            plan.engine.name()
-        )));
-    }
-    let is_resumed = plan.data_dir.join(RESTORING).exists();
-    let wal =
-        plan.wal_dir.as_deref().map(|wal| check_wal_dir(wal, &born, is_resumed)).transpose()?;
-    let source = Backend::open(&plan.from, job).map_err(|error| {
-        // Of a damaged backup, the SHA-256 says it best.
-        if matches!(error, OfflineError::Database { .. })
-            && !plan.skip_hash_check
-            && let Err(wrong @ OfflineError::Refused(_)) = check_digest(&plan.from, job.interrupted)
-        {
-            return wrong;
-        }
-        error
-    })?;
-    let verify = must_verify(plan, &source)?;
-    let from = std::fs::canonicalize(&plan.from).map_err(FileError::at("find", &plan.from))?;
-    // Directories that were prepared for the member say who it runs as.
-    let prepared: Vec<&Path> = [&*plan.data_dir].into_iter().chain(wal.as_deref()).collect();
-    let _owner = AsOwner::of(&prepared, job);
-    let target = Target::begin(
-        &RESTORE,
-        &from,
-        &plan.data_dir,
-        wal.as_deref(),
-        plan.engine.name(),
-        job.progress,
-    )?;
-    if let Some(wal) = wal.as_ref().filter(|_| is_resumed)
-        && is_left(wal, &born)
-    {
-        remove(&wal.join(SegmentName { seq: 0, index: 0 }.to_string()))?;
-    }
-    let work = target.work();
-    let mut bytes = match &source {
-        Backend::File(file) => file.reader.pages() * u64::from(file.reader.page_bytes()),
-        Backend::Directory(place) => {
-            place.opened.engine.size_in_use().map_err(|error| place.opened.failed(error))?
-        }
+/// `Arguments`, `Refused`.
+pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
+    let [from] = &args.files[..] else {
+        return Err(UtlError::Arguments(
+            "snapshot restore requires exactly one argument".to_owned(),
+        ));
     };
-    // Other engines than bbolt get no free pages. The rows are counted only if that matters, because it takes time.
-    if !takes_file(plan.engine) && check_free_space(target.dir(), bytes, "restore").is_err() {
-        bytes = live_bytes(&source, job)?;
+    if (args.bump_revision > 0) != args.mark_compacted {
+        return Err(UtlError::Arguments(
+            "--mark-compacted required if --bump-revision > 0, and without effect otherwise: give both flags or none"
+                .to_owned(),
+        ));
     }
-    check_free_space(target.dir(), bytes, "restore")?;
-
-    job.progress.step("restoring", bytes);
-    let (revision, reuses_ids) = while_checked(source.path(), verify, job, |job| {
-        let engine = rows(plan, &source, &work, job)?;
-        job.check()?;
-        let view = engine.view()?;
-        let batch = changes(plan, &born, members, &*view).map_err(|failed| match failed {
-            RewriteError::Engine(error) => engine.failed(error),
-            RewriteError::Refused(what) => OfflineError::Refused(what),
-        })?;
-        let reuses_ids = has_any(&*view, members).map_err(|error| engine.failed(error))?;
-        drop(view);
-        engine
-            .engine
-            .commit(&batch.0, Durability::Durable)
-            .map_err(|error| engine.failed(error))?;
-        Ok((batch.1, reuses_ids))
-    })?;
-    job.check()?;
-    // A log elsewhere appears just before the member that needs it.
-    let snapshot = snapshot_of(&born, members);
-    let disk: SharedDisk = Arc::new(OsDisk);
-    let snaps = SnapDir::open(disk.clone(), &work.join("snap"))?;
-    snaps.save(&snapshot)?;
-    let data_dir = target.dir().to_path_buf();
-    let member = data_dir.join("member");
-    let wal = wal.unwrap_or_else(|| member.join("wal"));
-    let mut wal = WalDir::new(
-        wal.strip_prefix(&member).map_or_else(|_| wal.clone(), |below| work.join(below)),
-    );
-    let written = wal
-        .fill(|dir| write_log(&disk, dir, &born, &snapshot))
-        .and_then(|()| Ok(sync_below(&work)?));
-    let undo = |_: &OfflineError| {
-        if let Err(error) = wal.undo(&member) {
-            job.progress.warn(format!("the log of an unfinished restore stays: {error}"));
-        }
-    };
-    written.inspect_err(undo)?;
-    target.finish().inspect_err(undo)?;
-    Ok(Restored {
-        data_dir,
-        engine: plan.engine.name(),
-        member: born.member_id,
-        members: members.values().cloned().collect(),
-        revision,
-        reuses_ids,
+    let (engine, options) = crate::engine(&args.engine, &args.engine_options)?;
+    let members = members(&args).map_err(|error| UtlError::Refused(error.to_string()))?;
+    Ok(Plan {
+        from: from.clone(),
+        skip_hash_check: args.skip_hash_check,
+        member: own(&members, &args.name),
+        members,
+        data_dir: args.data_dir.unwrap_or_else(|| format!("{}.etcd", args.name).into()),
+        wal_dir: args.wal_dir,
+        bump_revision: args.bump_revision,
+        engine,
+        options,
     })
 }
 
-/// Refuses the WAL directory of a member. Answers the path without links.
-fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<PathBuf, OfflineError> {
-    let (dir, _) = place(wal)?;
-    if wal::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
-        // Begins with etcdutl's words: scripts match them.
-        return Err(OfflineError::Refused(format!(
-            "wal-dir {:?} exists and holds a WAL: move its files away, or name another directory",
-            wal.display().to_string()
-        )));
-    }
-    Ok(dir)
+/// The founders of the new cluster, checked as at a first start.
+fn members(args: &RestoreArgs) -> Result<BTreeMap<MemberId, MemberRecord>, Box<dyn Error>> {
+    let mut config = Config::default();
+    config.member.name.clone_from(&args.name);
+    config.cluster.token.clone_from(&args.initial_cluster_token);
+    config.cluster.advertise_peer_urls = Url::parse_list(&args.initial_advertise_peer_urls)?;
+    config.cluster.initial = parse_initial(&args.initial_cluster)?;
+    config.check_bootstrap(&resolve)?;
+    Ok(founders(&config.cluster.initial, &config.cluster.token)?)
 }
 
-/// Whether the log at `wal` is the one that this restore writes. A restore that was killed can leave it.
-fn is_left(wal: &Path, born: &InitialLog) -> bool {
-    wal::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
-        log.metadata == born.metadata()
-            && log.entries == born.entries
-            && log.hard_state == born.hard_state
-    })
-}
-
-/// Whether the backup has a member with the ID of one of `members`.
-fn has_any(
-    view: &dyn View,
-    members: &BTreeMap<MemberId, MemberRecord>,
-) -> Result<bool, EngineError> {
-    for id in members.keys() {
-        if view.get(Table::Members, id.to_string().as_bytes())?.is_some() {
-            return Ok(true);
+/// The lines about a restored directory, for people.
+pub fn summary(restored: &Restored, seconds: f64, plan: &Plan) -> String {
+    let mut text = match std::fs::metadata(&plan.from) {
+        Ok(found) if found.is_file() => {
+            format!("{restored}; {} in {seconds:.1} s", size(found.len()))
         }
-    }
-    Ok(false)
-}
-
-/// Whether the backup has a SHA-256 that has to be right.
-fn must_verify(plan: &Plan, source: &Backend) -> Result<bool, OfflineError> {
-    if plan.from.is_dir() {
-        return Ok(false);
-    }
-    let path = source.path();
-    let bytes = std::fs::metadata(path).map_err(FileError::at("examine", path))?.len();
-    match (has_digest(bytes), plan.skip_hash_check) {
-        (_, true) => Ok(false),
-        (true, false) => Ok(true),
-        (false, false) => Err(OfflineError::Refused(format!(
-            "snapshot missing hash but --skip-hash-check=false: {} does not end in a SHA-256. A copy of the file db has \
-             none; a backup without it was cut short",
-            path.display()
-        ))),
-    }
-}
-
-/// Whether a backup becomes the engine's file as it is.
-fn takes_file(engine: &BuiltIn) -> bool {
-    engine.home_in(Path::new("")).is_some_and(|home| home.file.is_some())
-}
-
-/// Bytes of all rows that can be read. If the source is damaged, the copying of the rows tells where.
-fn live_bytes(source: &Backend, job: &Job<'_>) -> Result<u64, OfflineError> {
-    let view = source.view()?;
-    let mut bytes = 0;
-    for table in Table::ALL {
-        let scanned = view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
-            bytes += (key.len() + value.len()) as u64;
-            if (job.interrupted)() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        });
-        job.check()?;
-        if scanned.is_err() {
-            break;
-        }
-    }
-    Ok(bytes)
-}
-
-/// Makes the new engine by `work`, while a thread checks the SHA-256 of the backup at `path` if `verify` says so. Both have
-/// ended when this returns.
-fn while_checked<T>(
-    path: &Path,
-    verify: bool,
-    job: &Job<'_>,
-    work: impl FnOnce(&Job<'_>) -> Result<T, OfflineError>,
-) -> Result<T, OfflineError> {
-    // Set by the thread that checks, and by the thread that works. Each ends the other's work.
-    let (damaged, failed) = (AtomicBool::new(false), AtomicBool::new(false));
-    let work_ends = || damaged.load(Ordering::Relaxed) || (job.interrupted)();
-    let check_ends = || failed.load(Ordering::Relaxed) || (job.interrupted)();
-    let working = Job { interrupted: &work_ends, ..*job };
-    let (done, checked) = std::thread::scope(|scope| {
-        let checking = verify.then(|| {
-            scope.spawn(|| {
-                let checked = check_digest(path, &check_ends);
-                damaged.store(checked.is_err(), Ordering::Relaxed);
-                checked
-            })
-        });
-        let done = work(&working);
-        failed.store(done.as_ref().is_err_and(is_of_the_disk), Ordering::Relaxed);
-        let checked = checking.map(|checking| checking.join().expect("the thread does not panic"));
-        (done, checked)
-    });
-    // Of a damaged file, the SHA-256 says it best.
-    if !failed.load(Ordering::Relaxed) {
-        checked.transpose()?;
-    }
-    done
-}
-
-/// Copies all rows into a new engine below `work`.
-fn rows(
-    plan: &Plan,
-    source: &Backend,
-    work: &Path,
-    job: &Job<'_>,
-) -> Result<NamedEngine, OfflineError> {
-    let home = plan.engine.home_in(work).expect("it has files");
-    let open = || NamedEngine::open(plan.engine, home.dir.clone(), &plan.options);
-    match source {
-        Backend::File(file) if home.file.is_some() => {
-            // Without the SHA-256 behind the pages.
-            let bytes = file.reader.pages() * u64::from(file.reader.page_bytes());
-            create_dir(&home.dir)?;
-            copy_part(source.path(), &home.path(), bytes, job, open)
-        }
-        source => {
-            copy_rows(plan, source, home.dir.clone(), job)?;
-            open()
-        }
-    }
-}
-
-/// Whether a copy has failed for a reason that a damaged backup cannot give.
-fn is_of_the_disk(error: &OfflineError) -> bool {
-    matches!(
-        error,
-        OfflineError::File(_) | OfflineError::Engine { source: EngineError::Io { .. }, .. }
-    )
-}
-
-fn check_digest(path: &Path, interrupted: &(dyn Fn() -> bool + Sync)) -> Result<(), OfflineError> {
-    /// Reads a file until `interrupted` answers true.
-    struct InterruptibleFile<'a> {
-        file: File,
-        interrupted: &'a (dyn Fn() -> bool + Sync),
-    }
-    impl ReadAt for InterruptibleFile<'_> {
-        fn size(&self) -> io::Result<u64> {
-            Ok(self.file.metadata()?.len())
-        }
-
-        fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
-            if (self.interrupted)() {
-                return Err(io::Error::other("interrupted"));
-            }
-            // The checker asks again for missing bytes only if the file ends.
-            std::os::unix::fs::FileExt::read_exact_at(&self.file, buffer, at).map(|()| buffer.len())
-        }
-    }
-    let file = File::open(path).map_err(FileError::at("open", path))?;
-    match verify_digest_with(&InterruptibleFile { file, interrupted }, FastSha::default()) {
-        Ok(_) => Ok(()),
-        Err(DigestError::Read { .. }) if interrupted() => Err(OfflineError::Interrupted),
-        // etcdutl's words: scripts match them.
-        Err(DigestError::Mismatch { computed, stored }) => Err(OfflineError::Refused(format!(
-            "expected sha256 {}, got {}: {} is damaged, or was changed after it was saved",
-            hex(&stored),
-            hex(&computed),
-            path.display()
-        ))),
-        Err(source) => Err(OfflineError::Digest { path: path.to_path_buf(), source }),
-    }
-}
-
-/// Copies row by row.
-fn copy_rows(
-    plan: &Plan,
-    source: &Backend,
-    dir: PathBuf,
-    job: &Job<'_>,
-) -> Result<(), OfflineError> {
-    if let Backend::File(file) = source {
-        let foreign = foreign_buckets(&file.reader).map_err(|error| file.damaged(error))?;
-        for name in foreign {
-            job.progress.warn(format!("left out bucket {name:?}, which is not etcd's"));
-        }
-    }
-    let new = NamedEngine::open(plan.engine, dir, &plan.options.clone().alone())?;
-    let view = source.view()?;
-    new.fill(
-        &mut |table, visit| {
-            let scanned = view.scan(table, Bound::Unbounded, Bound::Unbounded, visit);
-            scanned.map_err(|error| source.unreadable(error.into()))
-        },
-        job,
-    )
-}
-
-enum RewriteError {
-    Engine(EngineError),
-    Refused(String),
-}
-
-impl From<EngineError> for RewriteError {
-    fn from(error: EngineError) -> Self {
-        RewriteError::Engine(error)
-    }
-}
-
-/// The changes that turn the rows into those of the new cluster's member, and the new revision.
-fn changes(
-    plan: &Plan,
-    born: &InitialLog,
-    members: &BTreeMap<MemberId, MemberRecord>,
-    view: &dyn View,
-) -> Result<(Batch, i64), RewriteError> {
-    let mut batch = Batch::default();
-    for table in [Table::Members, Table::MembersRemoved] {
-        view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, _| {
-            batch.delete(table, key.to_vec());
-            ControlFlow::Continue(())
-        })?;
-    }
-    for (id, member) in members {
-        let record = serde_json::to_vec(member).expect("a member is always JSON");
-        batch.put(Table::Members, id.to_string(), record);
-    }
-    let number = |number: u64| number.to_be_bytes().to_vec();
-    batch.put(Table::Meta, CONSISTENT_INDEX, number(born.hard_state.commit));
-    batch.put(Table::Meta, TERM, number(born.hard_state.term));
-    batch.put(Table::Meta, CONF_STATE, conf_state_json(&conf_state(members)));
-
-    let newest = match view.last(Table::Key)? {
-        None => 0,
-        Some((key, _)) => match parse_revision_key(&key) {
-            Some((revision, _)) => revision.main,
-            None => {
-                let key = key.escape_ascii();
-                return Err(RewriteError::Refused(format!(
-                    "the row {key} of table key is no revision of a key"
-                )));
-            }
-        },
+        _ => format!("{restored}; {seconds:.1} s"),
     };
+    if restored.reuses_ids && restored.members.len() > 1 {
+        text.push_str(
+            "\nwarning: the new cluster has member IDs of the cluster in the backup. Stop all members and restore all of \
+             them from this backup, never one alone. To replace a single member, use `etcdctl member remove` and \
+             `etcdctl member add` instead",
+        );
+    }
     if plan.bump_revision == 0 {
-        return Ok((batch, newest.max(1)));
+        text.push_str(
+            "\nnote: clients that have seen later revisions, such as Kubernetes, can miss changes. Restart them, or \
+             restore with --bump-revision 1000000000 --mark-compacted",
+        );
     }
-    let raised = i64::try_from(plan.bump_revision).ok().and_then(|by| newest.checked_add(by));
-    let Some(raised) = raised else {
-        let by = plan.bump_revision;
-        return Err(RewriteError::Refused(format!(
-            "--bump-revision {by}: revision {newest} cannot be raised so far"
-        )));
-    };
-    let revision = revision_key(Revision::main(raised), false);
-    batch.put(Table::Key, revision.clone(), Vec::<u8>::new());
-    batch.put(Table::Meta, SCHEDULED, revision);
-    Ok((batch, raised))
-}
-
-fn conf_state(members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::ConfState {
-    raftpb::ConfState { voters: members.keys().map(|id| id.0).collect(), ..Default::default() }
-}
-
-/// The snapshot that the member's log begins with.
-fn snapshot_of(born: &InitialLog, members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::Snapshot {
-    let listed = members.values().map(|member| V2Member {
-        id: member.id,
-        peer_urls: member.peer_urls.clone(),
-        name: member.name.clone(),
-        ..V2Member::default()
-    });
-    let stored = V2Membership { members: listed.collect(), ..V2Membership::default() };
-    raftpb::Snapshot {
-        data: stored.to_v2_store().into(),
-        metadata: Some(raftpb::SnapshotMetadata {
-            conf_state: Some(conf_state(members)),
-            index: born.hard_state.commit,
-            term: born.hard_state.term,
-        }),
-    }
-}
-
-fn write_log(
-    disk: &SharedDisk,
-    dir: &Path,
-    born: &InitialLog,
-    snapshot: &raftpb::Snapshot,
-) -> Result<(), OfflineError> {
-    let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
-    let (entries, state) = (&born.entries, &born.hard_state);
-    let metadata = born.metadata();
-    let mut log = WalLog::create_holding(disk.clone(), dir, &metadata, entries, state, options)?;
-    let raftpb::SnapshotMetadata { conf_state, index, term } =
-        snapshot.metadata.clone().expect("it was just made");
-    log.save_snapshot(&walpb::Snapshot { index: Some(index), term: Some(term), conf_state })?;
-    Ok(log.close()?)
+    text
 }

@@ -9,12 +9,12 @@ use rustc_hash::FxBuildHasher;
 use serde::Serialize;
 
 use crate::error::UtlError;
-use crate::job::Job;
-use crate::opened::Database;
 use crate::output::Cell;
 use quorate_core::membership::Version;
 use quorate_core::mvcc::keyspace::{parse_revision_key, peek};
 use quorate_core::storage_version::STORAGE_VERSION;
+use quorate_storage::offline::backend::Database;
+use quorate_storage::offline::job::Job;
 
 /// The content of a backup.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Debug)]

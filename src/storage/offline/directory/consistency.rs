@@ -5,15 +5,15 @@ use std::path::Path;
 use engine_api::{Batch, Table, View};
 use quorate_proto::{raftpb, walpb};
 
-use crate::offline_error::OfflineError;
+use crate::disk::OsDisk;
+use crate::offline::error::OfflineError;
+use crate::wal;
 use quorate_core::apply::StoredState;
 use quorate_core::membership::Membership;
 use quorate_core::membership_recovery::{self, Votes};
 use quorate_core::snap::db_name;
 use quorate_core::storage_version::STORAGE_VERSION;
 use quorate_core::types::{ClusterId, MemberId};
-use quorate_storage::disk::OsDisk;
-use quorate_storage::wal;
 
 /// A data directory, and its names in messages.
 pub struct DataDir<'a> {

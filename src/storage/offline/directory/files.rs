@@ -14,11 +14,11 @@ use engine_shared::files::LOST_FOUND;
 use engine_shared::write_back;
 use nix::sys::statvfs::statvfs;
 
-use quorate_storage::FileError;
-use quorate_storage::disk::data_from;
+use crate::FileError;
+use crate::disk::data_from;
 
-use crate::job::Job;
-use crate::offline_error::OfflineError;
+use crate::offline::error::OfflineError;
+use crate::offline::job::Job;
 
 /// Bytes that are read and written at once; between two of them an interrupt is noticed.
 const CHUNK_BYTES: usize = 1 << 20;

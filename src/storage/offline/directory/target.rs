@@ -10,12 +10,12 @@ use engine_shared::files::LOST_FOUND;
 use engine_shared::replace::follow_links;
 use serde_json::json;
 
-use quorate_storage::FileError;
-use quorate_storage::disk::{Disk, DiskFile, LockKind, OpenMode, OsDisk};
+use crate::FileError;
+use crate::disk::{Disk, DiskFile, LockKind, OpenMode, OsDisk};
 
 use super::files::{create_dir, remove, sync_dir};
-use crate::job::Progress;
-use crate::offline_error::OfflineError;
+use crate::offline::error::OfflineError;
+use crate::offline::job::Progress;
 
 /// The name of a member's directory while a conversion fills it.
 pub const CONVERTING: &str = "member.converting";
@@ -228,7 +228,7 @@ pub(crate) fn place(to: &Path) -> Result<(PathBuf, Option<PathBuf>), OfflineErro
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::Job;
+    use crate::offline::job::Job;
 
     fn begin(source: &Path, to: &Path) -> Result<Target<'static>, String> {
         Target::begin(&CONVERSION, source, to, None, "x", Job::silent().progress)

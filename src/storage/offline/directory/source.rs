@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 
+use crate::FileError;
+use crate::disk::OsDisk;
+use crate::lock::LockError;
+use crate::wal;
 use engine_built_in::{self as engines, BuiltIn};
 use quorate_core::wal::SegmentName;
-use quorate_storage::FileError;
-use quorate_storage::disk::OsDisk;
-use quorate_storage::lock::LockError;
-use quorate_storage::wal;
 
 use super::files::Tree;
 use super::target::CONVERTING;
-use crate::job::Job;
-use crate::offline_error::OfflineError;
+use crate::offline::error::OfflineError;
+use crate::offline::job::Job;
 
 /// A data directory that no member uses as long as this lives.
 pub struct Source {
@@ -213,7 +213,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use quorate_storage::lock::DataDirLock;
+    use crate::lock::DataDirLock;
 
     fn refusal(dir: &Path) -> String {
         match Source::take(dir, None, &Job::silent()) {

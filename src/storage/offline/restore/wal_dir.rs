@@ -4,13 +4,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::FileError;
+use crate::disk::{Disk, OsDisk};
+use crate::wal::{WalError, has_log};
 use engine_shared::replace::dir_of;
-use quorate_storage::FileError;
-use quorate_storage::disk::{Disk, OsDisk};
-use quorate_storage::wal::{WalError, has_log};
 
-use crate::directory::files::{create_dir, remove, sync_dir};
-use crate::offline_error::OfflineError;
+use crate::offline::directory::files::{create_dir, remove, sync_dir};
+use crate::offline::error::OfflineError;
 
 const UNFINISHED: &str = "wal.restoring";
 

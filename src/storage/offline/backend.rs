@@ -8,19 +8,19 @@ use std::sync::{Arc, mpsc};
 
 use engine_api::{Batch, Durability, Engine, EngineError, Options, Table, View};
 
+use crate::FileError;
+use crate::bulk_load::{Visit, fill};
+use crate::disk::OsDisk;
+use crate::lock::{DataDirLock, LockError};
 use engine_built_in::{self as engines, BuiltIn};
 use engine_shared::files::private_file;
 use engine_shared::replace::own_like;
 use quorate_core::bbolt::{LONG_KEYS, ReadAt, Reader};
 use quorate_core::mvcc::ReadError;
-use quorate_storage::FileError;
-use quorate_storage::bulk_load::{Visit, fill};
-use quorate_storage::disk::OsDisk;
-use quorate_storage::lock::{DataDirLock, LockError};
 
 use super::owner::AsOwner;
-use crate::job::Job;
-use crate::offline_error::OfflineError;
+use crate::offline::error::OfflineError;
+use crate::offline::job::Job;
 
 /// An open engine, and its name in messages.
 pub struct NamedEngine {

@@ -24,23 +24,23 @@ use std::time::Instant;
 use engine_api::{Durability, Options, Table, View};
 use serde::Serialize;
 
+use crate::FileError;
+use crate::bulk_load::foreign_buckets;
+use crate::disk::{Disk, OpenMode, OsDisk};
+use crate::snap_dir::SnapDir;
 use engine_built_in::BuiltIn;
 use engine_built_in::Home;
 use quorate_core::bbolt::Reader;
 use quorate_core::mvcc::saved_index::MARKS;
-use quorate_storage::FileError;
-use quorate_storage::bulk_load::foreign_buckets;
-use quorate_storage::disk::{Disk, OpenMode, OsDisk};
-use quorate_storage::snap_dir::SnapDir;
 
-use super::directory::agreement::{DataDir, check_consistency};
+use super::backend::NamedEngine;
+use super::compare::{first_difference, hash_kv};
+use super::directory::consistency::{DataDir, check_consistency};
 use super::directory::files::{check_free_space, give, remove, sync_below};
 use super::directory::source::Source;
 use super::directory::target::{CONVERSION, Target};
-use super::opened::NamedEngine;
-use super::verify::{first_difference, hash_kv};
-use crate::job::Job;
-use crate::offline_error::OfflineError;
+use crate::offline::error::OfflineError;
+use crate::offline::job::Job;
 
 /// Bytes that are read between two looks at whether to go on.
 const LOOK_BYTES: u64 = 8 << 20;

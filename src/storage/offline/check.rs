@@ -8,19 +8,19 @@ use std::sync::Arc;
 use quorate_proto::{raftpb, walpb};
 use serde::Serialize;
 
+use crate::FileError;
+use crate::disk::OsDisk;
+use crate::snap_dir::SnapDir;
+use crate::snap_fallback::{self, Fallback, lost_snapshot_remedy};
+use crate::wal::{self, WalError, newest};
 use quorate_core::membership::REPLACE_MEMBER;
 use quorate_core::mvcc::Store;
 use quorate_core::snap::{SnapName, decode};
-use quorate_storage::FileError;
-use quorate_storage::disk::OsDisk;
-use quorate_storage::snap_dir::SnapDir;
-use quorate_storage::snap_fallback::{self, Fallback, lost_snapshot_remedy};
-use quorate_storage::wal::{self, WalError, newest};
 
-use super::directory::agreement::{Consistency, DataDir, check_consistency};
-use super::opened::{Backend, engine_of};
-use crate::job::Job;
-use crate::offline_error::OfflineError;
+use super::backend::{Backend, engine_of};
+use super::directory::consistency::{Consistency, DataDir, check_consistency};
+use crate::offline::error::OfflineError;
+use crate::offline::job::Job;
 
 /// Damage, and the way out.
 #[derive(Clone, PartialEq, Eq, Serialize, Debug)]
@@ -263,8 +263,8 @@ fn check_engine(backend: &Backend, engine: &str) -> Result<String, OfflineError>
 
 #[cfg(test)]
 mod tests {
-    use quorate_storage::disk::SharedDisk;
-    use quorate_storage::wal::{WalLog, WalOptions};
+    use crate::disk::SharedDisk;
+    use crate::wal::{WalLog, WalOptions};
 
     use super::*;
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use nix::unistd::{Gid, Uid, geteuid, setfsgid, setfsuid};
 use rustix::thread::{capabilities, set_capabilities};
 
-use crate::job::Job;
+use crate::offline::job::Job;
 
 /// While this lives, the new files of its thread belong to another user. It has to be dropped on that thread.
 pub struct AsOwner {

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 
 use engine_api::EngineError;
 
+use crate::FileError;
+use crate::lock::LockError;
+use crate::snap_dir::SnapError;
+use crate::wal::WalError;
 use quorate_core::bbolt::{BboltError, DigestError};
 use quorate_core::membership_recovery::FromLogError;
 use quorate_core::mvcc::ReadError;
-use quorate_storage::FileError;
-use quorate_storage::lock::LockError;
-use quorate_storage::snap_dir::SnapError;
-use quorate_storage::wal::WalError;
 
-use super::verify::Difference;
+use super::compare::Difference;
 
 /// A job that fails leaves no new directory, and has not changed the files that it reads.
 #[derive(thiserror::Error, Debug)]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::offline_error::OfflineError;
+use crate::offline::error::OfflineError;
 
 /// Hears how a job goes.
 pub trait Progress: Sync {
