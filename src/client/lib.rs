@@ -47,7 +47,7 @@ pub use error::{CallError, ConnectError, is_unread};
 pub use frame::Malformed;
 pub use login::{Credentials, CredentialsError};
 pub use methods::Method;
-pub use quorate_tls::TlsError;
+pub use quorate_net::tls::TlsError;
 pub use security::Security;
 pub use stream::Stream;
 pub use task::spawn;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_tls::{
+use quorate_net::tls::{
     AllowedNames, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
 };
 

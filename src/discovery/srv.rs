@@ -8,7 +8,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use quorate_tls::dns::{self, Srv};
+use quorate_net::dns::{self, Srv};
 
 /// A domain, and the suffix to the names of its services (`--discovery-srv`, `--discovery-srv-name`).
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_discovery::srv::{self, ClientServer, Domain};
-use quorate_tls::dns;
+use quorate_net::dns;
 
 /// The flags about DNS.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]

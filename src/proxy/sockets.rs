@@ -22,7 +22,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// IPv4 address, and an empty host, `0.0.0.0` and `::` stand for all addresses of the machine.
 pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let host = if host.is_empty() { "::" } else { host };
-    let mut found = quorate_tls::dns::lookup(host, port).await?;
+    let mut found = quorate_net::dns::lookup(host, port).await?;
     found.sort_by_key(SocketAddr::is_ipv6);
     if found.iter().any(|address| address.ip().is_unspecified()) {
         found = vec![

@@ -9,8 +9,8 @@ use bytes::{Bytes, BytesMut};
 use h2::server::SendResponse;
 use http::{HeaderMap, Request, Response};
 use prost::Message;
+use quorate_net::tls::{AllowedNames, Pair, Policy, ServerSettings, Source};
 use quorate_proto::etcdserverpb as pb;
-use quorate_tls::{AllowedNames, Pair, Policy, ServerSettings, Source};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -58,7 +58,7 @@ struct Server {
 
 impl Server {
     async fn start(
-        tls: Option<quorate_tls::Server>,
+        tls: Option<quorate_net::tls::Server>,
         handler: impl Fn(&Asked) -> Answer + Send + Sync + 'static,
     ) -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -67,7 +67,7 @@ impl Server {
 
     fn on(
         listener: TcpListener,
-        tls: Option<quorate_tls::Server>,
+        tls: Option<quorate_net::tls::Server>,
         handler: Arc<Handler>,
     ) -> Server {
         let port = listener.local_addr().unwrap().port();
@@ -509,7 +509,7 @@ async fn a_write_that_a_server_has_refused_to_look_at_goes_to_another() {
 }
 
 /// TLS of a server that demands certificates of `ca`, which is written to `ca.crt`.
-fn demanding(ca: &Authority, dir: &Path) -> quorate_tls::Server {
+fn demanding(ca: &Authority, dir: &Path) -> quorate_net::tls::Server {
     let own = ca.issue(&Leaf::named("server")).write(dir, "server");
     let path = dir.join("ca.crt");
     replace(&path, ca.pem.as_bytes());
@@ -523,7 +523,7 @@ fn demanding(ca: &Authority, dir: &Path) -> quorate_tls::Server {
         sessions_max: 0,
         observer: Arc::new(()),
     };
-    quorate_tls::Server::new(settings).unwrap()
+    quorate_net::tls::Server::new(settings).unwrap()
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_tls::TlsError;
+use quorate_net::tls::TlsError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

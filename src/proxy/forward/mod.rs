@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_client::{Dialer, KeepAlive, spawn};
-use quorate_tls::TlsError;
+use quorate_net::tls::TlsError;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
 
@@ -58,7 +58,7 @@ pub struct Settings {
     /// The members' peer URLs, for the first start.
     pub peer_urls: Vec<String>,
     /// TLS to peer URLs, for HTTP/1.1.
-    pub peer_tls: quorate_tls::Client,
+    pub peer_tls: quorate_net::tls::Client,
     /// TLS to client URLs.
     pub security: Security,
     /// How long an endpoint is left out after a failure.
@@ -79,7 +79,7 @@ pub struct Settings {
 pub struct Listener {
     pub socket: std::net::TcpListener,
     /// `None`: in clear.
-    pub tls: Option<quorate_tls::Server>,
+    pub tls: Option<quorate_net::tls::Server>,
 }
 
 /// The proxy at work. It is boxed, so that the proxy is compiled here and not again in the crate that runs it.

@@ -97,7 +97,7 @@ impl Options {
             .await
             .map_err(|_| GatewayError::ListenHost(host.clone()))?;
         for record in &records {
-            let found = quorate_tls::dns::lookup(&record.host, record.port).await;
+            let found = quorate_net::dns::lookup(&record.host, record.port).await;
             let found = found.map_err(|_| GatewayError::EndpointHost(record.host.clone()))?;
             let same = |found: &SocketAddr| own.iter().any(|own| is_reached_by(own, found));
             if let Some(found) = found.into_iter().find(same) {
@@ -190,7 +190,7 @@ impl Gateway {
     /// Dials a server, and remembers whether that went well.
     async fn dial(&self, server: usize) -> io::Result<TcpStream> {
         let record = self.balance.lock().record(server).clone();
-        let dialled = timeout(DIAL_TIMEOUT, quorate_tls::hosts::connect(&record.host, record.port));
+        let dialled = timeout(DIAL_TIMEOUT, quorate_net::hosts::connect(&record.host, record.port));
         let dialled = dialled.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let is_news = self.balance.lock().set_active(server, dialled.is_ok());
         match &dialled {

@@ -174,7 +174,7 @@ impl Options {
     fn proxy(
         &self,
         upstreams: Vec<Upstreams>,
-        identity: Option<&quorate_tls::Pair>,
+        identity: Option<&quorate_net::tls::Pair>,
     ) -> Result<(Proxy, Option<SessionTask>), OptionsError> {
         let namespace = Namespace::new(&self.namespace);
         let (cache, metrics) = (Arc::<Cache>::default(), Arc::<Metrics>::default());

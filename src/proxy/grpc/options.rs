@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_client::{KeepAlive, Security};
 use quorate_flags::value::{duration, or_default, size_limit};
-use quorate_tls::{
+use quorate_net::tls::{
     AllowedNames, AutoError, Pair, Policy, ServerSettings, Source, TlsError, common_name,
     own_certificate,
 };
@@ -262,7 +262,7 @@ impl ClientTls {
     }
 
     /// The accepting end, with a certificate of [`ClientTls::identity`].
-    pub(super) fn server(&self, identity: Pair) -> Result<quorate_tls::Server, OptionsError> {
+    pub(super) fn server(&self, identity: Pair) -> Result<quorate_net::tls::Server, OptionsError> {
         let source = |flag, path: &PathBuf| {
             (!path.as_os_str().is_empty()).then(|| Source { flag, path: path.clone() })
         };
@@ -277,7 +277,7 @@ impl ClientTls {
             sessions_max: 0,
             observer: Arc::new(()),
         };
-        Ok(quorate_tls::Server::new(settings)?)
+        Ok(quorate_net::tls::Server::new(settings)?)
     }
 
     /// How the proxy reaches itself, for its health.

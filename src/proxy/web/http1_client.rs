@@ -10,7 +10,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use quorate_client::{Security, spawn};
-use quorate_tls::{
+use quorate_net::tls::{
     AllowedNames, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
 };
 use rustc_hash::FxHashMap;
@@ -148,7 +148,7 @@ impl Http1Client {
         let host = base.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = base.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let stream = quorate_tls::hosts::connect(host, port).await?;
+        let stream = quorate_net::hosts::connect(host, port).await?;
         crate::sockets::prepare_dialled(&stream);
         let stream = TimeoutIo::new(stream, self.limits);
         if !is_tls {

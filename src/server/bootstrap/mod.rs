@@ -146,7 +146,7 @@ fn log_ignored(config: &Config) {
 
 /// The address that the system's resolver has for a host; IPv4 first, as Go has it.
 pub fn resolve(host: &str) -> std::io::Result<IpAddr> {
-    let found = quorate_tls::dns::lookup_blocking(host, 0)?;
+    let found = quorate_net::dns::lookup_blocking(host, 0)?;
     let v4 = found.iter().find(|address| address.is_ipv4());
     let none = || std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
     v4.or(found.first()).map(SocketAddr::ip).ok_or_else(none)

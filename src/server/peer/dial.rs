@@ -4,8 +4,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use quorate_tls::dns;
-use quorate_tls::hosts::{self, HEAD_START};
+use quorate_net::dns;
+use quorate_net::hosts::{self, HEAD_START};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// Connects to a host. The caller enforces the time limit `within`, which here only divides the time between addresses. The

@@ -1,4 +1,4 @@
-//! TLS as the configuration wants it, counted and logged. `quorate-tls` does the work.
+//! TLS as the configuration wants it, counted and logged. `quorate_net::tls` does the work.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use quorate_tls::{
+use quorate_net::tls::{
     AllowedNames, ClientSettings, Observer, Pair, Policy, ServerSettings, Source, Trust,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub use quorate_tls::{
+pub use quorate_net::tls::{
     AcceptedTls, Client, HANDSHAKE_TIMEOUT, HandshakeFailure, Handshakes, TlsError, common_name,
     reason,
 };
@@ -151,7 +151,7 @@ impl Settings {
                 let dir = config.member.data_dir.join("fixtures").join(side.name());
                 let hosts = urls.iter().flat_map(|urls| urls.iter()).map(Url::host_name);
                 let years = config.tls.self_signed_validity_years;
-                let made = quorate_tls::own_certificate(&dir, hosts, years)?;
+                let made = quorate_net::tls::own_certificate(&dir, hosts, years)?;
                 (tls.cert_file, tls.key_file) = (made.certificate, made.key);
                 self_signed = true;
             }
@@ -200,7 +200,7 @@ impl Settings {
 /// The accepting side of TLS; a handle that is cheap to clone.
 #[derive(Clone)]
 pub struct Server {
-    tls: quorate_tls::Server,
+    tls: quorate_net::tls::Server,
     demands_certificates: bool,
     client_cert_auth: bool,
     handshakes: Arc<HandshakeCounters>,
@@ -233,7 +233,7 @@ impl Server {
     }
 
     /// The server alone, for listeners that count nothing.
-    pub fn plain(&self) -> quorate_tls::Server {
+    pub fn plain(&self) -> quorate_net::tls::Server {
         self.tls.clone()
     }
 
@@ -264,7 +264,7 @@ impl Server {
             // Members keep their connections and do not ask for their sessions.
             TlsRole::Peer => (&["http/1.1"], 0),
         };
-        let tls = quorate_tls::Server::new(ServerSettings {
+        let tls = quorate_net::tls::Server::new(ServerSettings {
             identity,
             ca_certs: demands_certificates.then(|| settings.ca_certs()),
             allowed: settings.allowed.clone(),

@@ -66,7 +66,7 @@ impl Logger {
         let Some(level) = level_of(metadata) else { return false };
         let least = self.level.load(Ordering::Relaxed);
         let target = metadata.target();
-        // The crates of this project that log begin with its name, as `quorate_tls` does.
+        // The crates of this project that log begin with its name, as `quorate_net` does.
         let ours = target.starts_with("quorate") || target.starts_with(NAMED);
         let least = match ours {
             true => least,

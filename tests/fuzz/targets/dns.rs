@@ -1,6 +1,6 @@
 //! The system's files about name resolution.
 
-use quorate_tls::dns::config::Config;
+use quorate_net::dns::config::Config;
 
 use super::heap::bounded;
 

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quorate_tls::connection_guard::{Guard, IDLE_PING_INTERVAL, PingInterval, Rules};
+use quorate_net::connection_guard::{Guard, IDLE_PING_INTERVAL, PingInterval, Rules};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::heap::bounded;

@@ -10,9 +10,10 @@ use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::connection_guard::{Guard, PingInterval, Rules};
-use quorate_tls::write_coalescing::coalesce_writes;
-use quorate_tls::{Handshakes, http2_limits};
+use quorate_net::connection_guard::{Guard, PingInterval, Rules};
+use quorate_net::http2_limits;
+use quorate_net::tls::Handshakes;
+use quorate_net::write_coalescing::coalesce_writes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -50,7 +51,7 @@ pub(crate) trait Service: Clone + Send + Sync + 'static {
 /// The rules of a listener for its clients.
 #[derive(Clone)]
 pub(crate) struct ServerOptions {
-    pub(crate) tls: Option<quorate_tls::Server>,
+    pub(crate) tls: Option<quorate_net::tls::Server>,
     pub(crate) streams_max: u32,
     /// Time without a message after which a client is pinged; zero: never.
     pub(crate) ping_interval: Duration,
@@ -124,7 +125,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 async fn accept_tls(
     client: TcpStream,
     address: SocketAddr,
-    tls: &quorate_tls::Server,
+    tls: &quorate_net::tls::Server,
     handshakes: &Handshakes,
 ) -> Option<Box<dyn Io>> {
     match handshakes.begin().run(tls.accept(client)).await {

@@ -49,7 +49,7 @@ pub fn bind(url: &Url, options: &Options) -> Result<BoundSocket, BindError> {
 fn bind_tcp(url: &Url, options: &Options) -> Result<std::net::TcpListener, BindError> {
     let failed = |source| BindError::Io { url: url.to_string(), source };
     let (host, port) = address(url);
-    let found = quorate_tls::dns::lookup_blocking(host, port).map_err(failed)?;
+    let found = quorate_net::dns::lookup_blocking(host, port).map_err(failed)?;
     let mut last = io::Error::other("the name has no address");
     for address in by_preference(found) {
         match listen_on(address, options) {

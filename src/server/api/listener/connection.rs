@@ -11,8 +11,8 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_tls::http2_limits;
-use quorate_tls::write_coalescing::{FlushHandle, coalesce_writes};
+use quorate_net::http2_limits;
+use quorate_net::write_coalescing::{FlushHandle, coalesce_writes};
 use tokio::sync::watch;
 
 use super::dispatch::Dispatcher;
@@ -20,7 +20,7 @@ use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
 use crate::admission::memory_budget::{Account, Charge, CloseMode};
 use crate::api::poll_on_wake::PollOnWake;
 use crate::socket::{AcceptedConnection, ConnectionScoped, Stream};
-use quorate_tls::connection_guard::{
+use quorate_net::connection_guard::{
     Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
 };
 

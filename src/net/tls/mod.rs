@@ -14,22 +14,16 @@ mod certificate;
 mod chain;
 pub mod cipher_suites;
 mod client;
-pub mod connection_guard;
 pub mod crl;
 mod der;
-pub mod dns;
 mod files;
 mod handshake_error;
 mod handshake_limit;
-pub mod hosts;
-mod http2_authority;
-pub mod http2_limits;
 mod names;
 mod reload;
 mod self_signed;
 mod server;
 mod verify;
-pub mod write_coalescing;
 
 #[cfg(test)]
 mod tests;
