@@ -92,9 +92,11 @@ async fn data_that_crosses_a_refusal_is_ignored() {
             let heads: Vec<u8> =
                 round.iter().flat_map(|&stream| head(stream, "/no/Such")).collect();
             raw.send(&heads);
-            wait_for_each(&mut raw, RST_STREAM, round);
-            let late: Vec<u8> =
-                round.iter().flat_map(|&stream| message(stream, &get("a"), true)).collect();
+            wait_for_each(&mut raw, HEADERS, round);
+            // h2 counts only short frames without END_STREAM.
+            let rest =
+                |&stream| [message(stream, &get("a"), false), frame(DATA, 1, stream, &[])].concat();
+            let late: Vec<u8> = round.iter().flat_map(rest).collect();
             raw.send(&late);
         }
         raw.open_watch(100_001);

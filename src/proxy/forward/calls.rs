@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{HeaderMap, Request, Response};
-use hyper::body::Incoming;
 use quorate_client::{CallError, Client, Endpoint, Route};
 use rustc_hash::FxHashMap;
 
 use super::proxy::{BODY_MAX, Inner};
 use super::read_only::{self, Verdict};
 use crate::grpc::{ROUTES, unknown};
+use crate::web::RequestBody;
 use crate::web::body::{Body, ForwardedBody};
 use crate::web::server::Origin;
 use crate::web::status::{Status, code};
@@ -33,7 +33,7 @@ impl Inner {
     /// Has a member answer. The next member is asked if the first has not executed the call, or cannot answer a read.
     pub(super) async fn call(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         origin: Origin,
     ) -> Result<Response<Body>, Status> {
         let (parts, body) = request.into_parts();
@@ -77,7 +77,7 @@ impl Inner {
         &self,
         route: Route,
         headers: &HeaderMap,
-        body: Incoming,
+        body: RequestBody,
         origin: Origin,
     ) -> Result<Response<Body>, Status> {
         let upload = Upload::new(body);

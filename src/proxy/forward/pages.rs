@@ -7,13 +7,14 @@ use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Body as _;
 use quorate_client::is_unread;
 use serde::Deserialize;
 
 use super::metrics::DropReason;
 use super::proxy::{BODY_MAX, Inner};
 use super::read_only::{self, Verdict};
+use crate::web::RequestBody;
 use crate::web::body::Body;
 use crate::web::http1_client::{Http1Client, Http1Error};
 use crate::web::server::Origin;
@@ -49,7 +50,11 @@ fn empty(status: StatusCode) -> Response<Body> {
 
 impl Inner {
     /// The answer to an HTTP request.
-    pub(super) async fn page(&self, request: Request<Incoming>, origin: Origin) -> Response<Body> {
+    pub(super) async fn page(
+        &self,
+        request: Request<RequestBody>,
+        origin: Origin,
+    ) -> Response<Body> {
         let (method, path) = (request.method(), request.uri().path());
         let verdict = match self.is_readonly && path != "/metrics" {
             true => read_only::http(method, path),
@@ -103,7 +108,7 @@ impl Inner {
 
     async fn forward(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         origin: Origin,
         verdict: Verdict,
     ) -> Response<Body> {
@@ -122,7 +127,7 @@ impl Inner {
     /// or cannot answer a read.
     async fn try_forward(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         origin: Origin,
         verdict: Verdict,
     ) -> Result<Response<Body>, Response<Body>> {

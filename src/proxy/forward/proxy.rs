@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
-use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_client::Dialer;
 
@@ -15,6 +14,7 @@ use super::calls::Clients;
 use super::endpoints::Endpoints;
 use super::metrics::Metrics;
 use super::read_only;
+use crate::web::RequestBody;
 use crate::web::body::Body;
 use crate::web::http1_client::Http1Client;
 use crate::web::is_grpc;
@@ -97,7 +97,7 @@ impl Drop for PendingRequest<'_> {
 }
 
 impl Service for Proxy {
-    async fn answer(&self, request: Request<Incoming>, origin: Origin) -> Response<Body> {
+    async fn answer(&self, request: Request<RequestBody>, origin: Origin) -> Response<Body> {
         match is_grpc(&request) {
             true => self.0.call(request, origin).await.unwrap_or_else(|status| status.response()),
             // Boxed, because it would make the future of each gRPC call large.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::BodyExt;
-use hyper::body::{Body as HttpBody, Frame, Incoming};
+use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;
 use quorate_client::frame::{HEADER, encoded};
 use quorate_client::{Client, methods};
@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::*;
+use crate::web::RequestBody;
 use crate::web::body::{Body, BoxError};
 use crate::web::server::{Origin, Service};
 use crate::web::status::{GRPC, Status, code};
@@ -78,7 +79,7 @@ impl HttpBody for Part {
 }
 
 /// A message in its frame, or everything if there is no frame.
-async fn message(mut body: Incoming) -> Bytes {
+async fn message(mut body: RequestBody) -> Bytes {
     let mut read = BytesMut::new();
     while let Some(Ok(part)) = body.frame().await {
         read.extend_from_slice(part.data_ref().unwrap());
@@ -92,7 +93,7 @@ async fn message(mut body: Incoming) -> Bytes {
 }
 
 impl Service for Members {
-    async fn answer(&self, request: Request<Incoming>, _: Origin) -> Response<Body> {
+    async fn answer(&self, request: Request<RequestBody>, _: Origin) -> Response<Body> {
         let (is_grpc, path) = (is_grpc(&request), request.uri().path().to_owned());
         let request = message(request.into_body()).await;
         let is_first = self.0.asked.fetch_add(1, Ordering::Relaxed) == 0;
@@ -349,7 +350,7 @@ async fn a_member_that_says_nothing_is_asked_last() {
 /// Each gRPC call allocates a future, and moves it several times before it begins.
 #[tokio::test]
 async fn a_call_takes_less_room_than_a_page() {
-    fn room<F: Future>(_begin: impl Fn(Request<Incoming>, Origin) -> F) -> usize {
+    fn room<F: Future>(_begin: impl Fn(Request<RequestBody>, Origin) -> F) -> usize {
         size_of::<F>()
     }
     let front = Front::start().await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, header};
-use hyper::body::{Body as HttpBody, Frame, Incoming};
+use hyper::body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_client::{CallError, Client, ClientError, frame, methods, spawn};
@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 
 use super::caller::Caller;
 use super::upstream::Upstreams;
+use crate::web::RequestBody;
 use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{self, GRPC, Status, code};
@@ -103,7 +104,7 @@ impl Renewals {
     pub(crate) fn keep_alive(
         self: &Arc<Self>,
         headers: &HeaderMap,
-        requests: Incoming,
+        requests: RequestBody,
         upstreams: &Upstreams,
     ) -> Response<Body> {
         let stream = KeepAlives {
@@ -137,7 +138,7 @@ impl KeepAlives {
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         while !self.has_ended && self.under_way.len() < UNDER_WAY_MAX {
             match self.requests.poll_next(cx) {
-                Poll::Pending => break,
+                Poll::Pending => return Ok(()),
                 Poll::Ready(None) => self.has_ended = true,
                 Poll::Ready(Some(request)) => {
                     let request = LeaseKeepAliveRequest::decode(request?)
@@ -147,6 +148,7 @@ impl KeepAlives {
                 }
             }
         }
+        self.requests.fill_buffer(cx);
         Ok(())
     }
 

@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
 use http::{HeaderMap, Request, Response};
-use hyper::body::Incoming;
 use quorate_client::{Client, Dialer, Endpoint, EndpointError, Route, spawn};
 use quorate_flags::address;
 use quorate_flags::value::or_default;
@@ -46,6 +45,7 @@ use crate::connection_limit::{self, ConnectionLimit};
 use crate::discovery;
 use crate::sockets::{self, split};
 use crate::threads::{Threads, allow_many_files};
+use crate::web::RequestBody;
 use crate::web::body::{Body, ForwardedBody};
 use crate::web::http1_client::{self, Http1Client};
 use crate::web::io_timeout::Limits;
@@ -292,7 +292,7 @@ struct Inner {
 impl Inner {
     async fn call(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         upstreams: &Upstreams,
     ) -> Result<Response<Body>, Status> {
         let (mut parts, body) = request.into_parts();
@@ -345,7 +345,7 @@ impl Inner {
 async fn pass_stream(
     route: Route,
     headers: &HeaderMap,
-    body: Incoming,
+    body: RequestBody,
     upstreams: &Upstreams,
 ) -> Result<Response<Body>, Status> {
     let (client, upload) = (upstreams.bulk_client(), Upload::new(body));
@@ -365,7 +365,7 @@ async fn pass_stream(
 }
 
 impl Service for Proxy {
-    async fn answer(&self, request: Request<Incoming>, origin: Origin) -> Response<Body> {
+    async fn answer(&self, request: Request<RequestBody>, origin: Origin) -> Response<Body> {
         let upstreams = &self.0.upstreams[origin.thread];
         if !is_grpc(&request) {
             // Boxed like other rare futures, because each call has a future with room for the largest.
@@ -383,7 +383,7 @@ impl Service for Proxy {
 struct MetricsService(Proxy);
 
 impl Service for MetricsService {
-    async fn answer(&self, request: Request<Incoming>, origin: Origin) -> Response<Body> {
+    async fn answer(&self, request: Request<RequestBody>, origin: Origin) -> Response<Body> {
         let MetricsService(Proxy(proxy)) = self;
         proxy.pages.answer(&request, &proxy.upstreams[origin.thread]).await
     }

@@ -27,7 +27,7 @@ struct Play {
 }
 
 impl Service for Played {
-    async fn answer(&self, request: Request<Incoming>, _: Origin) -> Response<Body> {
+    async fn answer(&self, request: Request<RequestBody>, _: Origin) -> Response<Body> {
         let path = request.uri().path().to_owned();
         let frame = request_frame(request.into_body(), 1 << 20).await.unwrap();
         if pb::RangeRequest::decode(&frame[HEADER..]).is_ok_and(|range| range.key == "health") {
@@ -175,7 +175,7 @@ async fn a_stream_that_a_member_refuses_at_once_goes_to_another() {
 struct Named(&'static str);
 
 impl Service for Named {
-    async fn answer(&self, _: Request<Incoming>, _: Origin) -> Response<Body> {
+    async fn answer(&self, _: Request<RequestBody>, _: Origin) -> Response<Body> {
         text(StatusCode::OK, "text/plain", self.0)
     }
 }

@@ -4,11 +4,11 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
 use hyper::body::{Body as HttpBody, Frame};
+use quorate_net::grpc_timeout;
 use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
 
 use super::body::{Body, BoxError};
@@ -16,18 +16,8 @@ use super::status::{Status, code};
 
 /// The deadline of a call that arrives now. A malformed header is left to the member, which refuses it.
 pub(super) fn of(headers: &HeaderMap) -> Option<Instant> {
-    let (unit, digits) = headers.get("grpc-timeout")?.as_bytes().split_last()?;
-    let unit = match unit {
-        b'H' => Duration::from_secs(3600),
-        b'M' => Duration::from_secs(60),
-        b'S' => Duration::from_secs(1),
-        b'm' => Duration::from_millis(1),
-        b'u' => Duration::from_micros(1),
-        b'n' => Duration::from_nanos(1),
-        _ => return None,
-    };
-    let count: u32 = str::from_utf8(digits).ok()?.parse().ok()?;
-    Instant::now().checked_add(unit * count)
+    let timeout = grpc_timeout::parse(headers.get("grpc-timeout")?.as_bytes()).ok()?;
+    Instant::now().checked_add(timeout)
 }
 
 /// Ends a call at its deadline, also while its response is streamed. A call that has expired does not begin.
@@ -68,29 +58,6 @@ impl HttpBody for DeadlineBody {
         match self.timer.as_mut().poll(cx) {
             Poll::Ready(()) => Poll::Ready(Some(Ok(Frame::trailers(exceeded().trailers())))),
             Poll::Pending => Pin::new(&mut self.body).poll_frame(cx),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn timeouts_have_digits_and_a_unit() {
-        let timeout = |text: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("grpc-timeout", text.parse().unwrap());
-            of(&headers).map(|deadline| deadline - Instant::now())
-        };
-        for text in ["1H", "60M", "3600S", "3600000m"] {
-            assert_eq!(timeout(text), Some(Duration::from_secs(3600)), "{text}");
-        }
-        for text in ["1000u", "01000000n"] {
-            assert_eq!(timeout(text), Some(Duration::from_millis(1)), "{text}");
-        }
-        for text in ["", "S", "12", "1s", "-1S", "1.5S", "99999999999H"] {
-            assert_eq!(timeout(text), None, "{text}");
         }
     }
 }

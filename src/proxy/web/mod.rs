@@ -16,9 +16,13 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, heade
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use quorate_client::frame::HEADER;
+use quorate_net::drain::DrainOnDrop;
 
 use body::Body;
 use status::{Status, code};
+
+/// The body of a client's request.
+pub(crate) type RequestBody = DrainOnDrop<Incoming>;
 
 /// How the messages of a gRPC call may be compressed.
 pub(crate) const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -116,7 +120,7 @@ async fn collect_until(
 ///
 /// # Errors
 /// If the body is not a single message, in the words of a gRPC server.
-pub(crate) async fn request_frame(body: Incoming, max: usize) -> Result<Bytes, Status> {
+pub(crate) async fn request_frame(body: RequestBody, max: usize) -> Result<Bytes, Status> {
     let too_long = || {
         Status::new(
             code::RESOURCE_EXHAUSTED,

@@ -4,23 +4,24 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Body as _;
 use quorate_client::frame;
 
 use super::status::{Status, code};
+use crate::web::RequestBody;
 
 /// Requests in streams are small: a key range, or a number.
 const REQUEST_MAX: usize = 2 << 20;
 
 pub(crate) struct Requests {
     /// `None` when the client has ended its side.
-    body: Option<Incoming>,
+    body: Option<RequestBody>,
     /// Received, and not yet taken.
     received: BytesMut,
 }
 
 impl Requests {
-    pub(crate) fn of(body: Incoming) -> Self {
+    pub(crate) fn of(body: RequestBody) -> Self {
         Requests { body: Some(body), received: BytesMut::new() }
     }
 
@@ -35,17 +36,28 @@ impl Requests {
                 Ok(Some(message)) => return Poll::Ready(Some(Ok(message))),
                 Err(status) => return Poll::Ready(Some(Err(status))),
             }
-            let Some(body) = &mut self.body else { return Poll::Ready(None) };
-            match ready!(Pin::new(body).poll_frame(cx)) {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.received.extend_from_slice(&data);
-                    }
-                }
-                // Whether the client has ended or broken its side, the stream's other direction tells.
-                Some(Err(_)) | None => self.body = None,
+            if !ready!(self.poll_receive(cx)) {
+                return Poll::Ready(None);
             }
         }
+    }
+
+    /// Buffers requests that cannot be served yet, because h2 ends a connection with too many unread short frames.
+    pub(crate) fn fill_buffer(&mut self, cx: &mut Context<'_>) {
+        while self.received.len() < REQUEST_MAX && self.poll_receive(cx) == Poll::Ready(true) {}
+    }
+
+    /// Receives a frame; false when the client has ended its side.
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
+        let Some(body) = &mut self.body else { return Poll::Ready(false) };
+        match ready!(Pin::new(body).poll_frame(cx)) {
+            Some(Ok(frame)) => {
+                self.received.extend_from_slice(&frame.into_data().unwrap_or_default())
+            }
+            // Whether the client has ended or broken its side, the stream's other direction tells.
+            Some(Err(_)) | None => self.body = None,
+        }
+        Poll::Ready(self.body.is_some())
     }
 
     fn take(&mut self) -> Result<Option<Bytes>, Status> {

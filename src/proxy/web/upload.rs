@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use hyper::body::{Body, Frame, Incoming};
+use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
 
 use super::body::BoxError;
+use crate::web::RequestBody;
 
 /// Bytes that are kept. A request that sends more before a member answers cannot begin again.
 const KEPT_MAX: usize = 64 << 10;
@@ -19,7 +20,7 @@ const KEPT_MAX: usize = 64 << 10;
 pub(crate) struct Upload(Arc<Mutex<Source>>);
 
 struct Source {
-    body: Incoming,
+    body: RequestBody,
     /// The client has sent everything.
     has_ended: bool,
     /// How often the request has begun. Only the last attempt gets it.
@@ -42,7 +43,7 @@ pub(crate) struct Attempt {
 }
 
 impl Upload {
-    pub(crate) fn new(body: Incoming) -> Self {
+    pub(crate) fn new(body: RequestBody) -> Self {
         Upload(Arc::new(Mutex::new(Source {
             body,
             has_ended: false,

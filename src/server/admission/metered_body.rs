@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use http::HeaderMap;
-use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use tokio::runtime::Handle;
+use quorate_net::drain::DrainOnDrop;
 use tokio::time::Sleep;
 
 use crate::admission::memory_budget::{Account, CallGuard, Charge};
@@ -27,9 +26,6 @@ const HEADERS_SMALL: usize = 4 << 10;
 const CAPACITY_POLL: Duration = Duration::from_millis(20);
 /// Length of the prefix of each gRPC message: whether it is compressed, and its length.
 pub const PREFIX: usize = 5;
-/// Most bytes that are read of a request after its service has dropped it, and how long the client may be silent.
-const REST_MAX: usize = 64 << 20;
-const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The approximate bytes of a request's headers. `None` if there are only few.
 pub fn header_bytes(headers: &HeaderMap) -> Option<usize> {
@@ -124,10 +120,7 @@ impl PartialCharge {
     }
 }
 
-/// The body of a gRPC request.
-///
-/// If the call is refused unread, the body is drained. Otherwise h2 would reset the stream, and count a short DATA frame
-/// that crosses the reset against the connection for good.
+/// The body of a gRPC request. It is drained if the call is refused unread.
 pub struct MeteredRequest {
     inner: DrainOnDrop<Incoming>,
     messages: MessageFraming,
@@ -162,7 +155,7 @@ impl Body for MeteredRequest {
         std::task::ready!(this.unfinished.poll_capacity(cx));
         let polled = Pin::new(&mut this.inner).poll_frame(cx);
         // A call that was served resets its stream when it ends, as in etcd.
-        this.inner.comes = false;
+        this.inner.cancel_drain();
         let frame = std::task::ready!(polled);
         if let Some(data) = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()) {
             this.messages.feed(data);
@@ -177,69 +170,6 @@ impl Body for MeteredRequest {
 
     fn size_hint(&self) -> SizeHint {
         self.inner.size_hint()
-    }
-}
-
-/// The body of a request. What its service leaves of it is read and dropped.
-///
-/// Otherwise hyper would end the connection, or the stream, right behind the answer. A client that still sends
-/// would report the lost connection, and not the reason for which it was refused.
-pub struct DrainOnDrop<B: Body<Data = Bytes> + Send + Unpin + 'static> {
-    /// `None` while this is dropped.
-    inner: Option<B>,
-    /// Whether a rest is expected, and is to be drained.
-    comes: bool,
-}
-
-impl<B: Body<Data = Bytes> + Send + Unpin + 'static> DrainOnDrop<B> {
-    /// `waits`: the client sends nothing before the body is read (`Expect: 100-continue`).
-    pub fn new(inner: B, waits: bool) -> Self {
-        DrainOnDrop { inner: Some(inner), comes: !waits }
-    }
-}
-
-impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Body for DrainOnDrop<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let this = &mut *self;
-        let Some(inner) = &mut this.inner else { return Poll::Ready(None) };
-        this.comes = true;
-        let frame = std::task::ready!(Pin::new(inner).poll_frame(cx));
-        this.comes = matches!(frame, Some(Ok(_)));
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.as_ref().is_none_or(B::is_end_stream)
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.inner.as_ref().map(B::size_hint).unwrap_or_default()
-    }
-}
-
-impl<B: Body<Data = Bytes> + Send + Unpin + 'static> Drop for DrainOnDrop<B> {
-    fn drop(&mut self) {
-        let rest = self.inner.take().filter(|inner| self.comes && !inner.is_end_stream());
-        // A thread that ends has no runtime any more, and no connections.
-        if let (Some(rest), Ok(runtime)) = (rest, Handle::try_current()) {
-            runtime.spawn(read_out(rest));
-        }
-    }
-}
-
-/// Reads a body to its end. A client that sends too much, or nothing, is disconnected.
-async fn read_out<B: Body<Data = Bytes> + Unpin>(mut rest: B) {
-    let mut left = REST_MAX;
-    while left > 0
-        && let Ok(Some(Ok(frame))) = tokio::time::timeout(DRAIN_IDLE_TIMEOUT, rest.frame()).await
-    {
-        left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
     }
 }
 
@@ -333,46 +263,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MeteredResponse<B> {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
-
-    use futures_util::stream;
-    use tokio::sync::mpsc;
-
     use super::*;
-
-    type Parts = mpsc::Sender<&'static str>;
-
-    /// A request, and the client that sends it.
-    fn request(waits: bool) -> (Parts, DrainOnDrop<axum::body::Body>) {
-        let (client, parts) = mpsc::channel(1);
-        let parts = stream::unfold(parts, |mut parts: mpsc::Receiver<&'static str>| async move {
-            parts.recv().await.map(|part| (Ok::<_, Infallible>(part), parts))
-        });
-        (client, DrainOnDrop::new(axum::body::Body::from_stream(parts), waits))
-    }
-
-    async fn send_more(client: &Parts) {
-        for _ in 0..10 {
-            client.send("more").await.expect("somebody reads");
-        }
-    }
-
-    #[tokio::test]
-    async fn who_is_answered_early_may_finish_the_request() {
-        let (client, refused) = request(false);
-        drop(refused);
-        send_more(&client).await;
-
-        let (client, unasked) = request(true);
-        drop(unasked);
-        assert!(client.send("unasked").await.is_err(), "the client waits for a word");
-
-        let (client, mut begun) = request(true);
-        client.send("begin").await.unwrap();
-        assert!(begun.frame().await.is_some_and(|frame| frame.is_ok()));
-        drop(begun);
-        send_more(&client).await;
-    }
 
     #[test]
     fn messages_are_followed_however_they_are_cut() {

@@ -326,13 +326,13 @@ impl Leasing {
 #[cfg(test)]
 mod tests {
     use http::{Request, Response};
-    use hyper::body::Incoming;
     use quorate_client::{Dialer, Options};
 
     use super::*;
     use crate::grpc::leasing::Names;
     use crate::grpc::namespace::Namespace;
     use crate::threads::Threads;
+    use crate::web::RequestBody;
     use crate::web::body::Body;
     use crate::web::request_frame;
     use crate::web::server::{Origin, Service};
@@ -344,7 +344,7 @@ mod tests {
     struct Refusing;
 
     impl Service for Refusing {
-        async fn answer(&self, request: Request<Incoming>, _: Origin) -> Response<Body> {
+        async fn answer(&self, request: Request<RequestBody>, _: Origin) -> Response<Body> {
             request_frame(request.into_body(), 1 << 20).await.unwrap();
             Status::new(code::INVALID_ARGUMENT, "etcdserver: user name is empty").response()
         }

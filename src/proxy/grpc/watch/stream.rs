@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http::{HeaderMap, Response, header};
-use hyper::body::{Body as HttpBody, Frame, Incoming};
+use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;
 use quorate_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, watch_create_request::FilterType, watch_request::RequestUnion,
@@ -20,6 +20,7 @@ use super::share::{Scope, StreamId, WatchSpec};
 use super::wire::Reply;
 use crate::grpc::caller::Caller;
 use crate::grpc::upstream::Upstreams;
+use crate::web::RequestBody;
 use crate::web::body::{Body, BoxError};
 use crate::web::requests::Requests;
 use crate::web::status::{GRPC, Status, code};
@@ -95,7 +96,7 @@ impl Watches {
     pub(crate) fn watch(
         self: &Arc<Self>,
         headers: &HeaderMap,
-        requests: Incoming,
+        requests: RequestBody,
         upstreams: &Upstreams,
     ) -> Response<Body> {
         let (sent, replies) = mpsc::unbounded_channel();

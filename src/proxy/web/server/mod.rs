@@ -22,6 +22,7 @@ use super::{deadline, is_grpc, refuse_malformed};
 use crate::connection_limit::ConnectionLimit;
 use crate::sockets;
 use crate::threads::Threads;
+use crate::web::RequestBody;
 
 /// Time that a client has to begin, and to send the head of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -43,7 +44,7 @@ pub(crate) struct Origin {
 pub(crate) trait Service: Clone + Send + Sync + 'static {
     fn answer(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         origin: Origin,
     ) -> impl Future<Output = Response<Body>> + Send;
 }
@@ -183,6 +184,8 @@ async fn handle(
     request: Request<Incoming>,
     origin: Origin,
 ) -> Result<Response<Body>, Infallible> {
+    let waits = request.headers().contains_key(header::EXPECT);
+    let request = request.map(|body| RequestBody::new(body, waits));
     if is_grpc(&request) {
         if let Some(refusal) = refuse_malformed(&request) {
             return Ok(refusal);

@@ -17,7 +17,7 @@ use crate::web::{reply, text};
 struct Page;
 
 impl Service for Page {
-    async fn answer(&self, request: Request<Incoming>, _: Origin) -> Response<Body> {
+    async fn answer(&self, request: Request<RequestBody>, _: Origin) -> Response<Body> {
         if request.method() == Method::POST {
             std::future::pending::<()>().await;
         }
@@ -60,7 +60,7 @@ async fn a_page_has_its_length_and_a_date() {
 struct Long;
 
 impl Service for Long {
-    async fn answer(&self, _: Request<Incoming>, _: Origin) -> Response<Body> {
+    async fn answer(&self, _: Request<RequestBody>, _: Origin) -> Response<Body> {
         reply(vec![0_u8; 5000].into())
     }
 }

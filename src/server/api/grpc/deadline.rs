@@ -5,7 +5,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::poll_immediate;
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, StatusCode};
+use quorate_net::grpc_timeout::{encode, parse};
 use tokio::time::{Instant, Sleep};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -13,42 +14,8 @@ use tonic::metadata::MetadataMap;
 use crate::status;
 
 static HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
-/// Eight digits and the unit.
-const LENGTH_MAX: usize = 9;
 /// A shorter timeout has expired by the time its header is decoded.
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
-
-/// Reads the value of the header.
-///
-/// # Errors
-/// With the text of grpc-go.
-fn parse(value: &[u8]) -> Result<Duration, String> {
-    let text = || format!("\"{}\"", value.escape_ascii());
-    let (digits, unit) = match value {
-        [] | [_] => return Err(format!("transport: timeout string is too short: {}", text())),
-        _ if value.len() > LENGTH_MAX => {
-            return Err(format!("transport: timeout string is too long: {}", text()));
-        }
-        [digits @ .., unit] => (digits, unit),
-    };
-    let of_unit: fn(u64) -> Duration = match unit {
-        b'H' => |n| Duration::from_secs(n * 3600),
-        b'M' => |n| Duration::from_secs(n * 60),
-        b'S' => Duration::from_secs,
-        b'm' => Duration::from_millis,
-        b'u' => Duration::from_micros,
-        b'n' => Duration::from_nanos,
-        _ => return Err(format!("transport: timeout unit is not recognized: {}", text())),
-    };
-    // At most eight digits, so nothing overflows.
-    let number = digits.iter().try_fold(0, |sum: u64, digit| {
-        digit.is_ascii_digit().then(|| sum * 10 + u64::from(digit - b'0'))
-    });
-    number.map(of_unit).ok_or_else(|| {
-        let digits = digits.escape_ascii();
-        format!("strconv.ParseUint: parsing \"{digits}\": invalid syntax")
-    })
-}
 
 /// The answer to a call whose deadline cannot be read. `None` for all other calls.
 pub fn malformed(headers: &HeaderMap) -> Option<http::Response<tonic::body::Body>> {
@@ -87,14 +54,6 @@ pub async fn await_message<T>(
     let message = within(Some(timeout), message).await?;
     metadata.as_mut().insert(&HEADER, encode(timeout.saturating_sub(started.elapsed())));
     Ok(message)
-}
-
-/// The header's value for a timeout that [`parse`] has read, or a shorter one. It is rounded up.
-fn encode(timeout: Duration) -> HeaderValue {
-    let units = [('u', 1), ('m', 1_000), ('S', 1_000_000), ('H', 3_600_000_000)];
-    let text = |(unit, micros)| format!("{}{unit}", timeout.as_micros().div_ceil(micros));
-    let text = units.into_iter().map(text).find(|text| text.len() <= LENGTH_MAX);
-    text.and_then(|text| text.parse().ok()).expect("eight digits hold the hours of any timeout")
 }
 
 /// Runs a call until its deadline.
@@ -159,33 +118,6 @@ mod tests {
             };
             let received = await_message(&mut metadata, message).await;
             assert_eq!(received.ok().and_then(|()| timeout(&metadata)), left, "{given}");
-        }
-    }
-
-    #[test]
-    fn timeouts_have_up_to_eight_digits_and_a_unit() {
-        for (text, expected) in [
-            ("1H", Duration::from_secs(3600)),
-            ("2M", Duration::from_secs(120)),
-            ("3S", Duration::from_secs(3)),
-            ("4999937u", Duration::from_micros(4_999_937)),
-            ("250m", Duration::from_millis(250)),
-            ("0n", Duration::ZERO),
-            ("00000007n", Duration::from_nanos(7)),
-            ("99999999H", Duration::from_secs(99_999_999 * 3600)),
-        ] {
-            assert_eq!(parse(text.as_bytes()), Ok(expected), "{text}");
-        }
-        for (text, error) in [
-            ("", "transport: timeout string is too short: \"\""),
-            ("S", "transport: timeout string is too short: \"S\""),
-            ("123456789S", "transport: timeout string is too long: \"123456789S\""),
-            ("12", "transport: timeout unit is not recognized: \"12\""),
-            ("1s", "transport: timeout unit is not recognized: \"1s\""),
-            ("-1S", "strconv.ParseUint: parsing \"-1\": invalid syntax"),
-            ("1.5S", "strconv.ParseUint: parsing \"1.5\": invalid syntax"),
-        ] {
-            assert_eq!(parse(text.as_bytes()), Err(error.to_string()), "{text}");
         }
     }
 }

@@ -13,6 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body_util::Either;
 use hyper::body::Incoming;
+use quorate_net::drain::DrainOnDrop;
 use tower::Service as _;
 
 use super::ListenerServices;
@@ -88,7 +89,7 @@ impl Dispatcher {
                     request.extensions_mut().insert(self.kept.clone());
                 }
                 let waits = request.headers().contains_key(header::EXPECT);
-                let request = request.map(|body| metered_body::DrainOnDrop::new(body, waits));
+                let request = request.map(|body| DrainOnDrop::new(body, waits));
                 let mut router = router.clone();
                 Box::pin(async move {
                     let response = router.call(request).await?;
