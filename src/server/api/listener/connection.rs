@@ -26,6 +26,8 @@ use quorate_net::connection_guard::{
 
 /// Time that a client has to send the head of an HTTP/1.1 request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
+/// Streams that a client may reset before hyper accepts them, on a port without gRPC. Nobody cancels watches there.
+const HTTP_PENDING_RESETS_MAX: usize = 200;
 /// The least time between two pings of a client where HTTP is served over TLS too. etcd does not count pings there, so
 /// clients ping as they like. The limit stops only a client that does nothing else.
 const TLS_PING_INTERVAL: Duration = Duration::from_millis(100);
@@ -82,6 +84,9 @@ fn http_builder(
         .keep_alive_interval(interval)
         .keep_alive_timeout(options.keepalive_timeout)
         .auto_date_header(dated);
+    if served.grpc.is_none() {
+        builder.http2().max_pending_accept_reset_streams(HTTP_PENDING_RESETS_MAX);
+    }
     builder
 }
 
