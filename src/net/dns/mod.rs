@@ -16,6 +16,7 @@ mod tests;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -229,16 +230,30 @@ impl Resolver {
     /// The usable records of the first server that answers; at least one. Errors are about `name`.
     async fn query(&self, name: &str, query: Query) -> io::Result<Vec<RData>> {
         let Config { servers, options, .. } = &self.config;
+        // The NXDOMAIN of a later server counts only when the first has failed: a public server that stands by for a
+        // slow internal one knows no internal name.
+        let denied_by = &OnceLock::new();
         let ask = |server| {
             let query = query.clone();
             async move {
-                let records = name_server::query(server, query, options).await;
-                Ok((server, records.map_err(|error| lookup_error(name, Some(server), error))?))
+                match name_server::query(server, query, options).await {
+                    Ok(records) => Ok((server, records)),
+                    Err(error) => {
+                        if error.kind() == io::ErrorKind::NotFound {
+                            if server == servers[0] {
+                                return Ok((server, Vec::new()));
+                            }
+                            denied_by.get_or_init(|| server);
+                        }
+                        Err(lookup_error(name, Some(server), error))
+                    }
+                }
             }
         };
         let mut attempt = 1;
         let (server, mut records) = loop {
             match first_of(servers.clone(), NEXT_SERVER_DELAY, ask).await {
+                Err(_) if let Some(server) = denied_by.get() => break (*server, Vec::new()),
                 Err(_) if attempt < options.attempts => attempt += 1,
                 answer => break answer?,
             }

@@ -21,7 +21,7 @@ use tokio::net::UdpSocket;
 /// The records of the query's type; none if the server says that there are none.
 ///
 /// # Errors
-/// If another server may do better.
+/// `NotFound` for NXDOMAIN; others if another server may do better.
 pub(super) async fn query(
     server: SocketAddr,
     query: Query,
@@ -47,6 +47,7 @@ pub(super) async fn query(
             let records = response.into_message().answers.into_iter().map(|record| record.data);
             Ok(records.filter(|data| data.record_type() == kind).collect())
         }
+        Err(error) if error.is_nx_domain() => Err(super::no_such_host()),
         Err(error) if error.is_no_records_found() => Ok(Vec::new()),
         Err(NetError::Timeout) => Err(io::Error::new(io::ErrorKind::TimedOut, "i/o timeout")),
         Err(NetError::Io(error)) => Err(io::Error::new(error.kind(), error)),

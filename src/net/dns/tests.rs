@@ -249,3 +249,32 @@ async fn the_c_library_is_asked_only_for_other_sources_and_not_after_a_timeout()
         assert_eq!((found.0.is_ok(), found.1.is_ok()), (is_found, is_found), "{found:?}");
     }
 }
+
+#[tokio::test]
+async fn the_nxdomain_of_a_later_server_waits_for_the_first() {
+    let denials = Arc::new(AtomicU8::new(0));
+    let counted = denials.clone();
+    let public = server(Serves::Udp, move |_| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        Err(ResponseCode::NXDomain)
+    })
+    .await;
+    // It answers only after the public server has denied both A and AAAA.
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let internal = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let mut query = [0; 512];
+        while let Ok((length, client)) = socket.recv_from(&mut query).await {
+            while denials.load(Ordering::Relaxed) < 2 {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            let response = respond(&query[..length], &|_| Ok(vec![ip("10.0.0.1").into()]), true);
+            socket.send_to(&response, client).await.unwrap();
+        }
+    });
+    assert_eq!(ips(&resolver(&[internal, public], "", ""), "m").await, ["10.0.0.1"]);
+
+    let failing = server(Serves::Udp, |_| Err(ResponseCode::ServFail)).await;
+    let error = resolver(&[failing, public], "", "").addresses("m").await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::NotFound);
+}
