@@ -136,7 +136,7 @@ impl LoggedCommand {
     pub fn encode(&self) -> Bytes {
         if let Command::V2(request) = &self.command {
             // Such a request has no header, and its own field for the ID.
-            return request.encode_as(self.id, &mut BytesMut::new());
+            return V2Request { id: self.id, ..V2Request::clone(request) }.encode_to_vec().into();
         }
         let header = self.header();
         let body_len = self.command.body_len();
@@ -348,19 +348,6 @@ impl V2Request {
         matches!(logged, Some(Ok(LoggedCommand { command: Command::V2(_), .. })))
     }
 
-    /// The data of its entry, with another ID. It is cut from `room`, which is empty and grows if it has to.
-    pub fn encode_as(&self, id: u64, room: &mut BytesMut) -> Bytes {
-        if self.id != 0 {
-            return V2Request { id: 0, ..self.clone() }.encode_as(id, room);
-        }
-        // The ID comes first.
-        let own = V2Request { id, ..V2Request::default() };
-        room.reserve(own.encoded_len() + self.encoded_len());
-        own.encode_raw(room);
-        self.encode_raw(room);
-        room.split().freeze()
-    }
-
     /// The request as the log has it. A name or URLs that a member publishes become the request of the v3 API that
     /// replaced this form.
     fn logged(self) -> Result<LoggedCommand, CommandError> {
@@ -546,15 +533,6 @@ mod tests {
         data.extend([0x28, 0, 0x32, 0, 0x38, 0, 0x48, 0, 0x50, 0, 0x58, 0, 0x60, 0, 0x68, 0]);
         data.extend([0x70, 0, 0x78, 0, 0x80, 0x01, 0]);
         data.into()
-    }
-
-    #[test]
-    fn entries_of_the_v2_api_lie_together() {
-        let mut room = BytesMut::with_capacity(1000);
-        let request = V2Request::of(&v2("PUT", "/1/a", "x")).unwrap();
-        let [first, second] = [7, 8].map(|id| request.encode_as(id, &mut room));
-        assert_eq!(first, V2Request { id: 7, ..request }.encode_to_vec());
-        assert_eq!(first.as_ptr_range().end, second.as_ptr());
     }
 
     #[test]

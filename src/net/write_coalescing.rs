@@ -366,4 +366,14 @@ mod tests {
         assert!(matches!([read(), read()], [Poll::Ready(Ok(())), Poll::Ready(Err(_))]));
         assert_eq!(buf.filled(), b"last");
     }
+
+    #[test]
+    fn a_flush_tells_of_a_failed_write() {
+        let (mut connection, flush_handle) = over(usize::MAX);
+        assert!(write(&mut connection, b"reply"));
+        flush_handle.0.lock().io.is_broken = true;
+        send(&flush_handle);
+        let cx = &mut Context::from_waker(Waker::noop());
+        assert!(matches!(Pin::new(&mut connection).poll_flush(cx), Poll::Ready(Err(_))));
+    }
 }

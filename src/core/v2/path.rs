@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::json;
@@ -129,17 +128,6 @@ impl Path {
     pub fn to_bytes(&self) -> Vec<u8> {
         let parts = self.parts();
         if parts.is_empty() { b"/".to_vec() } else { text(parts) }
-    }
-
-    /// Writes what [`Path::to_bytes`] answers.
-    pub fn write_bytes(&self, out: &mut BytesMut) {
-        let parts = self.parts();
-        if parts.is_empty() || parts.contains(&ESCAPE) {
-            return out.extend_from_slice(&self.to_bytes());
-        }
-        let begin = out.len();
-        out.extend_from_slice(parts);
-        out[begin..].iter_mut().filter(|byte| **byte == SEPARATOR).for_each(|byte| *byte = b'/');
     }
 
     /// The path as a text, with bytes that are not UTF-8 replaced as etcd replaces them.
@@ -335,9 +323,7 @@ mod tests {
     #[test]
     fn a_path_is_written_as_it_was_given() {
         for text in ["/", "/a", "/a/b c", "/a\0/\u{1}b"] {
-            let mut out = BytesMut::from("\0");
-            Path::new(text).write_bytes(&mut out);
-            assert_eq!(out, format!("\0{text}"));
+            assert_eq!(Path::new(text).to_bytes(), text.as_bytes());
         }
     }
 

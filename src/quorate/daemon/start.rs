@@ -321,7 +321,6 @@ fn member_storage(
         disk,
         snapshots,
         installer,
-        // Without syncs, nothing is to wait for the disk.
         wal: WalOptions { cached: !config.wal_direct_io(), ..WalOptions::default() },
         now: shared::system_time(),
     })

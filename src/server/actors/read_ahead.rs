@@ -42,6 +42,12 @@ async fn read(files: Vec<PathBuf>, bytes_max: u64) {
             Err(_) => return,
         }
     }
+    if bytes >= bytes_max {
+        tracing::info!(
+            bytes,
+            "read-ahead stopped at its memory limit; first reads may wait for the disk"
+        );
+    }
     tracing::debug!(bytes, "limit-bytes" = bytes_max, "read the engine ahead");
 }
 

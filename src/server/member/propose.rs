@@ -118,7 +118,7 @@ impl Drop for PendingGuard<'_> {
 }
 
 /// A command that waits for its result.
-pub(super) struct ProposalFuture<'m> {
+struct ProposalFuture<'m> {
     pending: PendingGuard<'m>,
     answer: oneshot::Receiver<ProposalResult>,
     followed: Option<TracedProposal<'m>>,
@@ -403,7 +403,7 @@ impl Member {
 
     /// Proposes a command. This is no part of the future that waits for the answer: each function on the way to it would
     /// keep room for the command.
-    pub(super) fn begin(
+    fn begin(
         self: &Arc<Self>,
         caller: Caller,
         request: Command,

@@ -1,7 +1,7 @@
 //! Sets up the OpenTelemetry SDK as etcd does: parent-based sampling, batches, and OTLP over gRPC.
 //!
 //! No call waits for the collector. Spans that find the SDK's queue full, or that the collector does not take in time,
-//! are lost, and the log says so.
+//! are lost. The log tells of failed exports and of the first overflow, not of spans that a collector rejects in part.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

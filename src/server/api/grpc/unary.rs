@@ -405,4 +405,19 @@ mod tests {
         let refused = answer(&[&[0; PREFIX]], 100).await.unwrap_err();
         assert_eq!((refused.code(), refused.message()), (tonic::Code::NotFound, "no key"));
     }
+
+    #[tokio::test]
+    async fn a_large_put_is_received_with_room_for_its_log_entry() {
+        let value = vec![7; 4 * LONG].into();
+        let sent =
+            framed(&quorate_proto::etcdserverpb::PutRequest { value, ..<_>::default() }).unwrap();
+        let frame = |part| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
+        let body = http_body_util::StreamBody::new(futures_util::stream::iter(
+            sent.chunks(16 << 10).map(frame),
+        ));
+        let received = receive(body, true, usize::MAX).await.unwrap();
+        assert_eq!(received, sent);
+        let memory = received.try_into_mut().expect("nothing else holds the memory");
+        assert!(memory.capacity() >= sent.len() + ROOM);
+    }
 }
