@@ -403,8 +403,8 @@ quorate:
   # can fill the store with tokens. Unused tokens expire after a day.
   discovery-service: ""
 
-  # Threads that serve the connections of clients, at most 256. 0: one less than there are processors, from 1 to 8.
-  # A thread for each processor serves more reads. Risk: writes then take longer, and more processor time.
+  # Threads that serve the connections of clients, at most 256. 0: one less than there are CPUs, from 1 to 8.
+  # A thread for each CPU serves more reads. Risk: writes then take longer, and more CPU time.
   transport-threads: 0
 
   # Nanoseconds after which the member ends a client's connection, give or take a tenth. 0: never. Clients

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `cli`, `options` | read the command line, and make a plan of it |
 //! | `session` | holds the threads and connections to a server, and runs slices of a load on them |
-//! | `work`, `pace` | say what a client does, and when |
+//! | `workload`, `rate_limit` | say what a client does, and when |
 //! | `tally`, `outcome` | count, and print |
 //! | `engines`, `servers` | compare storage engines, alone or under a whole server |
 //! | `report` | the report that both share |

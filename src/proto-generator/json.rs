@@ -1,4 +1,4 @@
-//! Writes the JSON mapping of the client API's messages: an `impl Json` for each message, over `src/json`.
+//! Writes the JSON mapping of the client API's messages: an `impl Json` for each message, over `src/proto/json`.
 
 use std::collections::HashMap;
 use std::fmt::Write;

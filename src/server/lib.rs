@@ -1,4 +1,4 @@
-//! A member of a cluster: its files, actors and services. The crate `quorate` runs it as a process.
+//! A member of a cluster: its actors, client API and peer network. The crate `quorate` runs it as a process.
 //!
 //! A module imports only from lower layers: `core` (pure) ← `storage` ← `actors` ← `member` ← `api` ← `assembly`.
 //! ARCHITECTURE.md has the layers, and a map of the code. All but [`quorate_telemetry::logging`] may change in any release.

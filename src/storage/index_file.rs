@@ -1,4 +1,4 @@
-//! The file of a saved index, beside the engine. Its content is in `core::mvcc::saved`.
+//! The file of a saved index, beside the engine. Its content is in `core::mvcc::saved_index`.
 //!
 //! A new file is written beside the old file and takes its name at the end. Nothing here waits for the disk, because a
 //! reader finds out whether the file is whole.

@@ -1,5 +1,7 @@
 //! The files of a data directory beside the engine's own files: the write-ahead log, snapshot files, locks. This crate
 //! does not know actix: an actor owns each of these values, and calls it on a thread that may wait for a disk.
+//!
+//! [`offline`] checks, restores and converts the directory of a member that does not run.
 
 use std::io;
 use std::path::{Path, PathBuf};

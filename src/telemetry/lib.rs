@@ -1,4 +1,5 @@
 //! What a member shows about itself: log lines, Prometheus metrics, OpenTelemetry spans and CPU profiles.
+
 pub mod logging;
 pub mod metrics;
 pub mod profiler;

@@ -21,7 +21,7 @@ pub struct Call {
     pub target: String,
     pub headers: Vec<(String, String)>,
     pub body: String,
-    /// Of HTTP. Quorate answers plain requests in 1.1 without its HTTP library, and all in 1.0 with it.
+    /// The HTTP version.
     pub version: &'static str,
 }
 

@@ -1,3 +1,5 @@
+//! Tests of the redb engine.
+
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::ops::{Bound, ControlFlow};

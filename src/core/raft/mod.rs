@@ -1,7 +1,7 @@
 //! Consensus: a raft member as a value. Messages, ticks and acknowledgements go in, an [`Output`] comes out.
 //!
 //! The algorithm is the `raft` crate's, which this module hides. The module adds everything that a member among etcd
-//! members needs: etcd's conf-change numbers ([`confchange`]), checks of everything that a peer sends (`guard`),
+//! members needs: etcd's conf-change numbers ([`confchange`]), checks of everything that a peer sends (`validate`),
 //! repeatable election timeouts, reads that survive a change of leader, and the order *persist, then send* (`node`).
 //!
 //! The loop of a driver:
@@ -12,7 +12,7 @@
 //!    [`Node::applied`]. Conf changes go through [`Node::apply_conf_change`] before that.
 //!
 //! While its disk is behind, a driver takes [`Node::output_beside_disk`] instead of an output. If a leader's disk does
-//! not answer at all, another member becomes the leader (`disk`).
+//! not answer at all, another member becomes the leader (`disk_stall`).
 //!
 //! `first - 1 <= applied <= min(committed, persisted) <= last`, always.
 

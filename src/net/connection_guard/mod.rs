@@ -5,7 +5,7 @@
 //! "Limits". It keeps nine bytes of a frame and skips the rest. It tells HTTP/1 connections by their first bytes and
 //! leaves them alone.
 //!
-//! The guard also rewrites requests that etcd serves and hyper would refuse, see `authority`. It does so in
+//! The guard also rewrites requests that etcd serves and hyper would refuse, see `http2_authority`. It does so in
 //! place. Only a header block that comes in parts is copied, and held back until it is whole.
 //!
 //! hyper reads everything that a connection holds before it hands out a request. It takes a client that sends

@@ -1,6 +1,6 @@
 //! Stands in for the crate `protobuf`, of which the `raft` crate uses a trait and an error.
 //!
-//! The real crate is the runtime of a whole code generator. It takes 36 s to compile, and Quorate never uses its codec.
+//! The real crate is abandoned in version 2 (RUSTSEC-2024-0437), and Quorate never uses its codec.
 //! Both crates work: a build without the `[patch]` section of the workspace uses the real crate.
 
 /// Why a message cannot be encoded or decoded.

@@ -2,7 +2,7 @@
 //! .proto files, 64-bit integers as strings, bytes as base64, defaults left out.
 //!
 //! A message is written straight into a buffer and read straight from a buffer, with nothing in between. The impls are
-//! generated (`generator/json.rs`) over [`Object`], which writes, and [`Input`], which reads. [`Scanner`] finds the end
+//! generated (`src/proto-generator/json.rs`) over [`Object`], which writes, and [`Input`], which reads. [`Scanner`] finds the end
 //! of a value in bytes that come in pieces.
 //!
 //! The gateway's rules for unusual values: `null` is an absent field. An unknown field, or an unknown name of an enum,

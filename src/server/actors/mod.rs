@@ -1,6 +1,6 @@
 //! The threads of a member. Each actor owns a value of the core and a resource, and runs where [`spawn`] puts it.
 //!
-//! The messages between actors:
+//! The messages between actors, where "transport" is any thread that serves clients:
 //!
 //! ```text
 //! transport ── Requests ──────────► raft ── Append, SyncCommit ──► wal ── Persisted ──► raft
@@ -9,19 +9,19 @@
 //!                                   raft ── Apply ───► applier ── Applied, ConfChanged ──► raft
 //! applier ── Commit ──► committer ── Committed ──► applier
 //! applier ── Events ──► watch ── responses ──► transport
-//! applier ── LeaseChanges, Promoted ──► lease ── AsLeader (revokes) ──► raft
+//! applier ── LeaseChanges, Promoted ──► lease ── LeaderProposals (revokes) ──► raft
 //! applier ── Compacted ──► compactor ── CompactSlice ──► applier
 //! monitor ── Requests (cluster version, end of an alarm, expiry of the v2 API) ──► raft ◄── Requests (alarms, read index) ── integrity
 //! downgrade ── Requests (end of a downgrade) ──► raft
 //! raft ── Send ──► peer ── Step, Unreachable, SnapshotDone ──► raft
 //! applier ── Members ──► peer
 //! api/v2 ── Watch, Unwatch, GetStats (actors/v2.rs) ──► applier ══ events (a channel) ══► api/v2
-//! applier ── TakeSnapshot ──► snapshot ── SaveSnapshot, Release ──► wal
-//! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── Abandon ──► raft ──► applier
+//! applier ── TakeSnapshot ──► snapshotter ── SaveSnapshot, Release ──► wal
+//! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── DropWaiters ──► raft ──► applier
 //! applier ── LeasesReplaced ──► lease      applier ── StoreReplaced ──► compactor
-//! applier ── Installed ──► snapshot      daemon ── EndQuarantine, SaveCommit ──► raft
-//! peer ── Flush (by way of export) ──► applier      daemon ── SaveIndex ──► applier
-//! transport ── Renewals, Remaining ──► lease      transport ── Open, Ask, Delivered ──► watch
+//! applier ── Installed ──► snapshotter      daemon ── EndQuarantine, SaveCommit ──► raft
+//! peer ── Flush (by way of snapshot_export.rs) ──► applier      daemon ── SaveIndex ──► applier
+//! transport ── Renewals, GetTimeToLive ──► lease      transport ── Open, StreamRequest, Delivered ──► watch
 //! applier ══ TokenSink (a call, not a message): logins and revoked tokens ══► auth/token
 //! ```
 //!

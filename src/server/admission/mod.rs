@@ -1,3 +1,4 @@
 //! The limits that keep clients from exhausting a member.
+
 pub mod memory_budget;
 pub mod metered_body;

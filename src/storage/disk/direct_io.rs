@@ -1,4 +1,4 @@
-//! Appends to a file past the system's cache (`O_DIRECT`).
+//! Appends to a file with direct I/O (`O_DIRECT`).
 //!
 //! A log or a snapshot is written once, and read only at the next start. In the cache, each page has to be allocated,
 //! filled, found again by the sync, and freed, and it pushes out pages of the engine.

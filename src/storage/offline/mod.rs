@@ -1,4 +1,5 @@
 //! Jobs on the data directory of a member that does not run: [`check`], [`restore`] and [`convert`].
+
 pub mod backend;
 pub mod check;
 mod compare;

@@ -3,10 +3,10 @@
 //! Any code in the process logs with tracing's macros. Names of fields are etcd's, quoted if they are not valid in
 //! Rust: `info!("remote-addr" = %peer, "took" = %GoDuration::from(took), "message")`. Numbers and booleans keep their
 //! types, all other values become texts; [`list`] makes an array. A line of a level beyond error has the target
-//! [`FATAL`] (see [`fatal!`](quorate_server::fatal)) or [`PANIC`]. A line of a named logger has the target `logger/<name>`.
+//! [`FATAL`] (see [`fatal!`](crate::fatal)) or [`PANIC`]. A line of a named logger has the target `logger/<name>`.
 //!
 //! An event of tracing goes to the [`Logger`]. It drops the event by its level, or because the event repeats
-//! (`sample`). Otherwise it writes the event as a line (`line`, `stamp`) and passes the line to each [`Sink`]: a
+//! (`sample`). Otherwise it writes the event as a line (`line`, `timestamp`) and passes the line to each [`Sink`]: a
 //! standard stream, a file, a file that is rotated (`rotate`), systemd's journal (`journal`). At a terminal, the lines
 //! can be rewritten for people ([`terminal`]).
 

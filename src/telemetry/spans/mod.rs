@@ -14,7 +14,7 @@
 //!    └─ reply                    until the call's thread has the answer
 //! ```
 //!
-//! `ways` knows when an entry passed the actors. The OpenTelemetry SDK, which `provider` sets up, samples the calls and
+//! `entry_timings` knows when an entry passed the actors. The OpenTelemetry SDK, which `provider` sets up, samples the calls and
 //! sends their spans to a collector.
 //!
 //! **Invariant**: with tracing off there is no [`Tracer`], and each of these places costs a branch.

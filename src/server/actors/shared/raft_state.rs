@@ -168,7 +168,7 @@ impl Shared {
     }
 
     /// The leader, and the times of its election and of the last loss of a leader, for
-    /// [`crate::core::reconfig::silence`].
+    /// [`crate::core::reconfig::timeout_cause`].
     pub fn leadership(&self) -> Leadership {
         let times = *self.raft.times.lock();
         Leadership {

@@ -3,6 +3,7 @@
 //! `call.rs` has the steps that all calls share, `response_stream.rs` the same for streams of responses, `reply.rs` the
 //! responses that the state machine makes. `unary.rs` answers the most frequent calls without tonic's streams.
 //! `request_stream.rs` and `response_body.rs` do the same for watches and keep-alives. `tonic_routes.rs` has all other calls.
+//! `request_buffer.rs` reads the requests of streams ahead, and `offload.rs` runs long reads on other threads.
 
 pub mod auth;
 mod call;

@@ -1,3 +1,5 @@
+//! Tests of the WAL.
+
 mod damage;
 mod directory;
 
