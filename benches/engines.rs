@@ -8,7 +8,7 @@ use bytes::Bytes;
 use divan::{Bencher, counter::ItemsCount};
 use engine_api::{Batch, Durability, Engine, Options, Table};
 use engine_built_in as engines;
-use quorate_core::mvcc::keyspace::revision_key;
+use quorate_core::mvcc::encoding::revision_key;
 use quorate_core::types::Revision;
 
 /// Rows that are there before anything is measured.

@@ -191,7 +191,7 @@ impl Engine for Redb {
         drop(outdated);
         drop(changes);
         // A durable commit has to write all that has spilled before it, and the applier waits for a commit that takes long.
-        store.send_early();
+        store.start_write_back();
         Ok(())
     }
 

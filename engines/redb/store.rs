@@ -85,7 +85,7 @@ impl DbPath {
         }
     }
 
-    fn commit(&self, error: CommitError) -> EngineError {
+    fn commit_error(&self, error: CommitError) -> EngineError {
         match error {
             CommitError::Storage(error) => self.storage("commit to", error),
             other => self.io("commit to", io::Error::other(other.to_string())),
@@ -156,7 +156,7 @@ impl Store {
         Store::over(file, path, place.clone(), cache_bytes, |database| {
             let write = database.begin_write().map_err(|error| place.begin(error))?;
             meta_table::create(&write, values, &place)?;
-            write.commit().map_err(|error| place.commit(error))
+            write.commit().map_err(|error| place.commit_error(error))
         })
     }
 
@@ -226,9 +226,9 @@ impl Store {
     }
 
     /// Sends writes to the disk if the next durable commit would take long with them.
-    pub(crate) fn send_early(&self) {
-        self.disk().write_back.send_early();
-        self.values().file.write_back.send_early();
+    pub(crate) fn start_write_back(&self) {
+        self.disk().write_back.start_write_back();
+        self.values().file.write_back.start_write_back();
     }
 
     /// Does `work`, which calls its argument after each commit. Other threads send its writes to the disk meanwhile.
@@ -267,7 +267,7 @@ impl Store {
         let (place, measured) = (&self.inner.place, ReclaimStats { padded, size: self.size()? });
         let write = self.begin(Durability::Buffered)?;
         meta_table::set_reclaimed(&write, measured, place)?;
-        write.commit().map_err(|error| place.commit(error))?;
+        write.commit().map_err(|error| place.commit_error(error))?;
         self.usage.lock().reclaimed = measured;
         Ok(())
     }
@@ -318,7 +318,7 @@ impl Store {
                 self.inner.disk.in_runs(|| write.commit())
             }
         };
-        committed.map_err(|error| place.commit(error))?;
+        committed.map_err(|error| place.commit_error(error))?;
         written.map_err(|error| place.io("write", error))?;
         values.committed(durability);
         *self.usage.lock() = usage;

@@ -148,7 +148,7 @@ impl WriteBack {
 
     /// Sends the noted writes if the next sync would take long with them. Long pages are only waited for in the next
     /// call. To be called between two syncs, by a thread that may wait.
-    pub fn send_early(&self) {
+    pub fn start_write_back(&self) {
         self.settle();
         if self.has_long_pages() {
             self.begin_long();
@@ -401,10 +401,10 @@ mod tests {
         for n in 1..WAITING_MAX / PAGE {
             write_back.wrote(2 * n * PAGE, PAGE as usize);
         }
-        write_back.send_early();
+        write_back.start_write_back();
         assert_eq!(write_back.waiting(), WAITING_MAX - PAGE);
         write_back.wrote(0, PAGE as usize);
-        write_back.send_early();
+        write_back.start_write_back();
         assert_eq!(write_back.waiting(), 0);
     }
 
@@ -425,7 +425,7 @@ mod tests {
             for n in (1..=count).rev() {
                 write_back.wrote(2 * n * LONG, bytes as usize);
             }
-            write_back.send_early();
+            write_back.start_write_back();
             let expected = first.map_or(0..0, |first| 2 * first * LONG..(2 * count + 1) * LONG);
             assert_eq!(begun(), expected, "{count} pages");
             assert_eq!(write_back.waiting() == 0, first.is_some(), "{count} pages");

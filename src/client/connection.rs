@@ -14,7 +14,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use http::{HeaderMap, HeaderValue};
-use quorate_net::hosts;
+use quorate_net::happy_eyeballs;
 use quorate_net::tls::{TlsError, reason};
 use quorate_net::write_coalescing::coalesce_writes;
 use quorate_proto::etcdserverpb::AuthenticateResponse;
@@ -203,7 +203,7 @@ pub(super) async fn reach(endpoint: &Endpoint) -> io::Result<Socket> {
         return Ok(Either::Right(UnixStream::connect(path).await?));
     }
     let port = endpoint.authority.port_u16().expect("an endpoint has a port");
-    let stream = hosts::connect(endpoint.host(), port).await?;
+    let stream = happy_eyeballs::connect(endpoint.host(), port).await?;
     stream.set_nodelay(true)?;
     Ok(Either::Left(stream))
 }

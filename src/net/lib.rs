@@ -2,9 +2,9 @@
 
 pub mod connection_guard;
 pub mod dns;
-pub mod drain;
+pub mod drain_body;
 pub mod grpc_timeout;
-pub mod hosts;
+pub mod happy_eyeballs;
 pub mod http2_authority;
 pub mod http2_limits;
 pub mod tls;

@@ -8,7 +8,7 @@ use quorate::core::apply::{ApplyError, Effects, Reply, RestoredMachine, StateMac
 use quorate::core::auth::AuthError;
 use quorate::core::command::Command;
 use quorate::core::mvcc::ValueReader;
-use quorate::core::mvcc::keyspace::revision_key;
+use quorate::core::mvcc::encoding::revision_key;
 use quorate::core::mvcc::saved_index::Mark;
 use quorate::core::quota::{Quota, Sizes};
 use quorate::core::types::Revision;

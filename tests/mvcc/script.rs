@@ -618,7 +618,7 @@ impl Script {
     fn stored(&self, out: &mut String) {
         for (key, _) in self.rig.stored() {
             let (revision, tombstone) =
-                quorate::core::mvcc::keyspace::parse_revision_key(&key).unwrap();
+                quorate::core::mvcc::encoding::parse_revision_key(&key).unwrap();
             writeln!(out, "key {revision}{}", if tombstone { "t" } else { "" }).unwrap();
         }
         let view = self.rig.engine.view().unwrap();

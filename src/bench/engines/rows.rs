@@ -13,7 +13,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use crate::workload::random;
 use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM};
-use quorate_core::mvcc::keyspace::revision_key;
+use quorate_core::mvcc::encoding::revision_key;
 use quorate_core::types::Revision;
 
 /// The revision of row 0.
@@ -231,7 +231,7 @@ mod tests {
     use engine_api::Op;
 
     use super::*;
-    use quorate_core::mvcc::keyspace::peek;
+    use quorate_core::mvcc::encoding::peek;
 
     #[test]
     fn the_permutation_reaches_every_key_and_is_undone() {

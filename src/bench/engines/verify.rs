@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use engine_api::{Engine, EngineError, Table};
 
 use super::rows::{Rows, State};
-use quorate_core::mvcc::keyspace::parse_revision_key;
+use quorate_core::mvcc::encoding::parse_revision_key;
 
 /// The amount of data that was compared.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

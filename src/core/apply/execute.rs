@@ -23,7 +23,7 @@ use crate::header::header;
 use crate::lease::LeaseTable;
 use crate::membership::Version;
 use crate::mvcc::compact::SCHEDULED;
-use crate::mvcc::keyspace::revision_key;
+use crate::mvcc::encoding::revision_key;
 use crate::mvcc::txn::{Txn, TxnError};
 use crate::mvcc::{ReadError, ValueReader};
 use crate::quota;
@@ -31,14 +31,14 @@ use crate::storage_version;
 use crate::types::{Index, LeaseId, MemberId, Revision};
 
 impl StateMachine {
-    /// Executes the request of the entry at `index`. `answered` says whether a caller on this member waits for the
+    /// Executes the request of the entry at `index`. `has_waiter` says whether a caller on this member waits for the
     /// reply.
     pub(super) fn execute(
         &mut self,
         values: &ValueReader<'_>,
         index: Index,
         LoggedCommand { id, username, auth_revision, command }: LoggedCommand,
-        answered: bool,
+        has_waiter: bool,
         effects: &mut Effects,
     ) -> Result<Result<Reply, ApplyError>, Fatal> {
         let caller = Caller { username, revision: auth_revision };
@@ -49,21 +49,22 @@ impl StateMachine {
         Ok(match command {
             Command::V2(request) => self.request_v2(&request, effects),
             Command::Put(put) => {
-                sort(self.begin(values, answered, effects).put(&put))?.map(Reply::Put)
+                split_fatal(self.begin_txn(values, has_waiter, effects).put(&put))?.map(Reply::Put)
             }
             Command::DeleteRange(delete) => {
-                let deleted = self.begin(values, answered, effects).delete_range(&delete);
-                sort(deleted)?.map(Reply::DeleteRange)
+                let deleted = self.begin_txn(values, has_waiter, effects).delete_range(&delete);
+                split_fatal(deleted)?.map(Reply::DeleteRange)
             }
             Command::Txn(request) => {
-                sort(self.begin(values, answered, effects).txn(&request))?.map(Reply::Txn)
+                split_fatal(self.begin_txn(values, has_waiter, effects).txn(&request))?
+                    .map(Reply::Txn)
             }
-            Command::Range(_) if !answered => Ok(Reply::Done),
+            Command::Range(_) if !has_waiter => Ok(Reply::Done),
             Command::Range(range) => self.range(values, &range)?,
             Command::Compaction(compaction) => self.compact(&compaction, effects)?,
             Command::LeaseGrant(grant) => self.lease_grant(&grant, effects),
             Command::LeaseRevoke(revoke) => {
-                self.lease_revoke(LeaseId(revoke.id), values, answered, effects)
+                self.lease_revoke(LeaseId(revoke.id), values, has_waiter, effects)
             }
             Command::LeaseCheckpoint(request) => Ok(self.lease_checkpoint(&request, effects)),
             Command::Alarm(alarm) => self.alarm(&alarm, effects),
@@ -159,13 +160,13 @@ impl StateMachine {
     }
 
     /// Begins to change keys.
-    fn begin<'a, 'e>(
+    fn begin_txn<'a, 'e>(
         &'a mut self,
         values: &'a ValueReader<'e>,
-        answered: bool,
+        has_waiter: bool,
         effects: &'a mut Effects,
     ) -> Txn<'a, 'e> {
-        Txn::begin(&mut self.store, &mut self.leases, values, &mut effects.events, answered)
+        Txn::begin(&mut self.store, &mut self.leases, values, &mut effects.events, has_waiter)
     }
 
     fn range(
@@ -219,11 +220,11 @@ impl StateMachine {
         &mut self,
         id: LeaseId,
         values: &ValueReader<'_>,
-        answered: bool,
+        has_waiter: bool,
         effects: &mut Effects,
     ) -> Result<Reply, ApplyError> {
         let keys = self.leases.revoke(id)?;
-        let mut txn = self.begin(values, answered, effects);
+        let mut txn = self.begin_txn(values, has_waiter, effects);
         for key in keys {
             txn.delete(key);
         }
@@ -431,7 +432,7 @@ impl StateMachine {
 }
 
 /// Separates refusals, which are equal on all members, from failures of this member.
-fn sort<T>(result: Result<T, TxnError>) -> Result<Result<T, ApplyError>, Fatal> {
+fn split_fatal<T>(result: Result<T, TxnError>) -> Result<Result<T, ApplyError>, Fatal> {
     Ok(match result {
         Ok(value) => Ok(value),
         Err(TxnError::LeaseNotFound(id)) => Err(ApplyError::LeaseNotFound(id)),

@@ -9,7 +9,7 @@
 //! At the next start, [`StateMachine::restore`] reads the state from the engine.
 //!
 //! **Invariant**: everything here depends only on the log, and not on the clock, the disk's size or the member. There
-//! are two exceptions. `answered` decides whether a reply is made at all. [`StateMachine::now`] is the time from which
+//! are two exceptions. `has_waiter` decides whether a reply is made at all. [`StateMachine::now`] is the time from which
 //! replies of the v2 API count remaining seconds.
 
 mod execute;
@@ -136,7 +136,7 @@ impl StateMachine {
     /// Applies the next entry. `None` if the engine already holds the entry.
     ///
     /// `values` reads the values that the store has handed to the engine. So it must be opened after the last call of
-    /// [`Store::committed`]. `answered` says whether a caller on this member waits for the request with an ID. Only for
+    /// [`Store::committed`]. `has_waiter` says whether a caller on this member waits for the request with an ID. Only for
     /// such a caller, `sizes` of the engine are compared with `quota`.
     ///
     /// # Errors
@@ -145,7 +145,7 @@ impl StateMachine {
         &mut self,
         values: &ValueReader<'_>,
         entry: &raftpb::Entry,
-        answered: impl Fn(u64) -> bool,
+        has_waiter: impl Fn(u64) -> bool,
         quota: Quota,
         sizes: impl Fn() -> Sizes,
         effects: &mut Effects,
@@ -164,10 +164,10 @@ impl StateMachine {
                 let logged = LoggedCommand::decode(entry.data.clone())
                     .map_err(|source| Fatal::Entry { index, source })?;
                 let id = logged.id;
-                let answered = answered(id);
+                let has_waiter = has_waiter(id);
                 let kind = Kind::Command(logged.command.name());
-                let cost = if answered { quota::cost(&logged.command) } else { 0 };
-                let result = self.execute(values, index, logged, answered, effects)?;
+                let cost = if has_waiter { quota::cost(&logged.command) } else { 0 };
+                let result = self.execute(values, index, logged, has_waiter, effects)?;
                 let over_quota =
                     (cost > 0 && result.is_ok()).then(|| quota.exceeded(sizes(), cost)).flatten();
                 Outcome { id, result, over_quota, kind }

@@ -10,7 +10,7 @@
 //! store nor the batch.
 
 pub mod access;
-mod interval_tree;
+mod inverted_ranges;
 pub mod password;
 mod ranges;
 

@@ -5,7 +5,7 @@ use quorate_proto::authpb::{Permission, permission};
 
 use super::OPEN_END;
 use super::access::Operation;
-use super::interval_tree::Tree;
+use super::inverted_ranges::Tree;
 
 /// The permissions of all roles of a user.
 #[derive(Clone, PartialEq, Default, Debug)]

@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use engine_api::{Batch, Table};
 
-use super::keyspace::revision_key;
+use super::encoding::revision_key;
 use super::{Key, ReadError, Store};
 use crate::types::Revision;
 

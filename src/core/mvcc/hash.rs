@@ -5,7 +5,7 @@ use std::ops::{Bound, ControlFlow};
 
 use engine_api::{EngineError, Table, View};
 
-use super::keyspace::revision_key;
+use super::encoding::revision_key;
 use super::saved_index::MARKS;
 use super::{Key, ReadError, Snapshot};
 use crate::types::Revision;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use engine_api::{Table, View};
 use quorate_proto::KeyValueBytes;
 
-use super::keyspace::{parse_revision_key, revision_key, tombstone_event};
+use super::encoding::{parse_revision_key, revision_key, tombstone_event};
 use super::{ReadError, Snapshot};
 use crate::event::{Event, EventKind};
 use crate::types::Revision;

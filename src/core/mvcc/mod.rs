@@ -12,11 +12,11 @@
 
 mod arena;
 pub mod compact;
+pub mod encoding;
 pub mod hash;
 pub mod history;
 pub mod index;
 pub mod key_index;
-pub mod keyspace;
 mod overlay;
 pub mod range;
 pub mod restore;
@@ -32,9 +32,9 @@ use engine_api::{Batch, Engine, EngineError, Table, View};
 use quorate_proto::KeyValueBytes;
 
 use self::arena::Arena;
+use self::encoding::{revision_key, revision_key_in};
 use self::index::Index;
 use self::key_index::KeyRevision;
-use self::keyspace::{revision_key, revision_key_in};
 use self::overlay::{Change, Overlay};
 use crate::types::Revision;
 
@@ -246,7 +246,7 @@ impl Store {
     }
 
     /// The same for all changes that the engine may not hold yet.
-    pub fn uncommitted_bytes(&self) -> usize {
+    pub fn overlay_bytes(&self) -> usize {
         self.pending_bytes() + self.now.committing.iter().map(Overlay::bytes).sum::<usize>()
     }
 
@@ -285,7 +285,7 @@ impl Store {
     /// Puts a tombstone at `revision` for a key that is alive.
     fn tombstone(&mut self, key: &Bytes, revision: Revision) {
         self.now.index.tombstone(key, revision);
-        let value = keyspace::tombstone_value(key);
+        let value = encoding::tombstone_value(key);
         self.now.pending.push(Change { revision, tombstone: true, value });
     }
 }

@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::mvccpb::KeyValue;
 use smallvec::SmallVec;
 
+use super::encoding::KeyValueRef;
 use super::key_index::KeyRevision;
-use super::keyspace::KeyValueRef;
 use super::{KeyRange, ReadError, Snapshot, ValueReader};
 
 /// A read of more pairs than this is long. So many take a millisecond or so if they are in memory.

@@ -5,9 +5,9 @@ use std::ops::{Bound, ControlFlow, Range};
 use engine_api::{Batch, EngineError, Table, View};
 
 use super::compact::{Compaction, FINISHED, SCHEDULED};
+use super::encoding::{parse_revision_key, peek, revision_key};
 use super::index::{DoubleTombstone, Index, head};
 use super::key_index::KeyVersion;
-use super::keyspace::{parse_revision_key, peek, revision_key};
 use super::saved_index::{LeasedKeys, SavedIndex};
 use super::{Key, Store};
 use crate::types::{LeaseId, Revision};
@@ -343,7 +343,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::mvcc::keyspace::KeyValueRef;
+    use crate::mvcc::encoding::KeyValueRef;
 
     /// An engine with 100 puts of a key.
     struct Puts(Vec<u8>);

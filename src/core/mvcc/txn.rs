@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::keyspace::{KeyValueRef, peek, tombstone_event};
+use super::encoding::{KeyValueRef, peek, tombstone_event};
 use super::overlay::Change;
 use super::{KeyRange, ReadError, Snapshot, Store, ValueReader};
 use crate::event::{Event, EventKind};
@@ -34,7 +34,7 @@ pub struct Txn<'a, 'e> {
     /// The changes, in order.
     pub events: &'a mut Vec<Event>,
     /// Whether a caller waits for the answer. Without a caller, the ranges of a write need not run.
-    pub answered: bool,
+    pub has_waiter: bool,
     changes: i64,
 }
 
@@ -45,9 +45,9 @@ impl<'a, 'e> Txn<'a, 'e> {
         leases: &'a mut LeaseTable,
         values: &'a ValueReader<'e>,
         events: &'a mut Vec<Event>,
-        answered: bool,
+        has_waiter: bool,
     ) -> Self {
-        Txn { store, leases, values, events, answered, changes: 0 }
+        Txn { store, leases, values, events, has_waiter, changes: 0 }
     }
 
     fn now(&self) -> &Snapshot {
@@ -84,7 +84,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         }
         let keeps = request.ignore_value || request.ignore_lease;
         // Other puts learn of the key's last change when they are entered, so they look for the key only once.
-        let asks = keeps || (request.prev_kv && self.answered);
+        let asks = keeps || (request.prev_kv && self.has_waiter);
         let found = if asks { self.current(&request.key) } else { None };
         let mut previous = None;
         if let Some(found) = found {
@@ -156,7 +156,7 @@ impl<'a, 'e> Txn<'a, 'e> {
             }
         }
         let mut prev_kvs = Vec::new();
-        if request.prev_kv && self.answered {
+        if request.prev_kv && self.has_waiter {
             for (_, modified) in &doomed {
                 prev_kvs.push(self.now().value(self.values, *modified)?);
             }
@@ -221,7 +221,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         self.events.reserve(chosen.ops.len());
         for op in &chosen.ops {
             let response = match op {
-                BranchOp::Range(_) if !self.answered => OpResponse::ResponseRange(<_>::default()),
+                BranchOp::Range(_) if !self.has_waiter => OpResponse::ResponseRange(<_>::default()),
                 BranchOp::Range(request) => OpResponse::ResponseRange(self.range(request)?),
                 BranchOp::Put(request) => OpResponse::ResponsePut(self.put(request)?),
                 BranchOp::Delete(request) => {

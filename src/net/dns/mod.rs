@@ -24,7 +24,7 @@ use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 
 use self::config::Config;
-use crate::hosts::first_of;
+use crate::happy_eyeballs::first_of;
 
 /// Time before the next server is asked too. It allows for one retransmission, and leaves a dial most of its timeout
 /// when the first server is down.

@@ -190,7 +190,8 @@ impl Gateway {
     /// Dials a server, and remembers whether that went well.
     async fn dial(&self, server: usize) -> io::Result<TcpStream> {
         let record = self.balance.lock().record(server).clone();
-        let dialled = timeout(DIAL_TIMEOUT, quorate_net::hosts::connect(&record.host, record.port));
+        let dialled =
+            timeout(DIAL_TIMEOUT, quorate_net::happy_eyeballs::connect(&record.host, record.port));
         let dialled = dialled.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let is_news = self.balance.lock().set_active(server, dialled.is_ok());
         match &dialled {

@@ -148,7 +148,7 @@ impl Http1Client {
         let host = base.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let port = base.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let stream = quorate_net::hosts::connect(host, port).await?;
+        let stream = quorate_net::happy_eyeballs::connect(host, port).await?;
         crate::sockets::prepare_dialled(&stream);
         let stream = TimeoutIo::new(stream, self.limits);
         if !is_tls {

@@ -16,7 +16,7 @@ use http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, heade
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use quorate_client::frame::HEADER;
-use quorate_net::drain::DrainOnDrop;
+use quorate_net::drain_body::DrainOnDrop;
 
 use body::Body;
 use status::{Status, code};

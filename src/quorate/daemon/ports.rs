@@ -7,7 +7,7 @@ use axum::Router;
 use super::error::StartError;
 use crate::access::Access;
 use crate::api::gateway::Gateway;
-use crate::api::http::member::HttpMember;
+use crate::api::http::page_source::HttpMember;
 use crate::api::http::pages::{client_router, metrics_router};
 use crate::api::http::pprof;
 use crate::api::http::rules::ClientRules;
@@ -17,7 +17,7 @@ use crate::config::{Config, Listen, Origins, Tls, Url};
 use crate::metrics::Metrics;
 use crate::peer;
 use crate::peer::raft_routes::PeerHandler;
-use crate::peer::v2::Agreement;
+use crate::peer::v2_api_support::Agreement;
 use crate::socket::{ListenerTls, Security};
 use crate::tls;
 

@@ -43,7 +43,7 @@ use crate::peer::hashkv::HashClient;
 use crate::peer::network::Network;
 use crate::peer::raft_routes::PeerHandler;
 use crate::peer::snapshot::{FromEngine, Snapshots};
-use crate::peer::v2::Agreement;
+use crate::peer::v2_api_support::Agreement;
 use crate::spans::{self, Tracer};
 use crate::storage::disk::{OsDisk, SharedDisk};
 use crate::storage::initial_log::{FOUNDING_TERM, InitialLog};

@@ -1,7 +1,7 @@
 //! The batch committer: the only writer to the engine.
 //!
 //! in:  `Commit` from actors/applier/mod.rs, one at a time
-//! out: `Committed` to actors/applier/mod.rs
+//! out: `BatchCommitted` to actors/applier/mod.rs
 //!
 //! The committer is alone on its thread, because an engine commit blocks.
 
@@ -31,14 +31,14 @@ pub struct Commit {
 /// The engine holds everything up to this index.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
-pub struct Committed {
+pub struct BatchCommitted {
     pub index: Index,
     pub durable: bool,
 }
 
 /// Owns the right to write to the engine.
 pub struct BatchCommitter {
-    applier: Recipient<Committed>,
+    applier: Recipient<BatchCommitted>,
     shared: Arc<Shared>,
     exit: Exit,
     metrics: &'static Metrics,
@@ -46,7 +46,7 @@ pub struct BatchCommitter {
 
 impl BatchCommitter {
     /// A committer that reports to `applier`.
-    pub fn new(applier: Recipient<Committed>, shared: Arc<Shared>, exit: Exit) -> Self {
+    pub fn new(applier: Recipient<BatchCommitted>, shared: Arc<Shared>, exit: Exit) -> Self {
         BatchCommitter { applier, shared, exit, metrics: Metrics::global() }
     }
 }
@@ -78,7 +78,7 @@ impl Handler<Commit> for BatchCommitter {
         self.shared.measure_at(&*commit.engine, commit.index);
         let durable = commit.durability == Durability::Durable;
         // One commit is in flight at a time, so the mailbox gets at most one answer.
-        self.applier.do_send(Committed { index: commit.index, durable });
+        self.applier.do_send(BatchCommitted { index: commit.index, durable });
     }
 }
 
@@ -91,16 +91,16 @@ mod tests {
     use super::*;
     use crate::actors::shared::tests::Bench;
 
-    struct Probe(mpsc::UnboundedSender<Committed>);
+    struct Probe(mpsc::UnboundedSender<BatchCommitted>);
 
     impl Actor for Probe {
         type Context = Context<Self>;
     }
 
-    impl Handler<Committed> for Probe {
+    impl Handler<BatchCommitted> for Probe {
         type Result = ();
 
-        fn handle(&mut self, committed: Committed, _: &mut Self::Context) {
+        fn handle(&mut self, committed: BatchCommitted, _: &mut Self::Context) {
             self.0.send(committed).expect("the test listens");
         }
     }
@@ -137,7 +137,7 @@ mod tests {
             for (index, durability) in [(1, Durability::Buffered), (2, Durability::Durable)] {
                 let (index, durable) = (Index(index), durability == Durability::Durable);
                 commit(index, durability);
-                assert_eq!(told.recv().await, Some(Committed { index, durable }));
+                assert_eq!(told.recv().await, Some(BatchCommitted { index, durable }));
             }
             commit(Index(3), Durability::Durable);
             assert!(exits.recv().await.is_some(), "the member stops");

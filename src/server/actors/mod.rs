@@ -7,7 +7,7 @@
 //! transport ══ clients' requests (a queue, see raft/proposal_queue.rs) ══► raft
 //! applier ══ answers (a message to each thread, see reply_batching.rs) ══► transport
 //!                                   raft ── Apply ───► applier ── Applied, ConfChanged ──► raft
-//! applier ── Commit ──► committer ── Committed ──► applier
+//! applier ── Commit ──► committer ── BatchCommitted ──► applier
 //! applier ── Events ──► watch ── responses ──► transport
 //! applier ── LeaseChanges, Promoted ──► lease ── LeaderProposals (revokes) ──► raft
 //! applier ── Compacted ──► compactor ── CompactSlice ──► applier
@@ -15,7 +15,7 @@
 //! downgrade ── Requests (end of a downgrade) ──► raft
 //! raft ── Send ──► peer ── Step, Unreachable, SnapshotDone ──► raft
 //! applier ── Members ──► peer
-//! api/v2 ── Watch, Unwatch, GetStats (actors/v2.rs) ──► applier ══ events (a channel) ══► api/v2
+//! api/v2 ── Watch, Unwatch, GetStats (actors/v2_watchers.rs) ──► applier ══ events (a channel) ══► api/v2
 //! applier ── TakeSnapshot ──► snapshotter ── SaveSnapshot, Release ──► wal
 //! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── DropWaiters ──► raft ──► applier
 //! applier ── LeasesReplaced ──► lease      applier ── StoreReplaced ──► compactor
@@ -54,7 +54,6 @@
 //!
 //! Messages whose number follows from these bounds are sent with `do_send`, which never waits. No other messages are.
 
-pub mod append_stats;
 pub mod applier;
 pub mod committer;
 pub mod compactor;
@@ -66,6 +65,7 @@ pub mod monitor;
 pub mod peer_messages;
 pub mod raft;
 pub mod read_ahead;
+pub mod replication_stats;
 pub mod reply_batching;
 pub mod request;
 pub mod shared;
@@ -74,7 +74,7 @@ pub mod snapshotter;
 pub mod spawn;
 #[cfg(test)]
 pub(crate) mod test_support;
-pub mod v2;
+pub mod v2_watchers;
 pub mod value_cache;
 pub mod wal_writer;
 pub mod watch;

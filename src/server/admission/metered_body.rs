@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use http::HeaderMap;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
-use quorate_net::drain::DrainOnDrop;
+use quorate_net::drain_body::DrainOnDrop;
 use tokio::time::Sleep;
 
 use crate::admission::memory_budget::{Account, CallGuard, Charge};

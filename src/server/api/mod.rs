@@ -4,5 +4,5 @@ pub mod gateway;
 pub mod grpc;
 pub mod http;
 pub mod listener;
-mod poll_on_wake;
+mod poll_if_woken;
 pub mod v2;

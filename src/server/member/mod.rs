@@ -5,15 +5,15 @@
 //! `defragment.rs` gives space back. Only these files know the actors and their state.
 
 mod defragment;
-mod leader;
 mod lease;
+mod peer_queries;
 mod propose;
 mod reconfig;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
+mod timeout_waiters;
 mod v2;
-mod wait_list;
 mod watch;
 
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-pub use self::leader::{Leader, LeaderFuture, NoAnswer, RETRY};
 pub use self::lease::NotPrimary;
+pub use self::peer_queries::{Leader, LeaderFuture, NoAnswer, RETRY};
 pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
 pub use self::watch::WatchStream;
 use crate::actors::applier::{Applier, Checkpoint};

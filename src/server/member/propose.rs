@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Member;
-use super::wait_list::{Ticket, WaitList};
+use super::timeout_waiters::{Ticket, WaitList};
 use crate::actors::lease::{RenewResult, Renewals, renew_now};
 use crate::actors::raft::{AwaitApplied, Requests};
 use crate::actors::reply_batching::{Inbox, Waiter};
@@ -190,7 +190,7 @@ impl Future for ProposalFuture<'_> {
 }
 
 /// The result of a command that was proposed, or the reason why it was not.
-fn answer(
+fn await_result(
     proposed: Result<ProposalFuture<'_>, RequestError>,
 ) -> impl Future<Output = ProposalResult> {
     match proposed {
@@ -305,6 +305,7 @@ impl Member {
             let member = self.clone();
             task(async move { member.tell(readers, known).await });
         }
+        // Proposals travel through the queue. The message only wakes raft, and carries the reads.
         let wakes = !proposals.is_empty() && self.shared.raft.proposals.push(proposals);
         if wakes || !reads.is_empty() {
             self.ask_raft(Requests { proposals: Vec::new(), reads });
@@ -358,14 +359,14 @@ impl Member {
         principal: &Principal,
         request: Command,
     ) -> impl Future<Output = Result<AppliedReply, RequestError>> {
-        self.propose_in(principal, request, Bytes::new())
+        self.propose_reusing(principal, request, Bytes::new())
     }
 
     /// As [`Member::propose`], for a command that has come in `memory`, see [`LoggedCommand::encode_in`].
     ///
     /// # Errors
     /// Any [`RequestError`].
-    pub fn propose_in(
+    pub fn propose_reusing(
         self: &Arc<Self>,
         principal: &Principal,
         request: Command,
@@ -375,7 +376,7 @@ impl Member {
             true => Caller::NOBODY,
             false => principal.at(&self.shared.published.load().auth),
         };
-        answer(self.begin(caller, request, |logged| logged.encode_in(memory)))
+        await_result(self.enqueue_proposal(caller, request, |logged| logged.encode_in(memory)))
     }
 
     /// Proposes a command of this member itself, which needs no permission.
@@ -386,7 +387,7 @@ impl Member {
         self: &Arc<Self>,
         request: Command,
     ) -> impl Future<Output = Result<AppliedReply, RequestError>> {
-        answer(self.begin(Caller::NOBODY, request, |logged| logged.encode()))
+        await_result(self.enqueue_proposal(Caller::NOBODY, request, |logged| logged.encode()))
     }
 
     /// As [`Member::propose_own`], with the entry's bytes made by `encode`.
@@ -398,12 +399,12 @@ impl Member {
         request: Command,
         encode: impl FnOnce(&LoggedCommand) -> Bytes,
     ) -> Result<AppliedReply, RequestError> {
-        answer(self.begin(Caller::NOBODY, request, |logged| encode(&logged))).await
+        await_result(self.enqueue_proposal(Caller::NOBODY, request, |logged| encode(&logged))).await
     }
 
     /// Proposes a command. This is no part of the future that waits for the answer: each function on the way to it would
     /// keep room for the command.
-    fn begin(
+    fn enqueue_proposal(
         self: &Arc<Self>,
         caller: Caller,
         request: Command,

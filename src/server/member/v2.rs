@@ -5,10 +5,10 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::Member;
-use crate::actors::append_stats::AppendStats;
 use crate::actors::raft::GetAppends;
+use crate::actors::replication_stats::AppendStats;
 use crate::actors::request::RequestError;
-use crate::actors::v2::{GetStats, StartedWatch, Watch};
+use crate::actors::v2_watchers::{GetStats, StartedWatch, Watch};
 use crate::core::apply;
 use crate::core::command::{Command, V2Request};
 use crate::core::quota::Sizes;

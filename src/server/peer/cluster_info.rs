@@ -12,7 +12,7 @@ use crate::core::membership::MemberRecord;
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::with_causes;
 use crate::peer::client::{self, CallError, Dialer};
-use crate::peer::v2::{self, Count};
+use crate::peer::v2_api_support::{self, Count};
 
 /// The header with the cluster ID of the member that answers.
 const CLUSTER_ID: &str = "X-Etcd-Cluster-ID";
@@ -173,7 +173,7 @@ pub async fn reads_downgrades(dialer: &Dialer, member: &MemberRecord) -> Option<
 /// How a member counts changes of the v2 API; `None` without a good answer, and `Some(None)` if the member has no such page.
 pub async fn v2_count(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Option<Count>> {
     let failed = "failed to get the index of the v2 API";
-    ask(dialer, id, urls, v2::PATH, failed, Some(None), |body| {
+    ask(dialer, id, urls, v2_api_support::PATH, failed, Some(None), |body| {
         serde_json::from_slice(body).map(Some).map_err(|error| AnswerError::Body(error.to_string()))
     })
     .await

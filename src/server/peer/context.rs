@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::client::Dialer;
 use super::snapshot::Snapshots;
-use super::v2;
+use super::v2_api_support;
 use crate::actors::exit::Exit;
 use crate::actors::peer_messages::Liveness;
 use crate::actors::raft::{SnapshotDone, Step, Unreachable};
@@ -133,7 +133,7 @@ impl PeerContext {
             ("X-Min-Cluster-Version", MIN_CLUSTER_VERSION.to_string()),
             ("X-Etcd-Cluster-ID", deps.cluster_id.to_string()),
             ("X-PeerURLs", url::join(&deps.own_urls)),
-            (v2::HEADER, "true".to_string()),
+            (v2_api_support::HEADER, "true".to_string()),
         ];
         let lines = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
         let head_lines = lines.collect();

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use quorate_net::dns;
-use quorate_net::hosts::{self, HEAD_START};
+use quorate_net::happy_eyeballs::{self, HEAD_START};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// Connects to a host. The caller enforces the time limit `within`, which here only divides the time between addresses. The
@@ -24,7 +24,7 @@ pub async fn connect(
     }
     // Each of many addresses still gets its share of the time.
     let head_start = HEAD_START.min(within / found.len().max(1) as u32);
-    hosts::first_of(found, head_start, |address| connect_from(own, address)).await
+    happy_eyeballs::first_of(found, head_start, |address| connect_from(own, address)).await
 }
 
 async fn connect_from(own: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {

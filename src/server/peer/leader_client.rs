@@ -1,4 +1,4 @@
-//! The leader as a client: keep-alives and times of leases, promotions. A follower posts them to a peer URL of the
+//! A follower's client for the leader: keep-alives and times of leases, promotions. A follower posts them to a peer URL of the
 //! leader, since they do not travel through raft. A single question goes to any member.
 //!
 //! Each thread keeps its connections to the leader open. So a keep-alive through a follower costs a round trip, but no

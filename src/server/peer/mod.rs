@@ -21,7 +21,7 @@ mod renewals;
 pub mod snapshot;
 pub mod stream;
 mod urls;
-pub mod v2;
+pub mod v2_api_support;
 
 use std::sync::Arc;
 
@@ -34,14 +34,14 @@ use axum::routing::any;
 
 use self::raft_routes::PeerHandler;
 use crate::access::Access;
-use crate::api::http::member::HttpMember;
+use crate::api::http::page_source::HttpMember;
 use crate::api::http::pages::version_page;
 use crate::api::http::response::{method_not_allowed, not_found, text_error};
 use crate::member::Member;
 
 /// Answers every path of the peer port; others with 404.
 pub fn router(access: Arc<Access>, peer_handler: Arc<PeerHandler>) -> Router {
-    let admit = middleware::from_fn_with_state(access.member.clone(), v2::admit);
+    let admit = middleware::from_fn_with_state(access.member.clone(), v2_api_support::admit);
     questions(access).merge(raft_routes::router(peer_handler).route_layer(admit))
 }
 
@@ -53,7 +53,7 @@ pub fn questions(access: Arc<Access>) -> Router {
         .route("/members", any(members))
         .route("/downgrade/enabled", any(downgrading))
         .route("/raft/probing", any(probing))
-        .route(v2::PATH, any(v2::page))
+        .route(v2_api_support::PATH, any(v2_api_support::page))
         .fallback(not_found)
         .with_state(member.clone())
         .merge(hashkv::router(member))

@@ -20,7 +20,7 @@ use super::pipeline::Pipeline;
 use super::prober::{self, Prober};
 use super::stream::{Reader, StreamError, StreamWriter};
 use super::urls::SharedUrls;
-use super::v2;
+use super::v2_api_support;
 use crate::actors::raft::{SnapshotDone, Unreachable};
 use crate::actors::spawn::task;
 use crate::config::Url;
@@ -255,7 +255,7 @@ impl Peer {
     ) -> Vec<RaftMessage> {
         if let Some(stream_writer) = self.stream_writer(kind) {
             if !stream_writer.applies_v2 {
-                let held = v2::take_requests(&mut batch);
+                let held = v2_api_support::take_requests(&mut batch);
                 self.hold_back(&held);
             }
             let Some(stream_writer) = self.stream_writer(kind) else { return batch };
@@ -297,7 +297,7 @@ impl Peer {
             tracing::warn!(
                 "local-member-id" = %self.net.local,
                 "remote-peer-id" = %self.id,
-                reason = v2::WHY_HELD_BACK,
+                reason = v2_api_support::WHY_HELD_BACK,
                 "held back entries and snapshots"
             );
         }

@@ -18,7 +18,7 @@ use quorate_proto::raftpb::Message as RaftMessage;
 use super::client;
 use super::context::PeerContext;
 use super::peer::{Peer, Task};
-use super::v2;
+use super::v2_api_support;
 use crate::config::Url;
 
 /// Messages that wait for their turn.
@@ -46,7 +46,7 @@ pub enum PostError {
     /// The other side has applied this member's removal.
     #[error("{url} answers that this member was removed from the cluster: {text}")]
     Removed { url: String, text: String },
-    #[error("{}", v2::WHY_HELD_BACK)]
+    #[error("{}", v2_api_support::WHY_HELD_BACK)]
     HeldBack,
 }
 
@@ -175,8 +175,8 @@ async fn post(
             Some(connection) => connection,
             None => Connection::open(&net, &url).await?,
         };
-        if v2::has_requests(&message) {
-            v2::check(&mut connection, &net, &url).await?;
+        if v2_api_support::has_requests(&message) {
+            v2_api_support::check(&mut connection, &net, &url).await?;
         }
         let body = Body::from(body);
         connection.post(&net, &url, "/raft", "application/protobuf", body).await?;

@@ -18,7 +18,7 @@ use super::context::{MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
 use super::snapshot::Incoming;
 use super::stream::stream_writer;
-use super::v2;
+use super::v2_api_support;
 use crate::api::http::response::{method_not_allowed, text_error};
 use crate::config::duration::GoDuration;
 use crate::core::membership::ETCD_VERSION;
@@ -332,7 +332,7 @@ async fn stream(
     let to = text_of(&headers, "X-Raft-To").unwrap_or_default();
     let for_us = to == net.local.to_string();
     let (mut stream_writer, stream_body) = stream_writer(kind);
-    stream_writer.applies_v2 = v2::applies(&headers);
+    stream_writer.applies_v2 = v2_api_support::applies(&headers);
     let applies_v2 = stream_writer.applies_v2;
     match peer_handler.network.send(Attach { from, for_us, stream_writer }).await {
         Ok(AttachResult::NotUs) => {

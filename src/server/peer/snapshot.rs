@@ -25,7 +25,7 @@ use super::codec::{CodecError, MESSAGE_BYTES_MAX, decode_message};
 use super::context::PeerContext;
 use super::peer::{Peer, undelivered};
 use super::pipeline::{Connection, PostError};
-use super::v2;
+use super::v2_api_support;
 use crate::actors::applier::Applier;
 use crate::actors::raft::SnapshotDone;
 use crate::actors::shared::Shared;
@@ -177,7 +177,7 @@ async fn send(
     let posting = async {
         let mut connection = Connection::open(&net, &url).await?;
         if has_v2_keys {
-            v2::check(&mut connection, &net, &url).await?;
+            v2_api_support::check(&mut connection, &net, &url).await?;
         }
         let kind = "application/octet-stream";
         connection.post(&net, &url, "/raft/snapshot", kind, body).await

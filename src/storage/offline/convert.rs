@@ -36,7 +36,7 @@ use quorate_core::mvcc::saved_index::MARKS;
 use super::backend::NamedEngine;
 use super::compare::{first_difference, hash_kv};
 use super::directory::consistency::{DataDir, check_consistency};
-use super::directory::files::{check_free_space, give, remove, sync_below};
+use super::directory::copy::{check_free_space, give, remove, sync_below};
 use super::directory::source::Source;
 use super::directory::target::{CONVERSION, Target};
 use crate::offline::error::OfflineError;

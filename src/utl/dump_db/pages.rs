@@ -9,7 +9,7 @@ use engine_bbolt::format::{
 use crate::error::UtlError;
 use crate::output::{print, tell};
 use quorate_core::bbolt::ReadAt;
-use quorate_core::mvcc::keyspace::parse_revision_key;
+use quorate_core::mvcc::encoding::parse_revision_key;
 use quorate_storage::FileError;
 use quorate_storage::offline::backend::{LockedFile, open_locked};
 use quorate_storage::offline::job::Job;

@@ -4,7 +4,7 @@ use prost::Message;
 use quorate_proto::{authpb, leasepb, mvccpb};
 
 use crate::quote::{Escapes, quoted};
-use quorate_core::mvcc::keyspace::parse_revision_key;
+use quorate_core::mvcc::encoding::parse_revision_key;
 
 fn go(bytes: &[u8]) -> String {
     quoted(bytes, Escapes::Go)

@@ -11,7 +11,7 @@ use serde::Serialize;
 use crate::error::UtlError;
 use crate::output::Cell;
 use quorate_core::membership::Version;
-use quorate_core::mvcc::keyspace::{parse_revision_key, peek};
+use quorate_core::mvcc::encoding::{parse_revision_key, peek};
 use quorate_core::storage_version::STORAGE_VERSION;
 use quorate_storage::offline::backend::Database;
 use quorate_storage::offline::job::Job;

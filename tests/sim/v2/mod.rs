@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use quorate::actors::request::RequestError;
-use quorate::actors::v2::Events;
+use quorate::actors::v2_watchers::Events;
 use quorate::core::apply::ApplyError;
 use quorate::core::command::V2Request;
 use quorate::core::v2::{Deadline, Event, HISTORY_EVENTS, Path, Reply, Timestamp, View, Watch};

@@ -68,7 +68,7 @@ impl Applier {
             if self.is_committing() && (next.snapshot.is_some() || self.overlay_is_full()) {
                 return;
             }
-            let (now, before) = (Instant::now(), self.machine.store.uncommitted_bytes());
+            let (now, before) = (Instant::now(), self.machine.store.overlay_bytes());
             if let Some(last) = self.backlog.applied.as_ref().filter(|_| self.is_committing()) {
                 let end = last.at + self.backlog.throttle.pause(last.bytes, before);
                 if now < end {
@@ -78,7 +78,7 @@ impl Applier {
             }
             let next = self.backlog.held.pop_front().expect("it was found above");
             self.apply(next, ctx);
-            let bytes = self.machine.store.uncommitted_bytes().saturating_sub(before);
+            let bytes = self.machine.store.overlay_bytes().saturating_sub(before);
             self.backlog.applied = Some(ByteSample { bytes, at: now });
         }
     }
@@ -87,6 +87,6 @@ impl Applier {
     fn overlay_is_full(&self) -> bool {
         let store = &self.machine.store;
         store.pending() >= OVERLAY_BATCHES * self.options.batch_limit
-            || store.uncommitted_bytes() >= OVERLAY_BYTES
+            || store.overlay_bytes() >= OVERLAY_BYTES
     }
 }

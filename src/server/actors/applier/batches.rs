@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::Applier;
 use super::backlog::OVERLAY_BATCHES;
 use crate::actors::answer;
-use crate::actors::committer::{Commit, Committed};
+use crate::actors::committer::{BatchCommitted, Commit};
 use crate::actors::snapshotter::TakeSnapshot;
 use crate::core::apply::Effects;
 use crate::core::membership::Membership;
@@ -166,7 +166,7 @@ impl Applier {
         let durability = self.batching.cut(self.deps.shared.now(), at_once);
         self.durable_wanted = false;
         let is_durable = durability == Durability::Durable;
-        let saved = if is_durable { self.begin_index(&mut batch, ctx) } else { None };
+        let saved = if is_durable { self.begin_key_index_save(&mut batch, ctx) } else { None };
         let waits = InFlightBatch {
             term: self.machine.term(),
             members: Some(now.members.clone()),
@@ -205,10 +205,10 @@ impl Applier {
     }
 }
 
-impl Handler<Committed> for Applier {
+impl Handler<BatchCommitted> for Applier {
     type Result = ();
 
-    fn handle(&mut self, committed: Committed, ctx: &mut Self::Context) {
+    fn handle(&mut self, committed: BatchCommitted, ctx: &mut Self::Context) {
         self.backlog.commit_ends();
         self.machine.store.committed();
         self.publish(&Effects::default());

@@ -1,6 +1,6 @@
 //! The applier: applies committed entries once, in index order. It makes replies, events and engine batches.
 //!
-//! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft/mod.rs, `Committed` from
+//! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft/mod.rs, `BatchCommitted` from
 //!      actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and the daemon,
 //!      `Flush` from actors/snapshot_export.rs, `SaveIndex` from the daemon
 //! out: `Applied`, `ConfChanged` to actors/raft/mod.rs; `Events` to actors/watch.rs; `LeaseChanges` to actors/lease.rs;
@@ -50,7 +50,7 @@ use crate::actors::reply_batching::{ReplyBatch, Waiter};
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
 use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::snapshotter::{Installed, TakeSnapshot};
-use crate::actors::v2::Waiters as V2Waiters;
+use crate::actors::v2_watchers::Waiters as V2Waiters;
 use crate::actors::watch::Events;
 use crate::core::apply::{Effects, Kind, Outcome, Reply, StateMachine, TokenChange};
 use crate::core::durability::DurabilityPolicy;
@@ -223,7 +223,8 @@ impl Applier {
         }
     }
 
-    /// Applies a message. The module's head names the steps.
+    /// Applies committed entries in memory, and replies before the engine commit: the WAL has made them durable.
+    /// The module's head names the steps.
     fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
         self.waiters.extend(apply.waiters);
         let mut last = None;

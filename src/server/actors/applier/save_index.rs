@@ -72,7 +72,7 @@ impl IndexSaver {
 impl Applier {
     /// The index for a file, if it is time for a file. Marks the moment in `batch`, which was just cut and has to be
     /// durable.
-    pub(super) fn begin_index(
+    pub(super) fn begin_key_index_save(
         &mut self,
         batch: &mut Batch,
         ctx: &mut Context<Self>,

@@ -4,7 +4,7 @@ use actix::prelude::*;
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
-use crate::actors::append_stats::AppendStats;
+use crate::actors::replication_stats::AppendStats;
 use crate::actors::reply_batching::Waiter;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
 use crate::core::reconfig::ReconfigError;

@@ -38,11 +38,11 @@ use failpoint::failpoint;
 use quorate_proto::raftpb;
 use tokio::time::Instant;
 
-use crate::actors::append_stats::AppendStats;
 use crate::actors::applier::{Applier, Apply};
 use crate::actors::exit::Exit;
 use crate::actors::lease::LeaderChanged;
 use crate::actors::peer_messages::Send;
+use crate::actors::replication_stats::AppendStats;
 use crate::actors::reply_batching::Waiter;
 use crate::actors::request::{NoReadIndex, Proposal, ProposalResult, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
@@ -227,18 +227,18 @@ impl RaftActor {
             return;
         }
         self.look_at_applied();
-        if !self.gather() {
+        if !self.defer_proposals() {
             self.propose_all();
         }
         self.propose_changes();
         self.start_read_round();
         while self.appends < APPENDS_IN_FLIGHT && self.node.has_output() {
             let output = self.node.output();
-            self.handle(output);
+            self.process_output(output);
             self.start_read_round();
         }
         while let Some(output) = self.node.output_beside_disk() {
-            self.handle(output);
+            self.process_output(output);
             self.start_read_round();
         }
         self.hand_out_committed();
@@ -253,7 +253,7 @@ impl RaftActor {
             self.hand_out_committed();
         }
         // If the log writes what was proposed just now, the next requests need not wake this thread.
-        self.gather();
+        self.defer_proposals();
     }
 
     /// Reads the applier's progress. Stops at a batch that the applier confirms, because other news comes before that
@@ -310,7 +310,7 @@ impl RaftActor {
     }
 
     /// Passes on an output of the node: messages to the peers, entries to the log, and reads whose index is known.
-    fn handle(&mut self, output: Output) {
+    fn process_output(&mut self, output: Output) {
         self.show();
         if self.node.is_leader() {
             failpoint!("raftBeforeLeaderSend");

@@ -71,7 +71,7 @@ impl ProposalQueue {
 
     /// Leaves the requests here until the actor looks again by itself. Answers false if they are too many for that,
     /// together with `others` bytes of requests that wait elsewhere.
-    pub(super) fn gather(&self, others: usize) -> bool {
+    pub(super) fn defer_proposals(&self, others: usize) -> bool {
         let mut waiting = self.0.lock();
         let has_capacity = waiting.bytes + others < PROPOSED_BYTES;
         if has_capacity && waiting.state != State::Closed {
@@ -123,13 +123,13 @@ mod tests {
         assert!(!push(&queue, 2, 1), "woken twice");
         assert_eq!(taken(&queue), [1, 2]);
         assert!(push(&queue, 3, 1), "the actor has looked before");
-        assert!(queue.gather(0));
+        assert!(queue.defer_proposals(0));
         assert!(!push(&queue, 4, 1), "woken while it gathers");
         assert!(push(&queue, 5, PROPOSED_BYTES), "more than is proposed together");
         assert!(!push(&queue, 6, 1), "woken twice");
-        assert!(!queue.gather(0), "there is enough");
+        assert!(!queue.defer_proposals(0), "there is enough");
         assert_eq!(taken(&queue), [3, 4, 5, 6]);
-        assert!(!queue.gather(PROPOSED_BYTES), "there is enough elsewhere");
+        assert!(!queue.defer_proposals(PROPOSED_BYTES), "there is enough elsewhere");
         assert!(push(&queue, 7, 1), "the actor does not gather");
     }
 
@@ -142,7 +142,7 @@ mod tests {
         queue.close();
         assert!(matches!(dropped.try_recv(), Err(TryRecvError::Closed)));
         // The actor may look once more before it is gone.
-        assert!(queue.gather(0) && taken(&queue).is_empty());
+        assert!(queue.defer_proposals(0) && taken(&queue).is_empty());
         let (late, mut refused) = proposal(2);
         assert!(!queue.push(vec![late]));
         assert!(matches!(refused.try_recv(), Err(TryRecvError::Closed)));

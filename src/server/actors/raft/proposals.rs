@@ -22,19 +22,19 @@ impl RaftActor {
     ///
     /// If requests wait, what ends the wait also brings this actor a message. If the disk does not answer,
     /// that is the second tick.
-    pub(super) fn gather(&self) -> bool {
-        if !self.node.may_gather() && !self.is_log_full() {
+    pub(super) fn defer_proposals(&self) -> bool {
+        if !self.node.may_gather() && !self.is_append_pipeline_full() {
             return false;
         }
         let own = self.proposals.iter().map(|proposal| proposal.data.len());
         let forwarded = self.forwarded.iter().flat_map(|message| &message.entries);
         let here = own.chain(forwarded.map(|entry| entry.data.len())).sum::<usize>();
-        self.shared.raft.proposals.gather(here)
+        self.shared.raft.proposals.defer_proposals(here)
     }
 
     /// Whether a leader's log has as many appends as are of use. Nothing that is proposed can leave until it has written
     /// one. A single-node cluster has only its own log to feed, which takes up the next append after its sync in any case.
-    fn is_log_full(&self) -> bool {
+    fn is_append_pipeline_full(&self) -> bool {
         let room = if self.node.decides_alone() { 1 } else { APPENDS_IN_FLIGHT };
         self.appends >= room && self.node.is_leader() && !self.node.disk_lags()
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
+use super::applied_response::propose;
 use super::call::unary;
-use super::reply::propose;
 use crate::access::Access;
 use crate::core::auth::access::AccessRequest;
 use crate::core::command::Command;

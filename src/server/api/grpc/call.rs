@@ -1,7 +1,7 @@
 //! The steps that all calls share around their service's method: accounting, admission, access, the deadline, and a log
 //! line if the call was slow or denied.
 //!
-//! Every v3 call starts in [`begin`], whether it is unary or a stream, and whether it came as gRPC, JSON or WebSocket.
+//! Every v3 call starts in [`admit_call`], whether it is unary or a stream, and whether it came as gRPC, JSON or WebSocket.
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -78,7 +78,7 @@ pub struct InternalCall;
 ///
 /// `origin` has the caller's credentials and connection, and nothing has been read or proposed yet. So a policy for all
 /// calls belongs here. The inner calls of locks and elections pass too, marked as [`InternalCall`].
-fn begin(
+fn admit_call(
     member: &Member,
     method: Method,
     origin: RequestContext<'_>,
@@ -196,7 +196,7 @@ type Handler<'c> =
     Box<dyn FnOnce(BoxedMessage<dyn AnyRequest>, Principal) -> HandlerFuture<'c> + Send + 'c>;
 type HandlerFuture<'c> = BoxFuture<'c, Result<BoxedMessage<dyn AnyMessage>, Status>>;
 
-/// Runs a unary call of tonic, as [`answer`] does. These calls are rare. So their messages are boxed, and the
+/// Runs a unary call of tonic, as [`run_unary`] does. These calls are rare. So their messages are boxed, and the
 /// steps are compiled once for all of them.
 pub fn unary<'c, Q: Message + Authorize + 'static, R: Message + 'static, F>(
     access: &'c Access,
@@ -228,12 +228,12 @@ fn unary_boxed<'c>(
     Box::pin(async move {
         let (metadata, extensions, body) = request.into_parts();
         let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-        answer(access, method, |_| on_learner, origin, body, run).await.map(response)
+        run_unary(access, method, |_| on_learner, origin, body, run).await.map(response)
     })
 }
 
 /// Runs a unary call. `on_learner` says whether a learner serves the request; `run` is the service's method.
-pub async fn answer<Q: AnyMessage + Authorize, R: AnyMessage, F>(
+pub async fn run_unary<Q: AnyMessage + Authorize, R: AnyMessage, F>(
     access: &Access,
     method: Method,
     on_learner: impl FnOnce(&Q) -> bool,
@@ -247,7 +247,7 @@ where
     let member = &access.member;
     let RequestContext { metadata, extensions } = origin;
     let started = Instant::now();
-    let (call, trace, admitted) = begin(member, method, origin, on_learner(&body));
+    let (call, trace, admitted) = admit_call(member, method, origin, on_learner(&body));
     let (asked, request_bytes) = (slow_log::Excerpt::of(body.message()), body.length());
     call.received(request_bytes);
     let credentials = origin.credentials();
@@ -348,7 +348,7 @@ fn open(
     origin: RequestContext<'_>,
     on_learner: bool,
 ) -> Result<(GrpcCall, Option<Arc<Trace>>), Status> {
-    let (call, trace, admitted) = begin(member, method, origin, on_learner);
+    let (call, trace, admitted) = admit_call(member, method, origin, on_learner);
     match admitted {
         Ok(()) => Ok((call, trace)),
         Err(status) => {
@@ -402,7 +402,7 @@ pub(super) mod tests {
             };
             let (metadata, extensions) = (MetadataMap::new(), Extensions::default());
             let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-            answer(&access, Method::Put, |_| false, origin, put, run).await.unwrap();
+            run_unary(&access, Method::Put, |_| false, origin, put, run).await.unwrap();
         });
     }
 

@@ -9,11 +9,11 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::{Request, Response, Status};
 
-use super::call::{self, ChargedResponse, RequestContext, answer, open_stream, response, unary};
+use super::applied_response::{complete, propose};
+use super::call::{self, ChargedResponse, RequestContext, open_stream, response, run_unary, unary};
 use super::deadline::{self, Deadline, within};
 use super::offload::apart;
 use super::range_stream::{self, ChunkedRange, Reader};
-use super::reply::{complete, propose};
 use super::response_stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use super::slow_log;
 use crate::access::{Access, Authorize};
@@ -146,7 +146,7 @@ impl Kv {
         let command = Command::Put(request);
         member.check_quota(&command).await?;
         checked?;
-        Ok(complete(member, member.propose_in(&principal, command, memory).await?))
+        Ok(complete(member, member.propose_reusing(&principal, command, memory).await?))
     }
 
     async fn delete_range(
@@ -280,7 +280,7 @@ impl Kv {
     ) -> Result<ChargedResponse<pb::RangeResponse>, Status> {
         let local = |range: &pb::RangeRequest| range.serializable;
         let run = |r, principal| Kv::range(self, r, principal, origin);
-        answer(&self.0, Method::Range, local, origin, request, run).await
+        run_unary(&self.0, Method::Range, local, origin, request, run).await
     }
 
     /// Answers a call of `Put`. A long request has come in `memory`, which its log entry takes; for others it is empty.
@@ -294,7 +294,7 @@ impl Kv {
         memory: Bytes,
     ) -> Result<ChargedResponse<pb::PutResponse>, Status> {
         let run = |r, principal| Kv::put(self, r, memory, principal);
-        answer(&self.0, Method::Put, |_| false, origin, request, run).await
+        run_unary(&self.0, Method::Put, |_| false, origin, request, run).await
     }
 
     /// Answers a call of `DeleteRange`.
@@ -307,7 +307,7 @@ impl Kv {
         request: pb::DeleteRangeRequest,
     ) -> Result<ChargedResponse<pb::DeleteRangeResponse>, Status> {
         let run = |r, principal| Kv::delete_range(self, r, principal);
-        answer(&self.0, Method::DeleteRange, |_| false, origin, request, run).await
+        run_unary(&self.0, Method::DeleteRange, |_| false, origin, request, run).await
     }
 
     /// Answers a call of `Txn`.
@@ -320,7 +320,7 @@ impl Kv {
         request: pb::TxnRequest,
     ) -> Result<ChargedResponse<pb::TxnResponse>, Status> {
         let run = |r, principal| Kv::txn(self, r, principal, origin);
-        answer(&self.0, Method::Txn, |_| false, origin, request, run).await
+        run_unary(&self.0, Method::Txn, |_| false, origin, request, run).await
     }
 }
 

@@ -12,15 +12,15 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::call::{ChargedResponse, RequestContext, answer, open_session, response, unary};
+use super::applied_response::propose;
+use super::call::{ChargedResponse, RequestContext, open_session, response, run_unary, unary};
 use super::deadline::Deadline;
-use super::reply::propose;
-use super::request_buffer::ReadAhead;
+use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::{self, Access};
-use crate::api::poll_on_wake::PollOnWake;
+use crate::api::poll_if_woken::PollIfWoken;
 use crate::auth::identity::{Credentials, Principal};
 use crate::core::auth::AuthError;
 use crate::core::command::Command;
@@ -131,7 +131,7 @@ struct KeepAlives<S> {
     /// Renewals under way, answered in the order of their requests.
     renewals: FuturesOrdered<Renewal>,
     received: ReceivedCounter,
-    end: PollOnWake<BoxFuture<'static, Status>>,
+    end: PollIfWoken<BoxFuture<'static, Status>>,
     /// The client sends no more.
     closed: bool,
     ended: bool,
@@ -211,7 +211,7 @@ impl Lease {
             trace,
             received: call.receiver(),
             // Without this, each keep-alive would look for the end.
-            end: PollOnWake::new(end),
+            end: PollIfWoken::new(end),
             requests,
             renewals: FuturesOrdered::new(),
             closed: false,
@@ -226,7 +226,7 @@ impl Lease {
     /// If this member takes no keep-alives now.
     pub fn keep_alive_http(
         &self,
-        request: http::Request<ReadAhead>,
+        request: http::Request<RequestBuffer>,
         length_max: usize,
     ) -> Result<http::Response<impl Body<Data = Bytes, Error = Status> + use<>>, Status> {
         let requests = |body| RequestStream::<_, pb::LeaseKeepAliveRequest>::new(body, length_max);
@@ -247,7 +247,7 @@ impl Lease {
         request: pb::LeaseGrantRequest,
     ) -> Result<ChargedResponse<pb::LeaseGrantResponse>, Status> {
         let run = |r, principal| self.grant(r, principal);
-        answer(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await
+        run_unary(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await
     }
 
     /// Answers a call of `LeaseRevoke`.
@@ -262,7 +262,7 @@ impl Lease {
         let run = |r, principal| async move {
             propose(&self.0, &principal, Command::LeaseRevoke(r)).await
         };
-        answer(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
+        run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
     }
 }
 

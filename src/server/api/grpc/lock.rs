@@ -11,7 +11,7 @@ use quorate_proto::v3lockpb::lock_server;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
-use super::call::{ChargedResponse, RequestContext, answer, response};
+use super::call::{ChargedResponse, RequestContext, response, run_unary};
 use super::concurrency::{Caller, Queue, WaitOutcome, told};
 use crate::access::Access;
 use crate::metrics::Method;
@@ -51,7 +51,7 @@ impl Lock {
     ) -> Result<ChargedResponse<LockResponse>, Status> {
         let caller = Caller::of(&self.0, origin);
         let run = |request, _| async { lock(caller, request).await.map_err(told) };
-        answer(&self.0, Method::Lock, |_| false, origin, request, run).await
+        run_unary(&self.0, Method::Lock, |_| false, origin, request, run).await
     }
 
     /// Answers a call of `Unlock`.
@@ -65,7 +65,7 @@ impl Lock {
     ) -> Result<ChargedResponse<UnlockResponse>, Status> {
         let caller = Caller::of(&self.0, origin);
         let run = |request, _| async { unlock(caller, request).await.map_err(told) };
-        answer(&self.0, Method::Unlock, |_| false, origin, request, run).await
+        run_unary(&self.0, Method::Unlock, |_| false, origin, request, run).await
     }
 }
 

@@ -12,9 +12,9 @@ use quorate_proto::membershippb::DowngradeInfoSetRequest;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
 
+use super::applied_response::propose;
 use super::call::{open_stream, unary};
 use super::deadline::{self, Deadline};
-use super::reply::propose;
 use super::response_stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use super::snapshot::Snapshots;
 use crate::access::Access;

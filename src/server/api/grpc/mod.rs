@@ -1,10 +1,11 @@
 //! The gRPC services, a file for each.
 //!
-//! `call.rs` has the steps that all calls share, `response_stream.rs` the same for streams of responses, `reply.rs` the
+//! `call.rs` has the steps that all calls share, `response_stream.rs` the same for streams of responses, `applied_response.rs` the
 //! responses that the state machine makes. `unary.rs` answers the most frequent calls without tonic's streams.
 //! `request_stream.rs` and `response_body.rs` do the same for watches and keep-alives. `tonic_routes.rs` has all other calls.
 //! `request_buffer.rs` reads the requests of streams ahead, and `offload.rs` runs long reads on other threads.
 
+mod applied_response;
 pub mod auth;
 mod call;
 pub mod cluster;
@@ -18,7 +19,6 @@ pub mod lock;
 pub mod maintenance;
 mod offload;
 mod range_stream;
-mod reply;
 mod request_buffer;
 pub mod request_stream;
 mod response_body;
@@ -31,6 +31,6 @@ pub mod unary;
 pub mod watch;
 
 pub use self::call::{InternalCall, RequestContext};
-pub use self::request_buffer::ReadAhead;
+pub use self::request_buffer::RequestBuffer;
 pub use self::response_stream::Responses;
 pub use self::tonic_routes::TonicRoutes;

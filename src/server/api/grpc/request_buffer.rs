@@ -23,7 +23,7 @@ use crate::admission::metered_body;
 const BUFFER_MAX: usize = 1 << 20;
 
 /// A request body that is read ahead. Buffered bytes are charged to the connection.
-pub struct ReadAhead {
+pub struct RequestBuffer {
     buffer: Arc<Mutex<Buffer>>,
     reader: JoinHandle<()>,
 }
@@ -72,7 +72,7 @@ impl Buffer {
     }
 }
 
-impl ReadAhead {
+impl RequestBuffer {
     /// Starts to read `body` on this thread.
     pub fn new(mut body: metered_body::MeteredRequest) -> Self {
         let account = body.account().clone();
@@ -85,11 +85,11 @@ impl ReadAhead {
         }));
         let shared = buffer.clone();
         let reader = task(poll_fn(move |cx| shared.lock().poll_fill(&mut body, &account, cx)));
-        ReadAhead { buffer, reader }
+        RequestBuffer { buffer, reader }
     }
 }
 
-impl Body for ReadAhead {
+impl Body for RequestBuffer {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -113,7 +113,7 @@ impl Body for ReadAhead {
     }
 }
 
-impl Drop for ReadAhead {
+impl Drop for RequestBuffer {
     fn drop(&mut self) {
         self.reader.abort();
     }

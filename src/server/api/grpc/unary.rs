@@ -4,7 +4,7 @@
 //! single message on each side, which mostly travels in one piece. Here the request is read from this piece, without a
 //! copy, and the response is encoded into its own memory.
 //!
-//! Calls that may be compressed go through tonic. So do all methods that [`UnaryServices::answers`] does not name.
+//! Calls that may be compressed go through tonic. So do all methods that [`UnaryServices::handles`] does not name.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -50,7 +50,7 @@ pub fn is_plain(headers: &HeaderMap) -> bool {
 
 impl UnaryServices {
     /// Whether [`UnaryServices::call`] answers a call of this method with these headers.
-    pub fn answers(method: Method, headers: &HeaderMap) -> bool {
+    pub fn handles(method: Method, headers: &HeaderMap) -> bool {
         let is_frequent = matches!(
             method,
             Method::Range
@@ -71,7 +71,7 @@ impl UnaryServices {
     /// The status that the client gets.
     ///
     /// # Panics
-    /// Unless [`UnaryServices::answers`] names the method.
+    /// Unless [`UnaryServices::handles`] names the method.
     pub async fn call(
         &self,
         method: Method,
@@ -80,26 +80,31 @@ impl UnaryServices {
     ) -> Result<http::Response<Reply>, Status> {
         let UnaryServices { kv, lease, lock } = self;
         let answered = match method {
-            Method::Range => answer(message, |request| kv.serve_range(origin, request)).await,
+            Method::Range => {
+                decode_and_serve(message, |request| kv.serve_range(origin, request)).await
+            }
             Method::Put => {
                 let memory = if message.len() > LONG { message.clone() } else { Bytes::new() };
-                answer(message, |request| kv.serve_put(origin, request, memory)).await
+                decode_and_serve(message, |request| kv.serve_put(origin, request, memory)).await
             }
             Method::DeleteRange => {
-                answer(message, |request| kv.serve_delete(origin, request)).await
+                decode_and_serve(message, |request| kv.serve_delete(origin, request)).await
             }
-            Method::Txn => answer(message, |request| kv.serve_txn(origin, request)).await,
+            Method::Txn => decode_and_serve(message, |request| kv.serve_txn(origin, request)).await,
             Method::LeaseGrant => {
-                answer(message, |request| lease.serve_grant(origin, request)).await
+                decode_and_serve(message, |request| lease.serve_grant(origin, request)).await
             }
             Method::LeaseRevoke => {
-                answer(message, |request| lease.serve_revoke(origin, request)).await
+                decode_and_serve(message, |request| lease.serve_revoke(origin, request)).await
             }
             // Boxed, because all calls have as much room as the largest of them needs.
             Method::Lock => {
-                answer(message, |request| Box::pin(lock.serve_lock(origin, request))).await
+                decode_and_serve(message, |request| Box::pin(lock.serve_lock(origin, request)))
+                    .await
             }
-            Method::Unlock => answer(message, |request| lock.serve_unlock(origin, request)).await,
+            Method::Unlock => {
+                decode_and_serve(message, |request| lock.serve_unlock(origin, request)).await
+            }
             _ => unreachable!("the caller has asked whether this method is answered here"),
         };
         answered.map(|(message, charge)| Reply::response(message, charge))
@@ -107,7 +112,7 @@ impl UnaryServices {
 }
 
 /// Answers a call whose message has come, with its prefix.
-async fn answer<Q, R, F>(
+async fn decode_and_serve<Q, R, F>(
     mut message: Bytes,
     serve: impl FnOnce(Q) -> F,
 ) -> Result<ChargedResponse<Bytes>, Status>
@@ -350,7 +355,7 @@ mod tests {
         let parts = parts.iter().map(|part| Ok(Frame::data(Bytes::copy_from_slice(part))));
         let body = StreamBody::new(stream::iter(parts.collect::<Vec<Result<_, std::io::Error>>>()));
         let message = receive(body, true, length_max).await?;
-        Ok(super::answer(message, echo).await?.0)
+        Ok(super::decode_and_serve(message, echo).await?.0)
     }
 
     #[tokio::test]

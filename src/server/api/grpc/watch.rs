@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
-use super::request_buffer::ReadAhead;
+use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
@@ -216,7 +216,7 @@ impl Watch {
     /// If this member takes no watches now.
     pub fn call_http(
         &self,
-        request: http::Request<ReadAhead>,
+        request: http::Request<RequestBuffer>,
         length_max: usize,
     ) -> Result<http::Response<StreamingBody<MeteredStream<ResponseStream>>>, Status> {
         let request = request.map(|body| RequestStream::new(body, length_max));

@@ -1,7 +1,7 @@
 //! Plain HTTP on the client, peer and metrics ports.
 
 mod health;
-pub mod member;
+pub mod page_source;
 pub mod pages;
 pub mod pprof;
 pub mod response;

@@ -18,14 +18,14 @@ use tokio::sync::watch;
 use super::dispatch::Dispatcher;
 use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
 use crate::admission::memory_budget::{Account, Charge, CloseMode};
-use crate::api::poll_on_wake::PollOnWake;
+use crate::api::poll_if_woken::PollIfWoken;
 use crate::socket::{AcceptedConnection, ConnectionScoped, Stream};
 use quorate_net::connection_guard::{
     Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
 };
 
 /// Time that a client has to send the head of an HTTP/1.1 request.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
+const HTTP1_HEAD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Streams that a client may reset before hyper accepts them, on a port without gRPC. Nobody cancels watches there.
 const HTTP_PENDING_RESETS_MAX: usize = 200;
 /// The least time between two pings of a client where HTTP is served over TLS too. etcd does not count pings there, so
@@ -33,7 +33,7 @@ const HTTP_PENDING_RESETS_MAX: usize = 200;
 const TLS_PING_INTERVAL: Duration = Duration::from_millis(100);
 /// Time that a client has to finish the headers of an HTTP/2 request. Honest clients send them in one piece, and
 /// unfinished headers take memory.
-const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
+const HTTP2_HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a connection's last calls once it was asked to make room for another.
 const CAPACITY_GRACE: Duration = Duration::from_secs(1);
 
@@ -76,7 +76,11 @@ fn http_builder(
     let mut builder = auto::Builder::new(LocalExecutor);
     // Scripts match header names as Go spells them: `grep X-Etcd-Index`.
     builder.http1().title_case_headers(true);
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).keep_alive(true);
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HTTP1_HEAD_TIMEOUT)
+        .keep_alive(true);
     http2_limits::configure(&mut builder, options.max_concurrent_streams);
     builder
         .http2()
@@ -103,7 +107,7 @@ fn rules(served: &ListenerServices, options: &Options, tls: bool) -> Rules {
     };
     Rules {
         handshake: HANDSHAKE_TIMEOUT,
-        headers: HEADERS_TIMEOUT,
+        headers: HTTP2_HEADERS_TIMEOUT,
         // These are gRPC's rules. Plain HTTP has no rules about pings.
         ping_interval: served.grpc.is_some().then_some(ping_interval),
     }
@@ -160,7 +164,7 @@ pub async fn serve(
         // hyper reads first: a shutdown before that would drop a request that has begun to come.
         biased;
         ended = drive(connection.as_mut(), &flush_handle, &mut unsent) => return log_end(&account, ended),
-        time_left = PollOnWake::new(ending) => time_left,
+        time_left = PollIfWoken::new(ending) => time_left,
     };
     let Some(time_left) = time_left else { return };
     connection.as_mut().graceful_shutdown();

@@ -1,7 +1,7 @@
 //! The entry point of every request: gRPC, JSON, WebSocket handshakes, the v2 API and the pages.
 //!
 //! hyper hands each request of each port to [`Dispatcher::dispatch`], and nothing else leads from a socket to a service.
-//! So a policy for all requests belongs there. A policy by v3 method and caller belongs in `begin` of `grpc/call.rs`.
+//! So a policy for all requests belongs there. A policy by v3 method and caller belongs in `admit_call` of `grpc/call.rs`.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -13,7 +13,7 @@ use futures_util::future::LocalBoxFuture;
 use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body_util::Either;
 use hyper::body::Incoming;
-use quorate_net::drain::DrainOnDrop;
+use quorate_net::drain_body::DrainOnDrop;
 use tower::Service as _;
 
 use super::ListenerServices;

@@ -109,7 +109,7 @@ impl Workers {
         options: Options,
         stop: watch::Receiver<bool>,
     ) {
-        let held = Arc::new(ConnectionGuard::new(&self.connections));
+        let held = Arc::new(ConnectionSlot::new(&self.connections));
         // The share exceeds the largest request, so that no client is stopped in the middle of a request.
         let account = self.budget.open(socket.addresses(), options.receive_max.saturating_mul(2));
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
@@ -135,16 +135,16 @@ impl Workers {
 }
 
 /// Counts a connection for as long as it lives.
-struct ConnectionGuard(Arc<AtomicUsize>);
+struct ConnectionSlot(Arc<AtomicUsize>);
 
-impl ConnectionGuard {
+impl ConnectionSlot {
     fn new(counter: &Arc<AtomicUsize>) -> Self {
         counter.fetch_add(1, Ordering::AcqRel);
-        ConnectionGuard(counter.clone())
+        ConnectionSlot(counter.clone())
     }
 }
 
-impl Drop for ConnectionGuard {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }

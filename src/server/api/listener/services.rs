@@ -11,7 +11,7 @@ use tower::Service as _;
 use crate::admission::metered_body;
 use crate::api::grpc;
 use crate::api::grpc::unary::{GrpcBody, UnaryServices, is_plain, receive};
-use crate::api::grpc::{ReadAhead, RequestContext, deadline};
+use crate::api::grpc::{RequestBuffer, RequestContext, deadline};
 use crate::metrics::Method;
 use crate::status;
 
@@ -49,7 +49,7 @@ impl Services {
         let path = request.uri().path();
         let answered = match Method::from_path(path) {
             Some(method @ (Method::Watch | Method::LeaseKeepAlive)) => {
-                self.call_streaming(method, request.map(ReadAhead::new), connection).await
+                self.call_streaming(method, request.map(RequestBuffer::new), connection).await
             }
             Some(method) => self.call_single(method, request, connection).await,
             None if path.starts_with("/grpc.reflection.") => {
@@ -71,7 +71,7 @@ impl Services {
         let message = receive(body, is_plain(&head.headers), self.all.receive_max);
         let mut metadata = MetadataMap::from_headers(head.headers);
         let message = deadline::await_message(&mut metadata, message).await?;
-        if UnaryServices::answers(method, metadata.as_ref()) {
+        if UnaryServices::handles(method, metadata.as_ref()) {
             let origin = RequestContext { metadata: &metadata, extensions: connection };
             return Ok(self.direct.call(method, origin, message).await?.map(GrpcBody::Unary));
         }
@@ -85,7 +85,7 @@ impl Services {
     async fn call_streaming(
         &self,
         method: Method,
-        mut request: Request<ReadAhead>,
+        mut request: Request<RequestBuffer>,
         connection: &Extensions,
     ) -> Result<Response<GrpcBody>, Status> {
         *request.extensions_mut() = connection.clone();

@@ -22,7 +22,7 @@ use super::reply::{of_keys, of_request, refused, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
 use crate::actors::spawn::blocking;
-use crate::actors::v2::Events;
+use crate::actors::v2_watchers::Events;
 use crate::admission::memory_budget::Account;
 use crate::admission::metered_body::PartialCharge;
 use crate::core::command::V2Request;

@@ -456,7 +456,7 @@ mod tests {
     use crate::actors::test_support::{CLUSTER, LEADER, LOCAL, Rig, put, transfer};
     use crate::config::flags::DROP_V2;
     use crate::core::membership::MemberRecord;
-    use crate::core::mvcc::keyspace::revision_key;
+    use crate::core::mvcc::encoding::revision_key;
     use crate::core::snap::SnapName;
     use crate::core::types::Revision;
     use crate::engines::{self, BuiltIn};

@@ -1,6 +1,6 @@
 //! Data directories of members that do not run: read, copied and made.
 
 pub mod consistency;
-pub mod files;
+pub mod copy;
 pub mod source;
 pub mod target;

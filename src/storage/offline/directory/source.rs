@@ -15,7 +15,7 @@ use crate::wal;
 use engine_built_in::{self as engines, BuiltIn};
 use quorate_core::wal::SegmentName;
 
-use super::files::Tree;
+use super::copy::Tree;
 use super::target::CONVERTING;
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;

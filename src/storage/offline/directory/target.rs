@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::FileError;
 use crate::disk::{Disk, DiskFile, LockKind, OpenMode, OsDisk};
 
-use super::files::{create_dir, remove, sync_dir};
+use super::copy::{create_dir, remove, sync_dir};
 use crate::offline::error::OfflineError;
 use crate::offline::job::Progress;
 

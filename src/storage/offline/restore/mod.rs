@@ -33,7 +33,7 @@ use crate::bulk_load::foreign_buckets;
 use crate::disk::{OsDisk, SharedDisk};
 use crate::initial_log::{InitialLog, initial_log};
 use crate::offline::backend::{Backend, NamedEngine};
-use crate::offline::directory::files::{
+use crate::offline::directory::copy::{
     check_free_space, copy_part, create_dir, remove, sync_below,
 };
 use crate::offline::directory::target::{RESTORE, RESTORING, Target, place};
@@ -48,7 +48,7 @@ use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_wi
 use quorate_core::membership::MemberRecord;
 use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
 use quorate_core::mvcc::compact::SCHEDULED;
-use quorate_core::mvcc::keyspace::{parse_revision_key, revision_key};
+use quorate_core::mvcc::encoding::{parse_revision_key, revision_key};
 use quorate_core::snap::{V2Member, V2Membership};
 use quorate_core::types::{MemberId, Revision};
 use quorate_core::wal::SegmentName;

@@ -9,7 +9,7 @@ use crate::disk::{Disk, OsDisk};
 use crate::wal::{WalError, has_log};
 use engine_shared::replace::dir_of;
 
-use crate::offline::directory::files::{create_dir, remove, sync_dir};
+use crate::offline::directory::copy::{create_dir, remove, sync_dir};
 use crate::offline::error::OfflineError;
 
 const UNFINISHED: &str = "wal.restoring";

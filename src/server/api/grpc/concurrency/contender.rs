@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::range_request::SortOrder;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Status;
 
-use super::caller::Caller;
+use super::local_client::Caller;
 use super::queue::{Queue, created_at, first_of, get, kvs_of, op, parse, revision};
 use crate::status;
 

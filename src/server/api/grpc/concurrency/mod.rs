@@ -12,16 +12,16 @@
 //! It is at the head only if the same read that finds no key before its own still finds its own. So a lease that ran
 //! out meanwhile is noticed.
 //!
-//! `queue.rs` makes the requests, `caller.rs` sends them to this member's own services with the credentials of the
+//! `queue.rs` makes the requests, `local_client.rs` sends them to this member's own services with the credentials of the
 //! client's call. So permissions, quotas and limits are those of these services. `contender.rs` is a place in a queue.
 //!
 //! A call may end before it is answered: its client has left, its deadline has passed, or it failed. Then its key is
 //! deleted in the background: see `contender.rs`.
 
-mod caller;
 mod contender;
+mod local_client;
 mod queue;
 
-pub use self::caller::{Caller, Changes, told};
 pub use self::contender::WaitOutcome;
+pub use self::local_client::{Caller, Changes, told};
 pub use self::queue::{Queue, parse};

@@ -1,7 +1,7 @@
 //! A future beside another one that is polled all the time.
 //!
 //! Each request polls the task of its connection. The task also waits for what ends the connection, which rarely comes.
-//! To ask for all of that with each request costs more than to find a key. So a [`PollOnWake`] is polled only after something
+//! To ask for all of that with each request costs more than to find a key. So a [`PollIfWoken`] is polled only after something
 //! has woken it, and not for whatever else has woken the task.
 
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
 /// A future that is polled only after it was woken. It has to stay in the task that polls it first.
-pub struct PollOnWake<F> {
+pub struct PollIfWoken<F> {
     future: F,
     flag: Arc<WakeFlag>,
 }
@@ -56,18 +56,18 @@ impl Wake for WakeFlag {
     }
 }
 
-impl<F: Future + Unpin> PollOnWake<F> {
+impl<F: Future + Unpin> PollIfWoken<F> {
     /// Wraps `future`. The first poll reaches it.
     pub fn new(future: F) -> Self {
-        PollOnWake { future, flag: Arc::default() }
+        PollIfWoken { future, flag: Arc::default() }
     }
 }
 
-impl<F: Future + Unpin> Future for PollOnWake<F> {
+impl<F: Future + Unpin> Future for PollIfWoken<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let PollOnWake { future, flag } = &mut *self;
+        let PollIfWoken { future, flag } = &mut *self;
         if !flag.take(cx) {
             return Poll::Pending;
         }
@@ -103,7 +103,7 @@ mod tests {
             }
             sum
         });
-        let mut sum = PollOnWake::new(sum);
+        let mut sum = PollIfWoken::new(sum);
         let mut poll = async || poll_fn(|cx| Poll::Ready(Pin::new(&mut sum).poll(cx))).await;
         for _ in 0..10 {
             assert!(poll().await.is_pending());
@@ -122,7 +122,7 @@ mod tests {
         let (sender, mut told) = mpsc::unbounded_channel::<()>();
         let waiting = tokio::spawn(async move {
             for _ in 0..100 {
-                PollOnWake::new(std::pin::pin!(told.recv())).await.expect("a word");
+                PollIfWoken::new(std::pin::pin!(told.recv())).await.expect("a word");
             }
         });
         for _ in 0..100 {
