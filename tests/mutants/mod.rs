@@ -111,10 +111,11 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
         }
         ["test", "-p", "quorate-core", "--lib", path] => module("src/core", path),
         ["test", "-p", "quorate-server", "--lib", path] => module("src/server", path),
+        ["test", "-p", "quorate-storage", "--lib", path] => module("src/storage", path),
         ["test", "-p", package, "--lib", _] => {
             let engine = package.strip_prefix("engine-").expect("an engine's package");
             let dirs = [engine, "conformance"].map(|dir| root().join("engines").join(dir));
-            let places = ["src", "src/reclaim"];
+            let places = ["", "reclaim"];
             dirs.iter()
                 .flat_map(|dir| places.map(|place| files(dir.join(place))))
                 .flatten()

@@ -276,7 +276,7 @@ mod tests {
                 tracing::warn!(target: "h2::frame", "foreign warning");
                 tracing::error!("error");
                 tracing::error!(target: PANIC, "panic");
-                quorate_server::fatal!(code = 1, "fatal");
+                crate::fatal!(code = 1, "fatal");
                 kept.0
                     .lock()
                     .drain(..)
@@ -300,8 +300,8 @@ mod tests {
 
     #[test]
     fn callers_are_named_by_directory_and_file() {
-        assert_eq!(short_path("src/server/actors/raft/mod.rs"), "actors/raft.rs");
-        assert_eq!(short_path("src/quorate/main.rs"), "src/quorate/main.rs");
+        assert_eq!(short_path("src/server/actors/lease.rs"), "actors/lease.rs");
+        assert_eq!(short_path("src/main.rs"), "src/main.rs");
         assert_eq!(short_path("main.rs"), "main.rs");
         assert_eq!(short_path("/a/b/c.rs"), "b/c.rs");
     }
