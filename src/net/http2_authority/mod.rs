@@ -2,7 +2,7 @@
 //!
 //! A client of etcd 3.4 that dials `http://127.0.0.1:2379` sends exactly this text in `:authority`. A client of 3.5
 //! sends `#initially=[http://127.0.0.1:2379]`. etcd serves both, because its gRPC server reads no authority.
-//! hyper parses the authority, and resets the stream before Quorate's code sees the request. So [`rewrite`] overwrites
+//! hyper parses the authority, and resets the stream before Quorate's code sees the request. So `rewrite` overwrites
 //! an invalid value below hyper. A valid authority is left as it is, because plain HTTP pages and log lines may
 //! use it.
 //!
