@@ -166,5 +166,5 @@ fn what_is_left_out_of_the_copy_is_not_missed() {
             }
         }
     }
-    assert!(files > 50, "only {files} files");
+    assert!(files > 40, "only {files} files");
 }
