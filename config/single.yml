@@ -395,6 +395,22 @@ quorate:
   # Risk: direct I/O may be slower on network disks. Compare etcd_disk_wal_fsync_duration_seconds with both.
   wal-direct-io: true
 
+  # Replace a damaged engine or WAL, or a wiped or rolled-back directory, by a copy from a peer (docs/repair.md).
+  # Risk: with false, a damaged member stops until an operator replaces it.
+  auto-repair: true
+
+  # Time between background scrubs, which read engine, WAL and snapshots and verify their checksums. 0: never.
+  # Risk: without scrubs, damage is found only when the data is needed.
+  scrub-interval: 24h
+
+  # Time between comparisons of keys, leases, users and members with the peers. They raise no alarm. 0: never.
+  # Risk: each comparison reads all keys.
+  compare-interval: 1h
+
+  # As a learner, ask to become a voter once this member has caught up.
+  # Risk: do not set it on a member that is meant to stay a learner.
+  auto-promote: false
+
   # Serve the API of etcd 3.5 and older below /v2/. The same for all members. Its keys are kept either way.
   # Risk: it has users and roles of its own. Until these are set up, any client can read and write its keys.
   enable-v2: false

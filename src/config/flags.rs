@@ -328,6 +328,10 @@ pub const FLAGS: &[Flag] = &[
     flag("transport-threads", Group::Own, Key::Same, |c| Slot::Uint(&mut c.listen.transport_threads), "Threads that serve the connections of clients; 0 stands for one less than there are processors, from 1 to 8."),
     flag("discovery-service", Group::Own, Key::Same, |c| Slot::Text(&mut c.listen.discovery_service), "URL of a discovery service that this member offers to other clusters, as http://host:port: GET /new?size=3 answers a URL for their --discovery. Empty: no service."),
     flag("wal-direct-io", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.wal_direct_io), "Write the WAL with direct I/O (O_DIRECT) where the file system supports it; false writes through the page cache. Both are equally durable."),
+    flag("auto-repair", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.auto_repair), "Replace damaged or lost data by a copy from a peer; false stops the member instead."),
+    flag("scrub-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.given.scrub_interval), "Time between background scrubs, which verify engine, WAL and snapshots; 0 never scrubs."),
+    flag("compare-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.given.compare_interval), "Time between comparisons of keys, leases, users and members with the peers, which raise no alarm; 0 never compares."),
+    flag("auto-promote", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.auto_promote), "As a learner, ask to become a voter once this member has caught up."),
 ];
 
 #[cfg(test)]

@@ -87,6 +87,26 @@ impl Config {
     pub fn wal_direct_io(&self) -> bool {
         self.given.wal_direct_io && !self.storage.unsafe_no_fsync
     }
+
+    /// Whether damaged or lost data is replaced by a copy from a peer.
+    pub fn auto_repair(&self) -> bool {
+        self.given.auto_repair
+    }
+
+    /// The time between scrubs of this member's files; `None` for never.
+    pub fn scrub_interval(&self) -> Option<Duration> {
+        Some(self.given.scrub_interval).filter(|interval| !interval.is_zero())
+    }
+
+    /// The time between comparisons of this member's state with its peers; `None` for never.
+    pub fn compare_interval(&self) -> Option<Duration> {
+        Some(self.given.compare_interval).filter(|interval| !interval.is_zero())
+    }
+
+    /// Whether this member, if it is a learner, asks for its promotion once it has caught up.
+    pub fn auto_promote(&self) -> bool {
+        self.given.auto_promote
+    }
 }
 
 /// The name of this member, and the place of its state.
@@ -474,6 +494,10 @@ pub struct Given {
     /// Empty: the engine whose data lies in the data directory, or the default.
     pub engine: String,
     pub wal_direct_io: bool,
+    pub auto_repair: bool,
+    pub scrub_interval: Duration,
+    pub compare_interval: Duration,
+    pub auto_promote: bool,
 }
 
 /// Host and port that peers are served on unless set.
@@ -650,6 +674,10 @@ impl Default for Config {
                 v2_deprecation: "write-only".to_owned(),
                 engine: String::new(),
                 wal_direct_io: true,
+                auto_repair: true,
+                scrub_interval: Duration::from_hours(24),
+                compare_interval: Duration::from_hours(1),
+                auto_promote: false,
             },
         }
     }

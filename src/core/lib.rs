@@ -21,6 +21,7 @@ pub mod mvcc;
 pub mod quota;
 pub mod raft;
 pub mod reconfig;
+pub mod repair;
 pub mod request_summary;
 pub mod snap;
 pub mod storage_version;

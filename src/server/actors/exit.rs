@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::mpsc;
 
+use crate::core::repair::Finding;
 use crate::logging::with_causes;
 
 /// Why the member stops by itself.
@@ -12,6 +13,8 @@ use crate::logging::with_causes;
 pub enum Reason {
     /// A part failed: `part` and its error. Exit code 1.
     Failed { part: &'static str, error: String },
+    /// Its files are damaged. The next start repairs them.
+    Damaged(Finding),
     /// This member was removed from the cluster. Exit code 0.
     Removed,
 }
@@ -38,6 +41,12 @@ impl Exit {
         }
         // The daemon that would receive it may be gone already: then the process is ending anyway.
         drop(self.reasons.send(Reason::Failed { part, error: text }));
+    }
+
+    /// Reports damage. From here on the member serves nothing.
+    pub fn damaged(&self, finding: Finding) {
+        self.failed.store(true, Ordering::Release);
+        drop(self.reasons.send(Reason::Damaged(finding)));
     }
 
     /// This member was removed from the cluster. It stops, and the stop is no failure.

@@ -398,6 +398,14 @@ catalogue! {
         "1 while the write-ahead log has waited for the disk longer than an election timeout, else 0.";
     disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
         "Times that the write-ahead log waited for the disk longer than an election timeout.";
+    repairing: Gauge = "quorate_repair_in_progress", [], NONE,
+        "1 while this member is damaged and waits for a copy from a peer, or receives it, else 0.";
+    repairs: CounterVec = "quorate_repairs_total", ["kind"], NONE,
+        "Repairs of this data directory from a peer; kind is engine, diverged or wal.";
+    last_repair: Gauge = "quorate_repair_last_timestamp_seconds", [], NONE,
+        "Unix time of the last repair of this data directory; 0 if there was none.";
+    repair_copies: CounterVec = "quorate_repair_copies_sent_total", ["result"], NONE,
+        "Copies of the data that damaged peers asked for; result is done or failed.";
     overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
         "Writes that are applied but not yet in a commit of the storage engine.";
     applier_queue: Gauge = "quorate_applier_queue", [], NONE,

@@ -1,0 +1,42 @@
+//! Damage, and the decisions of its repair. docs/repair.md has the protocol and its safety argument.
+
+use std::fmt;
+
+/// What a member can no longer trust. A repair of a later kind includes the earlier kinds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum DamageKind {
+    /// The engine, or the snapshot that the WAL begins with, is unreadable or fails its checksums.
+    Engine,
+    /// The engine is readable, but differs from that of a quorum.
+    Diverged,
+    /// The WAL is damaged, missing or rolled back. Votes and acknowledged entries may be lost.
+    Wal,
+}
+
+impl DamageKind {
+    pub const ALL: [DamageKind; 3] = [Self::Engine, Self::Diverged, Self::Wal];
+
+    /// The name in files, log lines and metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Engine => "engine",
+            Self::Diverged => "diverged",
+            Self::Wal => "wal",
+        }
+    }
+}
+
+/// Damage that was detected.
+#[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
+#[error("{cause}")]
+pub struct Finding {
+    pub kind: DamageKind,
+    /// What is wrong and where, for the operator.
+    pub cause: String,
+}
+
+impl Finding {
+    pub fn new(kind: DamageKind, cause: impl fmt::Display) -> Self {
+        Finding { kind, cause: cause.to_string() }
+    }
+}
