@@ -239,6 +239,69 @@ pub trait Engine: Send + Sync + 'static {
     /// reclaim answers `Cancelled`, unless it is almost complete. Later reclaims are not affected. An engine whose
     /// reclaim is always short need not implement this method.
     fn cancel_reclaim(&self) {}
+
+    // Checksums. An engine that wraps another has to pass these calls on.
+
+    /// Whether checksums cover all rows now, so that a read returns what was committed or fails.
+    fn has_checksums(&self) -> bool {
+        false
+    }
+
+    /// Gives checksums to about `bytes` bytes of the rows that an earlier release wrote. Returns `Break` once nothing is
+    /// left to do. It counts as a buffered commit that changes no row: only the committer may call it.
+    ///
+    /// # Errors
+    /// As [`Engine::commit`].
+    fn add_checksums(&self, _bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        Ok(ControlFlow::Break(()))
+    }
+
+    /// Reads and verifies all data while commits go on, as far as possible from the files rather than from the engine's
+    /// cache. After each slice it calls `pace` with the bytes of this slice. No view is open then, so `pace` may wait.
+    /// If `pace` breaks, the scrub ends with `Ok`.
+    ///
+    /// # Errors
+    /// `Corrupt` or `Io` for the first damage; `Poisoned`.
+    fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
+        scan_in_slices(self, pace)
+    }
+}
+
+/// Reads all rows, with a new view for each MiB. This is the default of [`Engine::scrub`].
+///
+/// # Errors
+/// As [`Engine::view`] and [`View::scan`].
+pub fn scan_in_slices(
+    engine: &(impl Engine + ?Sized),
+    pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+) -> Result<(), EngineError> {
+    const SLICE_BYTES: u64 = 1 << 20;
+    for table in Table::ALL {
+        // A scan that followed new rows might never end.
+        let last = engine.view()?.last(table)?.map(|(key, _)| key);
+        let to = last.as_deref().map_or(Bound::Unbounded, Bound::Included);
+        let mut next = Some(Bound::Unbounded);
+        while let Some(from) = next.take() {
+            let mut bytes = 0;
+            engine.view()?.scan(
+                table,
+                from.as_ref().map(Vec::as_slice),
+                to,
+                &mut |key, value| {
+                    bytes += (key.len() + value.len()) as u64;
+                    if bytes < SLICE_BYTES {
+                        return ControlFlow::Continue(());
+                    }
+                    next = Some(Bound::Excluded(key.to_vec()));
+                    ControlFlow::Break(())
+                },
+            )?;
+            if pace(bytes).is_break() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The result of [`Engine::reclaim`]: values of [`Engine::size`] in bytes.
