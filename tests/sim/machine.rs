@@ -17,10 +17,7 @@ use std::time::Duration;
 use engine_api::EngineError;
 use futures_util::task::AtomicWaker;
 use quorate::access::Access;
-use quorate::actors::downgrade::{self, DowngradeMonitor};
 use quorate::actors::exit::{Exit, Reason};
-use quorate::actors::integrity::{self, CorruptionChecker, Peers};
-use quorate::actors::monitor::{AlarmOptions, Monitor};
 use quorate::actors::peer_messages::MAILBOX;
 use quorate::actors::shared::{PublishedState, Shared};
 use quorate::actors::spawn::{Mailbox, Thread, Threads};
@@ -33,7 +30,7 @@ use quorate::core::types::{Index, MemberId, Uptime};
 use quorate::core::v2::Timestamp;
 use quorate::engines::Home;
 use quorate::logging::with_causes;
-use quorate::member::{Actors, Member};
+use quorate::member::Actors;
 use quorate::metrics::Metrics;
 use quorate::peer::client::Dialer;
 use quorate::peer::context::{self, PeerContext, RaftHandle};
@@ -393,6 +390,14 @@ impl Machine {
             assembly::start(&self.config, member_storage, found, node, parts, &mut loops);
         let (raft, applier) = (actors.raft.clone(), actors.applier.clone());
         let (wires, state) = (network.clone(), shared.clone());
+        let checks = assembly::Checks {
+            member: access.member.clone(),
+            shared: shared.clone(),
+            actors: actors.clone(),
+            dialer: dialer.clone(),
+            exit: exit.clone(),
+            log_end,
+        };
         let net = self.net(&shared, &actors, exit, snapshots.clone());
         let peer_handler = net.clone();
         wire.start_in(&*loops.thread("peers"), move || Wire {
@@ -402,7 +407,7 @@ impl Machine {
             raft,
             applier,
         });
-        self.watch_over(&access.member, &shared, &actors, &dialer, log_end, &transport);
+        self.watch_over(checks, &transport);
         let (accepted, connections) = mpsc::unbounded_channel();
         transport.tasks.spawn_local(accept(access.clone(), connections));
         let (raft, host) = (actors.raft.clone(), format!("{}:2380", self.name));
@@ -455,49 +460,17 @@ impl Machine {
     }
 
     /// Starts the tasks that the daemon starts when it serves.
-    fn watch_over(
-        &self,
-        member: &Arc<Member>,
-        shared: &Arc<Shared>,
-        actors: &Actors,
-        dialer: &Dialer,
-        log_end: Index,
-        on: &Loop,
-    ) {
-        let shared = shared.clone();
-        let peers: Arc<dyn Peers> =
-            Arc::new(HashClient { cluster_id: shared.cluster_id, dialer: dialer.clone() });
-        let (raft, timeout) = (actors.raft.clone(), self.config.raft.request_timeout());
-        let alarm = AlarmOptions { auto_disarm: true, quota: member.limits().quota, log_end };
-        let (member, config) = (member.clone(), self.config.clone());
+    fn watch_over(&self, checks: assembly::Checks, on: &Loop) {
+        let mut config = self.config.clone();
+        config.checks.corrupt_check_time = Duration::from_secs(5);
+        config.checks.compact_hash_check_time = Duration::from_secs(3);
+        config.gates.set(Gate::CompactHashCheck, true);
+        let peers =
+            HashClient { cluster_id: checks.shared.cluster_id, dialer: checks.dialer.clone() };
         on.tasks.spawn_local(async move {
-            use actix::Actor;
-            if !assembly::publish(&member, &*peers, &config).await {
-                return;
+            if assembly::publish(&checks.member, &peers, &config).await {
+                assembly::start_checks(&config, &checks);
             }
-            let options = integrity::Options {
-                periodic: Some(Duration::from_secs(5)),
-                compactions: Some(Duration::from_secs(3)),
-                request_timeout: timeout,
-            };
-            let links = integrity::Dependencies {
-                shared: shared.clone(),
-                raft: raft.clone().recipient(),
-                peers: peers.clone(),
-            };
-            CorruptionChecker::new(links, options).start();
-            let links = downgrade::Dependencies {
-                shared: shared.clone(),
-                raft: raft.clone(),
-                peers: peers.clone(),
-            };
-            let options = downgrade::Options {
-                interval: Duration::from_secs(5),
-                request_timeout: timeout,
-                server: server_version(),
-            };
-            DowngradeMonitor::new(links, options).start();
-            Monitor::new(shared, raft, peers, server_version(), timeout, alarm).start();
         });
     }
 

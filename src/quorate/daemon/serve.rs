@@ -13,19 +13,15 @@ use super::ports::{Port, Socket};
 use super::systemd::notify_ready;
 use super::{ExitReason, report};
 use crate::actors::applier::SaveIndex;
-use crate::actors::downgrade::{self, DowngradeMonitor};
 use crate::actors::exit::Reason;
-use crate::actors::integrity::{self, CorruptionChecker, Peers};
-use crate::actors::monitor::{AlarmOptions, Monitor};
+use crate::actors::integrity::Peers;
 use crate::actors::raft::{DropWaiters, SaveCommit};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::{Arbiters, task};
 use crate::actors::wal_writer::{Close, WalWriter};
 use crate::api::listener::{self, ListenerServices, Workers};
 use crate::assembly;
-use crate::config::{Config, Gate};
-use crate::core::membership::server_version;
-use crate::core::types::Index;
+use crate::config::Config;
 use crate::logging::with_causes;
 use crate::member::{Actors, Member};
 use crate::storage::lock::DataDirLock;
@@ -44,8 +40,7 @@ pub(super) struct Daemon {
     pub(super) shared: Arc<Shared>,
     pub(super) actors: Actors,
     pub(super) peers: Arc<dyn Peers>,
-    /// The last index in the log when this member started.
-    pub(super) log_end: Index,
+    pub(super) checks: assembly::Checks,
     pub(super) wal: Addr<WalWriter>,
     /// Receives the reasons for which parts of the member cannot go on.
     pub(super) exits: mpsc::UnboundedReceiver<Reason>,
@@ -112,7 +107,7 @@ impl Daemon {
         tracing::info!(took = ?started.elapsed(), "ready to serve client requests");
         notify_ready();
         report::client_traffic(&self.config);
-        self.start_checks();
+        assembly::start_checks(&self.config, &self.checks);
         let ended = tokio::select! {
             signal = signals.next() => ExitReason::Signal(signal),
             reason = self.exits.recv() => self.ended(reason),
@@ -172,51 +167,6 @@ impl Daemon {
         // The reason comes a moment later: a member that was removed goes on for a second.
         let reason = tokio::time::timeout(STOP_REASON, self.exits.recv()).await;
         Err(self.ended(reason.ok().flatten()))
-    }
-
-    /// Starts the actors that look after the cluster: its version, its alarms, and whether its members agree.
-    fn start_checks(&self) {
-        let request_timeout = self.config.raft.request_timeout();
-        // No message is ever sent to a monitor. It lives as long as its thread.
-        Monitor::new(
-            self.shared.clone(),
-            self.actors.raft.clone(),
-            self.peers.clone(),
-            server_version(),
-            request_timeout,
-            AlarmOptions {
-                auto_disarm: self.config.storage.auto_disarm_nospace,
-                quota: self.member.limits().quota,
-                log_end: self.log_end,
-            },
-        )
-        .start();
-        let interval = |time: Duration| (!time.is_zero()).then_some(time);
-        if let Some(interval) = interval(self.config.cluster.downgrade_check_time) {
-            let deps = downgrade::Dependencies {
-                shared: self.shared.clone(),
-                raft: self.actors.raft.clone(),
-                peers: self.peers.clone(),
-            };
-            let options =
-                downgrade::Options { interval, request_timeout, server: server_version() };
-            DowngradeMonitor::new(deps, options).start();
-        }
-        let checks = &self.config.checks;
-        let options = integrity::Options {
-            periodic: interval(checks.corrupt_check_time),
-            compactions: interval(checks.compact_hash_check_time)
-                .filter(|_| self.config.gates.enabled(Gate::CompactHashCheck)),
-            request_timeout,
-        };
-        if options.periodic.is_some() || options.compactions.is_some() {
-            let deps = integrity::Dependencies {
-                shared: self.shared.clone(),
-                raft: self.actors.raft.clone().recipient(),
-                peers: self.peers.clone(),
-            };
-            CorruptionChecker::new(deps, options).start();
-        }
     }
 
     /// The member has stopped itself. Acknowledged writes are in the log; nothing more is written.

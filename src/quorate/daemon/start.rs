@@ -141,6 +141,14 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     };
     let StartedMember { access, actors, wal } =
         assembly::start(&config, member_storage, found, node, parts, &mut arbiters);
+    let checks = assembly::Checks {
+        member: access.member.clone(),
+        shared: shared.clone(),
+        actors: actors.clone(),
+        dialer: dialer.clone(),
+        exit: exit.clone(),
+        log_end,
+    };
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
     let deps = peer_deps(&config, &shared, &actors, exit, dialer, snapshots);
     let peer_handler = connect_peers(&config, deps, network, remotes, &raft_thread);
@@ -174,7 +182,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         shared,
         actors,
         peers,
-        log_end,
+        checks,
         wal,
         exits,
         listeners,

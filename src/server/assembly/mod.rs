@@ -4,10 +4,12 @@
 //! cluster. Sockets, signals and the process around the member are the daemon's. A simulator builds the same member
 //! over its own disk and threads.
 
+mod checks;
 mod directory;
 mod publish;
 mod start;
 
+pub use checks::{Checks, start_checks};
 pub use directory::{
     DirectoryError, MemberStorage, RecoveredMember, installer, read_directory, restore_node,
 };

@@ -68,6 +68,8 @@ pub struct Shared {
     lifted_live: AtomicU64,
     /// Whether this member has asked for its NOSPACE alarm since the monitor last looked.
     pub nospace_raised: AtomicBool,
+    /// Whether a majority of the voters has other data than this member, whose own checksums hold.
+    pub diverged: AtomicBool,
     /// The index of the newest snapshot that this member has recorded since its start.
     pub snapshot: AtomicU64,
     /// The index of the newest snapshot that the applier has asked for.
@@ -131,6 +133,7 @@ impl Shared {
             measured: AtomicU64::new(applied.0),
             lifted_live: AtomicU64::new(0),
             nospace_raised: AtomicBool::new(false),
+            diverged: AtomicBool::new(false),
             snapshot: AtomicU64::new(0),
             snapshot_asked: AtomicU64::new(0),
             lowered: AtomicU64::new(0),

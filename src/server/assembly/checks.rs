@@ -1,0 +1,76 @@
+//! Starts the background tasks of a member that serves.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::Actor;
+
+use crate::actors::downgrade::{self, DowngradeMonitor};
+use crate::actors::exit::Exit;
+use crate::actors::integrity::{self, CorruptionChecker, Peers};
+use crate::actors::monitor::{AlarmOptions, Monitor};
+use crate::actors::shared::Shared;
+use crate::config::{Config, Gate};
+use crate::core::membership::server_version;
+use crate::core::types::Index;
+use crate::member::{Actors, Member};
+use crate::peer::client::Dialer;
+use crate::peer::hashkv::HashClient;
+
+/// The parts of a member that its background tasks use.
+#[derive(Clone)]
+pub struct Checks {
+    pub member: Arc<Member>,
+    pub shared: Arc<Shared>,
+    pub actors: Actors,
+    pub dialer: Dialer,
+    pub exit: Exit,
+    /// The last index in the log when this member started.
+    pub log_end: Index,
+}
+
+/// Starts the tasks that look after the cluster: its version, its alarms, and whether its members agree. They run on
+/// the calling thread, and live as long as it does.
+pub fn start_checks(config: &Config, checks: &Checks) {
+    let Checks { member, shared, actors, dialer, .. } = checks;
+    let peers: Arc<dyn Peers> =
+        Arc::new(HashClient { cluster_id: shared.cluster_id, dialer: dialer.clone() });
+    let request_timeout = config.raft.request_timeout();
+    Monitor::new(
+        shared.clone(),
+        actors.raft.clone(),
+        peers.clone(),
+        server_version(),
+        request_timeout,
+        AlarmOptions {
+            auto_disarm: config.storage.auto_disarm_nospace,
+            quota: member.limits().quota,
+            log_end: checks.log_end,
+        },
+    )
+    .start();
+    let interval = |time: Duration| (!time.is_zero()).then_some(time);
+    if let Some(interval) = interval(config.cluster.downgrade_check_time) {
+        let deps = downgrade::Dependencies {
+            shared: shared.clone(),
+            raft: actors.raft.clone(),
+            peers: peers.clone(),
+        };
+        let options = downgrade::Options { interval, request_timeout, server: server_version() };
+        DowngradeMonitor::new(deps, options).start();
+    }
+    let options = integrity::Options {
+        periodic: interval(config.checks.corrupt_check_time),
+        compactions: interval(config.checks.compact_hash_check_time)
+            .filter(|_| config.gates.enabled(Gate::CompactHashCheck)),
+        request_timeout,
+    };
+    if options.periodic.is_some() || options.compactions.is_some() {
+        let deps = integrity::Dependencies {
+            shared: shared.clone(),
+            raft: actors.raft.clone().recipient(),
+            peers,
+        };
+        CorruptionChecker::new(deps, options).start();
+    }
+}
