@@ -103,6 +103,12 @@ impl Node {
         MemberId(self.raw.raft.lead_transferee.unwrap_or(0))
     }
 
+    /// The last index that `member` has acknowledged. `None` unless this member leads it.
+    pub fn matched(&self, member: MemberId) -> Option<Index> {
+        let progress = self.raw.raft.prs().get(member.0).filter(|_| self.is_leader());
+        progress.map(|progress| Index(progress.matched))
+    }
+
     pub fn committed(&self) -> Index {
         Index(self.raw.raft.raft_log.committed)
     }

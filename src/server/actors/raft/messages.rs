@@ -67,6 +67,15 @@ pub struct SnapshotDone {
     pub ok: bool,
 }
 
+/// `member` gets a copy for its repair. The log stays in memory from here on, so that the member can go on from the copy
+/// without a snapshot. Send it before the copy is taken, and again when its transfer has ended.
+#[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
+#[rtype(result = "()")]
+pub struct HoldLog {
+    pub member: MemberId,
+    pub transfer_ended: bool,
+}
+
 /// The applier has applied and published everything up to this index. It sends this message only if `Apply` asked for
 /// it, or if raft has asked since through `ApplyProgress`.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]

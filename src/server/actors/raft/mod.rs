@@ -2,7 +2,7 @@
 //!
 //! in:  `Requests`, `ChangeConf`, `TransferLeader`, `AwaitApplied` from transport, `LeaderProposals` from actors/lease.rs,
 //!      `DropWaiters`, `AdvanceTicks`, `EndQuarantine`, `SaveCommit` from the daemon,
-//!      `Step`, `Unreachable`, `SnapshotDone` from the peer network,
+//!      `Step`, `Unreachable`, `SnapshotDone` from the peer network, `HoldLog` from the donor of a repair,
 //!      `Persisted` from actors/wal_writer.rs, `Applied` and `ConfChanged` from actors/applier/mod.rs; the requests of clients in
 //!      a `ProposalQueue`
 //! out: `Append`, `SyncCommit` to actors/wal_writer.rs, `Apply` to actors/applier/mod.rs, `Send` to the peer network,
@@ -55,8 +55,8 @@ use read_index::ReadIndexRound;
 
 pub use messages::{
     AdvanceTicks, Applied, AwaitApplied, ChangeConf, ConfChangeCheck, ConfChanged, DropWaiters,
-    EndQuarantine, GetAppends, GetStatus, LeaderProposals, Requests, SaveCommit, SnapshotDone,
-    Step, TransferLeader, Unreachable,
+    EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Requests, SaveCommit,
+    SnapshotDone, Step, TransferLeader, Unreachable,
 };
 pub use proposal_queue::ProposalQueue;
 
@@ -127,6 +127,8 @@ pub struct RaftActor {
     /// The members that need a snapshot or have just received a snapshot, each with the time. `None` while the snapshot
     /// is on its way.
     sending: HashMap<MemberId, Option<Instant>>,
+    /// The members that get or install a copy for their repair.
+    repairing: HashMap<MemberId, retention::RepairHold>,
     /// Whether a follower needs a newer snapshot than the node offers.
     offer_due: bool,
     /// A hard state that no `Append` has carried yet. Only its commit index is new, so it waits for the next entries or
@@ -193,6 +195,7 @@ impl RaftActor {
             install: None,
             persisted: 0,
             sending: HashMap::new(),
+            repairing: HashMap::new(),
             offer_due: false,
             commit_state: None,
             entries_flow: false,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use tokio::time::Instant;
 
-use super::{RaftActor, SnapshotDone};
+use super::{HoldLog, RaftActor, SnapshotDone};
 use crate::core::raft::PeerProgress;
 use crate::core::types::{Index, MemberId};
 
@@ -20,6 +20,17 @@ const LOG_BYTES_ALONE: usize = 64 << 10;
 const LOG_BYTES_HELD: usize = 512 << 20;
 /// The time for which the higher limit holds, after a follower got a snapshot or was found to need one.
 const HOLD_AFTER_SNAPSHOT: Duration = Duration::from_secs(30);
+/// The longest time for which it holds while a member installs the copy for its repair, and starts.
+const HOLD_AFTER_COPY: Duration = Duration::from_secs(300);
+/// The same during the transfer, in case its end is never reported.
+const HOLD_DURING_COPY: Duration = Duration::from_secs(3600);
+
+/// The end of a [`HoldLog`].
+pub(super) struct RepairHold {
+    until: Instant,
+    /// The member is back when it has acknowledged an entry behind this one.
+    last: Index,
+}
 
 impl RaftActor {
     /// Offers a snapshot, because `member` needs entries that the log no longer has.
@@ -44,7 +55,7 @@ impl RaftActor {
         }
     }
 
-    /// Whether a follower waits for a snapshot, receives a snapshot, or has just received a snapshot.
+    /// Whether a follower waits for a snapshot or a copy, receives it, or has just received it.
     fn log_is_held(&mut self) -> bool {
         let shared = &self.shared;
         self.sending.retain(|to, arrived| {
@@ -52,7 +63,13 @@ impl RaftActor {
             arrived.is_none_or(|at| at.elapsed() < HOLD_AFTER_SNAPSHOT)
                 && shared.published.load().members.get(*to).is_some()
         });
-        !self.sending.is_empty()
+        let node = &self.node;
+        let needless = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
+        self.repairing.retain(|member, hold| {
+            let lags = |matched: Index| matched <= hold.last || matched.0 < needless;
+            Instant::now() < hold.until && node.matched(*member).is_some_and(lags)
+        });
+        !self.sending.is_empty() || !self.repairing.is_empty()
     }
 
     /// The entry that has lowered the cluster's version. It is 0 as long as a follower needs the entries before it.
@@ -99,5 +116,15 @@ impl Handler<SnapshotDone> for RaftActor {
         };
         self.node.report_snapshot(to, ok);
         self.drive_soon(ctx);
+    }
+}
+
+impl Handler<HoldLog> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, HoldLog { member, transfer_ended }: HoldLog, _: &mut Self::Context) {
+        let time = if transfer_ended { HOLD_AFTER_COPY } else { HOLD_DURING_COPY };
+        let hold = RepairHold { until: Instant::now() + time, last: self.node.last_index() };
+        self.repairing.insert(member, hold);
     }
 }
