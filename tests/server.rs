@@ -72,6 +72,7 @@ mod peer;
 mod proxy;
 #[path = "released/binary.rs"]
 mod released;
+mod repair;
 mod settings;
 mod spans;
 mod tls;

@@ -107,9 +107,11 @@ pub struct Member {
     pub failpoint_port: u16,
     pub failpoints: String,
     pub token: String,
-    initial: Initial,
+    /// Further environment variables.
+    pub env: Vec<(&'static str, PathBuf)>,
+    pub initial: Initial,
     /// The member's `--initial-cluster`: `name=url` for each member.
-    initial_cluster: String,
+    pub initial_cluster: String,
     process: Option<Process>,
     paused: bool,
 }
@@ -195,6 +197,7 @@ impl Cluster {
             failpoint_port: free_port(),
             failpoints: String::new(),
             token: TOKEN.to_string(),
+            env: Vec::new(),
             initial,
             initial_cluster: String::new(),
             process: None,
@@ -233,7 +236,7 @@ impl Cluster {
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.env("GOFAIL_HTTP", format!("127.0.0.1:{}", member.failpoint_port));
         command.env("GOFAIL_FAILPOINTS", &member.failpoints);
-        command.current_dir(&member.dir);
+        command.envs(member.env.iter().cloned()).current_dir(&member.dir);
         command
             .arg(format!("--name={}", member.name))
             .arg(format!("--data-dir={}", member.data.display()))
@@ -267,6 +270,22 @@ impl Cluster {
         self.run(node);
         let status = self.wait_end(node).await;
         (status, self.members[node].log_text()[before..].to_string())
+    }
+
+    /// Waits until the log of member `node` has `text` behind its first `from` bytes.
+    pub async fn wait_logged(&self, node: Node, from: usize, text: &str) {
+        wait_for(text, || async {
+            let is_there = self.members[node].log_text()[from..].contains(text);
+            is_there.then_some(()).ok_or(format!("member {node} has not logged it"))
+        })
+        .await;
+    }
+
+    /// Starts member `node`, and waits until this process logs `text`.
+    pub async fn run_until(&mut self, node: Node, text: &str) {
+        let from = self.members[node].log_text().len();
+        self.run(node);
+        self.wait_logged(node, from, text).await;
     }
 
     /// Waits until member `node` ends by itself.

@@ -1,0 +1,137 @@
+//! Damaged members as processes: they give no wrong answer, and repair themselves or say what to do.
+//!
+//! ```text
+//! let mut cluster = filled(3, options("redb")).await;
+//! cluster.terminate(B).await;
+//! faults::flip_value(&cluster.members[B]);
+//! cluster.run(B);
+//! is_repaired(&mut cluster, B, 1).await;
+//! ```
+
+mod faults;
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_proto::etcdserverpb as pb;
+use tonic::Status;
+
+use crate::rig::client::Client;
+use crate::rig::cluster::{Cluster, Member, Options};
+use crate::rig::net::Node;
+use crate::rig::process::Program;
+use crate::rig::{PATIENCE, wait_for};
+
+const A: Node = 0;
+const B: Node = 1;
+const C: Node = 2;
+
+const DAMAGED: &str = "member is damaged";
+const WAITING: &str = "waiting to repair this member";
+const REPAIRED: &str = "repaired this member from a peer";
+
+/// The number of keys in a filled cluster.
+const KEYS: usize = 300;
+
+fn key(n: usize) -> String {
+    format!("key-{n:04}")
+}
+
+/// 20 KB for each 100th key, else 100 bytes. It begins with `value-NNNN`, so that it can be found in a file.
+fn value(n: usize) -> Vec<u8> {
+    let mut value = format!("value-{n:04}").into_bytes();
+    value.resize(if n.is_multiple_of(100) { 20_000 } else { 100 }, b'v');
+    value
+}
+
+/// The program under test. `REPAIR_BINARY` names another build.
+fn binary() -> PathBuf {
+    std::env::var_os("REPAIR_BINARY").map_or(Program::Quorate.path().into(), PathBuf::from)
+}
+
+fn options(engine: &str) -> Options {
+    Options { binary: Some(binary()), ..Options::brisk() }.with(&[&format!("--engine={engine}")])
+}
+
+/// A cluster whose members have all applied the [`KEYS`].
+async fn filled(members: usize, options: Options) -> Cluster {
+    let cluster = Cluster::start(Program::Quorate, members, options).await;
+    fill(&cluster).await;
+    cluster
+}
+
+async fn fill(cluster: &Cluster) {
+    let put = |n| {
+        let put =
+            pb::PutRequest { key: key(n).into(), value: value(n).into(), ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    };
+    for first in (0..KEYS).step_by(20) {
+        let txn = &pb::TxnRequest {
+            success: (first..first + 20).map(put).collect(),
+            ..Default::default()
+        };
+        cluster.by_any("puts", |client| async move { client.txn(txn.clone()).await }).await;
+    }
+    all_agree(cluster).await;
+}
+
+/// Reads the [`KEYS`] from the member's own data. An answer has to be right at its revision.
+async fn read_keys(client: &Client) -> Result<usize, Status> {
+    let (from, to) = ("key-".into(), "key.".into());
+    let all =
+        pb::RangeRequest { key: from, range_end: to, serializable: true, ..Default::default() };
+    let found = client.range(all).await?.kvs;
+    for (n, pair) in found.iter().enumerate() {
+        let pair = pair.parse().expect("a key is a message");
+        assert!(
+            pair.key == key(n) && pair.value == value(n),
+            "wrong answer for {}: {:?}",
+            key(n),
+            pair.key
+        );
+    }
+    Ok(found.len())
+}
+
+/// All running members apply a new put, have the [`KEYS`] and equal hashes, and there is no alarm.
+async fn all_agree(cluster: &Cluster) {
+    let revision =
+        cluster.by_any("a put", |client| async move { client.put("probe", "").await }).await;
+    cluster.equal_hashes(&cluster.running(), revision).await;
+    for node in cluster.running() {
+        let client = cluster.client(node);
+        let read = || async { read_keys(&client).await.map_err(|error| error.to_string()) };
+        assert_eq!(wait_for("the keys", read).await, KEYS, "member {node}");
+    }
+    assert_eq!(cluster.by_any("alarms", |client| async move { client.alarms().await }).await, []);
+}
+
+/// The number of repairs that all processes of the member have logged.
+fn repairs(member: &Member) -> usize {
+    member.log_text().matches(REPAIRED).count()
+}
+
+/// Reads from the member until it has logged `count` repairs in all. No answer may be wrong, its process may not end, and
+/// afterwards [`all_agree`].
+async fn is_repaired(cluster: &mut Cluster, node: Node, count: usize) {
+    let (client, began) = (cluster.client_within(node, Duration::from_secs(1)), Instant::now());
+    while repairs(&cluster.members[node]) < count {
+        assert!(!cluster.has_ended(node), "member {node} has ended");
+        assert!(began.elapsed() < PATIENCE, "member {node} is not repaired");
+        read_keys(&client).await.ok();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    all_agree(cluster).await;
+    assert_eq!(repairs(&cluster.members[node]), count);
+}
+
+/// The exit code and the output of `quorate utl check` for a stopped member.
+fn utl_check(member: &Member) -> (Option<i32>, String) {
+    let output = Command::new(binary()).args(["utl", "check"]).arg(&member.data).output().unwrap();
+    (
+        output.status.code(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    )
+}
