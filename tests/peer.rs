@@ -87,6 +87,9 @@ impl Handler<SnapshotDone> for Raft {
 /// Makes snapshots with this as the database.
 struct Canned(Vec<u8>);
 
+/// The database that [`Canned`] gives with a wrong checksum.
+const DAMAGED_ON_DISK: &[u8] = b"damaged on disk";
+
 /// The other fields of the snapshots from [`Canned`].
 fn canned() -> Snapshot {
     let conf_state = ConfState { voters: vec![1, 2], ..ConfState::default() };
@@ -103,10 +106,17 @@ impl Export for Canned {
         db.write_all(&self.0).unwrap();
         db.rewind().unwrap();
         let size = self.0.len() as u64;
+        let crc32c = crc32c::crc32c(&self.0) ^ u32::from(self.0 == DAMAGED_ON_DISK);
         Box::pin(async move {
             match size {
                 0 => Err(ExportError::Empty),
-                _ => Ok(ExportedSnapshot { snapshot: canned(), db, size, has_v2_keys: false }),
+                _ => Ok(ExportedSnapshot {
+                    snapshot: canned(),
+                    db,
+                    size,
+                    crc32c,
+                    has_v2_keys: false,
+                }),
             }
         })
     }

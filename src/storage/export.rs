@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{BufWriter, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use crc32c::Crc32cWriter;
 use engine_api::{Engine, EngineError};
 use quorate_proto::raftpb;
 
@@ -31,8 +32,26 @@ pub struct ExportedSnapshot {
     pub db: File,
     /// Bytes of the database.
     pub size: u64,
+    /// The CRC-32C of the database as it was written. Whoever reads `db` has to compare it.
+    pub crc32c: u32,
     /// Whether the state of the v2 API has keys, users or roles.
     pub has_v2_keys: bool,
+}
+
+/// Compares the CRC-32C of what was read from the temporary file of a snapshot with that of what was written.
+///
+/// # Errors
+/// `InvalidData`.
+pub fn verify_read_back(written: u32, read: u32) -> std::io::Result<()> {
+    if written == read {
+        return Ok(());
+    }
+    let error = format!(
+        "the temporary file of the snapshot was written with CRC-32C {written:08x}, but read with {read:08x}: examine \
+         this member's disk and memory"
+    );
+    tracing::error!(error, "aborted a damaged snapshot");
+    Err(std::io::Error::new(std::io::ErrorKind::InvalidData, error))
 }
 
 /// Why there is no snapshot.
@@ -77,7 +96,7 @@ pub fn write_in(
     let failed =
         |operation| move |source| ExportError::File { operation, dir: dir.to_path_buf(), source };
     let mut db = tempfile::tempfile_in(dir).map_err(failed("create"))?;
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, &mut db);
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, Crc32cWriter::new(&mut db));
     let has_v2_keys = Cell::new(false);
     let noted = |index| {
         let v2 = v2_at(index)?;
@@ -86,9 +105,10 @@ pub fn write_in(
     };
     let (snapshot, size) = write_snapshot(engine, members, &noted, &mut out)?;
     out.flush().map_err(failed("write"))?;
+    let crc32c = out.get_ref().crc32c();
     drop(out);
     db.rewind().map_err(failed("rewind"))?;
-    Ok(ExportedSnapshot { snapshot, db, size, has_v2_keys: has_v2_keys.get() })
+    Ok(ExportedSnapshot { snapshot, db, size, crc32c, has_v2_keys: has_v2_keys.get() })
 }
 
 /// Writes the content of `engine` as the database of a snapshot for another member. Returns the snapshot, and the

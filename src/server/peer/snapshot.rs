@@ -35,7 +35,7 @@ use crate::config::duration::GoDuration;
 use crate::core::raft::MSG_SNAP;
 use crate::core::types::MemberId;
 use crate::logging::with_causes;
-use crate::storage::export::{ExportError, ExportedSnapshot};
+use crate::storage::export::{ExportError, ExportedSnapshot, verify_read_back};
 
 use crate::storage::snap_dir::{SnapDir, SnapError};
 
@@ -109,9 +109,12 @@ enum SendError {
 }
 
 /// The body of the POST: the envelope, then the file. `sent` counts bytes as the socket takes them.
+///
+/// If the file does not match `crc32c`, the body fails instead of ending. So the receiver discards it.
 fn body(
     message: &RaftMessage,
     db: std::fs::File,
+    crc32c: u32,
     sent: Arc<AtomicUsize>,
 ) -> impl Stream<Item = std::io::Result<Bytes>> + Send + 'static {
     let bytes = message.encoded_len();
@@ -122,10 +125,13 @@ fn body(
     let last = db.try_clone().map(DeferredDelete::new);
     let mut file = tokio::fs::File::from_std(db);
     file.set_max_buf_size(READ_BYTES);
-    let chunks = stream::try_unfold((file, last), |(mut file, last)| async move {
+    let chunks = stream::try_unfold((file, last, 0), move |(mut file, last, crc)| async move {
         let mut chunk = BytesMut::with_capacity(READ_BYTES);
-        let read = file.read_buf(&mut chunk).await?;
-        Ok((read > 0).then(|| (chunk.freeze(), (file, last))))
+        if file.read_buf(&mut chunk).await? == 0 {
+            return verify_read_back(crc32c, crc).map(|()| None);
+        }
+        let crc = crc32c::crc32c_append(crc, &chunk);
+        Ok(Some((chunk.freeze(), (file, last, crc))))
     });
     let head = stream::once(std::future::ready(Ok(envelope.freeze())));
     head.chain(chunks).inspect(move |chunk| {
@@ -158,7 +164,7 @@ async fn send(
     url: Url,
     mut message: RaftMessage,
 ) -> Result<usize, SendError> {
-    let ExportedSnapshot { snapshot, db, size, has_v2_keys } =
+    let ExportedSnapshot { snapshot, db, size, crc32c, has_v2_keys } =
         net.snapshots.export.export().await?;
     tracing::info!(
         "snapshot-index" = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index),
@@ -173,7 +179,7 @@ async fn send(
     }
     let whole = 8 + bytes + size as usize;
     let sent = Arc::<AtomicUsize>::default();
-    let body = Body::from_stream(body(&message, db, sent.clone()));
+    let body = Body::from_stream(body(&message, db, crc32c, sent.clone()));
     let posting = async {
         let mut connection = Connection::open(&net, &url).await?;
         if has_v2_keys {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use crc32c::{Crc32cReader, Crc32cWriter};
 use engine_api::Table;
 use engine_shared::deferred_delete::DeferredDelete;
 use parking_lot::Mutex;
@@ -23,6 +24,7 @@ use crate::core::bbolt::{DigestWriter, ExportTarget, WriteError, write_tables};
 use crate::member::Member;
 use crate::metrics::InFlight;
 use crate::status;
+use crate::storage::export::verify_read_back;
 use crate::storage::sha::FastSha;
 
 /// Most bytes of a snapshot in a message.
@@ -135,7 +137,8 @@ impl Snapshots {
             let file = DeferredDelete::new(tempfile::tempfile_in(&self.dir).map_err(io)?);
             let mut file = &*file;
             // The engine's view is released when the file is written: a slow client keeps only the file.
-            gather(&member, file).map_err(|error| Status::unknown(format!("snapshot: {error}")))?;
+            let crc32c = gather(&member, file)
+                .map_err(|error| Status::unknown(format!("snapshot: {error}")))?;
             let total = file.stream_position().map_err(io)?;
             tracing::info!(
                 "total-bytes" = total - DIGEST,
@@ -146,7 +149,7 @@ impl Snapshots {
             let version = version.unwrap_or_default();
             // From now on the client has to read.
             *slot.sending.moved.lock() = Some(Instant::now());
-            if !send_chunks(file, total, version, &sink, &slot.sending).map_err(io)? {
+            if !send_chunks(file, total, crc32c, version, &sink, &slot.sending).map_err(io)? {
                 return match slot.sending.ended.load(Ordering::Acquire) {
                     true => Err(status::budget_exceeded()),
                     false => Ok(()),
@@ -195,36 +198,44 @@ impl Drop for Slot {
     }
 }
 
-/// Writes everything that the engine holds as a bbolt file with its digest.
-fn gather(member: &Member, file: &File) -> Result<(), WriteError> {
+/// Writes everything that the engine holds as a bbolt file with its digest. Answers the CRC-32C of both.
+fn gather(member: &Member, file: &File) -> Result<u32, WriteError> {
     let now = member.now();
     let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
     let view = now.engine.view().map_err(|error| WriteError::Source {
         bucket: Table::Key.name().into(),
         source: Box::new(error),
     })?;
-    let mut out = DigestWriter::with(BufWriter::with_capacity(1 << 20, file), FastSha::default());
+    let mut file = Crc32cWriter::new(file);
+    let mut out =
+        DigestWriter::with(BufWriter::with_capacity(1 << 20, &mut file), FastSha::default());
     write_tables(&*view, ExportTarget::Client, &mut out)?;
     out.finish()?.flush()?;
-    Ok(())
+    Ok(file.crc32c())
 }
 
 /// Reads `total` bytes from `file` and sends them, the digest in a message of its own. Answers false if the client is
 /// gone or has to give its place up.
 fn send_chunks(
-    mut file: &File,
+    file: &File,
     total: u64,
+    crc32c: u32,
     version: String,
     chunks: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
     sending: &Transfer,
 ) -> std::io::Result<bool> {
     let runtime = tokio::runtime::Handle::current();
+    let mut file = Crc32cReader::new(file);
     let mut left = total;
     while left > 0 {
         let len = if left > DIGEST { (left - DIGEST).min(CHUNK as u64) } else { left };
         let mut blob = BytesMut::zeroed(len as usize);
         file.read_exact(&mut blob)?;
         left -= len;
+        if left == 0 {
+            // Clients compare the digest only at a restore, when it is too late for another backup.
+            verify_read_back(crc32c, file.crc32c())?;
+        }
         let chunk = pb::SnapshotResponse {
             header: None,
             // The digest does not count as remaining.
@@ -248,4 +259,23 @@ fn send_chunks(
         *sending.moved.lock() = Some(Instant::now());
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backup_that_changes_on_disk_ends_before_its_digest() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&[7; 100]).unwrap();
+        let slot = Snapshots::new(PathBuf::new()).enter().await;
+        for (written, expected) in [([7; 100], (true, 2)), ([8; 100], (false, 1))] {
+            file.rewind().unwrap();
+            let (sink, chunks) = mpsc::channel(2);
+            let crc = crc32c::crc32c(&written);
+            let sent = send_chunks(&file, 100, crc, String::new(), &sink, &slot.sending);
+            assert_eq!((sent.is_ok(), chunks.len()), expected);
+        }
+    }
 }
