@@ -60,6 +60,12 @@ pub const DATA: &str = "db";
 /// Ends the name of an unfinished copy. A start of etcd or Quorate removes files whose names begin with `db.tmp`.
 const NEW_SUFFIX: &str = ".tmp.reclaim";
 
+/// Ends the name of the file with the page checksums. etcd removes it at its start, and would warn of another name.
+pub const CHECKSUMS_SUFFIX: &str = ".tmp.checksums";
+/// Ends the name of the checksums of a file that is about to become [`DATA`]. Two renames are not atomic, so an opening
+/// looks under both names.
+pub const NEXT_CHECKSUMS_SUFFIX: &str = ".tmp.checksums.next";
+
 const CACHE_BYTES: &str = "cache-bytes";
 const SYNC_FREELIST: &str = "sync-freelist";
 

@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use engine_bbolt::{CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX};
 use engine_shared::replace::{beside, dir_of, follow_links};
 
 /// The place of an engine's files in a member's directory.
@@ -11,7 +12,7 @@ use engine_shared::replace::{beside, dir_of, follow_links};
 pub struct Home {
     /// The directory that it is opened in.
     pub dir: PathBuf,
-    /// The only file of the engine in the directory; `None` if the whole directory belongs to the engine.
+    /// The database file of the engine in the directory; `None` if the whole directory belongs to the engine.
     pub file: Option<&'static str>,
 }
 
@@ -27,6 +28,16 @@ impl Home {
             Some(file) => self.dir.join(file),
             None => self.dir.clone(),
         }
+    }
+
+    /// All files or directories of the engine, its data first. Not all of them need to exist. For a database file that
+    /// is a symlink, they are at its target, which may be on another file system.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        if self.file.is_none() {
+            return vec![self.dir.clone()];
+        }
+        let file = follow_links(&self.path()).unwrap_or_else(|_| self.path());
+        ["", CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX].map(|suffix| beside(&file, suffix)).into()
     }
 
     /// Whether the directory has files of the engine.
