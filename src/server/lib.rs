@@ -12,6 +12,7 @@ pub mod auth;
 pub mod bootstrap;
 pub mod member;
 pub mod peer;
+pub mod repair;
 pub mod socket;
 pub mod status;
 pub mod tls;

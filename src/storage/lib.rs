@@ -18,6 +18,7 @@ pub mod install;
 pub mod lock;
 pub mod offline;
 pub mod page_cache;
+pub mod repair;
 pub mod sha;
 pub mod snap_dir;
 pub mod snap_fallback;

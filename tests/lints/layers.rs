@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
-const LAYERS: [&str; 24] = [
+const LAYERS: [&str; 25] = [
     "core",
     "engines",
     "config",
@@ -25,6 +25,7 @@ const LAYERS: [&str; 24] = [
     "peer",
     "bootstrap",
     "assembly",
+    "repair",
     "utl",
     "signals",
     "daemon",

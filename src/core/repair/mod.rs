@@ -1,9 +1,15 @@
 //! Damage, and the decisions of its repair. docs/repair.md has the protocol and its safety argument.
 
+pub mod history;
+pub mod policy;
+
 use std::fmt;
 
 /// What a member can no longer trust. A repair of a later kind includes the earlier kinds.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
 pub enum DamageKind {
     /// The engine, or the snapshot that the WAL begins with, is unreadable or fails its checksums.
     Engine,

@@ -212,8 +212,13 @@ pub async fn join(
         deadline: Instant::now() + super::RESOLVE_TIMEOUT,
         pause: super::RESOLVE_PAUSE,
     };
-    let adopted = adopt(initial, &existing, &names)
-        .map_err(|error| BootstrapError::Mismatch { existing: existing.to_string(), error })?;
+    let adopted = adopt(initial, &existing, &names).map_err(|error| {
+        // The cluster may have changed since a wiped member got its command line.
+        match prior_run::has_run_at(&existing, &config.cluster.advertise_peer_urls) {
+            Some(own) => BootstrapError::AlreadyBootstrapped(own),
+            None => BootstrapError::Mismatch { existing: existing.to_string(), error },
+        }
+    })?;
     let own = adopted[own_name];
     if prior_run::has_run(&existing, own) {
         return Err(BootstrapError::AlreadyBootstrapped(own));
@@ -233,7 +238,8 @@ pub async fn join(
         return Err(BootstrapError::TooManyLearners);
     }
     // The member that has answered may lag behind the others.
-    prior_run::check(dialer, &others, own).await?;
+    prior_run::check(dialer, &others, |running| prior_run::has_run(running, own).then_some(own))
+        .await?;
     Ok(InitialLog {
         member_id: own,
         cluster_id: existing.id,

@@ -23,6 +23,7 @@ use crate::config::duration::GoDuration;
 use crate::config::{ClusterState, Config, ConfigError};
 use crate::core::membership::Version;
 use crate::core::raft::confchange::ConfChangeError;
+use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::{Index, MemberId};
 use crate::peer::client::Dialer;
 use crate::storage::initial_log::{InitialLog, MemberIdError};
@@ -41,9 +42,7 @@ pub enum BootstrapError {
     MemberId(#[from] MemberIdError),
     #[error(
         "member {0} has already been bootstrapped: the cluster knows it, but its write-ahead log is not here. \
-         Correct --data-dir or --wal-dir if the log is elsewhere. If it is lost, remove the member with \
-         `etcdctl member remove {0}`, add it with `etcdctl member add`, and start it with an empty data \
-         directory, no WAL in --wal-dir, and --initial-cluster-state=existing"
+         It is lost, or --data-dir or --wal-dir is wrong"
     )]
     AlreadyBootstrapped(MemberId),
     #[error(
@@ -85,6 +84,17 @@ pub enum BootstrapError {
     Discovery(#[from] DiscoveryError),
     #[error("discovery cluster {0} has duplicate url")]
     DiscoveredTwice(String),
+}
+
+impl BootstrapError {
+    /// The damage that this error shows. A member that was restored alone has none: a repair would undo the restore.
+    pub fn finding(&self) -> Option<Finding> {
+        match self {
+            Self::AlreadyBootstrapped(_) => Some(Finding::new(DamageKind::Wal, self)),
+            Self::Wal(error) => error.finding(),
+            _ => None,
+        }
+    }
 }
 
 /// The ways in which a member can start.

@@ -6,7 +6,9 @@ use super::join::others;
 use super::{BootstrapError, discover, prior_run};
 use crate::config::Config;
 use crate::config::validate::initial_text;
+use crate::core::membership::cluster_id;
 use crate::peer::client::Dialer;
+use crate::peer::cluster_info::RemoteCluster;
 use crate::storage::initial_log::{InitialLog, founders, initial_log, own};
 
 /// Founds the cluster that `config` names. [`super::check_first_start`] has to pass first. The other members need not
@@ -19,7 +21,14 @@ use crate::storage::initial_log::{InitialLog, founders, initial_log, own};
 pub async fn found(config: &Config, dialer: &Dialer) -> Result<InitialLog, BootstrapError> {
     let members = founders(&config.cluster.initial, &config.cluster.token)?;
     let own = own(&members, &config.member.name);
-    prior_run::check(dialer, &others(&config.cluster.initial, &config.member.name), own).await?;
+    let cluster = cluster_id(members.keys().copied());
+    let earlier_run = |running: &RemoteCluster| {
+        let at_own_urls = prior_run::has_run_at(running, &config.cluster.advertise_peer_urls);
+        let at_own_urls = at_own_urls.filter(|_| running.id == cluster);
+        prior_run::has_run(running, own).then_some(own).or(at_own_urls)
+    };
+    prior_run::check(dialer, &others(&config.cluster.initial, &config.member.name), earlier_run)
+        .await?;
     match discover::registered(config, own).await? {
         None => Ok(initial_log(&members, own)),
         Some(found) => {
@@ -30,7 +39,7 @@ pub async fn found(config: &Config, dialer: &Dialer) -> Result<InitialLog, Boots
                 return Err(DiscoveryError::BadCluster { cluster, why }.into());
             }
             // The registry accepts the member's own record of an earlier start.
-            prior_run::check(dialer, &others(&found, &config.member.name), own).await?;
+            prior_run::check(dialer, &others(&found, &config.member.name), earlier_run).await?;
             Ok(initial_log(&members, own))
         }
     }

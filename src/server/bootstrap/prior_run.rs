@@ -39,6 +39,19 @@ pub fn has_run(running: &RemoteCluster, own: MemberId) -> bool {
     running.members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty())
 }
 
+/// The member that is registered at one of `own_urls`.
+pub fn find_own<'a>(members: &'a [MemberRecord], own_urls: &[Url]) -> Option<&'a MemberRecord> {
+    members
+        .iter()
+        .find(|member| cluster_info::peer_urls(member).iter().any(|url| own_urls.contains(url)))
+}
+
+/// The ID under which a member has run at `own_urls`. After a replacement, it is not the ID that a founder computes.
+pub(super) fn has_run_at(running: &RemoteCluster, own_urls: &[Url]) -> Option<MemberId> {
+    let id = MemberId(find_own(&running.members, own_urls)?.id);
+    has_run(running, id).then_some(id)
+}
+
 /// Asks the peers at `urls`, all at once, before a member without a log gets one. They need not answer.
 ///
 /// # Errors
@@ -46,15 +59,16 @@ pub fn has_run(running: &RemoteCluster, own: MemberId) -> bool {
 pub(super) async fn check(
     dialer: &Dialer,
     urls: &[Url],
-    own: MemberId,
+    earlier_run: impl Fn(&RemoteCluster) -> Option<MemberId>,
 ) -> Result<(), BootstrapError> {
     let dialer = dialer.within(START_TIMEOUT);
     let answers =
         join_all(urls.chunks(1).map(|url| cluster_info::cluster(&dialer, url, false))).await;
-    match answers.iter().flatten().any(|running| has_run(running, own)) {
-        true => Err(BootstrapError::AlreadyBootstrapped(own)),
-        false => Ok(()),
-    }
+    answers
+        .iter()
+        .flatten()
+        .find_map(earlier_run)
+        .map_or(Ok(()), |id| Err(BootstrapError::AlreadyBootstrapped(id)))
 }
 
 /// A member of a founded or restored cluster whose log shows no vote and no leader yet.
@@ -176,7 +190,9 @@ impl InitialMember {
             if cluster.id != self.cluster_id {
                 continue;
             }
-            if has_run(&cluster, self.own) {
+            let own = self.members.iter().find(|member| member.id == self.own.0);
+            let own_urls = own.map(cluster_info::peer_urls).unwrap_or_default();
+            if has_run(&cluster, self.own) || has_run_at(&cluster, &own_urls).is_some() {
                 return Err(self.known_to(MemberId(peer)));
             }
             let serves = has_run(&cluster, MemberId(peer));

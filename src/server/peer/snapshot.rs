@@ -310,7 +310,10 @@ impl Incoming {
     }
 
     /// The next bytes. `None` at the end.
-    async fn next(&mut self) -> Result<Option<Bytes>, ReceiveError> {
+    ///
+    /// # Errors
+    /// `Body`, `Silent`.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, ReceiveError> {
         if !self.rest.is_empty() {
             return Ok(Some(std::mem::take(&mut self.rest)));
         }

@@ -4,7 +4,7 @@ use quorate_proto::{raftpb, walpb};
 
 use super::{DirectoryError, MemberStorage};
 use crate::config::Config;
-use crate::core::membership::REPLACE_MEMBER;
+use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::Index;
 use crate::storage::initial_log::InitialLog;
 use crate::storage::snap_dir::SavedData;
@@ -19,15 +19,17 @@ pub(super) fn check_engine_is_there(
 ) -> Result<(), DirectoryError> {
     let Some(missing) = member_storage.installer.missing()? else { return Ok(()) };
     let wal_dir = config.member.wal_dir();
-    let newest = wal::read(&*member_storage.disk, &wal_dir, newest)?;
+    let near = member_storage.snapshots.newest_name()?.map_or(0, |name| name.index);
+    let newest = wal::read_near(&*member_storage.disk, &wal_dir, near, newest)?;
     let index = newest.start.index();
     if index > 0 && !member_storage.installer.has_received(index)? {
-        return Err(DirectoryError::Refused(format!(
+        let cause = format!(
             "database file ({}) of the backend is missing, but the write-ahead log in {} goes on \
-             from a snapshot at index {index}. If the file is lost: {REPLACE_MEMBER}",
+             from a snapshot at index {index}",
             missing.display(),
             wal_dir.display()
-        )));
+        );
+        return Err(Finding::new(DamageKind::Engine, cause).into());
     }
     Ok(())
 }
@@ -41,12 +43,13 @@ pub(super) fn create(
 ) -> Result<(), DirectoryError> {
     let wal_dir = config.member.wal_dir();
     if applied.0 > 0 {
-        return Err(DirectoryError::Refused(format!(
-            "the engine in {} has applied entry {applied}, but there is no write-ahead log in {}; put the log \
-             back or correct --wal-dir. If the log is lost: {REPLACE_MEMBER}",
+        let cause = format!(
+            "the engine in {} has applied entry {applied}, but there is no write-ahead log in {}: it is lost, \
+             or --wal-dir is wrong",
             config.member.data_dir.display(),
             wal_dir.display()
-        )));
+        );
+        return Err(Finding::new(DamageKind::Wal, cause).into());
     }
     initial_log.write_log(&member_storage.disk, &wal_dir, member_storage.wal)?;
     Ok(())
@@ -141,11 +144,12 @@ pub(super) fn check_length(
     if applied.0 <= recovered.last_index {
         return Ok(());
     }
-    Err(DirectoryError::Refused(format!(
+    let cause = format!(
         "the engine in {} has applied entry {applied}, but the write-ahead log in {} ends at entry {}: it is \
-         damaged, older, or another member's. If the right log is lost: {REPLACE_MEMBER}",
+         damaged, older, or another member's",
         config.member.data_dir.display(),
         config.member.wal_dir().display(),
         recovered.last_index
-    )))
+    );
+    Err(Finding::new(DamageKind::Wal, cause).into())
 }

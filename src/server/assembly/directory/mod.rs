@@ -23,13 +23,16 @@ use crate::core::membership_recovery::{self, FromLogError, Votes};
 use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::mvcc::{self, restore};
 use crate::core::raft::{self, Node, RaftError};
+use crate::core::repair::{DamageKind, Finding};
 use crate::core::storage_version::STORAGE_VERSION;
 use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::{self, ReplayError};
+use crate::logging::with_causes;
 use crate::storage::disk::SharedDisk;
 use crate::storage::index_file::IndexFile;
 use crate::storage::initial_log::InitialLog;
 use crate::storage::install::{InstallError, Installer, OpenEngine};
+use crate::storage::repair::is_read_error;
 use crate::storage::snap_dir::{SnapDir, SnapError};
 use crate::storage::snap_fallback::lost_snapshot_remedy;
 use crate::storage::wal::{RecoveredWal, WalError, WalLog, WalOptions};
@@ -39,6 +42,9 @@ use crate::storage::wal::{RecoveredWal, WalError, WalLog, WalOptions};
 pub enum DirectoryError {
     #[error("{0}")]
     Refused(String),
+    /// Engine and WAL do not fit together.
+    #[error(transparent)]
+    Damaged(#[from] Finding),
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     #[error("data directory {}: {source}; {}", dir.display(), REPLACE_MEMBER)]
@@ -68,23 +74,50 @@ pub enum DirectoryError {
 }
 
 impl DirectoryError {
-    /// Whether files of the member may be damaged, and the text does not name the way out by itself.
-    pub fn needs_remedy(&self) -> bool {
-        match self {
-            Self::Wal(error) => error.is_damage(),
-            Self::Engine(error) | Self::Install(InstallError::Engine(error)) => match error {
-                EngineError::Corrupt { .. } | EngineError::Unusable(_) => true,
-                EngineError::Io { source, .. } => {
-                    use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
-                    matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
-                }
-                _ => false,
-            },
+    /// The damage that this error shows, if a peer's copy can repair it.
+    pub fn finding(&self) -> Option<Finding> {
+        let kind = match self {
+            Self::Damaged(finding) => return Some(finding.clone()),
+            Self::Wal(error) => return error.finding(),
+            Self::Bootstrap(error) => return error.finding(),
+            Self::Raft(RaftError::Log(_) | RaftError::CommitBeyondLog { .. }) => DamageKind::Wal,
+            Self::Engine(error) | Self::Install(InstallError::Engine(error))
+                if is_damage(error) =>
+            {
+                DamageKind::Engine
+            }
+            Self::Snapshots(SnapError::Io(error))
+            | Self::Install(
+                InstallError::Io(error) | InstallError::Snapshots(SnapError::Io(error)),
+            ) if error.is_unreadable() => DamageKind::Engine,
             Self::Install(InstallError::Database { .. } | InstallError::Behind { .. })
-            | Self::V2 { .. }
-            | Self::Raft(_) => true,
-            _ => false,
+            | Self::V2 { source: ReplayError::Snapshot { .. }, .. }
+            | Self::SnapshotLost { .. } => DamageKind::Engine,
+            _ => return None,
+        };
+        Some(Finding::new(kind, with_causes(self)))
+    }
+
+    /// Whether files of the member may be unusable, although they show no damage that a repair knows.
+    pub fn needs_remedy(&self) -> bool {
+        matches!(
+            self,
+            Self::Engine(EngineError::Unusable(_))
+                | Self::Install(InstallError::Engine(EngineError::Unusable(_)))
+                | Self::V2 { .. }
+                | Self::Raft(_)
+        )
+    }
+}
+
+fn is_damage(error: &EngineError) -> bool {
+    use std::io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    match error {
+        EngineError::Corrupt { .. } => true,
+        EngineError::Io { source, .. } => {
+            is_read_error(source) || matches!(source.kind(), InvalidData | NotFound | UnexpectedEof)
         }
+        _ => false,
     }
 }
 
@@ -334,12 +367,12 @@ impl State {
             "Recovering from snapshot backend"
         );
         if !installer.has_received(index)? {
-            return Err(DirectoryError::Refused(format!(
+            let cause = format!(
                 "failed to find database snapshot file (snap: snapshot file doesn't exist): database \
-                 file ({} index {applied}) does not match with snapshot (index {index}); restore a \
-                 backup, or remove this member from the cluster and add it again",
+                 file ({} index {applied}) does not match with snapshot (index {index})",
                 config.member.data_dir.join("member").display()
-            )));
+            );
+            return Err(Finding::new(DamageKind::Engine, cause).into());
         }
         let State { engine, machine, unfinished, has_storage_version, .. } = self;
         // Closes the old engine, so that its files can go.

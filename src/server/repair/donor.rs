@@ -1,0 +1,264 @@
+//! A sound member's part in the repair of a peer: it tells its state, and sends a copy of its data.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use engine_shared::deferred_delete::DeferredDelete;
+use futures_util::stream;
+use http::{Method, StatusCode, header};
+use http_body_util::Full;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use prost::Message;
+use quorate_proto::{etcdserverpb as pb, raftpb};
+use tokio::sync::mpsc;
+
+use super::wire::{self, CHUNK_BYTES, CopyRequest, PeerState, STALLED};
+use crate::actors::raft::HoldLog;
+use crate::actors::request::RequestError;
+use crate::actors::shared::Shared;
+use crate::actors::snapshot_export;
+use crate::actors::spawn::{blocking, task};
+use crate::api::http::response::text_error;
+use crate::config::Url;
+use crate::core::command::Command;
+use crate::core::raft::MSG_SNAP;
+use crate::core::repair::DamageKind;
+use crate::core::repair::policy::{Health, Offer, copy_bytes};
+use crate::core::types::MemberId;
+use crate::logging::with_causes;
+use crate::member::{Actors, Member};
+use crate::peer::client::{self, Dialer};
+use crate::peer::cluster_info::peer_urls;
+use crate::storage::export::{ExportError, ExportedSnapshot};
+
+/// The parts of a member that a copy needs.
+pub struct Donor {
+    pub member: Arc<Member>,
+    pub shared: Arc<Shared>,
+    pub actors: Actors,
+    pub dialer: Dialer,
+    /// The directory for the copy while it is sent.
+    pub dir: PathBuf,
+}
+
+#[derive(thiserror::Error, Debug)]
+enum DonorError {
+    #[error("member {0} is not in the donor's cluster")]
+    NotListed(MemberId),
+    #[error(
+        "the donor finds no member that waits for this copy at the registered peer URLs {0:?}; if the member has moved, run `etcdctl member update`"
+    )]
+    Unconfirmed(Vec<String>),
+    #[error("the donor's own data is in doubt, or it is stopping")]
+    NotSound,
+    #[error("the donor is still sending an earlier copy")]
+    Busy,
+    #[error("the donor needs {0} bytes of free disk space")]
+    NoSpace(u64),
+    #[error("no quorum has committed the barrier")]
+    Barrier(#[from] RequestError),
+    #[error(transparent)]
+    Export(#[from] ExportError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error("the receiver stopped reading")]
+    Stalled,
+    #[error("the receiver answered {0}")]
+    Rejected(StatusCode),
+}
+
+struct Service {
+    donor: Donor,
+    sending_to: Mutex<BTreeSet<u64>>,
+}
+
+/// The donor's paths on the peer port.
+pub fn router(donor: Donor) -> Router {
+    let service = Arc::new(Service { donor, sending_to: Mutex::default() });
+    Router::new().route(wire::PATH, get(state).post(begin_copy)).with_state(service)
+}
+
+async fn state(State(service): State<Arc<Service>>) -> PeerState {
+    let members = service.donor.member.now().members.clone();
+    PeerState {
+        health: service.donor.health(),
+        cluster_id: Some(service.donor.shared.cluster_id.0),
+        members: members.members().cloned().collect(),
+        removed: members.removed().map(|id| id.0).collect(),
+        sending_to: service.sending_to.lock().iter().copied().collect(),
+    }
+}
+
+async fn begin_copy(State(service): State<Arc<Service>>, body: Bytes) -> Response {
+    let request: CopyRequest = match serde_json::from_slice(&body) {
+        Ok(request) => request,
+        Err(error) => return text_error(StatusCode::BAD_REQUEST, &error.to_string()),
+    };
+    let error = match service.donor.prepare(request).await {
+        Ok(url) if service.sending_to.lock().insert(request.member_id) => {
+            task(service.send(request, url));
+            return StatusCode::ACCEPTED.into_response();
+        }
+        Ok(_) => DonorError::Busy,
+        Err(error) => error,
+    };
+    let status = match error {
+        DonorError::NotListed(_) | DonorError::Unconfirmed(_) => StatusCode::FORBIDDEN,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    text_error(status, &with_causes(&error))
+}
+
+impl Service {
+    async fn send(self: Arc<Self>, request: CopyRequest, url: Url) {
+        let (member, raft) = (MemberId(request.member_id), &self.donor.actors.raft);
+        raft.do_send(HoldLog { member, transfer_ended: false });
+        let sent = self.donor.send(request, &url).await;
+        raft.do_send(HoldLog { member, transfer_ended: true });
+        self.sending_to.lock().remove(&member.0);
+
+        let result = if sent.is_ok() { "done" } else { "failed" };
+        self.donor.member.metrics().repair_copies.with(&[result]).increment(1);
+        match sent {
+            Ok(bytes) => {
+                tracing::info!("remote-peer-id" = %member, %url, bytes, "sent a copy to a damaged peer")
+            }
+            Err(error) => {
+                let error = with_causes(&error);
+                tracing::warn!("remote-peer-id" = %member, %url, error, "failed to send a copy to a damaged peer");
+            }
+        }
+    }
+}
+
+impl Donor {
+    fn health(&self) -> Health {
+        let now = self.member.now();
+        if self.member.is_stopping() {
+            return Health::Unknown;
+        }
+        if self.shared.diverged.load(Ordering::Acquire)
+            || now.alarms.has(self.member.id(), pb::AlarmType::Corrupt)
+        {
+            return Health::Damaged(DamageKind::Diverged);
+        }
+        Health::Sound(Offer {
+            applied: now.applied.0,
+            has_leader: self.member.leader().is_some(),
+            is_leader: self.member.is_leading(),
+            live_bytes: self.shared.sizes().live,
+        })
+    }
+
+    /// Checks a request, and commits its barrier. Answers the URL that the copy goes to.
+    async fn prepare(&self, request: CopyRequest) -> Result<Url, DonorError> {
+        let url = self.confirm(request).await?;
+        let Health::Sound(offer) = self.health() else { return Err(DonorError::NotSound) };
+        // A full disk would stop this member too.
+        let needed = copy_bytes(offer.live_bytes);
+        if engine_shared::files::free_bytes(&self.dir).is_some_and(|free| free < needed) {
+            return Err(DonorError::NoSpace(needed));
+        }
+        if request.barrier {
+            let list_alarms = Command::Alarm(pb::AlarmRequest::default());
+            self.member.propose_own(list_alarms).await?;
+        }
+        Ok(url)
+    }
+
+    /// The registered URL at which the member confirms that the request is its own.
+    async fn confirm(&self, request: CopyRequest) -> Result<Url, DonorError> {
+        let id = MemberId(request.member_id);
+        let listed = self.member.now().members.get(id).cloned();
+        let listed = listed.filter(|_| request.cluster_id == self.shared.cluster_id.0);
+        let listed = listed.ok_or(DonorError::NotListed(id))?;
+        for url in peer_urls(&listed) {
+            let question = wire::about_copy(Method::GET, request.token).body(Full::default());
+            let question = question.expect("a token makes a request");
+            let answer = client::call(&self.dialer, &url, question, self.dialer.timeout).await;
+            if answer.is_ok_and(|answer| answer.status() == StatusCode::NO_CONTENT) {
+                return Ok(url);
+            }
+        }
+        Err(DonorError::Unconfirmed(listed.peer_urls))
+    }
+
+    /// Sends all that is applied now. Answers the bytes of the database.
+    async fn send(&self, request: CopyRequest, url: &Url) -> Result<u64, DonorError> {
+        let ExportedSnapshot { snapshot, db, size, crc32c, .. } =
+            snapshot_export::export(&self.shared, &self.actors.applier, &self.dir).await?;
+        let _deleted_last = db.try_clone().map(DeferredDelete::new);
+        let message = raftpb::Message {
+            r#type: MSG_SNAP,
+            from: self.member.id().0,
+            to: request.member_id,
+            // Read after the export, so that it is at least the term in which the last entry was committed.
+            term: self.member.raft_status().await.map_err(|_| DonorError::NotSound)?.term.0,
+            snapshot: Some(snapshot),
+            ..Default::default()
+        }
+        .encode_to_vec();
+
+        let (chunks, mut unsent) = mpsc::channel::<io::Result<Bytes>>(2);
+        let put = wire::about_copy(Method::PUT, request.token)
+            .header(header::HOST, client::host_header(url))
+            .header(header::CONTENT_LENGTH, 8 + message.len() as u64 + size)
+            .header(wire::CHECKSUM, format!("{:x}", crc32c::crc32c_append(crc32c, &message)))
+            .body(Body::from_stream(stream::poll_fn(move |cx| unsent.poll_recv(cx))))
+            .expect("numbers make a request");
+        let stream = TokioIo::new(self.dialer.connect(url).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        let connection = task(async move { drop(connection.await) });
+        let answer = sender.send_request(put);
+        let sent = async {
+            feed(chunks, message, db, size).await?;
+            let answer = tokio::time::timeout(STALLED, answer).await;
+            match answer.map_err(|_| DonorError::Stalled)??.status() {
+                StatusCode::NO_CONTENT => Ok(size),
+                status => Err(DonorError::Rejected(status)),
+            }
+        }
+        .await;
+        connection.abort();
+        sent
+    }
+}
+
+/// Writes the body of a copy: the length of the message, the message, and `size` bytes of `db`.
+async fn feed(
+    body: mpsc::Sender<io::Result<Bytes>>,
+    message: Vec<u8>,
+    db: std::fs::File,
+    size: u64,
+) -> Result<(), DonorError> {
+    let send = async |chunk: Vec<u8>| {
+        body.send_timeout(Ok(chunk.into()), STALLED).await.map_err(|_| DonorError::Stalled)
+    };
+    send((message.len() as u64).to_be_bytes().to_vec()).await?;
+    for chunk in message.chunks(CHUNK_BYTES) {
+        send(chunk.to_vec()).await?;
+    }
+    let db = Arc::new(db);
+    for at in (0..size).step_by(CHUNK_BYTES) {
+        let db = db.clone();
+        let read = blocking(move || {
+            let mut chunk = vec![0; (size - at).min(CHUNK_BYTES as u64) as usize];
+            db.read_exact_at(&mut chunk, at).map(|()| chunk)
+        });
+        send(read.await.map_err(io::Error::from)??).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! Asks a donor for a copy, and stores it.
+
+use std::time::Duration;
+
+use http::{Request, StatusCode};
+use http_body_util::Full;
+use prost::Message;
+use quorate_proto::raftpb;
+use tokio::sync::oneshot;
+
+use super::port::Delivery;
+use super::wire::{self, CHUNK_BYTES, CopyRequest, PeerState, STALLED, hex_header};
+use super::{Repair, on_disk};
+use crate::config::Url;
+use crate::core::repair::policy::{Health, Need};
+use crate::core::types::{ClusterId, MemberId, Term};
+use crate::peer::client::{self, CallError};
+use crate::peer::snapshot::{Incoming, ReceiveError};
+use crate::storage::repair::ReceivedCopy;
+use crate::storage::snap_dir::SnapError;
+
+/// How often a donor is asked whether it is still making the copy. That takes as long as its data is large.
+const DONOR_POLL: Duration = Duration::from_secs(1);
+
+/// Why a copy did not arrive. Unless it is this member's disk, another try may succeed.
+#[derive(thiserror::Error, Debug)]
+pub(super) enum FetchError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error("{0}")]
+    Declined(String),
+    #[error("the donor has given up; its log says why")]
+    Abandoned,
+    #[error("the copy did not arrive")]
+    Receive(#[from] ReceiveError),
+    #[error("the copy {0}")]
+    Invalid(&'static str),
+    #[error(transparent)]
+    Disk(#[from] SnapError),
+}
+
+impl Repair {
+    pub(super) async fn fetch(
+        &self,
+        url: &Url,
+        request: CopyRequest,
+        need: Need,
+    ) -> Result<ReceivedCopy, FetchError> {
+        let (deliver, delivery) = oneshot::channel();
+        self.port.lock().awaited = Some((request.token, deliver));
+
+        let dialer = &self.deps.dialer;
+        let post = Request::post(wire::PATH).body(Full::new(wire::json(&request)));
+        let timeout = self.deps.config.raft.request_timeout() + 2 * dialer.timeout;
+        let answer =
+            client::call(dialer, url, post.expect("a path makes a request"), timeout).await?;
+        if answer.status() != StatusCode::ACCEPTED {
+            let text = String::from_utf8_lossy(answer.body());
+            return Err(FetchError::Declined(text.trim().chars().take(500).collect()));
+        }
+        // Other damaged members must not give up because of this one.
+        self.port.lock().health = Health::Unknown;
+        tracing::info!(%url, "fetching a copy from a peer");
+
+        let abandoned = async {
+            tokio::time::sleep(DONOR_POLL).await;
+            while PeerState::of(&dialer.within(STALLED), url)
+                .await
+                .sending_to
+                .contains(&request.member_id)
+            {
+                tokio::time::sleep(DONOR_POLL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            Ok(delivery) = delivery => self.receive(delivery, request, need).await,
+            () = abandoned => Err(FetchError::Abandoned),
+        }
+    }
+
+    async fn receive(
+        &self,
+        delivery: Delivery,
+        request: CopyRequest,
+        need: Need,
+    ) -> Result<ReceivedCopy, FetchError> {
+        let checksum = hex_header(delivery.request.headers(), wire::CHECKSUM);
+        let mut incoming = Incoming::new(delivery.request.into_body(), STALLED);
+        let message = incoming.message().await?;
+        let index = check(&message, request.member_id, need).map_err(FetchError::Invalid)?;
+
+        let snapshots = self.dir.snapshots.clone();
+        let mut file = on_disk(move || snapshots.receive_db(index)).await?;
+        let mut crc = 0;
+        loop {
+            let mut chunk = Vec::new();
+            while chunk.len() < CHUNK_BYTES
+                && let Some(bytes) = incoming.next().await?
+            {
+                chunk.extend_from_slice(&bytes);
+            }
+            if chunk.is_empty() {
+                break;
+            }
+            crc = crc32c::crc32c_append(crc, &chunk);
+            file = on_disk(move || file.write(&chunk).map(|()| file)).await?;
+        }
+        if checksum != Some(crc32c::crc32c_append(crc, &message.encode_to_vec()).into()) {
+            return Err(FetchError::Invalid("does not match its checksum"));
+        }
+        delivery.arrived.send(()).ok();
+        on_disk(move || file.finish()).await?;
+        Ok(ReceivedCopy {
+            cluster_id: ClusterId(request.cluster_id),
+            member_id: MemberId(request.member_id),
+            term: Term(message.term),
+            snapshot: message.snapshot.expect("it was checked"),
+        })
+    }
+}
+
+/// Answers the index of a copy that member `own` can start from.
+fn check(message: &raftpb::Message, own: u64, need: Need) -> Result<u64, &'static str> {
+    let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
+    let metadata = metadata.filter(|it| it.index > 0 && (1..=message.term).contains(&it.term));
+    let metadata = metadata.ok_or("has no valid position")?;
+    let lists_own = |it: &raftpb::ConfState| it.voters.contains(&own) || it.learners.contains(&own);
+    if !metadata.conf_state.as_ref().is_some_and(lists_own) {
+        return Err("does not list this member");
+    }
+    match need {
+        Need::AtLeast(index) if metadata.index < index => {
+            Err("is older than this member's snapshot")
+        }
+        _ => Ok(metadata.index),
+    }
+}

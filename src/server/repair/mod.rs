@@ -1,0 +1,278 @@
+//! Repairs a damaged member from a peer, before its raft runs. docs/repair.md has the protocol and its safety argument.
+//!
+//! [`Repair`] is the damaged side: `cluster.rs` finds a donor, `fetch.rs` gets the copy through `port.rs`, and
+//! `storage::repair` puts it in place. [`donor`] is the other side. `core::repair` decides.
+
+mod cluster;
+pub mod donor;
+mod fetch;
+mod port;
+mod refusal;
+mod wire;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use self::cluster::Cluster;
+use self::fetch::FetchError;
+use self::port::{Port, SharedPort};
+use self::refusal::Remedies;
+pub use self::refusal::{Refusal, RepairError};
+use self::wire::CopyRequest;
+use crate::actors::spawn::blocking;
+use crate::config::{Config, Url};
+use crate::core::repair::policy::{Health, Need, Offer, repair_bytes};
+use crate::core::repair::{DamageKind, Finding};
+use crate::core::v2::Timestamp;
+use crate::engines::Home;
+use crate::logging::rate_limit::Seldom;
+use crate::logging::with_causes;
+use crate::metrics::Metrics;
+use crate::peer::client::Dialer;
+use crate::storage::disk::SharedDisk;
+use crate::storage::repair::{DamagedDir, ReceivedCopy, ReplaceError, history};
+use crate::storage::snap_dir::SnapDir;
+use crate::storage::wal::{WalError, WalOptions};
+
+/// The pause between two rounds of questions to the peers.
+const POLL: Duration = Duration::from_millis(250);
+/// The pause after a failed copy doubles up to this, because each try may cost a donor a scan of all data.
+const BACKOFF_MAX: Duration = Duration::from_secs(8);
+/// How long an obstacle has to last before the member gives up. Meanwhile, forgotten peers can dial it, and damaged peers
+/// can learn of it.
+const GRACE: Duration = Duration::from_secs(1);
+const LOG_EVERY: Duration = Duration::from_secs(10);
+
+/// The parts that a repair needs.
+pub struct Dependencies {
+    pub config: Config,
+    pub disk: SharedDisk,
+    /// The place of the engine's files, if it has any.
+    pub home: Option<Home>,
+    pub wal: WalOptions,
+    pub dialer: Dialer,
+    /// A random number.
+    pub token: u64,
+    pub now: Timestamp,
+    /// The free space on the disk of a path, if it is known.
+    pub free_bytes: fn(&Path) -> Option<u64>,
+}
+
+/// The repair of a member whose directory is locked, and whose engine and WAL are closed.
+pub struct Repair {
+    deps: Dependencies,
+    dir: DamagedDir,
+    finding: Finding,
+    port: SharedPort,
+    started: Instant,
+}
+
+impl Repair {
+    pub fn new(deps: Dependencies, finding: Finding) -> Arc<Self> {
+        let member = &deps.config.member;
+        let dir = DamagedDir {
+            disk: deps.disk.clone(),
+            data_dir: member.data_dir.clone(),
+            wal_dir: member.wal_dir(),
+            snapshots: SnapDir::at(deps.disk.clone(), &member.snap_dir()),
+            home: deps.home.clone(),
+        };
+        let port =
+            Port { health: Health::Damaged(finding.kind), awaited: None, dialers: BTreeMap::new() };
+        Arc::new(Repair {
+            deps,
+            dir,
+            finding,
+            port: Arc::new(Mutex::new(port)),
+            started: Instant::now(),
+        })
+    }
+
+    /// The peer port, which has to be served while [`Repair::run`] runs.
+    pub fn router(&self) -> Router {
+        port::router(self.port.clone())
+    }
+
+    /// Replaces the damaged files, so that the member can start. Waits for as long as a peer may still help.
+    ///
+    /// # Errors
+    /// [`RepairError`], which tells the operator what to do.
+    pub async fn run(&self) -> Result<(), RepairError> {
+        let mut finding = self.finding.clone();
+        report(&finding);
+        Metrics::global().repairing.set(1.0);
+        let survey = self.with_dir(DamagedDir::survey).await;
+        let mut cluster = Cluster::new(&self.deps.config, survey);
+        let outcome = self.repair(&mut finding, &mut cluster).await;
+        Metrics::global().repairing.set(0.0);
+        report_history(&self.deps.disk, &self.dir.data_dir);
+
+        let Err(refusal) = outcome else { return Ok(()) };
+        if !matches!(refusal, Refusal::Disk(_)) {
+            // If this fails, the mark stays.
+            self.with_dir(DamagedDir::recheck_engine).await.ok();
+        }
+        let remedy = self.remedy(&finding, &refusal, &cluster);
+        Err(RepairError { finding, refusal, remedy })
+    }
+
+    async fn repair(
+        &self,
+        finding: &mut Finding,
+        cluster: &mut Cluster<'_>,
+    ) -> Result<(), Refusal> {
+        if !self.deps.config.auto_repair() {
+            if cluster.own.is_none() {
+                // Only for the ID in the remedy.
+                cluster.poll(&self.deps.dialer, BTreeMap::new()).await;
+            }
+            return Err(Refusal::Disabled);
+        }
+        if history(&*self.dir.disk, &self.dir.data_dir).is_exhausted(self.now_s()) {
+            return Err(Refusal::TooOften);
+        }
+        let need = self.need(finding).await.map_err(ReplaceError::from)?;
+        let copy = self.obtain_copy(finding, need, cluster).await?;
+
+        let index = copy.snapshot.metadata.as_ref().map(|metadata| metadata.index);
+        let (found, wal, now_s) = (finding.clone(), self.deps.wal, self.now_s());
+        self.with_dir(move |dir| dir.replace(&found, &copy, wal, now_s)).await?;
+        tracing::warn!(
+            kind = finding.kind.name(),
+            "snapshot-index" = index,
+            "damaged-files" = ?self.dir.kept(),
+            took = ?self.started.elapsed(),
+            "repaired this member from a peer"
+        );
+        Ok(())
+    }
+
+    /// Reads the WAL, which a finding about the engine says nothing of.
+    async fn need(&self, finding: &mut Finding) -> Result<Need, WalError> {
+        if finding.kind != DamageKind::Wal {
+            *finding = match self.with_dir(DamagedDir::read_wal).await {
+                Ok(log) => return Ok(Need::AtLeast(log.start.index())),
+                Err(error @ WalError::Missing { .. }) => Finding::new(DamageKind::Wal, error),
+                Err(error) => error.finding().ok_or(error)?,
+            };
+            report(finding);
+        }
+        Ok(Need::Barrier)
+    }
+
+    /// Tries the possible donors in turn, until a copy is on disk.
+    async fn obtain_copy(
+        &self,
+        finding: &Finding,
+        need: Need,
+        cluster: &mut Cluster<'_>,
+    ) -> Result<ReceivedCopy, Refusal> {
+        let (mut attempt, mut backoff) = (0, POLL);
+        loop {
+            self.port.lock().health = Health::Damaged(finding.kind);
+            let donors = self.wait_for_donors(finding, need, cluster).await?;
+            let (url, offer) = &donors[attempt % donors.len()];
+            self.check_space(repair_bytes(need, offer.live_bytes)).await?;
+            let request = CopyRequest {
+                cluster_id: cluster.id.unwrap_or_default().0,
+                member_id: cluster.own.unwrap_or_default().0,
+                token: self.deps.token.wrapping_add(attempt as u64),
+                barrier: need == Need::Barrier,
+            };
+            match self.fetch(url, request, need).await {
+                Ok(copy) => return Ok(copy),
+                Err(FetchError::Disk(error)) => return Err(Refusal::Disk(error.into())),
+                Err(error) => {
+                    tracing::warn!(%url, error = with_causes(&error), "failed to fetch a copy from a peer")
+                }
+            }
+            tokio::time::sleep(backoff).await;
+            (attempt, backoff) = (attempt + 1, BACKOFF_MAX.min(2 * backoff));
+        }
+    }
+
+    async fn wait_for_donors(
+        &self,
+        finding: &Finding,
+        need: Need,
+        cluster: &mut Cluster<'_>,
+    ) -> Result<Vec<(Url, Offer)>, Refusal> {
+        let log = Seldom::every(LOG_EVERY);
+        let mut final_since = None;
+        loop {
+            let dialers = self.port.lock().dialers.clone();
+            cluster.poll(&self.deps.dialer, dialers).await;
+            if cluster.is_removed {
+                return Err(Refusal::Removed);
+            }
+            match cluster.donors(need) {
+                Ok(donors) => return Ok(donors),
+                Err(obstacle) if obstacle.is_final() => {
+                    if final_since.get_or_insert_with(Instant::now).elapsed() >= GRACE {
+                        return Err(obstacle.into());
+                    }
+                }
+                Err(obstacle) => {
+                    final_since = None;
+                    if log.is_due() {
+                        let remedy = self.remedy(finding, &obstacle.into(), cluster);
+                        let peers: Vec<&str> = cluster.states.keys().map(Url::as_str).collect();
+                        let peers = peers.join(",");
+                        tracing::warn!(reason = %obstacle, peers, remedy, "waiting to repair this member");
+                    }
+                }
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    async fn check_space(&self, needed: u64) -> Result<(), Refusal> {
+        // Creates the directory, and removes the part of a copy that a crash has left.
+        let opened =
+            self.with_dir(|dir| SnapDir::open(dir.disk.clone(), dir.snapshots.dir())).await;
+        match (self.deps.free_bytes)(opened.map_err(ReplaceError::from)?.dir()) {
+            Some(free) if free < needed => Err(Refusal::NoSpace { needed, free }),
+            _ => Ok(()),
+        }
+    }
+
+    fn remedy(&self, finding: &Finding, refusal: &Refusal, cluster: &Cluster<'_>) -> String {
+        Remedies { config: &self.deps.config, dir: &self.dir, id: cluster.own }.of(finding, refusal)
+    }
+
+    fn now_s(&self) -> u64 {
+        (Duration::from_nanos(self.deps.now.0.max(0) as u64) + self.started.elapsed()).as_secs()
+    }
+
+    async fn with_dir<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&DamagedDir) -> T + Send + 'static,
+    ) -> T {
+        let dir = self.dir.clone();
+        on_disk(move || work(&dir)).await
+    }
+}
+
+async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    blocking(work).await.expect("a panic ends the process")
+}
+
+fn report(finding: &Finding) {
+    tracing::error!(kind = finding.kind.name(), cause = finding.cause, "member is damaged");
+}
+
+/// Shows the past repairs of `data_dir` in the metrics. They are read from disk, because a repair begins a new process.
+pub fn report_history(disk: &SharedDisk, data_dir: &Path) {
+    let (metrics, repairs) = (Metrics::global(), history(&**disk, data_dir).0);
+    for kind in DamageKind::ALL {
+        let count = repairs.iter().filter(|(_, repaired)| *repaired == kind).count();
+        metrics.repairs.with(&[kind.name()]).absolute(count as u64);
+    }
+    metrics.last_repair.set(repairs.last().map_or(0.0, |(time, _)| *time as f64));
+}

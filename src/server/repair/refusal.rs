@@ -1,0 +1,173 @@
+//! Why a member is not repaired, and the commands that an operator runs instead.
+
+use std::path::Path;
+
+use crate::config::{Config, url};
+use crate::core::repair::history::{REPAIRS_MAX, WINDOW_S};
+use crate::core::repair::policy::Obstacle;
+use crate::core::repair::{DamageKind, Finding};
+use crate::core::types::MemberId;
+use crate::storage::repair::{DamagedDir, ReplaceError, history_path};
+use crate::storage::wal::SYNC_MARK;
+
+#[derive(thiserror::Error, Debug)]
+pub enum Refusal {
+    #[error("--auto-repair is false")]
+    Disabled,
+    #[error("it was repaired {REPAIRS_MAX} times within {} minutes, so its disk is probably failing", WINDOW_S / 60)]
+    TooOften,
+    #[error("the repair needs {needed} bytes of disk space, and {free} are free")]
+    NoSpace { needed: u64, free: u64 },
+    #[error("the member has been permanently removed from the cluster")]
+    Removed,
+    #[error(transparent)]
+    Peers(#[from] Obstacle),
+    #[error(transparent)]
+    Disk(#[from] ReplaceError),
+}
+
+/// The last words of a member that stays damaged.
+#[derive(thiserror::Error, Debug)]
+#[error("{finding}. This member cannot repair itself: {refusal}. {remedy}")]
+pub struct RepairError {
+    pub finding: Finding,
+    pub refusal: Refusal,
+    pub(super) remedy: String,
+}
+
+impl RepairError {
+    pub fn is_removed(&self) -> bool {
+        matches!(self.refusal, Refusal::Removed)
+    }
+}
+
+/// Writes commands with this member's names and paths.
+pub(super) struct Remedies<'a> {
+    pub(super) config: &'a Config,
+    pub(super) dir: &'a DamagedDir,
+    pub(super) id: Option<MemberId>,
+}
+
+impl Remedies<'_> {
+    pub(super) fn of(&self, finding: &Finding, refusal: &Refusal) -> String {
+        let (replace, restore) = (self.replace(), self.restore());
+        let force = format!(
+            "restart the sound member with the newest data once with --force-new-cluster, which gives up the writes that \
+             it lacks. Then, for each other member as for this one, {}",
+            self.add()
+        );
+        let remedy = match refusal {
+            Refusal::Disabled => format!(
+                "Start it with --auto-repair=true, or {replace}. If it is the only member, {restore}"
+            ),
+            Refusal::TooOften => format!(
+                "Replace the disk and start the member with an empty data directory. To try this disk again, run `rm {}`",
+                path(&history_path(&self.dir.data_dir))
+            ),
+            Refusal::NoSpace { .. } => {
+                let kept = self.dir.kept().into_iter().map(|dir| {
+                    format!(" `rm -r {}` deletes the files of an earlier repair.", path(&dir))
+                });
+                format!(
+                    "Free space in {} and start the member again.{} Or {replace}",
+                    path(&self.dir.data_dir),
+                    kept.collect::<String>()
+                )
+            }
+            Refusal::Disk(_) => {
+                format!("Mend or replace the disk and start the member again, or {replace}")
+            }
+            Refusal::Removed => format!("To bring it back, {}", self.add()),
+            Refusal::Peers(Obstacle::Alone) => format!(
+                "If it is the only member, {restore}. Otherwise start its peers first, or {replace}"
+            ),
+            Refusal::Peers(Obstacle::Unsupported) => format!("To replace it, {replace}"),
+            Refusal::Peers(Obstacle::AllDamaged) => {
+                format!("Stop all members, {restore}, and add the others with `etcdctl member add`")
+            }
+            Refusal::Peers(Obstacle::NoMajority) => {
+                format!("Stop all members, and {force}. Or {restore}")
+            }
+            Refusal::Peers(Obstacle::Unreachable | Obstacle::NoLeader | Obstacle::Behind) => {
+                format!(
+                    "Start the other members. If a majority is lost for good, {force}. If all are lost, {restore}"
+                )
+            }
+        };
+        let mark = self.dir.marks().path(finding.kind);
+        if finding.kind != DamageKind::Engine && self.dir.disk.exists(&mark).unwrap_or(false) {
+            format!("{remedy}. The finding is recorded in {}", mark.display())
+        } else if finding.cause.contains(SYNC_MARK) {
+            format!(
+                "{remedy}. If all members were restored over their old files, or if the only member is to go on without \
+                 the lost writes, delete {}",
+                self.dir.wal_dir.join(SYNC_MARK).display()
+            )
+        } else {
+            remedy
+        }
+    }
+
+    fn replace(&self) -> String {
+        let remove = match self.id {
+            Some(id) => format!("run `etcdctl member remove {id}`"),
+            None => {
+                "find its ID with `etcdctl member list`, run `etcdctl member remove ID`".to_owned()
+            }
+        };
+        format!("{remove}, {}", self.add())
+    }
+
+    fn add(&self) -> String {
+        format!(
+            "run `etcdctl member add {} --peer-urls={}`, {}, and start it with the printed initial cluster and \
+             --initial-cluster-state=existing",
+            word(&self.config.member.name),
+            word(&url::join(&self.config.cluster.advertise_peer_urls)),
+            self.clear()
+        )
+    }
+
+    fn restore(&self) -> String {
+        let (name, urls) = (&self.config.member.name, &self.config.cluster.advertise_peer_urls);
+        let cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
+        let wal = self.own_wal_dir().map(|dir| format!(" --wal-dir {}", path(dir)));
+        let engine = self
+            .dir
+            .home
+            .as_ref()
+            .map(|_| format!(" --engine {}", self.config.storage.engine.name()));
+        format!(
+            "restore a backup: {}, and run `quorate utl snapshot restore BACKUP --data-dir {}{}{} --name {} \
+             --initial-cluster {} --initial-advertise-peer-urls {}`",
+            self.clear(),
+            path(&self.dir.data_dir),
+            wal.unwrap_or_default(),
+            engine.unwrap_or_default(),
+            word(name),
+            word(&cluster.join(",")),
+            word(&url::join(urls))
+        )
+    }
+
+    fn clear(&self) -> String {
+        let wal = self.own_wal_dir().map(|dir| format!(" and {}", path(dir)));
+        format!("move all files out of {}{}", path(&self.dir.data_dir), wal.unwrap_or_default())
+    }
+
+    fn own_wal_dir(&self) -> Option<&Path> {
+        Some(&*self.dir.wal_dir).filter(|dir| *dir != self.dir.data_dir.join("member").join("wal"))
+    }
+}
+
+/// `text` as a single word of a shell.
+fn word(text: &str) -> String {
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/:=,._-".contains(c)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+fn path(path: &Path) -> String {
+    word(&path.to_string_lossy())
+}

@@ -1,0 +1,97 @@
+//! The messages between a damaged member and its peers.
+
+use std::time::Duration;
+
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request, StatusCode, header};
+use http_body_util::Full;
+use serde::{Deserialize, Serialize};
+
+use crate::config::Url;
+use crate::core::membership::MemberRecord;
+use crate::core::repair::policy::Health;
+use crate::logging::with_causes;
+use crate::peer::client::{self, Dialer};
+
+/// GET answers a [`PeerState`]. POST takes a [`CopyRequest`].
+pub const PATH: &str = "/quorate/repair";
+/// On the damaged member. GET confirms a token. PUT takes a copy, in the form of raft's snapshots.
+pub const COPY_PATH: &str = "/quorate/repair/copy";
+/// The header with [`CopyRequest::token`], in hex.
+pub const TOKEN: &str = "X-Quorate-Repair-Token";
+/// The header with the CRC-32C of the database and then the message, in hex.
+pub const CHECKSUM: &str = "X-Quorate-Checksum";
+
+/// A transfer that makes no progress for this long has failed.
+pub const STALLED: Duration = Duration::from_secs(10);
+/// The bytes of a copy in each read and write of its file.
+pub const CHUNK_BYTES: usize = 1 << 20;
+
+/// A member's state. A damaged member leaves the lists empty.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PeerState {
+    pub health: Health,
+    pub cluster_id: Option<u64>,
+    pub members: Vec<MemberRecord>,
+    pub removed: Vec<u64>,
+    /// The members for which it is making or sending a copy.
+    pub sending_to: Vec<u64>,
+}
+
+impl PeerState {
+    pub fn only(health: Health) -> Self {
+        PeerState {
+            health,
+            cluster_id: None,
+            members: Vec::new(),
+            removed: Vec::new(),
+            sending_to: Vec::new(),
+        }
+    }
+
+    /// Asks the member at `url`.
+    pub async fn of(dialer: &Dialer, url: &Url) -> Self {
+        let request = Request::get(PATH).body(Full::default()).expect("a path makes a request");
+        let state = match client::call(dialer, url, request, dialer.timeout).await {
+            Ok(answer) if answer.status() == StatusCode::NOT_FOUND => {
+                Some(Self::only(Health::Unsupported))
+            }
+            Ok(answer) => serde_json::from_slice(answer.body()).ok(),
+            Err(error) => {
+                tracing::debug!(error = with_causes(&error), "a peer did not tell its state");
+                None
+            }
+        };
+        state.unwrap_or_else(|| Self::only(Health::Unknown))
+    }
+}
+
+impl IntoResponse for PeerState {
+    fn into_response(self) -> Response {
+        ([(header::CONTENT_TYPE, "application/json")], json(&self)).into_response()
+    }
+}
+
+/// Asks for a copy. It names no address: the donor takes that from its own list of members.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct CopyRequest {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    /// Random and new for each request. So no copy is taken that was made before it.
+    pub token: u64,
+    pub barrier: bool,
+}
+
+pub fn json(message: &impl Serialize) -> Bytes {
+    serde_json::to_vec(message).expect("a message is always JSON").into()
+}
+
+pub fn hex_header(headers: &HeaderMap, name: &str) -> Option<u64> {
+    u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
+}
+
+/// The head of a request to [`COPY_PATH`].
+pub fn about_copy(method: Method, token: u64) -> http::request::Builder {
+    Request::builder().method(method).uri(COPY_PATH).header(TOKEN, format!("{token:x}"))
+}

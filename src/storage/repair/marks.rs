@@ -1,0 +1,60 @@
+//! The files that keep a damaged member from starting before its repair.
+
+use std::path::{Path, PathBuf};
+
+use quorate_core::repair::{DamageKind, Finding};
+
+use super::{exists, remove, write_durably};
+use crate::FileError;
+use crate::disk::{SharedDisk, read_file};
+
+/// A file for each kind of damage, with the cause as text. Only the name counts, so no damage can undo a mark, and a
+/// signal handler or an operator can set it.
+#[derive(Clone, Debug)]
+pub struct Marks {
+    disk: SharedDisk,
+    dir: PathBuf,
+}
+
+impl Marks {
+    pub fn new(disk: SharedDisk, data_dir: &Path) -> Self {
+        Marks { disk, dir: data_dir.join("member") }
+    }
+
+    pub fn path(&self, kind: DamageKind) -> PathBuf {
+        self.dir.join(format!("damaged.{}", kind.name()))
+    }
+
+    /// Sets the mark of `finding` durably.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn record(&self, finding: &Finding) -> Result<(), FileError> {
+        crate::create_dir_durably(&*self.disk, &self.dir)?;
+        write_durably(&*self.disk, &self.path(finding.kind), &format!("{finding}\n"))
+    }
+
+    /// The worst finding that is marked.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn read(&self) -> Result<Option<Finding>, FileError> {
+        for kind in DamageKind::ALL.into_iter().rev() {
+            let path = self.path(kind);
+            if exists(&*self.disk, &path)? {
+                let text = read_file(&*self.disk, &path).unwrap_or_default();
+                return Ok(Some(match String::from_utf8_lossy(&text).trim() {
+                    "" => Finding::new(kind, format_args!("{} exists", path.display())),
+                    cause => Finding::new(kind, cause),
+                }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Removes the marks that a repair of `kind` settles.
+    pub(super) fn clear(&self, kind: DamageKind) -> Result<(), FileError> {
+        let mut settled = DamageKind::ALL.into_iter().filter(|it| *it <= kind);
+        settled.try_for_each(|kind| remove(&*self.disk, &self.path(kind)))
+    }
+}

@@ -1,0 +1,213 @@
+//! Replaces damaged files by a peer's copy. The result looks like a member that crashed right after it had received a
+//! snapshot, so the next start installs the database.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use engine_shared::replace::{beside, follow_links};
+use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::types::{ClusterId, MemberId, Term};
+use quorate_proto::{raftpb, walpb};
+
+use super::{DamagedDir, Marks, exists, history, history_path, remove, sync_parent, write_durably};
+use crate::index_file::IndexFile;
+use crate::snap_dir::SnapError;
+use crate::wal::{self, InspectedWal, WalError, WalLog, WalOptions};
+use crate::{FileError, above, create_dir_durably};
+
+/// The directory in `member` with the last damaged engine, under its old path.
+pub const DAMAGED: &str = "damaged";
+/// The directory with the last damaged WAL. It lies among the segments, which may have a disk of their own. etcd skips
+/// names that end in `.tmp`.
+const DAMAGED_WAL: &str = "damaged.tmp";
+
+/// A peer's snapshot, whose database is in the snapshot directory.
+#[derive(Clone, Debug)]
+pub struct ReceivedCopy {
+    pub cluster_id: ClusterId,
+    pub member_id: MemberId,
+    /// The donor's term after it had taken the snapshot.
+    pub term: Term,
+    pub snapshot: raftpb::Snapshot,
+}
+
+/// Why a copy did not take the place of the damaged files. The next start tries again.
+#[derive(thiserror::Error, Debug)]
+pub enum ReplaceError {
+    #[error(transparent)]
+    Io(#[from] FileError),
+    #[error(transparent)]
+    Snapshots(#[from] SnapError),
+    #[error(transparent)]
+    Wal(#[from] WalError),
+}
+
+impl DamagedDir {
+    pub fn marks(&self) -> Marks {
+        Marks::new(self.disk.clone(), &self.data_dir)
+    }
+
+    /// Puts `copy` in the place of what `finding` is about. For a WAL, the copy must hold a barrier. Otherwise it must
+    /// not be older than the WAL's newest snapshot.
+    ///
+    /// # Errors
+    /// [`ReplaceError`].
+    /// # Panics
+    /// If the snapshot has no position or no configuration.
+    pub fn replace(
+        &self,
+        finding: &Finding,
+        copy: &ReceivedCopy,
+        options: WalOptions,
+        now_s: u64,
+    ) -> Result<(), ReplaceError> {
+        let raftpb::SnapshotMetadata { conf_state, index, term } =
+            copy.snapshot.metadata.clone().expect("the receiver has checked the snapshot");
+        let record = walpb::Snapshot { index: Some(index), term: Some(term), conf_state };
+        let options = WalOptions { prepare_ahead: false, ..options };
+        let near = self.newest_snapshot().index();
+
+        // The steps below pass through states that would look like a sound member with a short WAL.
+        self.marks().record(finding)?;
+        self.snapshots.save(&copy.snapshot)?;
+        self.keep_engine()?;
+        match finding.kind {
+            DamageKind::Wal => self.begin_wal(copy, &record, options)?,
+            _ => self.continue_wal(copy.term, &record, near, options)?,
+        }
+
+        let mut history = history(&*self.disk, &self.data_dir);
+        history.0.push((now_s, finding.kind));
+        write_durably(&*self.disk, &history_path(&self.data_dir), &history.to_string())?;
+        Ok(self.marks().clear(finding.kind)?)
+    }
+
+    /// Replaces the WAL by one that begins with `record`.
+    fn begin_wal(
+        &self,
+        copy: &ReceivedCopy,
+        record: &walpb::Snapshot,
+        options: WalOptions,
+    ) -> Result<(), WalError> {
+        self.keep_wal()?;
+        let metadata = walpb::Metadata {
+            node_id: Some(copy.member_id.0),
+            cluster_id: Some(copy.cluster_id.0),
+        };
+        // The member may have voted in this term. A vote for itself keeps it from voting again.
+        let state = raftpb::HardState { term: copy.term.0, vote: copy.member_id.0, commit: 0 };
+        let mut log = WalLog::create_holding(
+            self.disk.clone(),
+            &self.wal_dir,
+            &metadata,
+            &[],
+            &state,
+            options,
+        )?;
+        log.replace(record)?;
+        log.close()
+    }
+
+    /// Adds `record` to the sound WAL, by raft's rules for a snapshot from a leader of `term`.
+    fn continue_wal(
+        &self,
+        term: Term,
+        record: &walpb::Snapshot,
+        near: u64,
+        options: WalOptions,
+    ) -> Result<(), WalError> {
+        let inspected = InspectedWal::read(self.disk.clone(), &self.wal_dir, near, wal::newest)?;
+        let (mut log, old) = inspected.open(options)?;
+        let mut state = old.hard_state;
+        if state.term < term.0 {
+            (state.term, state.vote) = (term.0, 0);
+        }
+        let is_last =
+            |entry: &raftpb::Entry| (entry.index, entry.term) == (record.index(), record.term());
+        if old.entries.iter().any(is_last) {
+            // The later entries stay, because the member may have acknowledged them.
+            state.commit = state.commit.max(record.index());
+            log.append(&[], Some(&state))?;
+            log.save_snapshot(record)?;
+        } else if record.index() > old.start.index() {
+            log.append(&[], Some(&state))?;
+            log.replace(record)?;
+        }
+        log.close()
+    }
+
+    /// Moves the engine's files aside, over those of an earlier repair.
+    fn keep_engine(&self) -> Result<(), FileError> {
+        let Some(home) = &self.home else { return Ok(()) };
+        self.remove_saved_index()?;
+        // A start would take this for the engine.
+        remove(&*self.disk, &home.replaced())?;
+        let member = self.data_dir.join("member");
+        for mut path in home.paths() {
+            let kept = match path.strip_prefix(&member) {
+                Ok(inside) => member.join(DAMAGED).join(inside),
+                Err(_) => beside(&path, ".damaged"),
+            };
+            if home.file.is_some() {
+                // A link stays, so that the new file is where the operator has put the old file.
+                path = follow_links(&path).map_err(FileError::at("find", &path))?;
+            }
+            match self.move_over(&path, &kept) {
+                Err(error) if error.source.kind() == io::ErrorKind::CrossesDevices => {
+                    self.move_over(&path, &beside(&path, ".damaged"))?;
+                }
+                moved => moved?,
+            }
+        }
+        Ok(())
+    }
+
+    fn keep_wal(&self) -> Result<(), WalError> {
+        if !wal::has_log(&*self.disk, &self.wal_dir)? {
+            return Ok(());
+        }
+        let kept = self.wal_dir.join(DAMAGED_WAL);
+        remove(&*self.disk, &kept)?;
+        let names = self.disk.list(&self.wal_dir).map_err(FileError::at("list", &self.wal_dir))?;
+        for name in names.iter().filter(|name| wal::is_part(name)) {
+            self.move_over(&self.wal_dir.join(name), &kept.join(name))?;
+        }
+        Ok(())
+    }
+
+    fn move_over(&self, from: &Path, to: &Path) -> Result<(), FileError> {
+        let disk = &*self.disk;
+        if !exists(disk, from)? {
+            return Ok(());
+        }
+        create_dir_durably(disk, above(to))?;
+        remove(disk, to)?;
+        disk.rename(from, to).map_err(FileError::at("rename", from))?;
+        sync_parent(disk, to)?;
+        sync_parent(disk, from)
+    }
+
+    /// The directories that hold damaged files.
+    pub fn kept(&self) -> Vec<PathBuf> {
+        let dirs = [self.data_dir.join("member").join(DAMAGED), self.wal_dir.join(DAMAGED_WAL)];
+        dirs.into_iter().filter(|dir| self.disk.exists(dir).unwrap_or(false)).collect()
+    }
+
+    /// Replaces the mark of a damaged engine by a check: without its saved index, each start reads all rows. So the
+    /// member starts again once the disk answers, or the operator has put sound files back.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn recheck_engine(&self) -> Result<(), FileError> {
+        if !exists(&*self.disk, &self.marks().path(DamageKind::Engine))? {
+            return Ok(());
+        }
+        self.remove_saved_index()?;
+        self.marks().clear(DamageKind::Engine)
+    }
+
+    fn remove_saved_index(&self) -> Result<(), FileError> {
+        let Some(home) = &self.home else { return Ok(()) };
+        remove(&*self.disk, IndexFile::beside(self.disk.clone(), &home.dir).path())
+    }
+}

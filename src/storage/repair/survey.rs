@@ -1,0 +1,78 @@
+//! Reads what a damaged directory still tells about its cluster. The engine stays closed, because it may crash.
+
+use prost::Message;
+use quorate_core::membership::{MemberRecord, Membership};
+use quorate_core::raft::confchange;
+use quorate_core::snap::V2Membership;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_core::wal::RecordKind;
+use quorate_proto::{raftpb, walpb};
+
+use super::DamagedDir;
+use crate::initial_log::FOUNDING_TERM;
+use crate::wal::{self, RecoveredWal, WalError};
+
+/// Hints at the cluster. The members may be outdated or incomplete, so they only tell whom to ask.
+#[derive(Clone, Default, Debug)]
+pub struct Survey {
+    pub cluster_id: Option<ClusterId>,
+    pub member_id: Option<MemberId>,
+    pub members: Vec<MemberRecord>,
+}
+
+impl DamagedDir {
+    /// Reads the WAL as a start does, without a change.
+    ///
+    /// # Errors
+    /// As [`wal::read`].
+    pub fn read_wal(&self) -> Result<RecoveredWal, WalError> {
+        wal::read_near(&*self.disk, &self.wal_dir, self.newest_snapshot().index(), wal::newest)
+    }
+
+    /// The position in the name of the newest snapshot file.
+    pub(super) fn newest_snapshot(&self) -> walpb::Snapshot {
+        let name = self.snapshots.newest_name().ok().flatten();
+        let (index, term) = name.map(|name| (name.index, name.term)).unzip();
+        walpb::Snapshot { index, term, conf_state: None }
+    }
+
+    /// Reads the newest snapshot, and the WAL up to its first damage.
+    pub fn survey(&self) -> Survey {
+        let mut members = Membership::new(ClusterId(0), MemberId(0), usize::MAX);
+        let newest = self.newest_snapshot();
+        let snapshot = self.snapshots.load(&newest).ok().flatten();
+        let snapshot = snapshot.or_else(|| self.snapshots.load_copy(&newest).ok().flatten());
+        let mut known_until = 0;
+        if let Some(saved) = snapshot.and_then(|it| V2Membership::from_v2_store(&it.data).ok()) {
+            let removed = saved.removed.into_iter().map(MemberId);
+            members.restore(saved.members.into_iter().map(Into::into), removed);
+            known_until = newest.index();
+        }
+
+        let (mut metadata, mut term) = (None, 0);
+        let read = wal::dump(&*self.disk, &self.wal_dir, |record| match record.kind {
+            RecordKind::Metadata => metadata = walpb::Metadata::decode(record.data).ok(),
+            RecordKind::State => {
+                term = raftpb::HardState::decode(record.data).map_or(term, |state| state.term)
+            }
+            RecordKind::Entry => {
+                if let Ok(entry) = raftpb::Entry::decode(record.data)
+                    && entry.r#type == raftpb::EntryType::EntryConfChange as i32
+                    && entry.index > known_until
+                    && let Ok(change) = confchange::decode(&entry.data)
+                {
+                    // A change that was refused then is refused now.
+                    members.apply(&change).ok();
+                }
+            }
+            RecordKind::Snapshot | RecordKind::Crc => {}
+        });
+        // A wiped founder has computed its first ID again, but it may have been replaced since.
+        let is_founder = read.is_ok() && term == FOUNDING_TERM;
+        Survey {
+            cluster_id: metadata.as_ref().map(|it| ClusterId(it.cluster_id())),
+            member_id: metadata.filter(|_| !is_founder).map(|it| MemberId(it.node_id())),
+            members: members.members().cloned().collect(),
+        }
+    }
+}
