@@ -33,7 +33,7 @@ pub static DEFAULT: &BuiltIn = &REDB;
 static REDB: BuiltIn = BuiltIn {
     about: &engine_redb::ABOUT,
     dir: Some("engine-redb"),
-    open: |dir, options| Ok(Arc::new(engine_redb::Redb::open(dir, options)?)),
+    open: |dir, options| checked(engine_redb::Redb::open(dir, options)?, dir),
 };
 
 static MEMORY: BuiltIn = BuiltIn {
@@ -45,13 +45,13 @@ static MEMORY: BuiltIn = BuiltIn {
 static LMDB: BuiltIn = BuiltIn {
     about: &engine_lmdb::ABOUT,
     dir: Some("engine-lmdb"),
-    open: |dir, options| Ok(Arc::new(engine_lmdb::Lmdb::open(dir, options)?)),
+    open: |dir, options| checked(engine_lmdb::Lmdb::open(dir, options)?, dir),
 };
 
 static FJALL: BuiltIn = BuiltIn {
     about: &engine_fjall::ABOUT,
     dir: Some("engine-fjall"),
-    open: |dir, options| Ok(Arc::new(engine_fjall::Fjall::open(dir, options)?)),
+    open: |dir, options| checked(engine_fjall::Fjall::open(dir, options)?, dir),
 };
 
 static BBOLT: BuiltIn = BuiltIn {
@@ -59,6 +59,11 @@ static BBOLT: BuiltIn = BuiltIn {
     dir: Some(SHARED),
     open: |dir, options| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, options)?)),
 };
+
+/// Adds row checksums. bbolt cannot have their hidden rows, because etcd reads its file.
+fn checked(engine: impl Engine, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
+    Ok(Arc::new(engine_checked::Checked::open_in(Arc::new(engine), dir)?))
+}
 
 /// All built-in engines, the default first.
 pub static ALL: &[&BuiltIn] = &[&REDB, &LMDB, &FJALL, &BBOLT, &MEMORY];

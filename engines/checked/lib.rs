@@ -1,0 +1,276 @@
+//! Wraps an engine, so that a read returns what was committed or fails with `Corrupt`.
+//!
+//! The rows stay as they are. Each table has a Merkle B-tree of its keys and their checksums. Its nodes are hidden rows
+//! of the same engine, and change in the same commit as the rows. A checksum inside a row could not show that the row
+//! is missing or stale.
+//!
+//! The root is read on opening, and is in memory from then on. So no state but the last passes as valid while the engine
+//! is open. A closed engine can go back to an earlier commit as a whole, as it does in a crash.
+//!
+//! The wrapper has no thread and reads no clock, so the simulator can run it.
+
+mod format;
+mod raw;
+mod tree;
+mod update;
+mod view;
+
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use engine_api::{
+    About, Batch, Durability, Engine, EngineError, Op, Reclaimed, Table, View, scan_in_slices,
+};
+use engine_shared::ONE_AT_A_TIME;
+use engine_shared::poison::Poison;
+use engine_shared::reclaim::ReclaimLock;
+use parking_lot::{Mutex, MutexGuard, RwLock};
+
+use format::ROOT;
+pub use format::{fuzz, is_hidden};
+use raw::{MISMATCH, RawView};
+use tree::Root;
+use update::Update;
+use view::CheckedView;
+
+/// Bytes that the migration reads between two durable commits. An idle member makes no others.
+const MIGRATION_SYNC_BYTES: u64 = 128 << 20;
+
+/// An engine with checksums.
+pub struct Checked {
+    inner: Arc<dyn Engine>,
+    place: String,
+    /// Held while the root changes. It counts the bytes that were migrated since the migration's last durable commit.
+    writer: Mutex<u64>,
+    roots: RwLock<Roots>,
+    damage: Damage,
+    poison: Poison,
+    reclaiming: ReclaimLock,
+}
+
+#[derive(Clone)]
+struct Roots {
+    current: Arc<Root>,
+    /// The root of the commit that is under way. A view may show this commit before it returns.
+    next: Option<Arc<Root>>,
+}
+
+/// The first damage that a read has found. The next commit fails with it, also if the reader has only logged it.
+#[derive(Default)]
+struct Damage(OnceLock<(String, String)>);
+
+impl Damage {
+    fn note<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+        if let Err(EngineError::Corrupt { at, what }) = &result {
+            self.0.get_or_init(|| (at.clone(), what.clone()));
+        }
+        result
+    }
+
+    fn check(&self) -> Result<(), EngineError> {
+        self.0.get().cloned().map_or(Ok(()), |(at, what)| Err(EngineError::Corrupt { at, what }))
+    }
+}
+
+impl Checked {
+    /// Wraps `inner`, to which nobody else may commit from now on. It reads a few rows, and writes none.
+    ///
+    /// # Errors
+    /// `Corrupt` if the root of the checksums is damaged or lost; `Unusable` if a newer release wrote it.
+    pub fn open(inner: Arc<dyn Engine>) -> Result<Checked, EngineError> {
+        let place = format!("engine {}", inner.name());
+        Checked::named(inner, place)
+    }
+
+    /// As [`Checked::open`], with the directory of `inner` for errors.
+    ///
+    /// # Errors
+    /// As [`Checked::open`].
+    pub fn open_in(inner: Arc<dyn Engine>, dir: &Path) -> Result<Checked, EngineError> {
+        Checked::named(inner, dir.display().to_string())
+    }
+
+    fn named(inner: Arc<dyn Engine>, place: String) -> Result<Checked, EngineError> {
+        let root = RawView { rows: inner.view()?, place: &place }.root()?;
+        Ok(Checked {
+            inner,
+            place,
+            writer: Mutex::new(0),
+            roots: RwLock::new(Roots { current: Arc::new(root), next: None }),
+            damage: Damage::default(),
+            poison: Poison::default(),
+            reclaiming: ReclaimLock::default(),
+        })
+    }
+
+    fn raw(&self) -> Result<RawView<'_>, EngineError> {
+        Ok(RawView { rows: self.inner.view()?, place: &self.place })
+    }
+
+    fn root(&self) -> Arc<Root> {
+        Arc::clone(&self.roots.read().current)
+    }
+
+    /// Does `work` as the only writer. If it fails, no later commit may succeed.
+    fn as_writer<T>(
+        &self,
+        work: impl FnOnce(&mut u64, &Root) -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        let mut writer = self.writer.lock();
+        self.poison.check()?;
+        let result = self.damage.check().and_then(|()| work(&mut writer, &self.root()));
+        result.map_err(|error| self.poison.stop(error))
+    }
+
+    fn write(&self, root: Root, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
+        let root = Arc::new(root);
+        self.roots.write().next = Some(Arc::clone(&root));
+        // After an error, both roots stay: the inner engine may be in either state.
+        self.inner.commit(batch, durability)?;
+        *self.roots.write() = Roots { current: root, next: None };
+        Ok(())
+    }
+
+    /// Verifies the root's row, and drops all cached nodes, so that the next scan verifies their rows too.
+    fn reload(&self) -> Result<(), EngineError> {
+        // It is freed after the locks.
+        let _old = self.root();
+        let _writer = self.writer.lock();
+        self.damage.check()?;
+        self.poison.check()?;
+        let (raw, current) = (self.raw()?, self.root());
+        let stored = raw.root()?;
+        if stored.row != current.row {
+            return Err(raw.corrupt(Table::Meta, ROOT, MISMATCH));
+        }
+        if stored.row.is_some() {
+            self.roots.write().current = Arc::new(stored);
+        }
+        Ok(())
+    }
+
+    /// Verifies all rows, and then reclaims. The inner engine copies rows and checksums as they are, so later damage
+    /// stays detectable.
+    fn verify_and(
+        &self,
+        reclaim: impl FnOnce() -> Result<Reclaimed, EngineError>,
+    ) -> Result<Reclaimed, EngineError> {
+        let _running = self.reclaiming.begin();
+        self.damage.note(self.reload())?;
+        let mut alone = ONE_AT_A_TIME.lock();
+        scan_in_slices(self, &mut |_| {
+            MutexGuard::bump(&mut alone);
+            self.reclaiming.check().map_or(ControlFlow::Break(()), ControlFlow::Continue)
+        })?;
+        drop(alone);
+        self.reclaiming.check()?;
+        reclaim()
+    }
+}
+
+impl Engine for Checked {
+    fn about(&self) -> &'static About {
+        self.inner.about()
+    }
+
+    fn others_read(&self) -> bool {
+        self.inner.others_read()
+    }
+
+    fn row_files(&self) -> Vec<PathBuf> {
+        self.inner.row_files()
+    }
+
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
+        // Under the lock, so that the view has one of these roots.
+        let (raw, Roots { current, next }) = {
+            let roots = self.roots.read();
+            (self.raw()?, roots.clone())
+        };
+        // If the root's row is damaged, the choice may be wrong. Then rows do not match, and reads fail.
+        let root = match next {
+            Some(next) if raw.rows.get(Table::Meta, ROOT)? == next.row => next,
+            _ => current,
+        };
+        Ok(Box::new(CheckedView { raw, root, damage: &self.damage }))
+    }
+
+    fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
+        self.as_writer(|_, root| {
+            batch.refuse_empty_keys()?;
+            refuse_hidden_keys(batch)?;
+            // Only the migration changes the format of an old engine.
+            if batch.is_empty() || (root.row.is_none() && !root.is_complete()) {
+                return self.inner.commit(batch, durability);
+            }
+            let (root, batch) = Update::new(self.raw()?, root.clone()).commit(batch)?;
+            self.write(root, &batch, durability)
+        })
+    }
+
+    fn size(&self) -> Result<u64, EngineError> {
+        self.inner.size()
+    }
+
+    /// Without the checksums, or their migration could exceed the quota.
+    fn size_in_use(&self) -> Result<u64, EngineError> {
+        let (all, nodes) = (self.inner.size_in_use()?, self.root().node_bytes);
+        // A quarter more for pages that are not full. The bound is for an engine that compresses.
+        Ok(all - (nodes + nodes / 4).min(all / 2))
+    }
+
+    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
+        self.inner.size_after_reclaim()
+    }
+
+    fn reclaim(&self) -> Result<Reclaimed, EngineError> {
+        self.verify_and(|| self.inner.reclaim())
+    }
+
+    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.verify_and(|| self.inner.reclaim_alone())
+    }
+
+    fn cancel_reclaim(&self) {
+        self.reclaiming.cancel();
+        self.inner.cancel_reclaim();
+    }
+
+    fn has_checksums(&self) -> bool {
+        self.root().is_complete()
+    }
+
+    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        if self.has_checksums() {
+            return Ok(ControlFlow::Break(()));
+        }
+        self.as_writer(|unsynced, root| {
+            let (root, batch) = Update::new(self.raw()?, root.clone()).migrate(bytes)?;
+            let (done, mut durability) = (root.is_complete(), Durability::Buffered);
+            *unsynced = unsynced.saturating_add(bytes);
+            if done || *unsynced >= MIGRATION_SYNC_BYTES {
+                (*unsynced, durability) = (0, Durability::Durable);
+            }
+            self.write(root, &batch, durability)?;
+            Ok(if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })
+    }
+
+    fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
+        self.damage.note(self.reload())?;
+        scan_in_slices(self, pace)
+    }
+}
+
+fn refuse_hidden_keys(batch: &Batch) -> Result<(), EngineError> {
+    for Op::Put { table, key, .. } | Op::Delete { table, key } in &batch.ops {
+        if is_hidden(*table, key) {
+            return Err(EngineError::Unusable(format!(
+                "the key {} of table {table} is reserved for checksums",
+                key.escape_ascii()
+            )));
+        }
+    }
+    Ok(())
+}
