@@ -81,13 +81,16 @@ impl PageSet {
 
 /// The pages that no tree of the file reaches. All branches and leaves are read, in the order of the file
 /// as far as possible, and checked, so that a damaged file is found out when it is opened.
-pub(crate) fn unreached(store: &Store, version: &Version) -> Result<Vec<(u64, u64)>, EngineError> {
-    let pages = version.pages;
+pub(crate) fn unreached(
+    store: &Store,
+    root: u64,
+    pages: u64,
+) -> Result<Vec<(u64, u64)>, EngineError> {
     let page_bytes = store.page_bytes as u64;
     let mut reached = PageSet::new(pages);
     // the two meta pages, or fewer if the file declares fewer pages
     reached.add(0, 2.min(pages)).map_err(|page| store.damaged(page, PageDamage::Shared))?;
-    let mut level = vec![version.root];
+    let mut level = vec![root];
     let mut window = Vec::new();
     while !level.is_empty() {
         level.sort_unstable();
@@ -112,16 +115,19 @@ pub(crate) fn unreached(store: &Store, version: &Version) -> Result<Vec<(u64, u6
             store.read(&mut window, first * page_bytes)?;
             for id in &level[at..next] {
                 let from = ((id - first) * page_bytes) as usize;
+                let rest = from + store.page_bytes;
+                store.verify(&window[from..rest], *id)?;
                 let overflow = store.check_header(*id, &window[from..], pages)?;
                 let length = 1 + u64::from(overflow);
                 reached.add(*id, length).map_err(|page| store.damaged(page, PageDamage::Shared))?;
                 let bytes = (length * page_bytes) as usize;
                 let damaged = |damage| store.damaged(*id, damage);
                 if from + bytes <= window.len() {
+                    store.verify(&window[rest..from + bytes], id + 1)?;
                     note_children(&window[from..from + bytes], &mut below).map_err(damaged)?;
                 } else {
                     let mut long = vec![0; bytes];
-                    store.read(&mut long, id * page_bytes)?;
+                    store.read_verified(&mut long, *id)?;
                     note_children(&long, &mut below).map_err(damaged)?;
                 }
             }

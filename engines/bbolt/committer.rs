@@ -7,29 +7,39 @@
 //!
 //! > no page that the last durable version reaches is written over before the next version is durable.
 //!
-//! The transaction ID in the file counts durable commits only, so two durable commits in a row never share a meta page.
+//! The transaction ID in the file rises with durable commits only, so two durable commits in a row never share a meta page.
 //! Pages of buffered commits may be written early, to free memory: the durable version does not reach them.
+//!
+//! Checksums belong to a meta, so no other file may have the same meta. But all programs count transactions from 0 after
+//! a defragmentation or a restore, and copies of a file count on from the same ID. So each durable commit skips a
+//! random number of IDs, and checksums are stored only for metas that were written here.
 
+use std::hash::{BuildHasher, RandomState};
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use engine_api::{Batch, Durability, EngineError, Op, Table};
 
-use crate::check::{self, CheckStats};
+use crate::check::{self, CheckStats, PageSet};
+use crate::checksums::log::ChecksumLog;
 use crate::disk::Disk;
 use crate::format::{
     BUCKET_BYTES, Builder, FREELIST, IS_BUCKET, LEAF, Meta, NO_FREELIST, PAGE_BYTES,
     VALUE_BYTES_MAX, decode_freelist, encode_freelist, freelist_pages, put_header,
 };
+use crate::opening::Opened;
 use crate::space::PageAllocator;
 use crate::store::Store;
 use crate::tree::{Change, DirtyPages, Editor, Kind, Root, Tree, empty};
 use crate::version::{Bucket, Snapshot, Version, read_buckets};
 
-/// The largest page size that is written. No operating system has larger pages, and an element's number in its page has
-/// only 16 bits.
-const PAGE_BYTES_MAX: u32 = 64 << 10;
+/// No transaction IDs are skipped above this one: bbolt's API has them as signed numbers.
+const SKIP_BELOW: u64 = 1 << 62;
+
+/// The most bytes that a scrub or [`Committer::add_checksums`] reads at once.
+const SLICE_BYTES: u64 = 1 << 20;
 
 /// The length up to which a file doubles when it grows. Above this length, it grows by this length.
 const GROW_BYTES: u64 = 16 << 20;
@@ -43,6 +53,11 @@ pub(crate) struct Settings {
 
 /// The only writer of a file.
 pub(crate) struct Committer {
+    pub(crate) log: ChecksumLog,
+    /// The pages that were written since the last durable commit.
+    written: Vec<Range<u64>>,
+    /// The pages that may be in use without a checksum.
+    unsummed: Range<u64>,
     store: Arc<Store>,
     settings: Settings,
     version: Version,
@@ -64,6 +79,7 @@ impl Committer {
         disk: Box<dyn Disk>,
         path: &Path,
         settings: Settings,
+        log: ChecksumLog,
     ) -> Result<Committer, EngineError> {
         let failed =
             |error| EngineError::Io { what: format!("create {}", path.display()), source: error };
@@ -85,7 +101,10 @@ impl Committer {
         });
         disk.write_at(&[&first, &second, &list, &leaf], 0).map_err(failed)?;
         disk.sync().map_err(failed)?;
-        Committer::open(disk, path, settings)
+        let opened = Opened::read(disk, path, settings.cache_bytes)?;
+        opened.store.checksums.set(freelist, &list);
+        opened.store.checksums.set(root, &leaf);
+        Ok(Committer { unsummed: 0..0, ..Committer::new(opened, settings, log)? })
     }
 
     /// Opens a file; errors call it `path`.
@@ -96,35 +115,25 @@ impl Committer {
         disk: Box<dyn Disk>,
         path: &Path,
         settings: Settings,
+        log: ChecksumLog,
     ) -> Result<Committer, EngineError> {
-        let mut store = Store::new(disk, path, PAGE_BYTES, settings.cache_bytes);
-        let file_bytes = store.disk.len().map_err(|error| store.io("examine", error))?;
-        if file_bytes == 0 {
-            return Err(store.corrupt("the file is empty"));
-        }
-        let Some((meta, meta_page)) = store.read_meta()? else {
-            let what = format!("{} is not a bbolt file: it has no valid meta page", path.display());
-            return Err(EngineError::Unusable(what));
-        };
-        let Meta { page_bytes, root, sequence, freelist, pages, transaction } = meta;
-        if page_bytes > PAGE_BYTES_MAX {
-            return Err(EngineError::Unusable(format!(
-                "{} has pages of {page_bytes} bytes; at most {PAGE_BYTES_MAX} can be written",
-                path.display()
-            )));
-        }
-        store.page_bytes = page_bytes as usize;
-        if pages.checked_mul(page_bytes.into()).is_none_or(|needed| needed > file_bytes) {
-            return Err(store.corrupt(format_args!(
-                "the file has {file_bytes} bytes, but its meta page counts {pages} pages of \
-                 {page_bytes} bytes"
-            )));
-        }
+        let opened = Opened::read(disk, path, settings.cache_bytes)?;
+        let (found, meta) = (opened.checksums.clone(), opened.meta);
+        let mut committer = Committer::new(opened, settings, log)?;
+        committer.log.resume(found, meta)?;
+        Ok(committer)
+    }
+
+    fn new(opened: Opened, settings: Settings, log: ChecksumLog) -> Result<Committer, EngineError> {
+        let Opened { store, file_bytes, meta, meta_page, checksums } = opened;
+        let Meta { root, sequence, freelist, pages, transaction, .. } = meta;
+        // the search for free pages reads all others, which gives them checksums
+        let unsummed = if checksums.is_some() || freelist == NO_FREELIST { 0..0 } else { 0..pages };
         let store = Arc::new(store);
         let mut version = Version { number: 0, root, sequence, pages, buckets: Default::default() };
         read_buckets(&store, &mut version)?;
         let (free, freelist) = if freelist == NO_FREELIST {
-            (check::unreached(&store, &version)?, None)
+            (check::unreached(&store, root, pages)?, None)
         } else {
             let page = store.read_page(freelist, pages)?;
             let ids =
@@ -137,6 +146,9 @@ impl Committer {
         // that was just copied, and goes on while the pages are read.
         store.settle_meta(meta_page)?;
         let committer = Committer {
+            log,
+            written: Vec::new(),
+            unsummed,
             store,
             settings,
             version,
@@ -168,6 +180,81 @@ impl Committer {
     /// `Corrupt`, naming the page, or `Io`.
     pub(crate) fn check(&self) -> Result<CheckStats, EngineError> {
         check::check(&self.store, &self.version, &self.space, self.freelist)
+    }
+
+    /// Gives checksums to about `bytes` bytes of pages. Once all pages have one, it stores them and answers `Break`.
+    pub(crate) fn add_checksums(&mut self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        let pages = (bytes / self.store.page_bytes as u64).max(1);
+        let end = self.unsummed.end.min(self.unsummed.start + pages);
+        while self.unsummed.start < end {
+            let ids = self.slice(self.unsummed.start..end);
+            self.verify(ids.clone())?;
+            self.unsummed.start = ids.end;
+        }
+        if !self.unsummed.is_empty() {
+            return Ok(ControlFlow::Continue(()));
+        }
+        if !self.log.is_begun() {
+            self.flush_again()?;
+        }
+        Ok(ControlFlow::Break(()))
+    }
+
+    /// Begins a scrub: verifies the newer meta page and the length, and answers the pages to scrub.
+    pub(crate) fn begin_scrub(&mut self) -> Result<Range<u64>, EngineError> {
+        // replacing the stored checksums costs as little as verifying them
+        self.log.rewrite_next();
+        let page_bytes = self.store.page_bytes as u64;
+        self.store.disk.evict(0, 2 * page_bytes);
+        let meta = self.store.meta_at(self.meta_page * page_bytes)?;
+        let Some(meta) = meta.filter(|meta| meta.transaction == self.transaction) else {
+            return Err(self
+                .store
+                .damaged(self.meta_page, "it is not the last commit's meta page"));
+        };
+        // an opening refuses a file that was cut, even if only free pages are gone
+        self.store.read(&mut [0], meta.pages * page_bytes - 1)?;
+        Ok(0..self.space.pages())
+    }
+
+    /// Verifies the first pages of `left` on the disk, and takes them out of it. Answers the bytes read.
+    pub(crate) fn scrub(&self, left: &mut Range<u64>) -> Result<u64, EngineError> {
+        // a reclaim may have put a shorter file in the place
+        left.end = left.end.min(self.space.pages());
+        if left.start >= left.end {
+            return Ok(0);
+        }
+        let (ids, page_bytes) = (self.slice(left.clone()), self.store.page_bytes as u64);
+        left.start = ids.end;
+        self.store.disk.evict(ids.start * page_bytes, (ids.end - ids.start) * page_bytes);
+        self.verify(ids)
+    }
+
+    fn slice(&self, ids: Range<u64>) -> Range<u64> {
+        ids.start..ids.end.min(ids.start + SLICE_BYTES / self.store.page_bytes as u64)
+    }
+
+    /// Reads those of the pages `ids` that the newest version has in the file. Answers the bytes read.
+    fn verify(&self, ids: Range<u64>) -> Result<u64, EngineError> {
+        let page_bytes = self.store.page_bytes;
+        let unwritten = self.unwritten.pages.range(..ids.end).rev();
+        let unwritten = unwritten
+            .map(|(id, page)| (*id, (page.bytes().len() / page_bytes) as u64))
+            .take_while(|(id, length)| id + length > ids.start);
+        let mut skipped = PageSet::new(ids.end - ids.start);
+        for (id, length) in self.space.unused_near(ids.clone()).chain(unwritten).chain([(0, 2)]) {
+            for id in id.max(ids.start)..ids.end.min(id + length) {
+                // a page can be both unused and unwritten
+                let _ = skipped.add(id - ids.start, 1);
+            }
+        }
+        let mut read = 0;
+        for (offset, length) in skipped.missing() {
+            let mut bytes = vec![0; length as usize * page_bytes];
+            self.store.read_verified(&mut bytes, ids.start + offset)?;
+            read += bytes.len() as u64;
+        }
+        Ok(read)
     }
 
     /// A view of the newest version. Later views must come from it before the next commit begins.
@@ -264,6 +351,13 @@ impl Committer {
         }
     }
 
+    /// Makes a durable commit that changes no row.
+    pub(crate) fn flush_again(&mut self) -> Result<(), EngineError> {
+        self.release()?;
+        self.version.number += 1;
+        self.flush()
+    }
+
     /// Makes the newest version durable.
     pub(crate) fn flush(&mut self) -> Result<(), EngineError> {
         if self.version.number == self.durable {
@@ -272,12 +366,12 @@ impl Committer {
         let list = self.place_freelist();
         self.write_pages()?;
         if let Some((id, page)) = &list {
-            self.write(&[page], *id)?;
+            self.write_run(&[page], *id)?;
         }
         self.sync()?;
         // the pages that the meta page leads to are on the disk, so it may follow
         let page_bytes = self.store.page_bytes as u32;
-        let mut transaction = self.transaction + 1;
+        let mut transaction = self.transaction + 1 + ids_to_skip(self.transaction);
         if transaction % 2 == self.meta_page {
             // another program has put the newer meta page in the place of the older one, which must stay whole
             transaction += 1;
@@ -290,8 +384,16 @@ impl Committer {
             pages: self.space.pages(),
             transaction,
         };
+        let written = std::mem::take(&mut self.written);
+        if self.log.is_begun() {
+            self.log.record(meta, &written, &self.store.checksums)?;
+        }
         self.write(&[&meta.encode(transaction % 2)], transaction % 2)?;
         self.sync()?;
+        // A new log has no record for the older meta. Beside it, a torn meta page would count as damage.
+        if !self.log.is_begun() && self.unsummed.is_empty() {
+            self.log.record(meta, &written, &self.store.checksums)?;
+        }
         self.meta_page = transaction % 2;
         self.transaction = transaction;
         self.durable = self.version.number;
@@ -330,7 +432,7 @@ impl Committer {
         let (mut start, mut end) = (0, 0);
         for (id, page) in &pages {
             if *id != end && !run.is_empty() {
-                self.write(&run, start)?;
+                self.write_run(&run, start)?;
                 run.clear();
             }
             if run.is_empty() {
@@ -340,10 +442,21 @@ impl Committer {
             end = id + (page.bytes().len() / page_bytes) as u64;
         }
         if !run.is_empty() {
-            self.write(&run, start)?;
+            self.write_run(&run, start)?;
         }
         pages.keys().for_each(|id| self.store.cache.written(*id));
         Ok(())
+    }
+
+    /// Writes whole pages from page `first` on, and notes their checksums.
+    fn write_run(&mut self, parts: &[&[u8]], first: u64) -> Result<(), EngineError> {
+        let mut id = first;
+        for page in parts.iter().flat_map(|part| part.chunks(self.store.page_bytes)) {
+            self.store.checksums.set(id, page);
+            id += 1;
+        }
+        self.written.push(first..id);
+        self.write(parts, first)
     }
 
     /// Writes `parts` from page `id` on; the file grows in steps, so that not each write changes its length.
@@ -365,6 +478,11 @@ impl Committer {
     fn sync(&self) -> Result<(), EngineError> {
         self.store.disk.sync().map_err(|error| self.store.io("sync", error))
     }
+}
+
+/// A random, even number below 2^25. At ten commits a second, the IDs last for 800 years.
+fn ids_to_skip(transaction: u64) -> u64 {
+    if transaction < SKIP_BELOW { 2 * (RandomState::new().hash_one(transaction) >> 40) } else { 0 }
 }
 
 /// Refuses rows that the format cannot hold. Long keys have their own form already.

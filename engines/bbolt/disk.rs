@@ -3,11 +3,13 @@
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
+use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use engine_shared::files::write_parts;
 use engine_shared::write_back::WriteBack;
+use rustix::fs::{Advice, fadvise};
 
 /// An open file that this process alone writes.
 pub(crate) trait Disk: Send + Sync {
@@ -23,6 +25,9 @@ pub(crate) trait Disk: Send + Sync {
 
     /// Makes everything written, and the length, durable.
     fn sync(&self) -> io::Result<()>;
+
+    /// Asks the system to drop these bytes from its cache, so that the next read comes from the disk.
+    fn evict(&self, _at: u64, _bytes: u64) {}
 }
 
 /// The file system.
@@ -91,15 +96,15 @@ impl Drop for OsFile {
     }
 }
 
-impl Disk for OsFile {
+impl Disk for File {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        Ok(self.metadata()?.len())
     }
 
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
         let mut done = 0;
         while done < buffer.len() {
-            match self.file.read_at(&mut buffer[done..], at + done as u64) {
+            match FileExt::read_at(self, &mut buffer[done..], at + done as u64) {
                 Ok(0) => break,
                 Ok(read) => done += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -107,6 +112,33 @@ impl Disk for OsFile {
             }
         }
         Ok(done)
+    }
+
+    fn write_at(&self, parts: &[&[u8]], at: u64) -> io::Result<()> {
+        write_parts(self, parts, at)
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        File::set_len(self, bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+}
+
+impl Disk for OsFile {
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
+        Disk::read_at(&self.file, buffer, at)
+    }
+
+    fn evict(&self, at: u64, bytes: u64) {
+        // only a hint
+        let _ = fadvise(&self.file, at, NonZeroU64::new(bytes), Advice::DontNeed);
     }
 
     fn write_at(&self, parts: &[&[u8]], at: u64) -> io::Result<()> {

@@ -5,6 +5,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `db` | the tables, as buckets of a bbolt file; locked with `flock`, as etcd does, while it is open |
+//! | `db.tmp.checksums` | a checksum for each page; rebuilt if it is missing, damaged or of another database |
 //! | `db.tmp.reclaim` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening, by etcd as well |
 //!
 //! A buffered commit stays in memory until a durable commit or an orderly drop, which makes all commits durable. Beyond
@@ -24,9 +25,11 @@
 
 mod cache;
 mod check;
+mod checksums;
 mod committer;
 mod disk;
 pub mod format;
+mod opening;
 mod reclaim;
 mod space;
 mod store;
@@ -34,8 +37,10 @@ mod tree;
 mod version;
 
 use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_api::{
     About, Batch, Durability, Engine, EngineError, OptionKind, OptionSpec, Options, Reclaim,
@@ -46,10 +51,12 @@ use engine_shared::poison::Poison;
 use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
 use engine_shared::replace::{beside, dir_of, follow_links};
 use failpoint::failpoint;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub use check::{CheckStats, PageSet};
+pub use opening::verify;
 
+use checksums::log::{self, ChecksumLog};
 use committer::{Committer, Settings};
 use disk::{Files, OsFiles};
 use format::{LONG_KEYS, VALUE_BYTES_MAX};
@@ -57,10 +64,10 @@ use version::Snapshot;
 
 /// The name of the file in its directory.
 pub const DATA: &str = "db";
-/// Ends the name of an unfinished copy. A start of etcd or Quorate removes files whose names begin with `db.tmp`.
+/// Ends the name of an unfinished copy. A start of etcd removes files whose names begin with `db.tmp`.
 const NEW_SUFFIX: &str = ".tmp.reclaim";
 
-/// Ends the name of the file with the page checksums. etcd removes it at its start, and would warn of another name.
+/// Ends the name of the file with the page checksums. etcd ignores or removes it, and may warn of another name.
 pub const CHECKSUMS_SUFFIX: &str = ".tmp.checksums";
 /// Ends the name of the checksums of a file that is about to become [`DATA`]. Two renames are not atomic, so an opening
 /// looks under both names.
@@ -78,8 +85,8 @@ pub const ABOUT: About = About {
     reclaim: Reclaim::Online,
     key_bytes_max: None,
     value_bytes_max: Some(VALUE_BYTES_MAX as u64),
-    memory: "pages read and not yet written, up to cache-bytes and half as much; twice that during reclaim",
-    files: "one file, which never shrinks but by reclaim; the copy beside it meanwhile",
+    memory: "pages read and not yet written, up to cache-bytes and half as much, and 4 bytes for each page; twice that during reclaim",
+    files: "one file, which never shrinks but by reclaim; the copy beside it meanwhile; a file of page checksums",
     options: &[
         OptionSpec {
             name: CACHE_BYTES,
@@ -110,6 +117,8 @@ pub struct Bbolt {
     writer: Mutex<Writer>,
     /// The state after the last commit.
     newest: RwLock<Arc<Snapshot>>,
+    /// Outside the writer, so that asking waits for no commit.
+    has_checksums: AtomicBool,
     reclaiming: ReclaimLock,
     poison: Poison,
 }
@@ -146,12 +155,13 @@ impl Bbolt {
         let in_use = |path: &Path| {
             EngineError::Unusable(format!("{} is in use by another process", path.display()))
         };
-        let committer = match files.open(&data, false) {
+        let log = ChecksumLog::new(&files, &data, CHECKSUMS_SUFFIX);
+        let (committer, is_new) = match files.open(&data, false) {
             Ok(Some(disk)) => {
                 remove_if_there(&new)?;
                 // the file's name may not be durable yet, if the process that gave it has died
                 sync_dir(&*files, dir)?;
-                Committer::open(disk, &data, settings)?
+                (Committer::open(disk, &data, settings, log)?, false)
             }
             Ok(None) => return Err(in_use(&data)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -160,13 +170,14 @@ impl Bbolt {
                     .open(&new, true)
                     .map_err(|error| failed("create", &new, error))?
                     .ok_or_else(|| in_use(&new))?;
-                let committer = Committer::create(disk, &data, settings)?;
+                log::remove(&beside(&data, CHECKSUMS_SUFFIX))?;
+                let committer = Committer::create(disk, &data, settings, log)?;
                 files.rename(&new, &data).map_err(|error| failed("rename", &new, error))?;
                 sync_dir(&*files, dir)?;
                 if let Some(parent) = parent(dir) {
                     sync_dir(&*files, parent)?;
                 }
-                committer
+                (committer, true)
             }
             Err(error) => return Err(failed("open", &data, error)),
         };
@@ -176,6 +187,7 @@ impl Bbolt {
             settings,
             reclaim_rate: reclaim_rate(options),
             files,
+            has_checksums: AtomicBool::new(is_new || committer.log.is_begun()),
             writer: Mutex::new(Writer { committer, changes: Changes::default() }),
             newest: RwLock::new(newest),
             reclaiming: ReclaimLock::default(),
@@ -190,6 +202,17 @@ impl Bbolt {
     /// `Corrupt`, naming the page, or `Io`.
     pub fn check(&self) -> Result<CheckStats, EngineError> {
         self.writer.lock().committer.check()
+    }
+
+    fn note_checksums(&self, committer: &Committer) {
+        self.has_checksums.fetch_or(committer.log.is_begun(), Ordering::Release);
+    }
+
+    /// Waits for the commit that is under way. After a failed one, the file's content is unknown.
+    fn sound_writer(&self) -> Result<MutexGuard<'_, Writer>, EngineError> {
+        let writer = self.writer.lock();
+        self.poison.check()?;
+        Ok(writer)
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {
@@ -223,6 +246,7 @@ impl Engine for Bbolt {
         drop(newest);
         let changed =
             writer.committer.commit(batch, durability).map_err(|error| self.poison.stop(error))?;
+        self.note_checksums(&writer.committer);
         if changed {
             writer.changes.note(batch);
             let newest = Arc::new(writer.committer.snapshot());
@@ -253,6 +277,32 @@ impl Engine for Bbolt {
 
     fn cancel_reclaim(&self) {
         self.reclaiming.cancel();
+    }
+
+    fn has_checksums(&self) -> bool {
+        self.has_checksums.load(Ordering::Acquire)
+    }
+
+    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        let mut writer = self.sound_writer()?;
+        let flow =
+            writer.committer.add_checksums(bytes).map_err(|error| self.poison.stop(error))?;
+        self.note_checksums(&writer.committer);
+        Ok(flow)
+    }
+
+    /// Reads the pages in use in the order of the file. A commit waits for one slice at most.
+    fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
+        let mut left = self.sound_writer()?.committer.begin_scrub()?;
+        while !left.is_empty() {
+            let writer = self.sound_writer()?;
+            let bytes = writer.committer.scrub(&mut left)?;
+            MutexGuard::unlock_fair(writer);
+            if pace(bytes).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 }
 

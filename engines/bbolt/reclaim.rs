@@ -14,9 +14,10 @@ use engine_shared::reclaim::{CommittedView, Copier};
 use engine_shared::replace::{beside, dir_of, own_like};
 use failpoint::failpoint;
 
+use crate::checksums::log::{self, ChecksumLog};
 use crate::committer::Committer;
 use crate::tree::Root;
-use crate::{Bbolt, NEW_SUFFIX, Writer, sync_dir};
+use crate::{Bbolt, NEW_SUFFIX, NEXT_CHECKSUMS_SUFFIX, Writer, sync_dir};
 
 impl Bbolt {
     /// Copies all rows into a new file, which then takes the place of the old file. The copy has a rate of `rate` bytes
@@ -32,6 +33,10 @@ impl Bbolt {
         if result.is_err() {
             // a file that cannot be removed now is removed on opening
             let _ = remove_if_there(&new);
+            // a stopped engine may have renamed the copy already
+            if self.poison.reason().is_none() {
+                let _ = log::remove(&beside(&self.data, NEXT_CHECKSUMS_SUFFIX));
+            }
         }
         Ok(Reclaimed { before, after: result? })
     }
@@ -67,7 +72,8 @@ impl Bbolt {
             EngineError::Unusable(format!("{} is in use by another process", new.display()))
         })?;
         own_like(&File::open(&new).map_err(|error| failed("open", &new, error))?, data);
-        let mut target = Committer::create(disk, &new, self.settings)?;
+        let log = ChecksumLog::new(&self.files, data, NEXT_CHECKSUMS_SUFFIX);
+        let mut target = Committer::create(disk, &new, self.settings, log)?;
         self.writer.lock().changes.begin();
         let live = self.snapshot().store.size_in_use();
         let mut copier = Copier::new(&self.reclaiming, data.clone(), live, rate);
@@ -77,6 +83,8 @@ impl Bbolt {
         copier.copy_all(&mut next, &mut newer, &mut |batch, durability| {
             target.commit(batch, durability).map(drop)
         })?;
+        // an opening may fall back to the older meta page, which must not lead to half a copy
+        target.flush_again()?;
         target.rename(data);
         copier.catch_up(&mut next, &mut |batch, durability| {
             target.commit(batch, durability).map(drop)
@@ -90,7 +98,7 @@ impl Bbolt {
     }
 
     /// Completes the new file, puts it in the old one's place and answers its size. Commits wait: for the
-    /// rows of the commits since the last slice, two syncs of the file and one of the directory.
+    /// rows of the commits since the last slice, a durable commit and two syncs of the directory.
     fn switch(&self, mut target: Committer, copier: Copier<'_>) -> Result<u64, EngineError> {
         let mut writer = self.writer.lock();
         let mut commit =
@@ -102,6 +110,8 @@ impl Bbolt {
         self.files.rename(&new, data).map_err(|error| failed("rename", &new, error))?;
         // the old name may come back in a crash until this is done: no commit may succeed before
         sync_dir(&*self.files, dir_of(data)).map_err(|error| self.poison.stop(error))?;
+        target.log.promote().map_err(|error| self.poison.stop(error))?;
+        self.note_checksums(&target);
         let newest = Arc::new(target.snapshot());
         let replaced = std::mem::replace(&mut *self.newest.write(), newest);
         let old = std::mem::replace(&mut writer.committer, target);

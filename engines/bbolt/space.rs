@@ -6,6 +6,7 @@
 //! page is pending and is never written over.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use rustc_hash::FxHashMap;
 
@@ -168,6 +169,13 @@ impl PageAllocator {
     pub(crate) fn unused(&self) -> impl Iterator<Item = (u64, u64)> {
         let free = self.free.by_start.iter().map(|(id, length)| (*id, *length));
         free.chain(self.pending.values().flatten().copied())
+    }
+
+    /// Like [`PageAllocator::unused`], but it may leave out the runs that have no page of `ids`.
+    pub(crate) fn unused_near(&self, ids: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
+        let free = self.free.by_start.range(..ids.end).rev().map(|(id, length)| (*id, *length));
+        free.take_while(move |(id, length)| id + length > ids.start)
+            .chain(self.pending.values().flatten().copied())
     }
 
     pub(crate) fn pages_unused(&self) -> u64 {

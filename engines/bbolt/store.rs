@@ -11,6 +11,7 @@ use engine_api::EngineError;
 use parking_lot::Mutex;
 
 use crate::cache::Cache;
+use crate::checksums::Checksums;
 use crate::disk::Disk;
 use crate::format::{
     HEADER_BYTES, META_BYTES, Meta, PAGE_SHIFTS, Page, PageDamage, u32_at, u64_at,
@@ -25,6 +26,7 @@ pub(crate) struct Store {
     pub(crate) path: PathBuf,
     pub(crate) page_bytes: usize,
     pub(crate) cache: Cache,
+    pub(crate) checksums: Checksums,
     /// The number of snapshots of each version.
     pins: Mutex<BTreeMap<u64, usize>>,
     size: AtomicU64,
@@ -43,6 +45,7 @@ impl Store {
             path: path.to_path_buf(),
             page_bytes,
             cache: Cache::new(cache_bytes),
+            checksums: Checksums::default(),
             pins: Mutex::default(),
             size: AtomicU64::new(0),
             size_in_use: AtomicU64::new(0),
@@ -82,7 +85,7 @@ impl Store {
         }
     }
 
-    pub(crate) fn damaged(&self, page: u64, damage: PageDamage) -> EngineError {
+    pub(crate) fn damaged(&self, page: u64, damage: impl fmt::Display) -> EngineError {
         let at = format!("{}, page {page}", self.path.display());
         EngineError::Corrupt { at, what: damage.to_string() }
     }
@@ -110,18 +113,17 @@ impl Store {
         Ok(page)
     }
 
-    /// The bytes of a page with its overflow pages. Its number and length are checked.
+    /// The bytes of a page with its overflow pages. Its checksums, number and length are checked.
     pub(crate) fn read_page(&self, id: u64, pages: u64) -> Result<Vec<u8>, EngineError> {
         if id < 2 || id >= pages {
             return Err(self.damaged(id, PageDamage::OutOfRange { pages }));
         }
-        let at = id * self.page_bytes as u64;
         let mut bytes = vec![0; self.page_bytes];
-        self.read(&mut bytes, at)?;
+        self.read_verified(&mut bytes, id)?;
         let overflow = self.check_header(id, &bytes, pages)?;
         if overflow > 0 {
             bytes.resize(self.page_bytes * (1 + overflow as usize), 0);
-            self.read(&mut bytes[self.page_bytes..], at + self.page_bytes as u64)?;
+            self.read_verified(&mut bytes[self.page_bytes..], id + 1)?;
         }
         Ok(bytes)
     }
@@ -144,11 +146,29 @@ impl Store {
         Ok(overflow)
     }
 
-    /// Fills `bytes` from `at` on.
+    /// Compares the pages in `bytes`, from page `first` on, with their checksums.
+    pub(crate) fn verify(&self, bytes: &[u8], first: u64) -> Result<(), EngineError> {
+        for (id, page) in (first..).zip(bytes.chunks(self.page_bytes)) {
+            if !self.checksums.accept(id, page) {
+                return Err(self.damaged(id, "it does not match its checksum"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fills `bytes` with the pages from `first` on, which are all in use.
+    pub(crate) fn read_verified(&self, bytes: &mut [u8], first: u64) -> Result<(), EngineError> {
+        self.read(bytes, first * self.page_bytes as u64)?;
+        self.verify(bytes, first)
+    }
+
+    /// Fills `bytes` from `at` on, unverified.
     pub(crate) fn read(&self, bytes: &mut [u8], at: u64) -> Result<(), EngineError> {
         let read = self.disk.read_at(bytes, at).map_err(|error| self.io("read", error))?;
         if read < bytes.len() {
-            return Err(self.corrupt(format_args!("the file ends at byte {}", at + read as u64)));
+            let end = at + read as u64;
+            let page = end / self.page_bytes as u64;
+            return Err(self.damaged(page, format_args!("the file ends before byte {end}")));
         }
         Ok(())
     }
@@ -170,13 +190,16 @@ impl Store {
         self.pins.lock().keys().copied().collect()
     }
 
+    /// The meta in the page that begins at byte `at`, if it is whole.
+    pub(crate) fn meta_at(&self, at: u64) -> Result<Option<Meta>, EngineError> {
+        let mut page = [0; HEADER_BYTES + META_BYTES];
+        let read = self.disk.read_at(&mut page, at).map_err(|error| self.io("read", error))?;
+        Ok(if read < page.len() { None } else { Meta::decode(&page) })
+    }
+
     /// The newer of the two metas, and which page it is in.
     pub(crate) fn read_meta(&self) -> Result<Option<(Meta, u64)>, EngineError> {
-        let at = |at| -> Result<Option<Meta>, EngineError> {
-            let mut page = [0; HEADER_BYTES + META_BYTES];
-            let read = self.disk.read_at(&mut page, at).map_err(|error| self.io("read", error))?;
-            Ok(if read < page.len() { None } else { Meta::decode(&page) })
-        };
+        let at = |at| self.meta_at(at);
         let first = at(0)?;
         let second = match first {
             Some(meta) => at(u64::from(meta.page_bytes))?

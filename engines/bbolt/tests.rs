@@ -38,18 +38,38 @@ fn synced(dir: &Path, options: &Options) -> Bbolt {
 }
 
 /// The engine on files that do not wait for the disk.
-fn try_open(dir: &Path, options: &Options) -> Result<Bbolt, EngineError> {
+pub(crate) fn try_open(dir: &Path, options: &Options) -> Result<Bbolt, EngineError> {
     undisturbed(|dir: &Path| Bbolt::open_with(dir, options, Arc::new(Unsynced)))(dir)
 }
 
 const NEW: &str = "db.tmp.reclaim";
+pub(crate) const CHECKSUMS: &str = "db.tmp.checksums";
+
+/// Answers the bytes read.
+pub(crate) fn scrub(engine: &Bbolt) -> Result<u64, EngineError> {
+    let mut read = 0;
+    engine.scrub(&mut |bytes| {
+        read += bytes;
+        ControlFlow::Continue(())
+    })?;
+    Ok(read)
+}
+
+/// For tests of the checks that a file of another program gets.
+fn remove_checksums(dir: &Path) {
+    remove_if_there(&dir.join(CHECKSUMS)).unwrap();
+}
+
+fn name(path: &Path) -> PathBuf {
+    path.file_name().unwrap().into()
+}
 
 fn open(dir: &Path) -> Bbolt {
     try_open(dir, &Options::defaults(&ABOUT)).unwrap()
 }
 
 /// The least cache, so that pages are written before their time and read again.
-fn small(sync_freelist: bool) -> Options {
+pub(crate) fn small(sync_freelist: bool) -> Options {
     let given = [
         (CACHE_BYTES.to_owned(), (1 << 20).to_string()),
         (SYNC_FREELIST.to_owned(), sync_freelist.to_string()),
@@ -57,7 +77,7 @@ fn small(sync_freelist: bool) -> Options {
     Options::new(&ABOUT, &given.into()).unwrap()
 }
 
-fn open_small(dir: &Path, sync_freelist: bool) -> Bbolt {
+pub(crate) fn open_small(dir: &Path, sync_freelist: bool) -> Bbolt {
     try_open(dir, &small(sync_freelist)).unwrap()
 }
 
@@ -65,7 +85,7 @@ fn error_of(dir: &Path) -> EngineError {
     try_open(dir, &Options::defaults(&ABOUT)).err().expect("opening fails")
 }
 
-fn seed() -> u64 {
+pub(crate) fn seed() -> u64 {
     std::env::var("ENGINE_SEED").map_or(1, |seed| seed.parse().unwrap())
 }
 
@@ -173,13 +193,13 @@ impl Files for Recorded {
             engine.cancel_reclaim();
         }
         let file = recorder.files.fetch_add(1, Ordering::AcqRel);
-        recorder.record.lock().push(DiskOp::Create { file, path: path.to_path_buf() });
+        recorder.record.lock().push(DiskOp::Create { file, path: name(path) });
         Ok(Some(Box::new(RecordedDisk { disk, file, recorder })))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         Unsynced.rename(from, to)?;
-        let (from, to) = (from.to_path_buf(), to.to_path_buf());
+        let (from, to) = (name(from), name(to));
         self.0.record.lock().push(DiskOp::Rename { from, to });
         Ok(())
     }
@@ -309,11 +329,11 @@ fn power_loss(record: &[DiskOp], end: usize, rng: &mut Rng, dir: &Path) -> usize
             DiskOp::Rename { .. } | DiskOp::Sync { .. } | DiskOp::SyncDir => {}
         }
     }
-    for name in [DATA, NEW] {
-        remove_if_there(&dir.join(name)).unwrap();
+    for entry in fs::read_dir(dir).unwrap() {
+        remove_if_there(&entry.unwrap().path()).unwrap();
     }
     for (path, file) in names {
-        fs::write(dir.join(path.file_name().unwrap()), &images[&file]).unwrap();
+        fs::write(dir.join(path), &images[&file]).unwrap();
     }
     losses
 }
@@ -344,7 +364,13 @@ fn power_loss_keeps_what_was_durable(sync_freelist: bool) {
     }
     let record = std::mem::take(&mut *recorder.record.lock());
     assert!(durable.len() > 15 && record.len() > 150, "{} {}", durable.len(), record.len());
-    assert!(record.iter().filter(|op| matches!(op, DiskOp::Rename { .. })).count() == 3);
+    assert!(
+        record
+            .iter()
+            .filter(|op| matches!(op, DiskOp::Rename { to, .. } if to.ends_with(DATA)))
+            .count()
+            == 3
+    );
 
     let mut losses = 0;
     for end in durable[0].0..=record.len() {
@@ -356,6 +382,7 @@ fn power_loss_keeps_what_was_durable(sync_freelist: bool) {
             let n = check_numbered(&survivor, &context);
             let (_, acknowledged) = durable[durable.partition_point(|(at, _)| *at <= end) - 1];
             assert!(n >= acknowledged, "{context}: {n} is the last, {acknowledged} was durable");
+            assert!(survivor.has_checksums() || acknowledged == 0, "{context}");
             // and it works
             survivor.commit(&numbered(n + 1), Durability::Durable).unwrap();
             assert_eq!(check_numbered(&survivor, &context), n + 1);
@@ -374,8 +401,8 @@ fn power_loss_at_any_operation_with_a_freelist_keeps_what_was_durable() {
     power_loss_keeps_what_was_durable(true);
 }
 
-/// The system's cache after `record`: the file with the name [`DATA`], if there is one.
-fn cached(record: &[DiskOp]) -> Option<(usize, Vec<u8>)> {
+/// The system's cache after `record`: its files are written into `dir`. Answers the file [`DATA`], if there is one.
+fn cached(record: &[DiskOp], dir: &Path) -> Option<usize> {
     let mut names: HashMap<PathBuf, usize> = HashMap::new();
     let mut images: HashMap<usize, Vec<u8>> = HashMap::new();
     for op in record {
@@ -397,8 +424,10 @@ fn cached(record: &[DiskOp]) -> Option<(usize, Vec<u8>)> {
             DiskOp::Sync { .. } | DiskOp::SyncDir => {}
         }
     }
-    let (_, file) = names.into_iter().find(|(path, _)| path.ends_with(DATA))?;
-    Some((file, images.remove(&file)?))
+    for (name, file) in &names {
+        fs::write(dir.join(name), images.remove(file).unwrap_or_default()).unwrap();
+    }
+    names.remove(Path::new(DATA))
 }
 
 /// A process is killed before it syncs a meta page or a name; the next process continues with the content of the
@@ -427,10 +456,9 @@ fn power_loss_after_a_kill_keeps_what_was_durable() {
     let kills = (1..first.len()).filter(|at| meta_or_name(&first[at - 1]));
     let mut killed = 0;
     for kill in kills {
-        let Some((file, image)) = cached(&first[..kill]) else { continue };
-        killed += 1;
         let next_dir = tempfile::tempdir().unwrap();
-        fs::write(next_dir.path().join(DATA), image).unwrap();
+        let Some(data) = cached(&first[..kill], next_dir.path()) else { continue };
+        killed += 1;
         let (engine, recorder) = recorded(next_dir.path(), &small(false));
         let found = check_numbered(&engine, "after a kill");
         let mut durable = first_durable.clone();
@@ -438,15 +466,19 @@ fn power_loss_after_a_kill_keeps_what_was_durable() {
         // the first operation is the opening itself
         let recorded_to = |recorder: &Recorder| kill + recorder.recorded() - 1;
         durable.push((recorded_to(&recorder), found));
+        // a kill before the first commit leaves a file without checksums
+        while engine.add_checksums(1 << 20).unwrap().is_continue() {}
         for n in found + 1..found + 4 {
             engine.commit(&numbered(n), Durability::Durable).unwrap();
             durable.push((recorded_to(&recorder), n));
         }
         let mut record = first[..kill].to_vec();
+        let id = |file| if file == 0 { data } else { first.len() + file };
         record.extend(recorder.record.lock().drain(..).skip(1).map(|op| match op {
-            DiskOp::Write { at, data, .. } => DiskOp::Write { file, at, data },
-            DiskOp::SetLen { len, .. } => DiskOp::SetLen { file, len },
-            DiskOp::Sync { .. } => DiskOp::Sync { file },
+            DiskOp::Create { file, path } => DiskOp::Create { file: id(file), path },
+            DiskOp::Write { file, at, data } => DiskOp::Write { file: id(file), at, data },
+            DiskOp::SetLen { file, len } => DiskOp::SetLen { file: id(file), len },
+            DiskOp::Sync { file } => DiskOp::Sync { file: id(file) },
             other => other,
         }));
         for end in kill..=record.len() {
@@ -457,6 +489,7 @@ fn power_loss_after_a_kill_keeps_what_was_durable() {
                     .unwrap_or_else(|error| panic!("{context}: {error}"));
                 let n = check_numbered(&survivor, &context);
                 let (_, acknowledged) = durable[durable.partition_point(|(at, _)| *at <= end) - 1];
+                assert!(survivor.has_checksums() || acknowledged <= 1, "{context}");
                 assert!(
                     n >= acknowledged,
                     "{context}: {n} is the last, {acknowledged} was durable"
@@ -758,6 +791,7 @@ fn damage_is_reported(sync_freelist: bool) {
         // a file that is written anew under its name makes ext4 wait for the disk
         fs::remove_file(&data).unwrap();
         fs::write(&data, &image).unwrap();
+        remove_checksums(dir.path());
         let used = try_open(dir.path(), &small(rng.one_in(2))).and_then(|engine| {
             if !sync_freelist || rng.one_in(2) {
                 // a stored list of free pages is believed: only this finds out that it is wrong
@@ -824,6 +858,7 @@ fn a_page_that_leads_to_itself_is_reported() {
     let child = branch * PAGE_BYTES + 16 + 8;
     image[child..child + 8].copy_from_slice(&(branch as u64).to_le_bytes());
     fs::write(&data, &image).unwrap();
+    remove_checksums(dir.path());
     // with a stored list of free pages, opening walks no tree
     let engine = open_small(dir.path(), true);
     let view = engine.view().unwrap();
@@ -859,6 +894,7 @@ fn damage_names_the_leaf_and_not_the_root_above_it() {
     let (bucket_leaf, row_leaf) = (buckets.child(1), rows.child(1));
     let (bucket, row) = (page(bucket_leaf), page(row_leaf));
     drop((snapshot, engine));
+    remove_checksums(dir.path());
     let data = dir.path().join(DATA);
     let image = fs::read(&data).unwrap();
     let with_flags = |page: u64, flags: u8| {
@@ -1258,6 +1294,7 @@ fn the_check_finds_what_a_wrong_freelist_hides() {
     let at = meta.freelist as usize * PAGE_BYTES;
     let ids = format::decode_freelist(&image[at..at + PAGE_BYTES], meta.pages).unwrap();
     assert!(ids.len() > 3 && !ids.contains(&meta.root));
+    remove_checksums(dir.path());
     let found = |ids: &[u64]| {
         let mut image = image.clone();
         let list = format::encode_freelist(meta.freelist, ids, 1, PAGE_BYTES);

@@ -38,6 +38,7 @@ macro_rules! targets {
 targets! {
     apply 1000,
     bbolt 1000,
+    bbolt_checksums 100,
     bbolt_engine 100,
     certificate 1000,
     command_line 300,

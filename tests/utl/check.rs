@@ -62,6 +62,8 @@ fn a_damaged_page_of_the_database_is_named_with_its_offset() {
     let place =
         fs::read(&db).unwrap().windows(50).rposition(|window| window == [b'n'; 50]).unwrap();
     let page = place / 4096;
+    // As in a directory of etcd.
+    fs::remove_file(db.with_extension("tmp.checksums")).unwrap();
     change(&db, page * 4096 + 8, &[0xff, 0xff]);
     let before = files(&setup.data);
     damaged(&setup.data, &["(at byte ", "is corrupt: it is no branch or leaf"]);

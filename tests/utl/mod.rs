@@ -4,6 +4,7 @@
 mod check;
 mod compared;
 mod dump;
+mod page_checksums;
 mod paths;
 mod restore;
 

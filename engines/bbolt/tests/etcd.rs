@@ -165,7 +165,10 @@ fn options(sync_freelist: bool) -> Options {
 }
 
 fn open(data_dir: &Path, sync_freelist: bool) -> Bbolt {
-    Bbolt::open(&data_dir.join("member/snap"), &options(sync_freelist)).unwrap()
+    let engine = Bbolt::open(&data_dir.join("member/snap"), &options(sync_freelist)).unwrap();
+    while engine.add_checksums(1 << 20).unwrap().is_continue() {}
+    assert!(engine_bbolt::verify(&data_dir.join("member/snap/db")).unwrap());
+    engine
 }
 
 fn revision_key(main: u64) -> Vec<u8> {

@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{Durability, Engine, EngineError, Table};
-use engine_shared::replace::follow_links;
+use engine_bbolt::{CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX};
+use engine_shared::replace::{beside, follow_links};
 use quorate_proto::raftpb;
 
 use super::FileError;
@@ -195,6 +196,12 @@ impl Installer {
         if let Some(file) = home.file {
             // Its readers go on in the old file, which has no name any more.
             let place = follow_links(&home.path()).map_err(FileError::at("find", &home.path()))?;
+            // Both files have their checksums at every step. The opening keeps those that fit.
+            let checksums = beside(&aside.join(file), CHECKSUMS_SUFFIX);
+            if self.exists(&checksums)? {
+                self.rename(&checksums, &beside(&place, NEXT_CHECKSUMS_SUFFIX))?;
+                self.sync_parent(&place)?;
+            }
             self.rename(&aside.join(file), &place)?;
             self.sync_parent(&place)?;
         } else {

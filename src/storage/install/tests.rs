@@ -140,7 +140,10 @@ fn a_snapshot_replaces_the_target_of_a_symlinked_db() {
     let new = installer.install(&snapshot(9, &[1], &[])).unwrap();
     assert_eq!(stored(&*new).applied.0, 9);
     assert!(home.path().is_symlink() && home.installing().starts_with(&elsewhere));
-    assert_eq!(OsDisk.list(elsewhere.path()).unwrap(), ["etcd.db"]);
+    let mut names = OsDisk.list(elsewhere.path()).unwrap();
+    names.sort();
+    assert_eq!(names, ["etcd.db", "etcd.db.tmp.checksums"]);
+    assert!(new.has_checksums());
 }
 
 #[test]
@@ -218,6 +221,7 @@ fn a_crash_at_any_step_leaves_the_file_of_an_engine_that_shares_its_directory() 
         // Readers of the old engine continue.
         assert_eq!(stored(&*old).applied.0, 3);
         drop((old, installed));
+        assert!(engine_bbolt::verify(&home.path()).unwrap(), "halted after {halt}");
         let installer = installer(Arc::new(OsDisk));
         installer.clean().unwrap();
         let applied = stored(&*installer.open().unwrap()).applied.0;

@@ -189,15 +189,18 @@ pub struct Database {
 }
 
 impl Database {
-    /// Opens a file to read it. Waits for a server that writes it.
+    /// Opens a file to read it. Waits for a server that writes it. If it has page checksums, all are verified first.
     ///
     /// # Errors
-    /// `File`, `Refused`, `Database`.
+    /// `File`, `Refused`, `Database`, `Rows`.
     pub fn open(path: &Path, job: &Job<'_>) -> Result<Self, OfflineError> {
         let file = open_locked(path, job)?;
         let path = path.to_path_buf();
         match Reader::open(file) {
-            Ok(reader) => Ok(Database { path, reader: Arc::new(reader) }),
+            Ok(reader) => match engine_bbolt::verify(&path) {
+                Ok(_) => Ok(Database { path, reader: Arc::new(reader) }),
+                Err(source) => Err(OfflineError::Rows { path, source }),
+            },
             Err(source) => Err(OfflineError::Database { path, source }),
         }
     }

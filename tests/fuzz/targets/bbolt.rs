@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use engine_api::{Batch, Durability, Engine, Options, Table, View};
 use engine_bbolt::format::{HEADER_BYTES, META_BYTES, PAGE_SHIFTS, fnv64, u32_at};
-use engine_bbolt::{ABOUT, Bbolt, DATA};
+use engine_bbolt::{ABOUT, Bbolt, CHECKSUMS_SUFFIX, DATA};
 use engine_memory::Memory;
 use quorate::core::apply::StateMachine;
 use quorate::core::bbolt::{
@@ -160,6 +160,15 @@ pub fn bbolt_engine(data: &[u8]) {
     drop(engine);
     let engine = Bbolt::open(dir.path(), &options).expect("it was just written");
     assert_eq!(read(&engine), Some(expected));
+}
+
+/// The page checksums beside a sound database. It has to open whatever they hold.
+pub fn bbolt_checksums(data: &[u8]) {
+    let dir = scratch::directory();
+    let options = Options::defaults(&ABOUT);
+    drop(Bbolt::open(dir.path(), &options).unwrap());
+    fs::write(dir.path().join(format!("{DATA}{CHECKSUMS_SUFFIX}")), data).unwrap();
+    bounded(data, 16, || Bbolt::open(dir.path(), &options)).expect("the database is sound");
 }
 
 fn rows(view: &dyn View, table: Table) -> Option<Rows> {

@@ -27,7 +27,7 @@ mod v2;
 mod wal;
 
 pub use apply::apply;
-pub use bbolt::{bbolt, bbolt_engine, install};
+pub use bbolt::{bbolt, bbolt_checksums, bbolt_engine, install};
 pub use certificate::certificate;
 pub use config::{config_file, config_words};
 pub use dns::dns_config;

@@ -15,7 +15,7 @@ use crate::wal;
 use engine_built_in::{self as engines, BuiltIn};
 use quorate_core::wal::SegmentName;
 
-use super::copy::Tree;
+use super::copy::{Item, Tree};
 use super::target::CONVERTING;
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
@@ -112,6 +112,13 @@ impl Source {
             Some(file) => {
                 let dir = self.files.parent().expect("a file is in a directory");
                 tree.add(dir, &home.dir, Some(&|name| name == file))?;
+                // With its checksums, the copy is verified when it is read.
+                let from = self.engine.home(&self.dir).expect("it has files");
+                for (from, to) in from.paths().into_iter().zip(home.paths()).skip(1) {
+                    if let Ok(found) = from.metadata() {
+                        tree.files.push(Item { from, to, bytes: found.len() });
+                    }
+                }
             }
         }
         Ok(tree)

@@ -173,6 +173,11 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
             .engine
             .commit(&batch.0, Durability::Durable)
             .map_err(|error| engine.failed(error))?;
+        // A backup that was copied as a file has no checksums yet.
+        let add_checksums = || engine.engine.add_checksums(8 << 20);
+        while add_checksums().map_err(|error| engine.failed(error))?.is_continue() {
+            job.check()?;
+        }
         Ok((batch.1, reuses_ids))
     })?;
     job.check()?;

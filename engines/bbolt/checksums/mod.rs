@@ -1,0 +1,54 @@
+//! A checksum for each page, overflow pages included. The meta pages have their own.
+//!
+//! All checksums are in memory, and [`log`] keeps them in a file beside the database. They are not in their pages, so
+//! they also find a page that is whole, but stale or misplaced.
+
+pub(crate) mod log;
+
+use std::ops::Range;
+
+use parking_lot::RwLock;
+use twox_hash::XxHash3_64;
+
+/// Stands for the checksum of a page that has none yet.
+const UNKNOWN: u32 = 0;
+
+fn checksum(page: &[u8]) -> u32 {
+    (XxHash3_64::oneshot(page) as u32).max(UNKNOWN + 1)
+}
+
+/// The checksum of what was last written to each page, by page number.
+#[derive(Default, Debug)]
+pub(crate) struct Checksums(RwLock<Vec<u32>>);
+
+impl Checksums {
+    /// Notes the new content of a page.
+    pub(crate) fn set(&self, id: u64, page: &[u8]) {
+        let (id, sum) = (id as usize, checksum(page));
+        let mut sums = self.0.write();
+        if sums.len() <= id {
+            sums.resize(id + 1, UNKNOWN);
+        }
+        sums[id] = sum;
+    }
+
+    /// Whether a page that was read matches its checksum. A page without a checksum gets one.
+    pub(crate) fn accept(&self, id: u64, page: &[u8]) -> bool {
+        let expected = self.0.read().get(id as usize).copied().unwrap_or(UNKNOWN);
+        if expected == UNKNOWN {
+            self.set(id, page);
+            return true;
+        }
+        expected == checksum(page)
+    }
+
+    fn encode(&self, ids: Range<u64>, out: &mut Vec<u8>) {
+        let sums = self.0.read();
+        for id in ids {
+            out.extend_from_slice(&sums.get(id as usize).unwrap_or(&UNKNOWN).to_le_bytes());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
