@@ -31,9 +31,8 @@ fn bad_messages_are_named() {
     assert_eq!(
         refused(Message { commit: last + 1, ..message(HEARTBEAT) }),
         format!(
-            "commit index {} is beyond the last entry {last}: this member's log was truncated or lost; {}",
-            last + 1,
-            quorate::core::membership::REPLACE_MEMBER
+            "commit index {} is beyond the last entry {last}: this member's log was truncated or lost",
+            last + 1
         )
     );
     assert_eq!(

@@ -8,6 +8,7 @@ mod messages;
 mod reads;
 mod replication;
 mod restart;
+mod rollback;
 mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -9,13 +9,12 @@ use raft::eraftpb::MessageType::{self, *};
 
 use super::confchange::{self, ConfChangeError};
 use super::convert;
-use crate::membership::REPLACE_MEMBER;
 
 /// Terms and indexes above this are refused: a cluster cannot reach them, and arithmetic stays far from overflow.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 
 /// The reason why a message was refused. The caller only counts and logs it, because raft copes with lost messages.
-/// [`StepError::CommitBeyondLog`] is the exception.
+/// [`StepError::proves_loss`] names the exceptions.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 pub enum StepError {
     #[error("unknown message type {0}")]
@@ -41,10 +40,14 @@ pub enum StepError {
     /// The leader has committed entries that this member acknowledged and no longer has. Its log was lost or cut, so it
     /// must stop serving.
     #[error(
-        "commit index {commit} is beyond the last entry {last}: this member's log was truncated or lost; \
-         {REPLACE_MEMBER}"
+        "commit index {commit} is beyond the last entry {last}: this member's log was truncated or lost"
     )]
     CommitBeyondLog { commit: u64, last: u64 },
+    /// The same, but the log is long enough: it has older entries in their place, or does not know the term.
+    #[error(
+        "this member has acknowledged entry {index} in term {term}, but its log is from before that: it was rolled back"
+    )]
+    AcknowledgementLost { index: u64, term: u64 },
     #[error("member {from:x} acknowledges entry {index}, the last one is {last}")]
     AckBeyondLog { from: u64, index: u64, last: u64 },
     #[error("response from member {from:x}, which is not in the cluster")]
@@ -52,6 +55,13 @@ pub enum StepError {
     /// A forwarded proposal found no leader, or a leader that is handing over.
     #[error("forwarded proposal dropped")]
     ProposalDropped,
+}
+
+impl StepError {
+    /// Whether this member has lost what it had persisted, so that it must not take part in raft.
+    pub fn proves_loss(&self) -> bool {
+        matches!(self, Self::CommitBeyondLog { .. } | Self::AcknowledgementLost { .. })
+    }
 }
 
 /// This member's state when a message arrives.
@@ -235,6 +245,10 @@ pub(super) fn admit(
     match kind {
         MsgHeartbeat if followed && message.commit > facts.last => {
             Err(StepError::CommitBeyondLog { commit: message.commit, last: facts.last })
+        }
+        // The index is at most what this member has acknowledged in that term, which it had persisted before.
+        MsgHeartbeat if message.term > facts.term && message.commit > facts.committed => {
+            Err(StepError::AcknowledgementLost { index: message.commit, term: message.term })
         }
         MsgSnapshot
             if followed

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate::core::raft::{Config, Node, ProposeError, RestoredState, StepError, confchange};
+use quorate::core::raft::{Config, Node, ProposeError, RestoredState, confchange};
 use quorate::core::types::{Index, MemberId, Term};
 use quorate::peer::codec::decode_message;
 use quorate_proto::raftpb::{
@@ -180,7 +180,7 @@ impl Member {
 
     fn step(&mut self, message: Message) -> Result<(), Stopped> {
         match self.node.step(message) {
-            Err(StepError::CommitBeyondLog { .. }) => Err(Stopped),
+            Err(error) if error.proves_loss() => Err(Stopped),
             _ => Ok(()),
         }
     }

@@ -1,5 +1,6 @@
 //! [`Node`]: a raft member, around the raft crate's `RawNode`.
 
+mod heartbeat;
 mod output;
 mod propose;
 mod reads;
@@ -57,6 +58,12 @@ pub struct Node {
     reads_leader: u64,
     /// The index of the last received snapshot; 0 if there is none.
     received: u64,
+    /// The index of the snapshot that the log began with at the start.
+    start_index: u64,
+    /// For so many more ticks under a leader, a heartbeat below `start_index` gets an append response.
+    announce_ticks: usize,
+    /// A term, and the last index that this member has acknowledged in it, as far as heartbeats show.
+    acknowledged: (u64, u64),
     removed: bool,
     quarantined: bool,
 }
@@ -141,6 +148,9 @@ impl Node {
             committed_term: 0,
             reads_leader: 0,
             received: 0,
+            start_index: front,
+            announce_ticks: config.election_ticks / 2,
+            acknowledged: (0, 0),
             removed: false,
             quarantined: false,
             raw,
@@ -155,8 +165,15 @@ impl Node {
         self.quarantined = quarantined;
     }
 
+    pub fn is_quarantined(&self) -> bool {
+        self.quarantined
+    }
+
     /// Lets one tick of time pass. A leader whose disk is stalled has another member lead, if one can.
     pub fn tick(&mut self) {
+        if self.raw.raft.leader_id != 0 {
+            self.announce_ticks = self.announce_ticks.saturating_sub(1);
+        }
         self.disk.tick(!self.pending.is_empty());
         if self.is_leader() && self.disk.is_stalled() {
             self.lead_without_disk();
@@ -213,15 +230,18 @@ impl Node {
     /// Takes a message from another member.
     ///
     /// # Errors
-    /// [`StepError`]: nothing changed, the message is dropped. See [`StepError::CommitBeyondLog`].
-    pub fn step(&mut self, message: raftpb::Message) -> Result<(), StepError> {
-        let kind = validate::well_formed(&message, self.id)?;
+    /// [`StepError`]: nothing changed, the message is dropped. See [`StepError::proves_loss`].
+    pub fn step(&mut self, mut message: raftpb::Message) -> Result<(), StepError> {
+        let mut kind = validate::well_formed(&message, self.id)?;
         if self.quarantined {
             return Ok(());
         }
         match validate::admit(&message, kind, &self.facts(message.from))? {
             Verdict::Step => {}
             Verdict::Drop => return Ok(()),
+        }
+        if message.term >= self.raw.raft.term {
+            kind = self.adjust_to_log(&mut message, kind)?;
         }
         let grows = matches!(kind, MessageType::MsgAppend | MessageType::MsgPropose);
         if grows && !message.entries.is_empty() && self.is_overfull() {
