@@ -203,6 +203,7 @@ impl Node {
             liveness: liveness.clone(),
             exit,
             metrics,
+            witness: None,
             snapshots: Snapshots::new(
                 Box::new(Canned(database)),
                 SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap(),

@@ -25,6 +25,7 @@ pub mod snap_fallback;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;
 pub mod wal;
+pub mod witness_file;
 
 /// An operation that the operating system refused.
 #[derive(thiserror::Error, Clone, Debug)]

@@ -71,6 +71,7 @@ targets! {
     wal 1000,
     wal_crash 1000,
     wal_records 1000,
+    witness 1000,
 }
 
 #[test]

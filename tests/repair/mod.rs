@@ -9,6 +9,7 @@
 //! ```
 
 mod faults;
+mod rollback;
 
 use std::path::PathBuf;
 use std::process::Command;

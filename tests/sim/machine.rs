@@ -453,6 +453,7 @@ impl Machine {
             liveness: shared.reachable.clone(),
             exit,
             metrics: Metrics::global(),
+            witness: None,
             snapshots: Snapshots::new(Box::new(from_engine), snapshots),
             members: shared.published.load().members.clone(),
         };

@@ -3,6 +3,8 @@
 pub mod history;
 pub mod policy;
 
+pub mod witness;
+
 use std::fmt;
 
 /// What a member can no longer trust. A repair of a later kind includes the earlier kinds.

@@ -24,6 +24,7 @@ use crate::assembly;
 use crate::config::Config;
 use crate::logging::with_causes;
 use crate::member::{Actors, Member};
+use crate::peer::witness::Witness;
 use crate::storage::lock::DataDirLock;
 
 /// How long a member that its own raft refuses waits for the reason.
@@ -41,6 +42,7 @@ pub(super) struct Daemon {
     pub(super) actors: Actors,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) checks: assembly::Checks,
+    pub(super) witness: Arc<Witness>,
     pub(super) wal: Addr<WalWriter>,
     /// Receives the reasons for which parts of the member cannot go on.
     pub(super) exits: mpsc::UnboundedReceiver<Reason>,
@@ -103,6 +105,7 @@ impl Daemon {
                 return ExitReason::Failed;
             }
         };
+        self.witness.start(self.checks.dialer.clone()).await;
         self.accept(|_| true, &accepting);
         tracing::info!(took = ?started.elapsed(), "ready to serve client requests");
         notify_ready();
@@ -198,6 +201,7 @@ impl Daemon {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         self.member.hand_over().await;
+        self.witness.finish(&self.checks.dialer).await;
         if let Some(tracer) = self.member.tracer() {
             // While the log is open: raft would take a closed log for a disk that does not answer.
             tracer.shutdown(request_timeout.min(LAST_SPANS)).await;

@@ -44,6 +44,7 @@ use crate::peer::network::Network;
 use crate::peer::raft_routes::PeerHandler;
 use crate::peer::snapshot::{FromEngine, Snapshots};
 use crate::peer::v2_api_support::Agreement;
+use crate::peer::witness::Witness;
 use crate::spans::{self, Tracer};
 use crate::storage::disk::{OsDisk, SharedDisk};
 use crate::storage::initial_log::{FOUNDING_TERM, InitialLog};
@@ -127,6 +128,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let raft_thread = arbiters.start("raft");
     let network = Mailbox::<Network>::new(peer_messages::MAILBOX);
     let (exit, exits) = Exit::new();
+    let witness =
+        Witness::open(&config, member_storage.disk.clone(), shared.clone(), exit.clone(), &node);
     let parts = Dependencies {
         shared: shared.clone(),
         exit: exit.clone(),
@@ -150,7 +153,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         log_end,
     };
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
-    let deps = peer_deps(&config, &shared, &actors, exit, dialer, snapshots);
+    let deps = peer_deps(&config, &shared, &actors, exit, dialer, snapshots, witness.clone());
     let peer_handler = connect_peers(&config, deps, network, remotes, &raft_thread);
     if let Some(initial_member) = initial_member {
         let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
@@ -183,6 +186,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         actors,
         peers,
         checks,
+        witness,
         wal,
         exits,
         listeners,
@@ -456,6 +460,7 @@ fn peer_deps(
     exit: Exit,
     dialer: Dialer,
     snapshots: SnapDir,
+    witness: Arc<Witness>,
 ) -> context::Dependencies {
     let from_engine = FromEngine {
         shared: shared.clone(),
@@ -476,6 +481,7 @@ fn peer_deps(
         exit,
         metrics: Metrics::global(),
         members: shared.published.load().members.clone(),
+        witness: Some(witness),
         snapshots: Snapshots::new(Box::new(from_engine), snapshots),
     }
 }

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use arc_swap::ArcSwap;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 use quorate_proto::raftpb::Message as RaftMessage;
 use tokio::sync::mpsc;
 
 use super::client::Dialer;
 use super::snapshot::Snapshots;
 use super::v2_api_support;
+use super::witness::Witness;
 use crate::actors::exit::Exit;
 use crate::actors::peer_messages::Liveness;
 use crate::actors::raft::{SnapshotDone, Step, Unreachable};
@@ -19,6 +20,7 @@ use crate::config::{Url, url};
 use crate::core::membership::ETCD_VERSION;
 use crate::core::membership::Membership;
 use crate::core::raft::MSG_PROP;
+use crate::core::repair::witness::Report;
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::rate_limit::Seldom;
 use crate::metrics::Metrics;
@@ -97,6 +99,7 @@ pub struct PeerContext {
     /// The members as of the last applied change.
     pub members: ArcSwap<Membership>,
     pub snapshots: Snapshots,
+    pub witness: Option<Arc<Witness>>,
     /// Decides which refusals of strangers are logged: members of other clusters and releases ask many times a second.
     pub strangers: Seldom,
     /// Decides which log lines tell of messages that a member does not get, because it does not apply the v2 API. Raft
@@ -120,6 +123,8 @@ pub struct Dependencies {
     pub exit: Exit,
     pub metrics: &'static Metrics,
     pub snapshots: Snapshots,
+    /// `None` for a network without a member, in a test.
+    pub witness: Option<Arc<Witness>>,
     /// The members at start.
     pub members: Arc<Membership>,
 }
@@ -151,6 +156,7 @@ impl PeerContext {
             metrics: deps.metrics,
             members: ArcSwap::new(deps.members),
             snapshots: deps.snapshots,
+            witness: deps.witness,
             strangers: Seldom::every(STRANGERS_TOLD_EVERY),
             held_back: Seldom::every(STRANGERS_TOLD_EVERY),
             unknown_peer: OnceLock::new(),
@@ -170,6 +176,18 @@ impl PeerContext {
             request = request.header(*name, value);
         }
         request
+    }
+
+    /// Adds what this member has witnessed of `to`, to a request or response with raft messages for it.
+    pub(super) fn add_witnessed(&self, to: MemberId, headers: &mut HeaderMap) {
+        if let Some(witness) = &self.witness {
+            witness.add_header(to, headers);
+        }
+    }
+
+    /// See [`Witness::admits`].
+    pub(super) fn admits(&self, from: MemberId, report: Option<Report>) -> bool {
+        self.witness.as_ref().is_none_or(|witness| witness.admits(from, report))
     }
 
     /// Stops this member: `by` says that it was removed.

@@ -22,6 +22,7 @@ pub mod snapshot;
 pub mod stream;
 mod urls;
 pub mod v2_api_support;
+pub mod witness;
 
 use std::sync::Arc;
 

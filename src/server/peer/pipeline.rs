@@ -20,6 +20,7 @@ use super::context::PeerContext;
 use super::peer::{Peer, Task};
 use super::v2_api_support;
 use crate::config::Url;
+use crate::core::types::MemberId;
 
 /// Messages that wait for their turn.
 const QUEUE_MAX: usize = 64;
@@ -99,17 +100,20 @@ impl Connection {
     pub async fn post(
         &mut self,
         net: &PeerContext,
+        to: MemberId,
         url: &Url,
         path: &str,
         content_type: &'static str,
         body: Body,
     ) -> Result<(), PostError> {
-        let request = net
+        let mut request = net
             .introduce(Request::post(path))
             .header(header::HOST, client::host_header(url))
             .header(header::CONTENT_TYPE, content_type)
+            .header("X-Raft-To", to.to_string())
             .body(body)
             .expect("the headers of a member are valid");
+        net.add_witnessed(to, request.headers_mut());
         let response = self.ask(request).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), ANSWER_MAX).collect().await;
@@ -179,7 +183,9 @@ async fn post(
             v2_api_support::check(&mut connection, &net, &url).await?;
         }
         let body = Body::from(body);
-        connection.post(&net, &url, "/raft", "application/protobuf", body).await?;
+        connection
+            .post(&net, MemberId(message.to), &url, "/raft", "application/protobuf", body)
+            .await?;
         Ok(connection)
     };
     let result = tokio::time::timeout(ANSWER_WITHIN, posting)

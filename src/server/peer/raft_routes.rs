@@ -18,7 +18,7 @@ use super::context::{MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
 use super::snapshot::Incoming;
 use super::stream::stream_writer;
-use super::v2_api_support;
+use super::{v2_api_support, witness};
 use crate::api::http::response::{method_not_allowed, text_error};
 use crate::config::duration::GoDuration;
 use crate::core::membership::ETCD_VERSION;
@@ -38,11 +38,13 @@ pub struct PeerHandler {
 
 /// Answers raft's paths.
 pub fn router(peer_handler: Arc<PeerHandler>) -> Router {
+    let reports = peer_handler.net.witness.clone().map(witness::router);
     Router::new()
         .route("/raft", any(message))
         .route("/raft/snapshot", any(snapshot))
         .route("/raft/stream/{kind}/{from}", any(stream))
         .with_state(peer_handler)
+        .merge(reports.unwrap_or_default())
 }
 
 /// Whether this release works with a server of `version`. The patch does not count.
@@ -111,13 +113,13 @@ fn refuse_cluster(net: &PeerContext, headers: &HeaderMap) -> Option<Response> {
 }
 
 /// Reads a member ID as members write it.
-fn member_id(text: &str) -> Option<MemberId> {
+pub(super) fn member_id(text: &str) -> Option<MemberId> {
     // from_str_radix alone would accept a sign.
     let plain = text.bytes().all(|b| b.is_ascii_hexdigit());
     plain.then(|| u64::from_str_radix(text, 16).ok().map(MemberId)).flatten()
 }
 
-fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(super) fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok()).filter(|text| !text.is_empty())
 }
 
@@ -144,6 +146,14 @@ fn admit_post(
     }
     learn(peer_handler, request.headers());
     let from = text_of(request.headers(), "X-Server-From").and_then(member_id);
+    // The sender may still know this address as another member's.
+    let for_us = text_of(request.headers(), "X-Raft-To").and_then(member_id) == Some(net.local);
+    let witnessed = text_of(request.headers(), witness::HEADER).filter(|_| for_us);
+    let witnessed = witnessed.and_then(|text| text.parse().ok());
+    // A removed member gets the refusal that stops it, later.
+    if from.is_some_and(|from| !net.is_removed(from) && !net.admits(from, witnessed)) {
+        return Err(Box::new(refuse(net, StatusCode::SERVICE_UNAVAILABLE, witness::WHY_REFUSED)));
+    }
     Ok(from.map(|from| from.to_string()).unwrap_or_default())
 }
 
@@ -346,7 +356,9 @@ async fn stream(
         }
         Ok(AttachResult::Yes) => {
             net.liveness.heard_v2(from, applies_v2);
-            introduced(with_cluster(net, Response::new(Body::new(stream_body))))
+            let mut response = Response::new(Body::new(stream_body));
+            net.add_witnessed(from, response.headers_mut());
+            introduced(with_cluster(net, response))
         }
         Ok(AttachResult::Unknown) => {
             if for_us {

@@ -186,7 +186,7 @@ async fn send(
             v2_api_support::check(&mut connection, &net, &url).await?;
         }
         let kind = "application/octet-stream";
-        connection.post(&net, &url, "/raft/snapshot", kind, body).await
+        connection.post(&net, to, &url, "/raft/snapshot", kind, body).await
     };
     tokio::select! {
         posted = posting => posted?,

@@ -21,10 +21,11 @@ use super::client::Connection;
 use super::codec::{CodecError, Decoder, Encoder, StreamKind};
 use super::context::PeerContext;
 use super::peer::{Peer, StreamDown, StreamUp};
-use super::raft_routes;
 use super::urls::SharedUrls;
+use super::{raft_routes, witness};
 use crate::config::Url;
 use crate::core::raft::MSG_SNAP;
+use crate::core::repair::witness::Report;
 use crate::core::types::MemberId;
 use crate::metrics::PeerMetrics;
 
@@ -173,6 +174,8 @@ pub enum StreamError {
     Removed { url: String },
     #[error("remote server version {0} is incompatible")]
     Version(String),
+    #[error("{}", witness::WHY_REFUSED)]
+    RolledBack,
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
@@ -338,6 +341,9 @@ impl Reader {
                 if !head.chunked {
                     return Err(StreamError::NotStream("it is not chunked"));
                 }
+                if !self.net.admits(self.remote, head.witnessed) {
+                    return Err(StreamError::RolledBack);
+                }
                 Ok(OpenStream { stream, buffer })
             }
             410 => Err(StreamError::Removed { url: url.to_string() }),
@@ -438,6 +444,8 @@ pub struct Head {
     pub length: usize,
     /// The version that the other side names.
     pub version: Option<String>,
+    /// This member's last report, as the other side has kept it.
+    pub witnessed: Option<Report>,
 }
 
 impl Head {
@@ -455,6 +463,7 @@ impl Head {
             chunked: false,
             length: 0,
             version: None,
+            witnessed: None,
         };
         for header in response.headers.iter() {
             let value = String::from_utf8_lossy(header.value);
@@ -464,6 +473,8 @@ impl Head {
                 head.length = value.trim().parse().unwrap_or(0);
             } else if header.name.eq_ignore_ascii_case("x-server-version") {
                 head.version = Some(value.into_owned());
+            } else if header.name.eq_ignore_ascii_case(witness::HEADER) {
+                head.witnessed = value.parse().ok();
             }
         }
         Ok(Some(head))

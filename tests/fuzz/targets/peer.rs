@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream;
+use quorate::core::repair::witness::{Ledger, Report};
 use quorate::core::types::MemberId;
 use quorate::peer::codec::{CodecError, Decoder, Encoder, StreamKind};
 use quorate::peer::snapshot::Incoming;
@@ -116,4 +117,14 @@ pub fn peer_snapshot(data: &[u8]) {
     };
     let whole = bounded(data, 256, || message(bytes.len().max(1)));
     assert_eq!(message(step), whole, "it depends on the cuts");
+}
+
+/// The report of a member, and the file that keeps reports. Its fields are read before its checksum.
+pub fn witness(data: &[u8]) {
+    if let Ok(report) = String::from_utf8_lossy(data).parse::<Report>() {
+        assert_eq!(report.to_string().parse(), Ok(report));
+    }
+    if let Some(ledger) = bounded(data, 16, || Ledger::decode(data)) {
+        assert_eq!(Ledger::decode(&ledger.encode()), Some(ledger));
+    }
 }

@@ -47,7 +47,8 @@ use crate::actors::reply_batching::Waiter;
 use crate::actors::request::{NoReadIndex, Proposal, ProposalResult, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
 use crate::actors::wal_writer::{APPENDS_IN_FLIGHT, Append, Persisted, SyncCommit, WalWriter};
-use crate::core::raft::{MSG_PROP, MSG_SNAP, Node, Output, StepError};
+use crate::core::raft::{MSG_PROP, MSG_SNAP, Node, Output};
+use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::{Index, MemberId};
 use crate::metrics::Metrics;
 
@@ -289,8 +290,8 @@ impl RaftActor {
         let from = MemberId(message.from);
         match self.node.step(message) {
             Ok(()) => {}
-            Err(error @ StepError::CommitBeyondLog { .. }) => {
-                self.exit.fail("raft", &error);
+            Err(error) if error.proves_loss() => {
+                self.exit.damaged(Finding::new(DamageKind::Wal, error));
                 return false;
             }
             Err(error) => {
@@ -670,6 +671,7 @@ impl Handler<EndQuarantine> for RaftActor {
 
     fn handle(&mut self, _: EndQuarantine, ctx: &mut Self::Context) {
         self.node.set_quarantined(false);
+        self.shared.raft.quarantined.store(false, Ordering::Release);
         self.campaign_if_alone();
         self.drive_soon(ctx);
     }

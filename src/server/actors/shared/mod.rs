@@ -28,6 +28,7 @@ use crate::core::membership::Version;
 use crate::core::mvcc::hash::{CompactionHashes, KvHash};
 use crate::core::mvcc::{ReadError, ValueReader};
 use crate::core::reconfig::{Connectivity, STABLE_AFTER};
+use crate::core::repair::witness::{Ledger, Report};
 use crate::core::types::{ClusterId, Index, MemberId, Revision, Term};
 use crate::core::v2::StoreSnapshot;
 use crate::metrics::{InFlight, Metrics};
@@ -56,6 +57,8 @@ pub struct Shared {
     pub deadlines: Deadlines,
     /// The members that the peer network can reach.
     pub reachable: Arc<Liveness>,
+    /// What the other members have reported of their logs.
+    pub witnessed: Mutex<Ledger>,
     /// The hashes of compactions, for the comparison with other members. If a snapshot replaces the store, its hashes
     /// go too.
     pub compaction_hashes: ArcSwap<CompactionHashes>,
@@ -128,6 +131,7 @@ impl Shared {
             raft: RaftView::default(),
             deadlines: Deadlines::default(),
             reachable: Arc::default(),
+            witnessed: Mutex::default(),
             compaction_hashes: ArcSwap::default(),
             sizes: Default::default(),
             measured: AtomicU64::new(applied.0),
@@ -181,6 +185,11 @@ impl Shared {
         self.has_streams.store(there_are, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         self.published.load().store.revision()
+    }
+
+    /// The last report of member `id` that this member has witnessed.
+    pub fn report_of(&self, id: MemberId) -> Option<Report> {
+        self.witnessed.lock().reports.get(&id).copied()
     }
 
     /// How well this member is connected to member `id`.

@@ -25,6 +25,8 @@ pub struct RaftView {
     pub committed: AtomicU64,
     /// See `Node::decides_alone`.
     pub decides_alone: AtomicBool,
+    /// See `Node::set_quarantined`.
+    pub quarantined: AtomicBool,
     /// See [`Shared::is_fenced`].
     fenced: AtomicBool,
     /// Whether the disk under the log has not answered for an election timeout. This member may lead or follow.

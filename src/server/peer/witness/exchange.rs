@@ -1,0 +1,151 @@
+//! The exchange of reports: a POST with the sender's report, answered with the receiver's. Either body may be empty.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::{HeaderMap, Request, StatusCode};
+use http_body_util::Full;
+use hyper::client::conn::http1::SendRequest;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Witness;
+use crate::actors::spawn::task;
+use crate::api::http::response::text_error;
+use crate::config::Url;
+use crate::core::repair::witness::{Position, Report};
+use crate::core::types::MemberId;
+use crate::peer::client::{self, Dialer};
+use crate::peer::cluster_info;
+use crate::peer::raft_routes::{member_id, text_of};
+
+const PATH: &str = "/quorate/witness";
+const BODY_MAX: usize = 256;
+/// The pause between two rounds.
+const EVERY: Duration = Duration::from_secs(1);
+/// The longest time by which a round delays a start or a stop.
+const DELAY_MAX: Duration = Duration::from_millis(500);
+/// The pause for a peer without this path. After an upgrade, the peer begins the exchange itself.
+const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(600);
+
+/// Answers the exchanges that other members begin.
+pub fn router(witness: Arc<Witness>) -> Router {
+    Router::new()
+        .route(PATH, post(answer).layer(DefaultBodyLimit::max(BODY_MAX)))
+        .with_state(witness)
+}
+
+async fn answer(State(witness): State<Arc<Witness>>, headers: HeaderMap, body: String) -> Response {
+    let shared = &witness.shared;
+    let id = |name: &str| text_of(&headers, name).and_then(member_id);
+    let for_us = id("X-Raft-To") == Some(shared.member_id)
+        && text_of(&headers, "X-Etcd-Cluster-ID") == Some(shared.cluster_id.to_string().as_str());
+    let from = id("X-Server-From").filter(|id| shared.published.load().members.get(*id).is_some());
+    // In quarantine, the sender may belong to an earlier cluster with the same IDs.
+    let Some(from) = from.filter(|_| for_us && !witness.is_quarantined()) else {
+        return text_error(StatusCode::PRECONDITION_FAILED, "unknown cluster, sender or receiver");
+    };
+    if !body.is_empty() {
+        match body.parse::<Report>() {
+            Ok(report) => witness.record(from, report).await,
+            Err(error) => return text_error(StatusCode::BAD_REQUEST, &error.to_string()),
+        }
+    }
+    witness.body().into_response()
+}
+
+/// The state of the exchange with a peer.
+#[derive(Default)]
+struct Link {
+    urls: Vec<Url>,
+    /// Picks the URL.
+    failures: usize,
+    /// Kept, so that an exchange needs no TLS handshake.
+    connection: Option<SendRequest<Full<Bytes>>>,
+    /// This member's position at the last exchange.
+    told: Position,
+    paused_until: Option<Instant>,
+}
+
+impl Witness {
+    /// Exchanges reports now, and from then on in a task of this thread. The member has published itself.
+    pub async fn start(self: &Arc<Self>, dialer: Dialer) {
+        self.published.store(true, Ordering::Release);
+        let mut links = BTreeMap::new();
+        timeout(DELAY_MAX, self.round(&dialer, &mut links)).await.ok();
+        let witness = self.clone();
+        task(async move {
+            loop {
+                sleep(EVERY).await;
+                witness.round(&dialer, &mut links).await;
+            }
+        });
+    }
+
+    /// Exchanges reports before a stop.
+    pub async fn finish(&self, dialer: &Dialer) {
+        timeout(DELAY_MAX, self.round(dialer, &mut BTreeMap::new())).await.ok();
+    }
+
+    /// Exchanges reports with each connected peer that does not know this member's position.
+    async fn round(&self, dialer: &Dialer, links: &mut BTreeMap<MemberId, Link>) {
+        let (members, applied) = (self.shared.published.load().members.clone(), self.applied());
+        links.retain(|id, _| members.get(*id).is_some());
+        for peer in members.members().filter(|peer| peer.id != self.shared.member_id.0) {
+            links.entry(MemberId(peer.id)).or_default().urls = cluster_info::peer_urls(peer);
+        }
+        let mut exchanges = Vec::new();
+        for (&id, link) in links {
+            let paused = link.paused_until.is_some_and(|until| Instant::now() < until);
+            if link.told == applied || paused || self.shared.reachable.since(id).is_none() {
+                continue;
+            }
+            exchanges.push(async move {
+                match timeout(dialer.timeout, self.exchange(dialer, id, link)).await {
+                    Ok(Some(())) => link.told = applied,
+                    // The streams log why a peer cannot be reached.
+                    _ => link.failures += 1,
+                }
+            });
+        }
+        join_all(exchanges).await;
+    }
+
+    async fn exchange(&self, dialer: &Dialer, to: MemberId, link: &mut Link) -> Option<()> {
+        let url = &link.urls[link.failures.checked_rem(link.urls.len())?];
+        let mut connection = match link.connection.take().filter(SendRequest::is_ready) {
+            Some(connection) => connection,
+            // Its task ends when the sender is dropped.
+            None => client::open(dialer, url).await.ok()?.0,
+        };
+        let request = Request::post(PATH)
+            .header("X-Etcd-Cluster-ID", self.shared.cluster_id.to_string())
+            .header("X-Server-From", self.shared.member_id.to_string())
+            .header("X-Raft-To", to.to_string())
+            .body(Full::from(self.body()))
+            .expect("hex is a header value");
+        let response = client::send(&mut connection, url, request).await.ok()?;
+        if response.status() == StatusCode::NOT_FOUND {
+            link.paused_until = Some(Instant::now() + UNSUPPORTED_PAUSE);
+        }
+        if response.status() != StatusCode::OK {
+            return None;
+        }
+        link.connection = Some(connection);
+        if !response.body().is_empty() {
+            self.record(to, str::from_utf8(response.body()).ok()?.parse().ok()?).await;
+        }
+        Some(())
+    }
+
+    fn body(&self) -> String {
+        self.own_report().map(|report| report.to_string()).unwrap_or_default()
+    }
+}

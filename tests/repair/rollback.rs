@@ -1,0 +1,166 @@
+//! Data directories that were replaced by an older copy.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate::core::repair::witness::Ledger;
+use quorate::core::types::MemberId;
+use quorate::storage::disk::OsDisk;
+use quorate::storage::witness_file::WitnessFile;
+
+use super::*;
+use crate::scenario::with_own_cluster;
+
+const WITNESSED: &str = "has witnessed that this member applied";
+
+async fn three(engine: &str) -> Cluster {
+    Cluster::start(Program::Quorate, 3, options(engine)).await
+}
+
+/// Copies the directory of a member that is stopped or paused.
+fn copy(member: &Member) -> PathBuf {
+    let copy = member.dir.join("copy");
+    let mut cp = Command::new("cp");
+    assert!(
+        cp.args(["-a", "--sparse=always"]).arg(&member.data).arg(&copy).status().unwrap().success()
+    );
+    copy
+}
+
+async fn copy_stopped(cluster: &mut Cluster, node: Node) -> PathBuf {
+    cluster.terminate(node).await;
+    let copy = copy(&cluster.members[node]);
+    cluster.run(node);
+    cluster.wait_serving(node).await;
+    copy
+}
+
+fn roll_back(member: &Member, copy: &Path) {
+    faults::wipe(member);
+    fs::rename(copy, &member.data).unwrap();
+}
+
+fn ledger(member: &Member) -> Ledger {
+    WitnessFile::new(Arc::new(OsDisk), &member.data).read().unwrap_or_default()
+}
+
+/// Has `node` apply a put, and waits until the disk of C shows that.
+async fn c_witnesses(cluster: &Cluster, node: Node) {
+    let (client, id) = (cluster.client(node), MemberId(cluster.id(node).await));
+    wait_for("a put", || async { client.put("seen", "").await.map_err(|e| e.to_string()) }).await;
+    let applied = client.status().await.unwrap().raft_applied_index;
+    wait_for("a report", || async {
+        let ledger = ledger(&cluster.members[C]);
+        let known = ledger.reports.get(&id).is_some_and(|it| it.applied.index.0 >= applied);
+        known.then_some(()).ok_or(format!("{ledger:?}"))
+    })
+    .await;
+}
+
+/// C is down. Only A and B get the keys, and then B loses them.
+async fn b_waits_for_a(cluster: &mut Cluster, copy: &Path) {
+    fill(cluster).await;
+    cluster.kill(A);
+    cluster.kill(B);
+    roll_back(&cluster.members[B], copy);
+    let from = [B, C].map(|node| cluster.members[node].log_text().len());
+    cluster.run(C);
+    cluster.run_until(B, WAITING).await;
+    cluster.wait_logged(B, from[0], WITNESSED).await;
+    for (node, from) in [B, C].into_iter().zip(from) {
+        assert!(!cluster.members[node].log_text()[from..].contains("elected leader"));
+    }
+    cluster.run(A);
+    is_repaired(cluster, B, 1).await;
+}
+
+fn none_is_damaged(cluster: &Cluster) {
+    for member in &cluster.members {
+        assert!(!member.log_text().contains(DAMAGED), "{}", member.log_text());
+    }
+}
+
+#[test]
+fn the_copy_of_a_stopped_member_elects_no_leader() {
+    with_own_cluster(async {
+        let mut cluster = three("redb").await;
+        let copy = copy_stopped(&mut cluster, B).await;
+        cluster.terminate(C).await;
+        b_waits_for_a(&mut cluster, &copy).await;
+    });
+}
+
+#[test]
+fn the_copy_of_a_running_member_elects_no_leader() {
+    with_own_cluster(async {
+        let mut cluster = three("redb").await;
+        cluster.pause(B);
+        let copy = copy(&cluster.members[B]);
+        cluster.go_on(B);
+        c_witnesses(&cluster, B).await;
+        cluster.kill(C);
+        b_waits_for_a(&mut cluster, &copy).await;
+    });
+}
+
+/// A copy of C's engine would bring B's log as far as C has witnessed.
+#[test]
+fn the_repair_of_an_engine_does_not_hide_a_rollback() {
+    with_own_cluster(async {
+        let mut cluster = three("redb").await;
+        let copy = copy_stopped(&mut cluster, B).await;
+        faults::zero(&copy.join("member/engine-redb/data.redb"), 0);
+        c_witnesses(&cluster, B).await;
+        cluster.terminate(C).await;
+        b_waits_for_a(&mut cluster, &copy).await;
+    });
+}
+
+#[test]
+fn a_new_cluster_can_be_forced_from_an_old_copy_while_witnesses_run() {
+    with_own_cluster(async {
+        let mut cluster = three("redb").await;
+        let copy = copy_stopped(&mut cluster, B).await;
+        c_witnesses(&cluster, B).await;
+        cluster.kill(A);
+        cluster.kill(B);
+        roll_back(&cluster.members[B], &copy);
+        cluster.members[B].args.push("--force-new-cluster".to_owned());
+        cluster.run(B);
+        cluster.wait_serving(B).await;
+        cluster.client(B).put("alone", "").await.unwrap();
+        none_is_damaged(&cluster);
+    });
+}
+
+#[test]
+fn neither_a_crash_nor_a_new_cluster_with_the_same_ids_is_a_rollback() {
+    with_own_cluster(async {
+        let mut cluster = filled(3, options("memory")).await;
+        for refounded in [false, true] {
+            c_witnesses(&cluster, B).await;
+            for node in [A, B, C] {
+                cluster.kill(node);
+                if refounded {
+                    fs::remove_dir_all(cluster.members[node].data.join("member/wal")).unwrap();
+                }
+            }
+            cluster.heal();
+            cluster.wait_ready().await;
+            none_is_damaged(&cluster);
+        }
+    });
+}
+
+#[test]
+fn a_member_without_fsync_reports_nothing() {
+    with_own_cluster(async {
+        let own_args = vec![vec![], vec!["--unsafe-no-fsync".to_owned()], vec![]];
+        let options = Options { own_args, ..options("redb") };
+        let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
+        c_witnesses(&cluster, A).await;
+        cluster.terminate(B).await;
+        assert_eq!(ledger(&cluster.members[C]).reports.len(), 1);
+    });
+}
