@@ -8,6 +8,7 @@ pub mod autocompact;
 pub mod bbolt;
 pub mod cluster_version;
 pub mod command;
+pub mod compare;
 pub mod downgrade;
 pub mod durability;
 pub mod event;

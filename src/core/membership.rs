@@ -196,6 +196,11 @@ impl Membership {
         self.members.values()
     }
 
+    /// The members that are no learners.
+    pub fn voters(&self) -> Vec<MemberId> {
+        self.conf_state().voters.into_iter().map(MemberId).collect()
+    }
+
     /// IDs that may never return.
     pub fn removed(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.removed.iter().copied()

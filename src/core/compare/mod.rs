@@ -1,0 +1,141 @@
+//! The default comparison of members: what their digests say about who has diverged.
+//!
+//! A member is blamed only if a majority of the voters agree with each other against it, twice in a row. Learners are
+//! compared, but have no vote: each is a copy of some leader.
+
+mod digest;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::digest::{Slice, State};
+use crate::types::MemberId;
+
+/// A part of the replicated state that has a digest of its own.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Part {
+    Keys,
+    Revision,
+    Leases,
+    /// Whether authentication is on, and if so its revision.
+    Auth,
+    Users,
+    Roles,
+    Members,
+    Alarms,
+}
+
+impl Part {
+    /// The parts of a [`State`].
+    pub const OF_STATE: [Part; 7] = [
+        Self::Revision,
+        Self::Leases,
+        Self::Auth,
+        Self::Users,
+        Self::Roles,
+        Self::Members,
+        Self::Alarms,
+    ];
+}
+
+pub type Parts = BTreeSet<Part>;
+pub type Digests = BTreeMap<Part, u32>;
+/// The answers of the members to the same question.
+pub type Votes = BTreeMap<MemberId, Digests>;
+
+/// The names of `parts`, for a log line.
+pub fn names(parts: &Parts) -> String {
+    parts.iter().map(|part| format!("{part:?}").to_lowercase()).collect::<Vec<_>>().join(",")
+}
+
+/// Whether `group`, whose members have equal data, outvotes all others. A sole voter needs a second member on its side.
+pub fn is_majority(group: &[MemberId], voters: &[MemberId]) -> bool {
+    group.len() > 1 && group.iter().filter(|id| voters.contains(id)).count() > voters.len() / 2
+}
+
+/// Whether any two members differ, so that the question has to be asked a second time.
+pub fn differ(votes: &Votes) -> bool {
+    votes.values().zip(votes.values().skip(1)).any(|(one, next)| one != next)
+}
+
+/// The findings of one member in one comparison.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Report {
+    local: MemberId,
+    voters: Vec<MemberId>,
+    /// The members that differ from the majority.
+    pub outvoted: BTreeMap<MemberId, Parts>,
+    /// Parts in which members differ, and nobody can be blamed.
+    pub disputed: Parts,
+    /// Parts of which a majority has not confirmed all of this member's data.
+    pub unconfirmed: Parts,
+}
+
+/// The votes on one part.
+struct Tally {
+    groups: usize,
+    majority: Vec<MemberId>,
+    /// Empty without a majority.
+    minority: Vec<MemberId>,
+}
+
+impl Report {
+    pub fn new(local: MemberId, voters: Vec<MemberId>) -> Self {
+        Report {
+            local,
+            voters,
+            outvoted: BTreeMap::new(),
+            disputed: Parts::new(),
+            unconfirmed: Parts::new(),
+        }
+    }
+
+    fn tally(&self, part: Part, votes: &Votes) -> Tally {
+        let mut groups: BTreeMap<u32, Vec<MemberId>> = BTreeMap::new();
+        for (id, digests) in votes {
+            if let Some(digest) = digests.get(&part) {
+                groups.entry(*digest).or_default().push(*id);
+            }
+        }
+        let majority = groups.values().find(|group| is_majority(group, &self.voters));
+        let others = groups.values().filter(|group| majority.is_some_and(|most| most != *group));
+        Tally {
+            groups: groups.len(),
+            majority: majority.cloned().unwrap_or_default(),
+            minority: others.flatten().copied().collect(),
+        }
+    }
+
+    /// Counts the answers to a question about `parts`, and those to its repetition. Only a difference in both counts.
+    pub fn count(&mut self, parts: &[Part], first: &Votes, second: Option<&Votes>) {
+        for &part in parts {
+            let first = self.tally(part, first);
+            if !first.majority.contains(&self.local) {
+                self.unconfirmed.insert(part);
+            }
+            let Some(second) = second.map(|votes| self.tally(part, votes)) else { continue };
+            let mut blamed = first.minority;
+            blamed.retain(|id| second.minority.contains(id));
+            if blamed.is_empty() && first.groups > 1 && second.groups > 1 {
+                self.disputed.insert(part);
+            }
+            for id in blamed {
+                self.outvoted.entry(id).or_default().insert(part);
+            }
+        }
+    }
+
+    pub fn has_difference(&self) -> bool {
+        !self.outvoted.is_empty() || !self.disputed.is_empty()
+    }
+
+    /// The parts in which this member has diverged. Those from `before` stay until a majority confirms them.
+    pub fn diverged(&self, before: &Parts) -> Parts {
+        let now = self.outvoted.get(&self.local).into_iter().flatten();
+        now.chain(before.intersection(&self.unconfirmed)).copied().collect()
+    }
+}
