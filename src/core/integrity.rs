@@ -3,11 +3,12 @@
 //! Two hashes can be compared only if they were taken at the same revision, under the same compact revision. A hash
 //! that cannot be compared proves nothing: a member that is behind, or does not answer, is not suspect.
 //!
-//! A difference does not show which side is damaged. So a majority decides, and the member that compares has one vote
-//! like any other.
+//! A difference does not show which side is damaged. So a majority of the voters decides, and the member that compares
+//! counts like any other.
 
 use std::collections::BTreeMap;
 
+use super::compare::is_majority;
 use super::mvcc::hash::KvHash;
 use super::types::MemberId;
 
@@ -81,30 +82,39 @@ pub enum StartVerdict {
     Undecided,
 }
 
-/// Counts the comparable hashes, with the member's own. The majority is that of these hashes and not of all members:
-/// a member has to be able to start while others are down.
-pub fn start_verdict(own: &MemberHash, peers: &[PeerAnswer]) -> StartVerdict {
-    let mut votes = BTreeMap::from([(own.hash.hash, 1)]);
+/// Counts the comparable hashes, with that of member `local`. Only a majority of all `voters` outvotes it. To start, it
+/// needs only the majority of the voters that were compared, because others may be down.
+pub fn start_verdict(
+    local: MemberId,
+    own: &MemberHash,
+    peers: &[PeerAnswer],
+    voters: &[MemberId],
+) -> StartVerdict {
+    let mut groups = BTreeMap::from([(own.hash.hash, vec![local])]);
     for peer in peers {
         if let (Ok(theirs), None | Some(InitialCheckResult::Different)) =
             (&peer.answer, at_start(own, peer))
         {
-            *votes.entry(theirs.hash.hash).or_default() += 1;
+            groups.entry(theirs.hash.hash).or_default().push(peer.id);
         }
     }
-    let compared: usize = votes.values().sum();
-    match votes.iter().find(|(_, count)| **count > compared / 2) {
-        _ if votes.len() == 1 => StartVerdict::Agreed,
-        Some((hash, _)) if *hash == own.hash.hash => StartVerdict::InMajority,
-        Some(_) => StartVerdict::Outvoted,
-        None => StartVerdict::Undecided,
+    let compared: Vec<_> =
+        groups.values().flatten().copied().filter(|id| voters.contains(id)).collect();
+    if groups.len() == 1 {
+        StartVerdict::Agreed
+    } else if is_majority(&groups[&own.hash.hash], &compared) {
+        StartVerdict::InMajority
+    } else if outvoted(&groups, voters).contains(&local) {
+        StartVerdict::Outvoted
+    } else {
+        StartVerdict::Undecided
     }
 }
 
-/// The members to raise an alarm for, given groups with equal data: those outside the majority of all `members`, or 0
+/// The members to raise an alarm for, given groups with equal data: those outside the majority of all `voters`, or 0
 /// (the cluster) if groups differ and none is a majority.
-fn outvoted<K>(groups: &BTreeMap<K, Vec<MemberId>>, members: usize) -> Vec<MemberId> {
-    let is_majority = |group: &Vec<MemberId>| group.len() > members / 2;
+fn outvoted<K>(groups: &BTreeMap<K, Vec<MemberId>>, voters: &[MemberId]) -> Vec<MemberId> {
+    let is_majority = |group: &Vec<MemberId>| is_majority(group, voters);
     if groups.len() == 1 {
         Vec::new()
     } else if groups.values().any(is_majority) {
@@ -150,6 +160,7 @@ pub fn periodic(
     first: &MemberHash,
     second: &MemberHash,
     peers: &[PeerAnswer],
+    voters: &[MemberId],
 ) -> PeriodicVerdict {
     let suspects = suspects(leader, first, second, peers);
     let is_suspect = |id| suspects.iter().any(|suspect| suspect.id == id);
@@ -164,7 +175,7 @@ pub fn periodic(
     }
     let members = peers.len() + 1;
     // A leader that contradicts itself needs no vote.
-    let alarm = if is_suspect(leader) { vec![leader] } else { outvoted(&groups, members) };
+    let alarm = if is_suspect(leader) { vec![leader] } else { outvoted(&groups, voters) };
     let is_unanimous = alarm.is_empty() && members > 1 && groups[&None].len() == members;
     PeriodicVerdict { suspects, alarm, is_unanimous }
 }
@@ -231,6 +242,7 @@ impl CompactionCheck {
         leader: MemberId,
         own: &KvHash,
         peers: &[PeerAnswer],
+        voters: &[MemberId],
     ) -> CompactionVerdict {
         let mut groups = BTreeMap::from([(own.hash, vec![leader])]);
         let mut compared = 0;
@@ -248,7 +260,7 @@ impl CompactionCheck {
             self.agreed = self.agreed.max(Some(own.revision));
             return CompactionVerdict::Agreed;
         }
-        let alarm = outvoted(&groups, peers.len() + 1);
+        let alarm = outvoted(&groups, voters);
         CompactionVerdict::Different { groups, alarm }
     }
 }
@@ -266,6 +278,10 @@ mod tests {
 
     fn peer(id: u64, answer: Result<MemberHash, NoHash>) -> PeerAnswer {
         PeerAnswer { id: MemberId(id), answer }
+    }
+
+    fn voters(count: usize) -> Vec<MemberId> {
+        (1..).map(MemberId).take(count).collect()
     }
 
     fn silent() -> Result<MemberHash, NoHash> {
@@ -320,7 +336,8 @@ mod tests {
         ] {
             let peers: Vec<_> =
                 answers.into_iter().zip(2..).map(|(answer, id)| peer(id, answer)).collect();
-            let suspects = periodic(LEADER, &own, &second, &peers).suspects;
+            let suspects =
+                periodic(LEADER, &own, &second, &peers, &voters(peers.len() + 1)).suspects;
             let expected: Vec<_> =
                 expected.into_iter().map(|(id, why)| Mismatch { id: MemberId(id), why }).collect();
             assert_eq!(suspects, expected, "{second:?} {peers:?}");
@@ -359,7 +376,11 @@ mod tests {
             let peers: Vec<_> =
                 answers.into_iter().zip(2..).map(|(answer, id)| peer(id, answer)).collect();
             let mut check = CompactionCheck::default();
-            assert_eq!(check.compare(LEADER, &own.hash, &peers), expected, "{peers:?}");
+            assert_eq!(
+                check.compare(LEADER, &own.hash, &peers, &voters(peers.len() + 1)),
+                expected,
+                "{peers:?}"
+            );
             let settled = check.open([own.hash]).is_empty();
             assert_eq!(settled, expected == Agreed, "{peers:?}");
         }
@@ -371,10 +392,16 @@ mod tests {
         let answer = |hash: KvHash| peer(2, Ok(MemberHash { hash, newest: 90 }));
         let mut check = CompactionCheck::default();
         assert_eq!(check.open([at(9), at(6), at(3)]), [at(9), at(6), at(3)]);
-        assert_eq!(check.compare(LEADER, &at(6), &[answer(at(6))]), CompactionVerdict::Agreed);
+        assert_eq!(
+            check.compare(LEADER, &at(6), &[answer(at(6))], &voters(2)),
+            CompactionVerdict::Agreed
+        );
         assert_eq!(check.open([at(9), at(6), at(3)]), [at(9)]);
         // An older one does not open those between again.
-        assert_eq!(check.compare(LEADER, &at(3), &[answer(at(3))]), CompactionVerdict::Agreed);
+        assert_eq!(
+            check.compare(LEADER, &at(3), &[answer(at(3))], &voters(2)),
+            CompactionVerdict::Agreed
+        );
         assert_eq!(check.open([at(9), at(6), at(3)]), [at(9)]);
     }
 
@@ -395,11 +422,27 @@ mod tests {
             (vec![with(8), with(8)], Outvoted),
             (vec![with(7), with(8), with(8), with(8)], Outvoted),
             (vec![with(8), silent()], Undecided),
+            (vec![with(8), with(8), silent(), silent()], Undecided),
             (vec![with(8), with(9)], Undecided),
         ] {
             let peers = peers(answers);
-            assert_eq!(start_verdict(&hashed(7, 3, 10), &peers), expected, "{peers:?}");
+            assert_eq!(
+                start_verdict(LEADER, &hashed(7, 3, 10), &peers, &voters(peers.len() + 1)),
+                expected,
+                "{peers:?}"
+            );
         }
+    }
+
+    #[test]
+    fn learners_that_copied_a_damaged_voter_do_not_outvote_the_others() {
+        let (own, voters) = (hashed(7, 3, 10), voters(3));
+        let peers = peers([7, 8, 8, 8].map(|hash| Ok(hashed(hash, 3, 10))).into());
+        let damaged = [3, 4, 5].map(MemberId);
+        assert_eq!(start_verdict(LEADER, &own, &peers, &voters), StartVerdict::InMajority);
+        assert_eq!(periodic(LEADER, &own, &own, &peers, &voters).alarm, damaged);
+        let verdict = CompactionCheck::default().compare(LEADER, &own.hash, &peers, &voters);
+        assert!(matches!(verdict, CompactionVerdict::Different { alarm, .. } if alarm == damaged));
     }
 
     #[test]
@@ -424,7 +467,7 @@ mod tests {
             (own, vec![with(8), with(9)], vec![0], false),
         ] {
             let peers = peers(answers);
-            let verdict = periodic(LEADER, &own, &second, &peers);
+            let verdict = periodic(LEADER, &own, &second, &peers, &voters(peers.len() + 1));
             let alarm: Vec<_> = alarm.into_iter().map(MemberId).collect();
             assert_eq!((verdict.alarm, verdict.is_unanimous), (alarm, is_unanimous), "{peers:?}");
         }

@@ -89,6 +89,10 @@ async fn own_hash(shared: &Arc<Shared>) -> Result<MemberHash, RoundError> {
     }
 }
 
+fn voters(shared: &Shared) -> Vec<MemberId> {
+    shared.published.load().members.voters()
+}
+
 /// Asks all other members at once.
 async fn ask_all(shared: &Shared, peers: &dyn Peers, revision: i64) -> Vec<PeerAnswer> {
     let members = shared.published.load().members.clone();
@@ -120,7 +124,7 @@ pub async fn check_at_start(
         .await
         .map_err(|error| format!("{local} failed to fetch hash ({error})"))?;
     let answers = ask_all(shared, peers, own.newest).await;
-    let verdict = integrity::start_verdict(&own, &answers);
+    let verdict = integrity::start_verdict(local, &own, &answers, &voters(shared));
     for peer in answers {
         let Some(found) = integrity::at_start(&own, &peer) else { continue };
         let text = match found {
@@ -189,7 +193,8 @@ async fn periodic(
         return Err(RoundError::ReadIndex);
     }
     let second = own_hash(&deps.shared).await?;
-    let verdict = integrity::periodic(deps.shared.member_id, &first, &second, &peers);
+    let verdict =
+        integrity::periodic(deps.shared.member_id, &first, &second, &peers, &voters(&deps.shared));
     Ok((verdict, peers.iter().filter(|peer| peer.answer.is_ok()).count()))
 }
 
@@ -303,7 +308,8 @@ impl CorruptionChecker {
         if peers.is_empty() {
             return false;
         }
-        match self.check.compare(self.deps.shared.member_id, own, peers) {
+        match self.check.compare(self.deps.shared.member_id, own, peers, &voters(&self.deps.shared))
+        {
             CompactionVerdict::Agreed => {
                 tracing::info!(
                     revision = own.revision,
