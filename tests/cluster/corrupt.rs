@@ -2,10 +2,13 @@
 
 use std::future::Future;
 use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine_api::{Batch, Durability, Engine, Table};
 use prost::Message as _;
+use quorate::core::mvcc::encoding::revision_key;
+use quorate::core::types::Revision;
 use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
@@ -19,7 +22,7 @@ use crate::scenario::{metric, others, page, with_own_cluster};
 
 /// Whose newest value is damaged.
 const KEY: &str = "k3";
-const WRONG: &[u8] = b"what nobody has put";
+pub const WRONG: &[u8] = b"what nobody has put";
 const ALARMS: &str = "etcd_debugging_server_alarms";
 const PERIODIC: &str = "--corrupt-check-time=1s";
 const PERIODIC_ROUND: &str = "finished peer corruption check";
@@ -28,7 +31,7 @@ const COMPACTIONS: [&str; 2] =
 const COMPACTION_AGREED: &str = "successfully checked hash on whole cluster";
 
 /// Runs a test that opens the engine of a member.
-fn on_redb(test: impl Future<Output = ()>) {
+pub fn on_redb(test: impl Future<Output = ()>) {
     if Program::from_env() == Program::Etcd {
         needs::missing("the store of etcd is not opened here");
         return;
@@ -37,7 +40,7 @@ fn on_redb(test: impl Future<Output = ()>) {
 }
 
 /// A cluster with ten keys, each put twice, that all members have applied.
-async fn filled(members: usize, args: &[&str]) -> Cluster {
+pub async fn filled(members: usize, args: &[&str]) -> Cluster {
     // Elections are rare: the tests follow the log of the leader.
     let options = Options::calm().with(args);
     let cluster = Cluster::start(Program::from_env(), members, options).await;
@@ -50,12 +53,17 @@ async fn filled(members: usize, args: &[&str]) -> Cluster {
     cluster
 }
 
+/// The engine of a member that does not run. Its commits have valid checksums, so only a comparison finds them.
+pub fn engine_of(cluster: &Cluster, node: Node) -> Arc<dyn Engine> {
+    let redb = quorate::engines::find("redb").unwrap();
+    let dir = redb.dir(&cluster.members[node].data).unwrap();
+    redb.open(&dir, &engine_api::Options::defaults(redb.about)).unwrap()
+}
+
 /// Changes the newest value of [`KEY`] in the engine of a member that does not run to `value`, and nothing else.
 /// Answers the previous value.
 fn store(cluster: &Cluster, node: Node, value: &[u8]) -> Vec<u8> {
-    let dir = cluster.members[node].data.join("member/engine-redb");
-    let engine =
-        engine_redb::Redb::open(&dir, &engine_api::Options::defaults(&engine_redb::ABOUT)).unwrap();
+    let engine = engine_of(cluster, node);
     let mut newest = None;
     let view = engine.view().unwrap();
     view.scan(Table::Key, Bound::Unbounded, Bound::Unbounded, &mut |revision, stored| {
@@ -76,7 +84,7 @@ fn store(cluster: &Cluster, node: Node, value: &[u8]) -> Vec<u8> {
 }
 
 /// Restarts a member with another value stored; answers the value that was there.
-async fn restart_with(cluster: &mut Cluster, node: Node, value: &[u8]) -> Vec<u8> {
+pub async fn restart_with(cluster: &mut Cluster, node: Node, value: &[u8]) -> Vec<u8> {
     cluster.terminate(node).await;
     let before = store(cluster, node, value);
     cluster.run(node);
@@ -106,7 +114,7 @@ fn is_corrupt<T: std::fmt::Debug>(answer: Result<T, Status>) {
 }
 
 /// The value of [`KEY`] in this member's own engine.
-async fn local_value(client: &Client) -> Vec<u8> {
+pub async fn local_value(client: &Client) -> Vec<u8> {
     let request =
         pb::RangeRequest { key: KEY.into(), serializable: true, ..pb::RangeRequest::default() };
     let response = client.range(request).await.unwrap();
@@ -151,12 +159,12 @@ async fn all_are_alarmed(cluster: &Cluster, member: u64) {
     }
 }
 
-fn logged(cluster: &Cluster, node: Node, text: &str) -> usize {
+pub fn logged(cluster: &Cluster, node: Node, text: &str) -> usize {
     cluster.members[node].log_text().matches(text).count()
 }
 
 /// Waits until `node` has logged `text` so many times more.
-async fn logs_again(cluster: &Cluster, node: Node, text: &str, times: usize) {
+pub async fn logs_again(cluster: &Cluster, node: Node, text: &str, times: usize) {
     let enough = logged(cluster, node, text) + times;
     wait_for(text, || async {
         let now = logged(cluster, node, text);
@@ -326,8 +334,37 @@ fn a_sound_member_starts_while_a_damaged_one_runs() {
     });
 }
 
+#[test]
+fn a_failed_checksum_is_repaired_without_an_alarm_and_the_copy_is_checked() {
+    on_redb(async {
+        let mut cluster = filled(3, &[PERIODIC, "--feature-gates=InitialCorruptCheck=true"]).await;
+        let (leader, damaged) = (cluster.leader().await, cluster.follower().await);
+        cluster.terminate(damaged).await;
+        // Below the checksums.
+        let dir = cluster.members[damaged].data.join("member/engine-redb");
+        let raw =
+            engine_redb::Redb::open(&dir, &engine_api::Options::defaults(&engine_redb::ABOUT))
+                .unwrap();
+        let key = revision_key(Revision::main(15), false);
+        let mut row = raw.view().unwrap().get(Table::Key, &key).unwrap().unwrap().to_vec();
+        let at = row.windows(8).position(|bytes| bytes == b"right 13").unwrap();
+        row[at] ^= 1;
+        let mut batch = Batch::default();
+        batch.put(Table::Key, key, row);
+        raw.commit(&batch, Durability::Durable).unwrap();
+        drop(raw);
+
+        cluster.run_until(damaged, "initial corruption checking passed").await;
+        assert_eq!(logged(&cluster, damaged, "repaired this member from a peer"), 1);
+        cluster.wait_serving(damaged).await;
+        assert_eq!(local_value(&cluster.client(damaged)).await, b"right 13");
+        logs_again(&cluster, leader, PERIODIC_ROUND, 2).await;
+        assert_eq!(cluster.client(leader).alarms().await.unwrap(), []);
+    });
+}
+
 /// Puts, deletes and compacts until the task is dropped.
-async fn busy(client: Client, writer: usize) {
+pub async fn busy(client: Client, writer: usize) {
     for n in 0_usize.. {
         let key = format!("k{}", n * (writer + 1) % 40);
         let done = if n % 7 == writer {

@@ -20,7 +20,7 @@ use crate::rig::{PATIENCE, failpoints, wait_for};
 use crate::scenario::{fill, others, with_own_cluster};
 
 /// What takes more than this cluster, and who sees it move.
-const ELSEWHERE: [(&str, &str); 10] = [
+const ELSEWHERE: &[(&str, &str)] = &[
     ("etcd_debugging_store_reads_total", "tests/v2"),
     ("etcd_debugging_store_writes_total", "tests/v2"),
     ("etcd_debugging_store_expires_total", "tests/v2"),
@@ -29,6 +29,9 @@ const ELSEWHERE: [(&str, &str); 10] = [
     ("etcd_http_received_total", "tests/v2"),
     ("etcd_http_failed_total", "tests/v2"),
     ("etcd_http_successful_duration_seconds", "tests/v2"),
+    ("quorate_member_diverged", "tests/cluster/compare.rs"),
+    ("quorate_members_differ", "tests/cluster/compare.rs"),
+    ("quorate_comparisons_total", "tests/cluster/compare.rs"),
     ("etcd_network_snapshot_send_failures", "tests/peer.rs"),
     ("quorate_connections_closed_for_room_total", "tests/abuse.rs"),
 ];

@@ -2,6 +2,8 @@
 //!
 //! `QUORATE_TEST_PROGRAM=etcd` runs the same against etcd.
 
+mod auto_promote;
+mod compare;
 mod corrupt;
 mod crash;
 mod disk;

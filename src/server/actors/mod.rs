@@ -14,7 +14,7 @@
 //! monitor ── Requests (cluster version, end of an alarm, expiry of the v2 API) ──► raft ◄── Requests (alarms, read index) ── integrity
 //! downgrade ── Requests (end of a downgrade) ──► raft
 //! raft ── Send ──► peer ── Step, Unreachable, SnapshotDone ──► raft
-//! applier ── Members ──► peer
+//! applier ── Members ──► peer      peer/compare ── StateAt ──► applier
 //! api/v2 ── Watch, Unwatch, GetStats (actors/v2_watchers.rs) ──► applier ══ events (a channel) ══► api/v2
 //! applier ── TakeSnapshot ──► snapshotter ── SaveSnapshot, Release ──► wal
 //! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── DropWaiters ──► raft ──► applier

@@ -10,12 +10,18 @@ use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::{AlarmOptions, Monitor};
 use crate::actors::shared::Shared;
+use crate::actors::spawn::task;
 use crate::config::{Config, Gate};
 use crate::core::membership::server_version;
+use crate::core::repair::DamageKind;
 use crate::core::types::Index;
 use crate::member::{Actors, Member};
+use crate::peer::auto_promote;
 use crate::peer::client::Dialer;
+use crate::peer::compare::Comparison;
 use crate::peer::hashkv::HashClient;
+use crate::storage::disk::OsDisk;
+use crate::storage::repair::Marks;
 
 /// The parts of a member that its background tasks use.
 #[derive(Clone)]
@@ -72,5 +78,21 @@ pub fn start_checks(config: &Config, checks: &Checks) {
             peers,
         };
         CorruptionChecker::new(deps, options).start();
+    }
+    if let Some(interval) = config.compare_interval() {
+        // The operator's shell has another working directory.
+        let dir = &config.member.data_dir;
+        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.clone());
+        let comparison = Comparison {
+            member: member.clone(),
+            shared: shared.clone(),
+            dialer: dialer.clone(),
+            exit: checks.exit.clone(),
+            mark: Marks::new(Arc::new(OsDisk), &dir).path(DamageKind::Diverged),
+        };
+        task(comparison.run(interval));
+    }
+    if config.auto_promote() {
+        task(auto_promote::run(member.clone(), shared.clone(), dialer.clone()));
     }
 }

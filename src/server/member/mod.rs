@@ -5,6 +5,7 @@
 //! `defragment.rs` gives space back. Only these files know the actors and their state.
 
 mod defragment;
+mod digest;
 mod lease;
 mod peer_queries;
 mod propose;
@@ -26,6 +27,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+pub use self::digest::NoDigest;
 pub use self::lease::NotPrimary;
 pub use self::peer_queries::{Leader, LeaderFuture, NoAnswer, RETRY};
 pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};

@@ -225,6 +225,39 @@ impl Member {
     }
 
     async fn promote_here(&self, id: MemberId) -> Result<(), ChangeError> {
+        self.check_caught_up(id).await?;
+        self.propose_promotion(id).await
+    }
+
+    /// Whether this member, as the leader, would promote `id` now.
+    ///
+    /// # Errors
+    /// The reason against it.
+    pub async fn check_promotion(&self, id: MemberId) -> Result<(), ChangeError> {
+        self.check_caught_up(id).await?;
+        Ok(self.check_quorum_after_promotion()?)
+    }
+
+    /// Proposes that this learner becomes a voter. The caller has made sure that it has caught up.
+    ///
+    /// # Errors
+    /// `Reconfig`, `Request`, `NotLearner`, `NotFound`.
+    pub async fn propose_own_promotion(&self) -> Result<(), ChangeError> {
+        self.check_quorum_after_promotion()?;
+        self.propose_promotion(self.id()).await?;
+        self.metrics.learner_promote_successes.increment(1);
+        Ok(())
+    }
+
+    /// The strict check without its warning, for callers that ask again and again.
+    fn check_quorum_after_promotion(&self) -> Result<(), ReconfigError> {
+        if !self.limits.strict_reconfig {
+            return Ok(());
+        }
+        reconfig::may_promote(&self.published().members)
+    }
+
+    async fn check_caught_up(&self, id: MemberId) -> Result<(), ChangeError> {
         self.wait_applied().await?;
         let status = self.raft_status().await?;
         if status.role != Role::Leader {
@@ -237,6 +270,10 @@ impl Member {
         if !reconfig::is_ready(learner, leader) {
             return Err(ChangeError::NotReady);
         }
+        Ok(())
+    }
+
+    async fn propose_promotion(&self, id: MemberId) -> Result<(), ChangeError> {
         let allowed = self.allowed(|now, _| reconfig::may_promote(now));
         let member = MemberRecord { id: id.0, ..MemberRecord::default() };
         let context = ChangeContext { member, is_promote: true };

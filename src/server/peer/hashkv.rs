@@ -188,7 +188,7 @@ impl Peers for HashClient {
     }
 }
 
-async fn ask(
+pub(super) async fn ask(
     dialer: &Dialer,
     url: &Url,
     cluster_id: ClusterId,

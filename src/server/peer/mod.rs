@@ -3,9 +3,11 @@
 //! [`network`] has a [`peer`] for every other member; all of them share [`context`]. [`stream`], [`pipeline`] and
 //! [`snapshot`] carry messages to a peer, [`codec`] makes their bytes. [`raft_routes`] takes the messages of the others.
 
+pub mod auto_promote;
 pub mod client;
 pub mod cluster_info;
 pub mod codec;
+pub mod compare;
 pub mod context;
 mod dial;
 pub mod hashkv;
@@ -31,7 +33,7 @@ use axum::extract::State;
 use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
+use axum::routing::{any, get};
 
 use self::raft_routes::PeerHandler;
 use crate::access::Access;
@@ -55,8 +57,10 @@ pub fn questions(access: Arc<Access>) -> Router {
         .route("/downgrade/enabled", any(downgrading))
         .route("/raft/probing", any(probing))
         .route(v2_api_support::PATH, any(v2_api_support::page))
+        .route(auto_promote::PATH, get(auto_promote::promotable))
         .fallback(not_found)
         .with_state(member.clone())
+        .merge(compare::router(member.clone()))
         .merge(hashkv::router(member))
         .merge(leader_routes::router(access))
 }

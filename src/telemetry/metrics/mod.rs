@@ -398,6 +398,12 @@ catalogue! {
         "1 while the write-ahead log has waited for the disk longer than an election timeout, else 0.";
     disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
         "Times that the write-ahead log waited for the disk longer than an election timeout.";
+    member_diverged: Gauge = "quorate_member_diverged", [], NONE,
+        "1 while a majority of the voters has other data than this member, else 0.";
+    members_differ: Gauge = "quorate_members_differ", [], NONE,
+        "1 if this member's last comparison found a difference between any members, else 0.";
+    comparisons: CounterVec = "quorate_comparisons_total", ["result"], NONE,
+        "Comparisons of this member with its peers; result is equal, partial or different.";
     repairing: Gauge = "quorate_repair_in_progress", [], NONE,
         "1 while this member is damaged and waits for a copy from a peer, or receives it, else 0.";
     repairs: CounterVec = "quorate_repairs_total", ["kind"], NONE,

@@ -2,7 +2,7 @@
 //!
 //! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft/mod.rs, `BatchCommitted` from
 //!      actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and the daemon,
-//!      `Flush` from actors/snapshot_export.rs, `SaveIndex` from the daemon
+//!      `Flush` from actors/snapshot_export.rs, `SaveIndex` from the daemon, `StateAt` from member/digest.rs
 //! out: `Applied`, `ConfChanged` to actors/raft/mod.rs; `Events` to actors/watch.rs; `LeaseChanges` to actors/lease.rs;
 //!      `Members` to the peer network; `Commit` to actors/committer.rs; `Compacted` to actors/compactor.rs;
 //!      `TakeSnapshot` to actors/snapshotter.rs; logins and revoked tokens to a [`TokenSink`]
@@ -25,6 +25,7 @@ mod compact;
 mod install;
 mod metrics;
 mod save_index;
+mod state_at;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,7 @@ use crate::storage::install::Installer;
 pub use batches::{Checkpoint, Flush};
 pub use compact::{CompactSlice, Slice};
 pub use save_index::SaveIndex;
+pub use state_at::StateAt;
 
 use backlog::Backlog;
 use batches::{InFlightBatch, PendingBatch};
@@ -153,6 +155,8 @@ pub struct Applier {
     applier_metrics: ApplierMetrics,
     /// The callers on this member whose requests are not applied yet.
     waiters: Waiters,
+    /// The callers that wait for the state at a later index.
+    states_wanted: Vec<StateAt>,
     backlog: Backlog,
     /// The compaction whose slices are under way.
     compaction: Option<Compaction>,
@@ -203,6 +207,7 @@ impl Applier {
             options,
             metrics: Metrics::global(),
             waiters: Waiters::default(),
+            states_wanted: Vec::new(),
             backlog: Backlog::default(),
             nospace: false,
             own_nospace: false,
@@ -276,6 +281,9 @@ impl Applier {
                         begun = Some(Term(entry.term));
                     }
                     self.settle(entry, outcome, &mut answers, &mut changes);
+                    if !self.states_wanted.is_empty() {
+                        self.hand_out_states();
+                    }
                 }
                 Err(error) => {
                     // The member stops. No caller of this batch gets an answer, and the log still has all its entries.

@@ -1,0 +1,142 @@
+//! The default comparison of members: when it runs, and what follows from it.
+//!
+//! Each member compares itself with all others, so none has to trust another's verdict. Nothing goes into the raft log.
+//! `round.rs` gathers the digests, `wire.rs` carries them, and core/compare decides.
+
+mod round;
+mod wire;
+
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+pub use self::wire::router;
+use super::client::Dialer;
+use crate::actors::exit::Exit;
+use crate::actors::shared::Shared;
+use crate::actors::spawn::{blocking, blocks_here};
+use crate::core::compare::{Parts, Report, names};
+use crate::member::Member;
+
+/// The time from a start to the first comparison.
+const FIRST_AFTER: Duration = Duration::from_secs(5);
+/// The first comparison leaves out the keys of a larger store, so that a rolling restart stays cheap.
+const FIRST_BYTES_MAX: u64 = 64 << 20;
+/// The speed of the scrub after a difference.
+const SCRUB_BYTES_PER_S: f64 = (64 << 20) as f64;
+
+/// Compares a member with its peers, and reports differences. It raises no alarm and overwrites nothing.
+pub struct Comparison {
+    pub member: Arc<Member>,
+    pub shared: Arc<Shared>,
+    pub dialer: Dialer,
+    pub exit: Exit,
+    /// The file by which an operator has this member's data replaced.
+    pub mark: PathBuf,
+}
+
+impl Comparison {
+    /// Compares soon, and then about every `interval`, until the member stops.
+    pub async fn run(self, interval: Duration) {
+        let metrics = self.member.metrics();
+        // Up to half of the second wait is left out, so that members that start together do not read together.
+        let second = interval - interval / 200 * (self.member.id().0 % 100) as u32;
+        let waits =
+            [FIRST_AFTER.min(interval), second].into_iter().chain(std::iter::repeat(interval));
+        let (mut diverged, mut is_scrubbed) = (Parts::new(), false);
+        for (turn, wait) in waits.enumerate() {
+            tokio::time::sleep(wait).await;
+            if self.member.is_stopping() {
+                return;
+            }
+            if self.member.published().members.members().len() < 2 {
+                diverged.clear();
+                self.set_diverged(false);
+                metrics.members_differ.set(0.0);
+                continue;
+            }
+            let with_keys = turn > 0 || self.shared.sizes().live <= FIRST_BYTES_MAX;
+            let report = round::compare(&self.member, &self.dialer, with_keys).await;
+            diverged = report.diverged(&diverged);
+            self.set_diverged(!diverged.is_empty());
+            // A failed checksum outranks any vote, and also decides a tie.
+            let is_suspect = !diverged.is_empty() || !report.disputed.is_empty();
+            if is_suspect && !is_scrubbed {
+                self.scrub().await;
+            }
+            if self.member.is_stopping() {
+                return;
+            }
+            is_scrubbed = is_suspect;
+            self.report(&report, &diverged);
+        }
+    }
+
+    fn set_diverged(&self, is_diverged: bool) {
+        self.shared.diverged.store(is_diverged, Ordering::Release);
+        self.member.metrics().member_diverged.set(f64::from(is_diverged));
+    }
+
+    /// Verifies the engine. Damage stops the member for a repair.
+    async fn scrub(&self) {
+        let member = self.member.clone();
+        let scrubbing = blocking(move || {
+            let engine = member.published().engine.clone();
+            // A snapshot may replace the engine, and remove its files.
+            let is_in_use =
+                || !member.is_stopping() && Arc::ptr_eq(&engine, &member.published().engine);
+            let scrubbed = engine.scrub(&mut |bytes| {
+                if !blocks_here() {
+                    std::thread::sleep(Duration::from_secs_f64(bytes as f64 / SCRUB_BYTES_PER_S));
+                }
+                if is_in_use() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            scrubbed.err().filter(|_| is_in_use())
+        });
+        if let Ok(Some(error)) = scrubbing.await
+            && !self.exit.report_if_damage(&error)
+        {
+            tracing::warn!(%error, "failed to scrub the engine after a comparison");
+        }
+    }
+
+    fn report(&self, report: &Report, diverged: &Parts) {
+        let local = self.member.id();
+        if !diverged.is_empty() {
+            let remedy = format!(
+                "a majority can be wrong, so nothing is replaced by itself; to take the majority's data, stop \
+                 this member, run `touch {}`, and start it",
+                self.mark.display()
+            );
+            tracing::error!(
+                "local-member-id" = %local,
+                parts = names(diverged),
+                "has-checksums" = self.member.published().engine.has_checksums(),
+                remedy,
+                "this member differs from the majority"
+            );
+        }
+        for (id, parts) in report.outvoted.iter().filter(|(id, _)| **id != local) {
+            tracing::warn!("remote-peer-id" = %id, parts = names(parts), "a peer differs from the majority");
+        }
+        if !report.disputed.is_empty() {
+            tracing::error!(
+                parts = names(&report.disputed),
+                remedy = "keep all data directories, and start the voters that are down",
+                "members differ, and no majority shows which is right"
+            );
+        }
+        let result = match (report.has_difference(), report.unconfirmed.is_empty()) {
+            (true, _) => "different",
+            (false, true) => "equal",
+            (false, false) => "partial",
+        };
+        let unconfirmed = (!report.unconfirmed.is_empty()).then(|| names(&report.unconfirmed));
+        tracing::info!(result, unconfirmed, "compared this member with its peers");
+        let metrics = self.member.metrics();
+        metrics.members_differ.set(f64::from(report.has_difference()));
+        metrics.comparisons.with(&[result]).increment(1);
+    }
+}

@@ -1,0 +1,192 @@
+//! One comparison: finds questions that all members can answer while writes and compactions go on, and gathers the votes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use tokio::time::{Instant, sleep};
+
+use super::wire::{Answer, Remote, SLICE_BYTES};
+use crate::actors::spawn::blocking;
+use crate::core::compare::{Digests, Part, Report, Slice, Votes, differ};
+use crate::core::types::{Index, MemberId};
+use crate::member::{Member, NoDigest};
+use crate::peer::client::Dialer;
+use crate::peer::hashkv;
+
+/// How often a question is adjusted for members that cannot answer it.
+const TRIES: usize = 8;
+/// The pause before a slice is `PAUSE_FACTOR` times as long as the last slice took, within these bounds.
+const PAUSE_MIN: Duration = Duration::from_millis(30);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_FACTOR: u32 = 4;
+/// `HashKV` reads a whole store for one answer.
+const HASH_KV_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time for a follower to reach the revision of a `HashKV`, for which it does not wait.
+const HASH_KV_DELAY: Duration = Duration::from_millis(200);
+
+struct Round<'a> {
+    member: &'a Arc<Member>,
+    dialer: &'a Dialer,
+    peers: Vec<Remote>,
+    report: Report,
+    pause: Duration,
+}
+
+/// Compares this member with all others; the keys only if `with_keys`.
+pub(super) async fn compare(member: &Arc<Member>, dialer: &Dialer, with_keys: bool) -> Report {
+    let members = member.published().members.clone();
+    let others = members.members().filter(|peer| peer.id != member.id().0);
+    let peers =
+        join_all(others.map(|peer| Remote::connect(dialer, member.cluster_id(), peer))).await;
+    let report = Report::new(member.id(), members.voters());
+    let mut round = Round { member, dialer, peers, report, pause: PAUSE_MIN };
+    round.vote(&Part::OF_STATE, async |round| round.state().await).await;
+    if !with_keys {
+        round.report.unconfirmed.insert(Part::Keys);
+    } else if round.peers.iter().any(|peer| peer.lacks_digests) {
+        round.vote(&[Part::Keys], async |round| round.hash_kv().await.unwrap_or_default()).await;
+    } else {
+        round.keys().await;
+    }
+    round.report
+}
+
+/// Separates the digests from the reasons for which there are none.
+fn sort(answers: Vec<(MemberId, Answer)>) -> (Votes, Vec<NoDigest>) {
+    let refusals =
+        answers.iter().filter_map(|(_, answer)| answer.as_ref().err().copied()).collect();
+    (answers.into_iter().filter_map(|(id, answer)| Some((id, answer.ok()?))).collect(), refusals)
+}
+
+impl Round<'_> {
+    /// Counts the answers to a question. If they differ, it is asked a second time.
+    async fn vote(&mut self, parts: &[Part], mut ask: impl AsyncFnMut(&mut Self) -> Votes) {
+        let first = ask(self).await;
+        let second = if differ(&first) { Some(ask(self).await) } else { None };
+        self.report.count(parts, &first, second.as_ref());
+    }
+
+    async fn ask_peers(&mut self, index: Index, keys: Option<Slice>) -> Vec<(MemberId, Answer)> {
+        let asking = self
+            .peers
+            .iter_mut()
+            .map(|peer| async move { Some((peer.id, peer.ask(index, keys).await?)) });
+        join_all(asking).await.into_iter().flatten().collect()
+    }
+
+    /// The digests of all but the keys, at an index that no member has passed and that all reach soon. In an idle
+    /// cluster this is the commit index. In a busy one it lies ahead of it.
+    async fn state(&mut self) -> Votes {
+        let member = self.member;
+        let (mut best, mut ahead) = (Votes::new(), 0);
+        for _ in 0..TRIES {
+            let base = member.committed().max(member.published().applied).0;
+            let index = Index(base.saturating_add(ahead));
+            let (mut answers, own) =
+                join(self.ask_peers(index, None), member.state_digests(index)).await;
+            answers.push((member.id(), own));
+            let (votes, refusals) = sort(answers);
+            if votes.len() >= best.len() {
+                best = votes;
+            }
+            if refusals.is_empty() {
+                break;
+            }
+            let passed = refusals.iter().map(|refusal| match refusal {
+                NoDigest::Passed { applied } => applied.saturating_sub(base),
+                _ => 0,
+            });
+            ahead = passed.max().unwrap_or(0).saturating_mul(4);
+        }
+        best
+    }
+
+    /// Compares all revisions up to the current one, a slice at a time.
+    async fn keys(&mut self) {
+        let (mut from, end) = (0, self.member.published().store.revision());
+        loop {
+            let mut covered = None;
+            self.vote(&[Part::Keys], async |round| {
+                let (votes, to) = round.slice(from, end).await.unzip();
+                covered = to;
+                votes.unwrap_or_default()
+            })
+            .await;
+            match covered {
+                Some(to) if to >= end => return,
+                Some(to) if !self.peers.is_empty() => from = to + 1,
+                _ => break,
+            }
+        }
+        self.report.unconfirmed.insert(Part::Keys);
+    }
+
+    /// The digests of a slice that begins at `from`, and its last revision. `None` if this member has no digest.
+    async fn slice(&mut self, from: i64, mut to: i64) -> Option<(Votes, i64)> {
+        let (mut last, mut is_compacting) = (None, false);
+        for _ in 0..TRIES {
+            sleep(self.pause).await;
+            let started = Instant::now();
+            let (index, floor) = {
+                let now = self.member.published();
+                // No compaction so far is above the newest revision. The price is the history in this slice.
+                (
+                    now.applied,
+                    if is_compacting { now.store.revision() } else { now.store.compact_revision() },
+                )
+            };
+            let own = self.member.slice_digest(index, Slice { from, to, floor }, SLICE_BYTES).await;
+            is_compacting |= own == Err(NoDigest::Compacted);
+            let Ok((own, reached)) = own else { continue };
+            to = reached;
+            let (mut votes, refusals) =
+                sort(self.ask_peers(index, Some(Slice { from, to, floor })).await);
+            self.pause = (started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
+            votes.insert(self.member.id(), own);
+            last = Some((votes, to));
+            if refusals.is_empty() {
+                break;
+            }
+            for refusal in refusals {
+                match refusal {
+                    NoDigest::TooLong { to: shorter } => to = shorter.clamp(from, to),
+                    NoDigest::Compacted => is_compacting = true,
+                    _ => {}
+                }
+            }
+        }
+        // A peer that stays behind would cost every further slice all of its tries.
+        last.inspect(|(votes, _)| self.peers.retain(|peer| votes.contains_key(&peer.id)))
+    }
+
+    /// The `HashKV` of all members that have this member's compact revision.
+    async fn hash_kv(&self) -> Option<Votes> {
+        let member = self.member.clone();
+        let (revision, keys) = {
+            let now = member.published();
+            (now.store.revision(), now.store.live_keys())
+        };
+        let (own, _) = blocking(move || member.hash_kv(revision)).await.ok()?.ok()?;
+        // Without a live key, etcd's hash depends on the progress of its compaction. At the compact revision itself, its
+        // releases answer in different ways.
+        if keys == 0 || revision <= self.member.published().store.compact_revision() {
+            return None;
+        }
+        sleep(HASH_KV_DELAY).await;
+        let dialer = &self.dialer.within(HASH_KV_TIMEOUT);
+        let asking = self.peers.iter().map(|peer| async move {
+            for url in &peer.urls {
+                if let Ok(theirs) =
+                    hashkv::ask(dialer, url, self.member.cluster_id(), revision).await
+                {
+                    return Some((peer.id, theirs.hash));
+                }
+            }
+            None
+        });
+        let hashes = join_all(asking).await.into_iter().flatten().chain([(self.member.id(), own)]);
+        let comparable = hashes.filter(|(_, hash)| hash.compact_revision == own.compact_revision);
+        Some(comparable.map(|(id, hash)| (id, Digests::from([(Part::Keys, hash.hash)]))).collect())
+    }
+}

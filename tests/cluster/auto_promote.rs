@@ -1,0 +1,71 @@
+//! `--auto-promote`: a learner becomes a voter by itself.
+
+use tonic::transport::Endpoint;
+
+use super::compare::peer_status;
+use super::corrupt::logged;
+use crate::login::secure;
+use crate::rig::cluster::{Cluster, Options};
+use crate::rig::process::Program;
+use crate::rig::wait_for;
+use crate::scenario::{fill, metric, with_own_cluster};
+use crate::server::Api;
+
+const READY: &str = "ready to serve client requests";
+
+async fn promotes_itself(leader: Program, with_auth: bool) {
+    let options = Options { own_programs: vec![leader, Program::Quorate], ..Options::calm() };
+    let mut cluster = Cluster::start(Program::Quorate, 1, options).await;
+    fill(&cluster.client(0), 50, 100).await;
+    let learner = cluster.place_joining(&[0]);
+    let id =
+        cluster.client(0).member_add(&cluster.members[learner].peer_url, true).await.unwrap().id;
+    if with_auth {
+        let url = format!("http://127.0.0.1:{}", cluster.members[0].client_port);
+        secure(Api::new(Endpoint::from_shared(url).unwrap().connect_lazy()), &[]).await;
+    }
+    if leader == Program::Quorate {
+        // Without the flag it stays a learner, whoever asks about it.
+        let question = format!("GET /quorate/promotable/{id}");
+        assert_eq!(peer_status(&cluster, 0, &question, "").await, 412);
+        cluster.run_until(learner, READY).await;
+        wait_for("the leader's approval", async || {
+            match peer_status(&cluster, 0, &question, "").await {
+                204 => Ok(()),
+                status => Err(format!("status {status}")),
+            }
+        })
+        .await;
+        assert_eq!(metric(&cluster, learner, "etcd_server_is_learner").await, 1.0);
+        cluster.terminate(learner).await;
+    }
+    cluster.members[learner].args.push("--auto-promote".to_owned());
+    cluster.run_until(learner, "promoted this learner to a voter").await;
+    wait_for("a voter", async || {
+        let is_learner = metric(&cluster, learner, "etcd_server_is_learner").await;
+        (is_learner == 0.0).then_some(()).ok_or("it is a learner".to_owned())
+    })
+    .await;
+
+    // The flag means nothing to a voter.
+    cluster.terminate(learner).await;
+    let lines = logged(&cluster, learner, "this learner");
+    cluster.run_until(learner, READY).await;
+    cluster.terminate(learner).await;
+    assert_eq!(logged(&cluster, learner, "this learner"), lines);
+}
+
+#[test]
+fn a_learner_promotes_itself() {
+    for with_auth in [false, true] {
+        with_own_cluster(promotes_itself(Program::Quorate, with_auth));
+    }
+}
+
+#[test]
+fn a_learner_promotes_itself_under_a_leader_of_etcd() {
+    needs::require!(Etcd34);
+    for with_auth in [false, true] {
+        with_own_cluster(promotes_itself(Program::Etcd, with_auth));
+    }
+}
