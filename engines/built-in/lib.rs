@@ -129,7 +129,7 @@ impl BuiltIn {
     /// # Errors
     /// The errors of the engine, which name the file.
     pub fn open(&self, dir: &Path, options: &Options) -> Result<Arc<dyn Engine>, EngineError> {
-        (self.open)(dir, options)
+        engine_shared::scope::open_scoped(|| (self.open)(dir, options))
     }
 }
 
@@ -173,6 +173,27 @@ mod tests {
             let keys = engine.about.key_bytes_max.unwrap_or(u64::MAX);
             assert!(keys >= validate::NAME_BYTES_MAX as u64, "{engine:?}");
         }
+    }
+
+    #[test]
+    fn callbacks_are_not_in_the_scope_of_the_engine() {
+        use engine_api::{Batch, Durability, Table};
+        use engine_shared::scope::Scope;
+        use std::ops::{Bound::Unbounded, ControlFlow};
+
+        let engine = MEMORY.open(Path::new(""), &Options::defaults(MEMORY.about)).unwrap();
+        let mut batch = Batch::default();
+        batch.put(Table::Key, "k", "v");
+        engine.commit(&batch, Durability::Buffered).unwrap();
+        let mut scopes = Vec::new();
+        let mut note = || {
+            scopes.push(Scope::current());
+            ControlFlow::Break(())
+        };
+        engine.view().unwrap().scan(Table::Key, Unbounded, Unbounded, &mut |_, _| note()).unwrap();
+        engine.scrub(&mut |_| note()).unwrap();
+        assert_eq!(scopes, [Scope::Visitor, Scope::Outside]);
+        assert_eq!(Scope::current(), Scope::Outside);
     }
 
     #[test]

@@ -118,7 +118,17 @@ impl StorageBackend for Disk {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        self.state.write_buffer.read(offset, out, |out| self.file.read(offset, out))
+        // A commit reads too, and its error must tell lost data from a failed write.
+        let as_damage = |error: io::Error| match error.raw_os_error() {
+            Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA) => io::Error::new(
+                io::ErrorKind::InvalidData,
+                format!("cannot read at byte {offset}: {error}"),
+            ),
+            _ => error,
+        };
+        self.state
+            .write_buffer
+            .read(offset, out, |out| self.file.read(offset, out).map_err(as_damage))
     }
 
     fn set_len(&self, len: u64) -> Result<(), io::Error> {

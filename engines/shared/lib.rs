@@ -4,6 +4,7 @@
 //! - [`reclaim`] gives space back by copying, while commits go on.
 //! - [`replace`] keeps the owner, the mode and the symlinks of a file that is replaced.
 //! - [`long_keys`] stores keys that are longer than a file can hold.
+//! - [`scope`] tells whether a crash has happened inside an engine.
 //! - [`sigbus`] says why a process ends when a mapped file cannot be read.
 //! - [`poison`] stops an engine after a failure.
 //! - [`write_back`] and [`deferred_delete`] keep the syncs and the removal of a file from holding up the syncs of others.
@@ -20,6 +21,7 @@ pub mod long_keys;
 pub mod poison;
 pub mod reclaim;
 pub mod replace;
+pub mod scope;
 pub mod sigbus;
 pub mod write_back;
 

@@ -30,6 +30,11 @@ pub fn explain_faults(dir: &Path) {
     }
 }
 
+/// Makes later calls of [`explain_faults`] do nothing, for a program that handles SIGBUS itself.
+pub fn leave_to_caller() {
+    MESSAGE.get_or_init(String::new);
+}
+
 extern "C" fn on_fault(signal: libc::c_int) {
     if let Some(message) = MESSAGE.get() {
         // SAFETY: the message stays for good.
