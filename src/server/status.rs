@@ -2,6 +2,7 @@
 
 use tonic::{Code, Status};
 
+use crate::actors::damage::EngineFailure;
 use crate::actors::request::RequestError;
 use crate::core::apply::ApplyError;
 use crate::core::auth::AuthError;
@@ -12,6 +13,7 @@ use crate::core::mvcc::ReadError;
 use crate::core::mvcc::txn::TxnError;
 use crate::core::reconfig::ReconfigError;
 use crate::core::validate::CheckError;
+use crate::metrics::Method;
 
 macro_rules! statuses {
     ($($(#[$doc:meta])* $name:ident = $code:ident $text:literal;)*) => {
@@ -89,6 +91,8 @@ statuses! {
     not_leader = FailedPrecondition "etcdserver: not leader";
     leader_changed = Unavailable "etcdserver: leader changed";
     stopped = Unavailable "etcdserver: server stopped";
+    /// Ours: etcd does not repair itself.
+    damaged = Unavailable "etcdserver: member is damaged and under repair; use another endpoint";
     timeout = Unavailable "etcdserver: request timed out";
     timeout_due_to_leader_fail = Unavailable
         "etcdserver: request timed out, possibly due to previous leader failure";
@@ -114,6 +118,17 @@ statuses! {
     unknown_method = Unknown "etcdserver: unknown method";
     not_primary = Unknown "not a primary lessor";
     proposal_dropped = Unknown "raft proposal dropped";
+}
+
+/// The answer of a damaged member to a call that it has not begun.
+pub fn damaged_before(method: Method) -> Status {
+    match method {
+        // Only with this text does etcd's Go client repeat a write at its next endpoint.
+        Method::Put | Method::DeleteRange | Method::Txn | Method::Compact => {
+            Status::unavailable("there is no connection available")
+        }
+        _ => damaged(),
+    }
 }
 
 /// The answer to a call that finds no room, since clients tie up too much of this member already.
@@ -188,9 +203,10 @@ impl IntoStatus for CheckError {
 impl IntoStatus for ReadError {
     fn into_status(self) -> Status {
         match self {
-            ReadError::Compacted { .. } | ReadError::Superseded(_) => compacted(),
+            ReadError::Compacted { .. } => compacted(),
             ReadError::Future { .. } => future_revision(),
-            ReadError::Damaged(_) | ReadError::Storage(_) => internal(&self),
+            _ if self.is_damage() => damaged(),
+            _ => internal(&self),
         }
     }
 }

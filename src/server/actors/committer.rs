@@ -71,7 +71,7 @@ impl Handler<Commit> for BatchCommitter {
         let started = std::time::Instant::now();
         if let Err(error) = commit.engine.commit(&commit.batch, commit.durability) {
             // The applier gets no answer, so it cuts no further batch and the member stops.
-            return self.exit.fail("storage engine", &error);
+            return self.exit.engine_failed("storage engine", &error);
         }
         failpoint!("afterCommit");
         self.metrics.backend_commit_seconds.record(started.elapsed());

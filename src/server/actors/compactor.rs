@@ -167,6 +167,7 @@ impl Compactor {
                     );
                     this.shared.record_compaction_hash(hash);
                 }
+                Err(error) if this.shared.exit.report_if_damage(&error) => return,
                 // The compaction continues without a hash. If the engine has failed, the next write to it stops the
                 // member.
                 Err(error) => {
@@ -246,7 +247,7 @@ impl Compactor {
 
     fn auto_compact(&mut self, ctx: &mut Context<Self>) {
         let now = self.shared.now();
-        let leading = self.shared.is_leading();
+        let leading = self.shared.is_leading() && !self.shared.exit.failed();
         let revision = self.shared.published.load().store.revision();
         if let Some(at) = self.auto.step(now, revision, leading) {
             tracing::info!(revision = at, "starting auto compaction");

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::core::repair::Finding;
+use crate::actors::damage::EngineFailure;
+use crate::core::repair::{DamageKind, Finding};
 use crate::logging::with_causes;
 
 /// Why the member stops by itself.
@@ -22,31 +24,91 @@ pub enum Reason {
 /// Stops the member when a part of it fails. Each actor that owns such a part has a copy.
 #[derive(Clone)]
 pub struct Exit {
-    failed: Arc<AtomicBool>,
+    state: Arc<State>,
     reasons: mpsc::UnboundedSender<Reason>,
+}
+
+#[derive(Default)]
+struct State {
+    failed: AtomicBool,
+    halted: AtomicBool,
+    finding: Mutex<Option<Finding>>,
 }
 
 impl Exit {
     /// The handle, and where the daemon waits for the first reason.
     pub fn new() -> (Self, mpsc::UnboundedReceiver<Reason>) {
         let (reasons, receiver) = mpsc::unbounded_channel();
-        (Exit { failed: Arc::default(), reasons }, receiver)
+        (Exit { state: Arc::default(), reasons }, receiver)
     }
 
     /// Reports a failure. From here on nothing may be acknowledged that needs the failed part.
     pub fn fail(&self, part: &'static str, error: &dyn std::error::Error) {
         let text = with_causes(error);
-        if !self.failed.swap(true, Ordering::AcqRel) {
+        self.halt();
+        if !self.state.failed.swap(true, Ordering::AcqRel) {
             tracing::error!(part, error = %text, "member cannot go on and stops");
         }
         // The daemon that would receive it may be gone already: then the process is ending anyway.
         drop(self.reasons.send(Reason::Failed { part, error: text }));
     }
 
-    /// Reports damage. From here on the member serves nothing.
+    /// Reports damage. From here on the member serves and applies nothing. If its WAL is sound, raft goes on until
+    /// [`Exit::halt`], so that it can hand leadership over.
     pub fn damaged(&self, finding: Finding) {
-        self.failed.store(true, Ordering::Release);
+        if finding.kind == DamageKind::Wal {
+            self.halt();
+        }
+        let mut worst = self.state.finding.lock();
+        if worst.as_ref().is_some_and(|worst| worst.kind >= finding.kind) {
+            return;
+        }
+        *worst = Some(finding.clone());
+        self.state.failed.store(true, Ordering::Release);
+        drop(worst);
+        tracing::error!(
+            kind = finding.kind.name(),
+            error = finding.cause,
+            "found damage; member stops serving"
+        );
         drop(self.reasons.send(Reason::Damaged(finding)));
+    }
+
+    /// Reports `error` if it shows damage, and answers whether it does. Every error of the engine passes here.
+    pub fn report_if_damage(&self, error: &dyn EngineFailure) -> bool {
+        let is_damage = error.is_damage();
+        if is_damage {
+            self.damaged(Finding::new(DamageKind::Engine, with_causes(error)));
+        }
+        is_damage
+    }
+
+    /// Reports an error after which `part` cannot go on, as damage or as a failure.
+    pub fn engine_failed(&self, part: &'static str, error: &dyn EngineFailure) {
+        // A damaged engine may refuse all further calls. That must not halt the handover.
+        if !self.report_if_damage(error) && !self.is_damaged() {
+            self.fail(part, error);
+        }
+    }
+
+    /// The first finding of the worst kind.
+    pub fn finding(&self) -> Option<Finding> {
+        self.state.finding.lock().clone()
+    }
+
+    /// Whether there is a finding. A sound member takes no lock for the answer.
+    pub fn is_damaged(&self) -> bool {
+        self.failed() && self.state.finding.lock().is_some()
+    }
+
+    /// Stops raft and the WAL.
+    pub fn halt(&self) {
+        self.state.halted.store(true, Ordering::Release);
+    }
+
+    /// Whether raft may send nothing, and the WAL may write nothing.
+    pub fn halted(&self) -> bool {
+        self.state.halted.load(Ordering::Acquire)
     }
 
     /// This member was removed from the cluster. It stops, and the stop is no failure.
@@ -54,8 +116,36 @@ impl Exit {
         drop(self.reasons.send(Reason::Removed));
     }
 
-    /// Whether some part has failed.
+    /// Whether some part has failed or is damaged.
     pub fn failed(&self) -> bool {
-        self.failed.load(Ordering::Acquire)
+        self.state.failed.load(Ordering::Acquire)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_api::EngineError;
+
+    use super::*;
+
+    #[test]
+    fn raft_outlasts_a_damaged_engine_but_not_a_damaged_wal() {
+        let (exit, _reasons) = Exit::new();
+        let corrupt = EngineError::Corrupt { at: "db".into(), what: "checksum".into() };
+        exit.engine_failed("reader", &corrupt);
+        exit.engine_failed("committer", &EngineError::Poisoned("an earlier error".into()));
+        assert!(exit.failed() && exit.is_damaged() && !exit.halted());
+        let wal = Finding::new(DamageKind::Wal, "a hole");
+        exit.damaged(wal.clone());
+        exit.engine_failed("reader", &corrupt);
+        assert!(exit.halted());
+        assert_eq!(exit.finding(), Some(wal));
+    }
+
+    #[test]
+    fn another_failure_halts_at_once() {
+        let (exit, _reasons) = Exit::new();
+        exit.engine_failed("committer", &EngineError::Poisoned("a full disk".into()));
+        assert!(exit.failed() && exit.halted() && !exit.is_damaged());
     }
 }

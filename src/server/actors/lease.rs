@@ -199,7 +199,7 @@ impl LeaseManager {
         self.expired.extend(expired);
         self.revoke_expired(ctx);
         let due = self.lessor().checkpoints_due(now, CHECKPOINT_BATCH);
-        if !due.is_empty() {
+        if !due.is_empty() && !self.shared.exit.failed() {
             // A lost checkpoint is made again at the next interval. But raft drops proposals without a caller, so a task
             // waits.
             task(self.checkpoint(due).map(drop));
@@ -219,7 +219,8 @@ impl LeaseManager {
     }
 
     fn revoke_expired(&mut self, ctx: &mut Context<Self>) {
-        while self.revoking < REVOKES_IN_FLIGHT {
+        // The TTLs of a damaged member may be wrong, and it takes no keep-alives.
+        while self.revoking < REVOKES_IN_FLIGHT && !self.shared.exit.failed() {
             let Some(id) = self.next_expired() else { return };
             self.revoking += 1;
             tracing::debug!("lease-id" = %id, "lease expired");

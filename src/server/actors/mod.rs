@@ -57,6 +57,7 @@
 pub mod applier;
 pub mod committer;
 pub mod compactor;
+pub mod damage;
 pub mod downgrade;
 pub mod exit;
 pub mod integrity;

@@ -29,7 +29,15 @@ pub async fn export(
     let (shared, dir) = (shared.clone(), dir.to_path_buf());
     let gathered = blocking(move || {
         let now = shared.published.load_full();
-        write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir)
+        let written = write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir);
+        match &written {
+            Ok(_) if shared.exit.failed() => return Err(ExportError::Stopped),
+            Ok(_) => {}
+            Err(error) => {
+                shared.exit.report_if_damage(error);
+            }
+        }
+        written
     });
     gathered.await.map_err(|_| ExportError::Stopped)?
 }

@@ -171,7 +171,7 @@ impl WalWriter {
 
     /// Runs `work` unless the log has failed before; a failure stops the member.
     fn guarded(&mut self, work: impl FnOnce(&mut Self) -> Result<(), WriteError>) {
-        if self.exit.failed() {
+        if self.exit.halted() {
             return;
         }
         if let Err(error) = work(self) {

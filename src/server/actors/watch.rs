@@ -139,7 +139,7 @@ impl WatchHub {
     /// Sends the hub's responses to their streams, and sets its timers.
     fn after(&mut self, result: Result<(), HistoryError>, ctx: &mut Context<Self>) {
         if let Err(error) = result {
-            return self.exit.fail("watch hub", &error);
+            return self.exit.engine_failed("watch hub", &error);
         }
         for (stream, response) in self.hub.drain() {
             if let Some(stream) = self.streams.get(&stream) {

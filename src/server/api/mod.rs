@@ -5,4 +5,5 @@ pub mod grpc;
 pub mod http;
 pub mod listener;
 mod poll_if_woken;
+pub mod standby;
 pub mod v2;

@@ -15,8 +15,8 @@ use crate::actors::spawn::task;
 use crate::config::duration::GoDuration;
 use crate::status;
 
-/// The result of a defragmentation, with the error as text. `None` while the defragmentation runs.
-type DefragResult = Option<Result<(), String>>;
+/// The result of a defragmentation. `None` while the defragmentation runs.
+type DefragResult = Option<Result<(), Status>>;
 
 /// The state of a member's last defragmentation.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl Member {
         let ended = running.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
         caller.answered();
         // Without a result, the member stopped before the defragmentation began.
-        ended.ok_or_else(status::stopped)?.map_err(Status::unknown)
+        ended.ok_or_else(status::stopped)?
     }
 
     /// Whether a defragmentation runs.
@@ -87,7 +87,7 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
         end.send_replace(Some(ended));
     });
     if let Err(error) = spawned {
-        failed.send_replace(Some(Err(format!("cannot start a thread: {error}"))));
+        failed.send_replace(Some(Err(Status::unknown(format!("cannot start a thread: {error}")))));
     }
 }
 
@@ -113,9 +113,9 @@ impl Drop for Caller {
     }
 }
 
-fn run(member: &Member) -> Result<(), String> {
-    failpoint!("defragOpenFileError", |text| return Err(text));
-    failpoint!("defragdbFail", |text| return Err(text));
+fn run(member: &Member) -> Result<(), Status> {
+    failpoint!("defragOpenFileError", |text| return Err(Status::unknown(text)));
+    failpoint!("defragdbFail", |text| return Err(Status::unknown(text)));
     let shared = &member.shared;
     member.defragmentation.is_running.store(true, Ordering::Release);
     member.metrics.defrag_inflight.set(1.0);
@@ -150,7 +150,7 @@ fn run(member: &Member) -> Result<(), String> {
         }
         Err(error) => {
             tracing::warn!(%error, "failed to defragment");
-            Err(error.to_string())
+            Err(member.engine_error(&error))
         }
     }
 }

@@ -34,11 +34,12 @@ pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
 pub use self::watch::WatchStream;
 use crate::actors::applier::{Applier, Checkpoint};
 use crate::actors::compactor::{AwaitCompaction, Compactor};
+use crate::actors::damage::EngineFailure;
 use crate::actors::exit::Exit;
 use crate::actors::integrity::Peers;
 use crate::actors::lease::LeaseManager;
 use crate::actors::monitor;
-use crate::actors::raft::{GetStatus, RaftActor};
+use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};
 use crate::actors::request::RequestError;
 use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::watch::WatchHub;
@@ -170,18 +171,15 @@ impl Member {
         &self,
         read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
-        self.stop_if_failed(self.shared.read(read))
+        self.shared.read(read)
     }
 
-    /// Stops the member if a read failed because the engine did.
-    fn stop_if_failed<T>(&self, result: Result<T, ReadError>) -> Result<T, ReadError> {
-        if let Err(
-            error @ (ReadError::Storage(_) | ReadError::Damaged(_) | ReadError::Superseded(_)),
-        ) = &result
-        {
-            self.exit.fail("storage engine", error);
+    /// What a client is told of an error of the engine. Damage stops the member.
+    pub fn engine_error(&self, error: &dyn EngineFailure) -> tonic::Status {
+        match self.exit.report_if_damage(error) {
+            true => crate::status::damaged(),
+            false => tonic::Status::unknown(error.to_string()),
         }
-        result
     }
 
     /// The hash of all keys at revision `at`, 0 for the newest, with the header of the reply.
@@ -189,7 +187,7 @@ impl Member {
     /// # Errors
     /// As [`Member::read`].
     pub fn hash_kv(&self, at: i64) -> Result<(KvHash, Option<pb::ResponseHeader>), ReadError> {
-        let (hashed, revision, term) = self.stop_if_failed(self.shared.hash_kv(at))?;
+        let (hashed, revision, term) = self.shared.hash_kv(at)?;
         Ok((hashed, self.header_at(revision, term)))
     }
 
@@ -200,7 +198,23 @@ impl Member {
     pub async fn checkpoint(&self) -> Result<Index, RequestError> {
         let (reply, durable) = oneshot::channel();
         self.actors.applier.do_send(Checkpoint(reply));
-        durable.await.map_err(|_| RequestError::Stopped)
+        self.answer_unless_damaged(durable).await
+    }
+
+    /// Waits for an answer that needs an engine commit. A damaged member makes none, but one that only stops does.
+    async fn answer_unless_damaged<T>(
+        &self,
+        answer: oneshot::Receiver<T>,
+    ) -> Result<T, RequestError> {
+        let is_damaged = async {
+            self.stopped().await;
+            self.is_damaged()
+        };
+        tokio::select! {
+            biased;
+            answer = answer => answer.map_err(|_| RequestError::Stopped),
+            true = is_damaged => Err(RequestError::Stopped),
+        }
     }
 
     /// Waits until the disk has everything that the log was given before this call. Answers false if the disk hangs.
@@ -225,7 +239,7 @@ impl Member {
     pub async fn compacted(&self, at: i64) -> Result<(), RequestError> {
         let (reply, done) = oneshot::channel();
         self.actors.compactor.do_send(AwaitCompaction { at, reply });
-        done.await.map_err(|_| RequestError::Stopped)
+        self.answer_unless_damaged(done).await
     }
 
     /// The releases of all members. `None` stands for a member that did not answer.
@@ -266,6 +280,22 @@ impl Member {
     /// Ends all streams and refuses new requests from now on.
     pub fn stop(&self) {
         self.stopping.send_replace(true);
+    }
+
+    /// Takes a damaged member out of service: ends its calls, hands leadership over if raft still runs, and halts raft.
+    pub async fn withdraw(&self) {
+        self.stop();
+        self.actors.raft.do_send(DropWaiters);
+        if !self.exit.halted() {
+            // Enough for a second transferee. Any longer, and an election would have been quicker.
+            tokio::time::timeout(2 * self.limits.election, self.hand_over()).await.ok();
+        }
+        self.exit.halt();
+    }
+
+    /// Whether the member has found damage, and serves nothing any more.
+    pub fn is_damaged(&self) -> bool {
+        self.exit.is_damaged()
     }
 
     /// Whether the member is going down.

@@ -235,7 +235,7 @@ impl Applier {
         let mut last = None;
         if let Some(snapshot) = &apply.snapshot {
             if let Err(error) = self.install(snapshot) {
-                return self.deps.exit.fail("snapshot", &error);
+                return self.deps.exit.engine_failed("snapshot", &error);
             }
             last = snapshot.metadata.as_ref().map(|metadata| Index(metadata.index));
             let local = self.deps.shared.member_id;
@@ -289,7 +289,7 @@ impl Applier {
                     // The member stops. No caller of this batch gets an answer, and the log still has all its entries.
                     // The state may have a part of this entry, so no message and no timer may use it any more.
                     ctx.stop();
-                    return self.deps.exit.fail("applier", &error);
+                    return self.deps.exit.engine_failed("applier", &error);
                 }
             }
         }

@@ -227,7 +227,7 @@ impl RaftActor {
     /// Does the work that has gathered. The module's head names the steps.
     fn drive(&mut self) {
         self.work = 0;
-        if self.exit.failed() {
+        if self.exit.halted() {
             return;
         }
         self.look_at_applied();
@@ -515,7 +515,7 @@ impl RaftActor {
             self.shared.raft.ticked.store(self.shared.now().0, Ordering::Release);
         }
         let entries_flow = std::mem::take(&mut self.entries_flow);
-        if self.commit_state.is_some() && self.appends == 0 && !entries_flow && !self.exit.failed()
+        if self.commit_state.is_some() && self.appends == 0 && !entries_flow && !self.exit.halted()
         {
             self.append(None, None, Vec::new());
         }

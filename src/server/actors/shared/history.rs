@@ -76,7 +76,12 @@ impl History for SharedHistory<'_> {
         let Some(found) = store.find(key, at) else { return Ok(None) };
         match store.value(&ValueReader::new(&*self.now.engine), found.modified) {
             Ok(value) => Ok(Some(value)),
-            Err(ReadError::Superseded(_)) => Ok(None),
+            // Without a compaction in between, the row is missing.
+            Err(ReadError::Superseded(_))
+                if at < self.shared.published.load().store.compact_revision() =>
+            {
+                Ok(None)
+            }
             Err(error) => Err(storage(error)),
         }
     }

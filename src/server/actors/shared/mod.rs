@@ -21,6 +21,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::actors::exit::Exit;
 use crate::actors::lease::Deadlines;
 use crate::actors::peer_messages::Liveness;
 use crate::actors::watch::Backlog;
@@ -83,6 +84,8 @@ pub struct Shared {
     pub committed_at_start: Index,
     /// The revision at the start, if this member has started as one of several founders.
     pub founding_revision: Option<i64>,
+    /// Where readers of the engine report damage. A start puts the member's own handle here.
+    pub exit: Exit,
     /// `None` unless calls are traced.
     pub tracer: Option<Tracer>,
     /// Locked while a defragmentation runs, and while a snapshot replaces the engine. Both work on the same files.
@@ -143,6 +146,7 @@ impl Shared {
             lowered: AtomicU64::new(0),
             committed_at_start: applied,
             founding_revision: None,
+            exit: Exit::new().0,
             tracer: None,
             reclaiming: Mutex::new(()),
             hub_backlog: Backlog::default(),
@@ -204,7 +208,7 @@ impl Shared {
     /// Reads from the newest published state. Reads again if a compaction has removed the data in between.
     ///
     /// # Errors
-    /// The errors of `read`. `Storage`, `Damaged` and `Superseded` mean that the engine has failed.
+    /// The errors of `read`. `Storage`, `Damaged` and `Superseded` mean that the engine has failed, and stop the member.
     pub fn read<T>(
         &self,
         mut read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
@@ -217,6 +221,14 @@ impl Shared {
                 Err(ReadError::Superseded(_))
                     if self.published.load().store.compact_revision()
                         > now.store.compact_revision() => {}
+                Err(
+                    error @ (ReadError::Storage(_)
+                    | ReadError::Damaged(_)
+                    | ReadError::Superseded(_)),
+                ) => {
+                    self.exit.engine_failed("storage engine", &error);
+                    return Err(error);
+                }
                 result => return result,
             }
         }

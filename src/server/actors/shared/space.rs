@@ -14,8 +14,14 @@ impl Shared {
     /// Measures the engine for [`Shared::sizes`]. To be called after each commit, after a defragmentation, and when the
     /// engine was replaced. Answers `false` if the engine has failed.
     pub fn measure(&self, engine: &dyn Engine) -> bool {
-        // The next write to the engine reports the failure.
-        let (Ok(live), Ok(physical)) = (engine.size_in_use(), engine.size()) else { return false };
+        let (live, physical) = match (engine.size_in_use(), engine.size()) {
+            (Ok(live), Ok(physical)) => (live, physical),
+            (Err(error), _) | (_, Err(error)) => {
+                // The next write to the engine reports any other failure.
+                self.exit.report_if_damage(&error);
+                return false;
+            }
+        };
         self.sizes[0].store(live, Ordering::Relaxed);
         self.sizes[1].store(physical, Ordering::Relaxed);
         true

@@ -11,6 +11,8 @@ mod reply;
 mod routes;
 pub mod websocket;
 
+pub(super) use self::reply::refused;
+
 use std::sync::Arc;
 
 use axum::Router;

@@ -91,7 +91,11 @@ fn admit_call(
     };
     let trace = traced::begin(member.tracer(), &mut call, origin);
     let is_stream = method.parts().2 != CallType::Unary;
-    let admitted = admit(member, metadata, on_learner, is_stream, call.is_counted());
+    let admitted = match member.is_damaged() {
+        false => admit(member, metadata, on_learner, is_stream, call.is_counted()),
+        true if extensions.get::<InternalCall>().is_some() => Err(status::damaged()),
+        true => Err(status::damaged_before(method)),
+    };
     (call, trace, admitted)
 }
 

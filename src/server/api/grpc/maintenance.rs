@@ -66,7 +66,7 @@ impl Maintenance {
         let member = &self.access.member;
         let now = member.published();
         let leader = member.leader();
-        let storage_error = |error: engine_api::EngineError| Status::unknown(error.to_string());
+        let storage_error = |error: engine_api::EngineError| member.engine_error(&error);
         let mut errors = Vec::new();
         if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
@@ -113,7 +113,7 @@ impl Maintenance {
         self.access.member.checkpoint().await?;
         self.blocking(|member| {
             let started = Instant::now();
-            let storage_error = |error: engine_api::EngineError| Status::unknown(error.to_string());
+            let storage_error = |error: engine_api::EngineError| member.engine_error(&error);
             let now = member.now();
             let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
             let view = now.engine.view().map_err(storage_error)?;

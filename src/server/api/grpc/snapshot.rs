@@ -137,8 +137,10 @@ impl Snapshots {
             let file = DeferredDelete::new(tempfile::tempfile_in(&self.dir).map_err(io)?);
             let mut file = &*file;
             // The engine's view is released when the file is written: a slow client keeps only the file.
-            let crc32c = gather(&member, file)
-                .map_err(|error| Status::unknown(format!("snapshot: {error}")))?;
+            let crc32c = gather(&member, file).map_err(|error| member.engine_error(&error))?;
+            if member.is_damaged() {
+                return Err(status::damaged());
+            }
             let total = file.stream_position().map_err(io)?;
             tracing::info!(
                 "total-bytes" = total - DIGEST,

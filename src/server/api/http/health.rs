@@ -1,6 +1,6 @@
 //! `/health`, `/livez` and `/readyz`: three questions, each with an answer that its caller can act on.
 //!
-//! - `/livez`: would a restart help? It fails only when this process cannot read its own state.
+//! - `/livez`: would a restart help? It fails only when this process cannot read its own state, and does not repair it.
 //! - `/readyz`: should clients be sent here? It fails when committed data cannot be read here, and when nothing can be
 //!   written because the disk under the log does not answer.
 //! - `/health`: does an operator have to look? It fails for any alarm as well. With `serializable=true` it checks the
@@ -73,6 +73,9 @@ async fn health(State(subject): State<Subject>, request: Request) -> Response {
 
 /// Why `/health` is false. `None` if it is true.
 async fn ill(member: &dyn PageSource, excluded: &[String], serializable: bool) -> Option<String> {
+    if member.is_damaged() {
+        return Some("MEMBER DAMAGED".into());
+    }
     let alarms = member.alarms();
     let alarm = alarms.iter().find(|a| excluded.iter().all(|e| e != a.as_str_name()));
     match alarm {
@@ -138,6 +141,9 @@ impl Check {
 
     async fn run(self, member: &dyn PageSource) -> Result<(), String> {
         match self {
+            _ if self != Check::NonLearner && member.is_damaged() => {
+                Err(crate::status::damaged().message().into())
+            }
             Check::DataCorruption if member.alarms().contains(&AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".into())
             }
@@ -167,7 +173,11 @@ async fn probe_page(
     let mut healthy = true;
     for check in checks {
         let labels = [probe.name(), check.name()];
-        let result = check.run(&*member).await;
+        let result = match check.run(&*member).await {
+            // A restart would only interrupt the repair.
+            Err(_) if probe == Probe::Livez && member.is_damaged() => Ok(()),
+            result => result,
+        };
         let status = if result.is_ok() { "success" } else { "error" };
         metrics.healthcheck.with(&labels).set(f64::from(result.is_ok()));
         metrics.healthchecks.with(&[labels[0], labels[1], status]).increment(1);

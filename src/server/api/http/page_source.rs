@@ -47,6 +47,10 @@ impl PageSource for HttpMember {
         self.0.now().members.is_learner()
     }
 
+    fn is_damaged(&self) -> bool {
+        self.0.is_damaged()
+    }
+
     fn auth_enabled(&self) -> bool {
         self.0.now().auth.enabled()
     }

@@ -41,6 +41,11 @@ pub trait PageSource: Send + Sync {
 
     fn is_learner(&self) -> bool;
 
+    /// Whether the member has found damage, and is not repaired yet.
+    fn is_damaged(&self) -> bool {
+        false
+    }
+
     /// Whether users and roles are enforced.
     fn auth_enabled(&self) -> bool;
 

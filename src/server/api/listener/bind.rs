@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,36 @@ const BACKLOG: i32 = 4096;
 pub enum BoundSocket {
     Tcp(std::net::TcpListener),
     Unix(std::os::unix::net::UnixListener, PathBuf),
+}
+
+impl BoundSocket {
+    /// The socket that was bound for `url` before an exec.
+    pub fn inherited(url: &Url, fd: OwnedFd) -> Self {
+        match url.socket_path() {
+            Some(path) => BoundSocket::Unix(fd.into(), path),
+            None => BoundSocket::Tcp(fd.into()),
+        }
+    }
+
+    /// Another handle. The socket stays bound until the last one is dropped.
+    ///
+    /// # Errors
+    /// There is no free file descriptor.
+    pub fn try_clone(&self) -> io::Result<Self> {
+        Ok(match self {
+            BoundSocket::Tcp(socket) => BoundSocket::Tcp(socket.try_clone()?),
+            BoundSocket::Unix(socket, path) => BoundSocket::Unix(socket.try_clone()?, path.clone()),
+        })
+    }
+}
+
+impl AsFd for BoundSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        match self {
+            BoundSocket::Tcp(socket) => socket.as_fd(),
+            BoundSocket::Unix(socket, _) => socket.as_fd(),
+        }
+    }
 }
 
 /// Why a URL cannot be listened on.

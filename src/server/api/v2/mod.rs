@@ -80,8 +80,19 @@ fn routes<S>(router: Router<S>, add: impl Fn(Router<S>, &str) -> Router<S>) -> R
     ["/v2", "/v2/", "/v2/{*path}"].into_iter().fold(router, add)
 }
 
+/// The answer of a damaged member. Clients try their next endpoint after it.
+pub(super) fn damaged() -> Response {
+    let refusal = Error::of_request(Code::RaftInternal, crate::status::damaged().message());
+    let mut response = reply::refused(&refusal);
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response
+}
+
 async fn serve(State(api): State<Api>, request: Request) -> Response {
     let Api { access, admission } = api;
+    if access.member.is_damaged() {
+        return damaged();
+    }
     if !admission.is_open()
         && let Err(why) = admission.check().await
     {
