@@ -9,6 +9,8 @@ use quorate::{cli, daemon};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // SAFETY: nothing has run yet.
+    unsafe { daemon::enable_reexec() };
     let args: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = cli::run_ctl(&args) {
         return code;

@@ -25,6 +25,18 @@ pub fn end_first_process() -> nix::Result<()> {
     Ok(())
 }
 
+/// Lets SIGINT and SIGTERM end the process again, in place of the handlers that it has installed.
+pub(crate) fn stop_handling() -> nix::Result<()> {
+    if std::process::id() == 1 {
+        return end_first_process();
+    }
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        // SAFETY: the default action runs none of our code.
+        unsafe { nix::sys::signal::signal(signal, SigHandler::SigDfl)? };
+    }
+    Ok(())
+}
+
 extern "C" fn end(signal: libc::c_int) {
     // SAFETY: an action may be all zeros.
     let mut current: libc::sigaction = unsafe { std::mem::zeroed() };

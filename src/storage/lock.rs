@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::FileError;
 use crate::disk::{Disk, DiskFile, LockKind, OpenMode};
+use crate::repair::is_read_error;
 use quorate_core::wal::SegmentName;
 
 /// Why a data directory cannot be used.
@@ -49,31 +50,33 @@ impl DataDirLock {
                 None => LockError::Held { dir, file: path },
             });
         }
-        let held = |file: PathBuf| LockError::Held { dir: data_dir.to_path_buf(), file };
+        // An unreadable file must not keep a member from its repair.
+        let lock_unless_unreadable = |file: PathBuf, kind| match try_lock(disk, &file, kind) {
+            Ok(None) => Err(LockError::Held { dir: data_dir.to_path_buf(), file }),
+            Err(error)
+                if error.source.kind() == io::ErrorKind::NotFound
+                    || is_read_error(&error.source) =>
+            {
+                Ok(None)
+            }
+            locked => Ok(locked?),
+        };
 
         let segments = match disk.list(wal_dir) {
             Ok(names) => names,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) if is_read_error(&error) => Vec::new(),
             Err(error) => return Err(FileError::at("list", wal_dir)(error).into()),
         };
         for name in segments.iter().filter(|name| SegmentName::parse(name).is_some()) {
             let path = wal_dir.join(name);
-            if try_lock(disk, &path, LockKind::Range)?.is_none() {
-                return Err(held(path));
-            }
+            lock_unless_unreadable(path, LockKind::Range)?;
         }
-        let path = member.join("snap").join("db");
-        let db = if disk.exists(&path).map_err(FileError::at("examine", &path))? {
-            Some(try_lock(disk, &path, LockKind::Whole)?.ok_or_else(|| held(path))?)
-        } else {
-            None
-        };
+        let db = lock_unless_unreadable(member.join("snap").join("db"), LockKind::Whole)?;
 
         let pid = std::process::id().to_string();
-        let path = member.join("lock");
-        own.set_size(0).map_err(FileError::at("truncate", &path))?;
         // Only a message needs the number. A member whose disk is full has to start without it.
-        own.write_at(pid.as_bytes(), 0).ok();
+        own.set_size(0).and_then(|()| own.write_at(pid.as_bytes(), 0)).ok();
         Ok(DataDirLock { _own: own, db })
     }
 

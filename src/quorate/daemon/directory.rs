@@ -16,6 +16,7 @@ use crate::engines::{self, BuiltIn};
 use crate::storage::disk::{Disk, OsDisk};
 use crate::storage::lock::{DataDirLock, LockError};
 use crate::storage::offline::directory::target::{CONVERTING, RESTORING};
+use crate::storage::repair::DAMAGED;
 use crate::storage::wal;
 
 /// How long a start waits for the process that uses the directory. A member that is started anew at once needs it, because
@@ -58,8 +59,18 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
             Err(other_engine(data_dir, found, configured))
         }
         Some(&found) => Ok(found),
+        None if config.given.engine.is_empty() => Ok(under_repair(data_dir).unwrap_or(configured)),
         None => Ok(configured),
     }
+}
+
+/// The engine that an interrupted repair has moved aside.
+fn under_repair(data_dir: &Path) -> Option<&'static BuiltIn> {
+    let kept = data_dir.join("member").join(DAMAGED);
+    engines::ALL
+        .iter()
+        .copied()
+        .find(|engine| engine.home_in(&kept).is_some_and(|home| home.path().exists()))
 }
 
 /// Refuses a directory that is no directory, or whose content is not a member's.

@@ -2,12 +2,15 @@
 
 use std::path::PathBuf;
 
+use crate::actors::damage::EngineFailure;
 use crate::api::listener::BindError;
 use crate::assembly::DirectoryError;
 use crate::bootstrap::BootstrapError;
 use crate::config::ConfigError;
 use crate::core::membership::REPLACE_MEMBER;
+use crate::core::repair::{DamageKind, Finding};
 use crate::logging::with_causes;
+use crate::storage::FileError;
 use crate::storage::lock::LockError;
 use crate::storage::snap_dir::SnapError;
 use crate::storage::wal::{SYNC_MARK, WalError};
@@ -24,6 +27,12 @@ pub(super) enum StartError {
     /// these peer URLs.
     #[error("the discovered cluster is full")]
     BecomeProxy(Vec<String>),
+    #[error(transparent)]
+    Damaged(Finding),
+    #[error("listener failed: {0}")]
+    Listener(std::io::Error),
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]
@@ -51,6 +60,20 @@ pub(super) enum StartError {
 }
 
 impl StartError {
+    /// The damage behind this error, if a repair can help.
+    pub(super) fn finding(&self) -> Option<Finding> {
+        match self {
+            Self::Damaged(finding) => Some(finding.clone()),
+            Self::Bootstrap(error) => error.finding(),
+            Self::Wal(error) => error.finding(),
+            Self::Directory(error) => error.finding(),
+            Self::Engine(error) if error.is_damage() => {
+                Some(Finding::new(DamageKind::Engine, self))
+            }
+            _ => None,
+        }
+    }
+
     /// The error with its causes, and the way out if files may be damaged.
     pub(super) fn with_remedy(&self) -> String {
         let text = with_causes(self);

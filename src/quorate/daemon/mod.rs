@@ -1,17 +1,25 @@
 //! The member as a process.
 //!
 //! [`run`] starts the member (`start`: the directory, the actors, the ports), lets it serve until a signal or a failure
-//! ends it (`serve`), and returns the exit code.
+//! ends it (`serve`), and returns the exit code. Damage leads from `serve` or `crash` through `restart` to a new start,
+//! which repairs the member while `standby` answers its clients.
 
 mod available_memory;
+mod crash;
 mod directory;
 mod election_ticks;
 mod error;
+mod launch;
+mod listeners;
 mod memory;
+mod open;
 mod ports;
 mod proxy;
+mod reexec;
 mod report;
+mod restart;
 mod serve;
+mod standby;
 mod start;
 mod systemd;
 
@@ -25,6 +33,7 @@ use crate::logging::Logging;
 use crate::signals;
 use error::StartError;
 
+pub use reexec::enable_reexec;
 pub use systemd::notify_ready;
 
 /// The last line of a member that does not start. etcd begins it with these words whatever the cause, and scripts look
@@ -42,9 +51,10 @@ enum ExitReason {
 
 /// Runs a member until it is told to stop or cannot go on.
 ///
-/// Ends by the signal that stopped it, as etcd does; exit code 1 if it could not start or go on.
+/// Ends by the signal that stopped it, as etcd does; exit code 1 if it could not start or go on. That includes
+/// damage in a running member, unless the program has called [`enable_reexec`].
 pub fn run(config: Config, _logging: Logging) -> ExitCode {
-    end_on_panic();
+    crash::end_on_panic();
     if let Err(error) = signals::end_first_process() {
         tracing::warn!(%error, "signals do not end this process before it serves");
     }
@@ -103,16 +113,6 @@ async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> ExitReason {
 fn not_started(error: &StartError) -> ExitReason {
     crate::fatal!(error = %error.with_remedy(), "{NOT_STARTED}");
     ExitReason::Failed
-}
-
-/// A member that has lost an actor must not go on answering. Release builds abort on a panic anyway;
-/// this does the same, after the log line, in builds that unwind.
-fn end_on_panic() {
-    let log = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |info| {
-        log(info);
-        std::process::abort();
-    }));
 }
 
 /// Ends the process by `signal`, so that its parent sees the cause. The first process of a container returns

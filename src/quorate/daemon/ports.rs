@@ -1,5 +1,6 @@
 //! The sockets of a member, and the services on each socket.
 
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use axum::Router;
@@ -8,7 +9,7 @@ use super::error::StartError;
 use crate::access::Access;
 use crate::api::gateway::Gateway;
 use crate::api::http::page_source::HttpMember;
-use crate::api::http::pages::{client_router, metrics_router};
+use crate::api::http::pages::{PageSource, client_router, metrics_router};
 use crate::api::http::pprof;
 use crate::api::http::rules::ClientRules;
 use crate::api::listener::{self, BoundSocket, ListenerServices, Services};
@@ -21,6 +22,10 @@ use crate::peer::v2_api_support::Agreement;
 use crate::socket::{ListenerTls, Security};
 use crate::tls;
 
+/// File descriptors that are kept for everything but client connections.
+const RESERVED_FILES: u64 = 150;
+/// The most connections to the peer port. A member needs only a few.
+pub(super) const PEER_CONNECTIONS_MAX: usize = 4096;
 /// A gRPC message may be larger than a request by this much.
 const GRPC_OVERHEAD: usize = 512 * 1024;
 
@@ -107,6 +112,7 @@ pub(super) struct Socket {
     pub(super) urls: Vec<Url>,
     pub(super) bound: BoundSocket,
     pub(super) security: Security,
+    pub(super) options: listener::Options,
 }
 
 /// The limits of all listeners.
@@ -126,17 +132,47 @@ pub(super) fn options(config: &Config) -> listener::Options {
     }
 }
 
-/// Binds every address of the configuration. URLs of one port that differ only in their scheme share a socket.
+/// Connections that the file limit leaves room for. The soft limit is raised to the hard one first: it
+/// is low for the sake of programs that use select(2), and etcd's runtime raises it likewise.
+pub(super) fn connections_max() -> Result<usize, StartError> {
+    use nix::sys::resource::{Resource, getrlimit, setrlimit};
+    let (mut soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)
+        .map_err(|error| StartError::Refused(format!("cannot read the file limit: {error}")))?;
+    if soft < hard {
+        match setrlimit(Resource::RLIMIT_NOFILE, hard, hard) {
+            Ok(()) => soft = hard,
+            Err(error) => tracing::warn!(%error, soft, hard, "cannot raise the file limit"),
+        }
+    }
+    if soft <= RESERVED_FILES {
+        return Err(StartError::Refused(format!(
+            "file descriptor limit of etcd process is too low; please set higher: {soft} is not \
+             above {RESERVED_FILES}"
+        )));
+    }
+    Ok(usize::try_from(soft - RESERVED_FILES).unwrap_or(usize::MAX))
+}
+
+/// Binds every address that is not `inherited`. URLs of one port that differ only in their scheme share a socket.
 ///
 /// # Errors
 /// An address is taken, or TLS cannot be set up.
 pub(super) fn bind(
     config: &Config,
-    options: &listener::Options,
+    mut inherited: Vec<(String, OwnedFd)>,
 ) -> Result<Vec<Socket>, StartError> {
     let mut certificates = Certificates { config, clients: None, peers: None };
     let mut sockets = Vec::new();
+    // The configuration file may have changed, and an old socket could be in the way of a new one.
+    let urls = || Port::ALL.into_iter().flat_map(|port| port.urls(&config.listen));
+    inherited.retain(|(address, _)| urls().any(|url| socket_of(url) == *address));
     for port in Port::ALL {
+        let mut options = options(config);
+        if port == Port::Peer {
+            // A stream takes more for as long as its buffers do: this finds a peer that has gone.
+            options.write_timeout = Some(config.raft.write_timeout);
+            options.connection_age = None;
+        }
         let mut addresses: Vec<Vec<Url>> = Vec::new();
         for url in port.urls(&config.listen) {
             let same = |other: &Vec<Url>| socket_of(&other[0]) == socket_of(url);
@@ -147,8 +183,12 @@ pub(super) fn bind(
         }
         for urls in addresses {
             let security = certificates.security(port, &urls)?;
-            let bound = listener::bind(&urls[0], options)?;
-            sockets.push(Socket { port, urls, bound, security });
+            let bound =
+                match inherited.iter().position(|(address, _)| *address == socket_of(&urls[0])) {
+                    Some(at) => BoundSocket::inherited(&urls[0], inherited.remove(at).1),
+                    None => listener::bind(&urls[0], &options)?,
+                };
+            sockets.push(Socket { port, urls, bound, security, options });
         }
     }
     Ok(sockets)
@@ -219,6 +259,8 @@ pub(super) struct PortServices<'a> {
     pub(super) access: &'a Arc<Access>,
     pub(super) services: Arc<Services>,
     pub(super) peer_handler: Arc<PeerHandler>,
+    /// Helps damaged peers.
+    pub(super) donor: Router,
     /// The agreement of all members about the v2 API, if this port serves it.
     pub(super) agreement: Option<Arc<Agreement>>,
 }
@@ -228,7 +270,10 @@ impl PortServices<'_> {
     pub(super) fn on(&self, port: Port) -> ListenerServices {
         let http = |router: Router| ListenerServices { grpc: None, http: Some(router) };
         match port {
-            Port::Peer => http(peer::router(self.access.clone(), self.peer_handler.clone())),
+            Port::Peer => {
+                let router = peer::router(self.access.clone(), self.peer_handler.clone());
+                http(router.merge(self.donor.clone()))
+            }
             Port::Metrics => http(metrics_router(self.subject(), self.access.member.metrics())),
             Port::ClientHttp => http(self.client_http()),
             Port::Client => {
@@ -266,10 +311,15 @@ impl PortServices<'_> {
         if self.agreement.is_some() {
             router = router.fallback(v2::elsewhere);
         }
-        let origins = match &listen.cors {
-            Origins::Any => Vec::new(),
-            Origins::Only(origins) => origins.iter().cloned().collect(),
-        };
-        ClientRules::new(listen.host_whitelist.clone(), origins, self.subject()).guard(router)
+        client_rules(listen, self.subject()).guard(router)
     }
+}
+
+/// The rules for browsers.
+pub(super) fn client_rules(listen: &Listen, pages: Arc<dyn PageSource>) -> ClientRules {
+    let origins = match &listen.cors {
+        Origins::Any => Vec::new(),
+        Origins::Only(origins) => origins.iter().cloned().collect(),
+    };
+    ClientRules::new(listen.host_whitelist.clone(), origins, pages)
 }

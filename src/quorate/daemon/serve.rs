@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use nix::sys::signal::Signal;
 use tokio::signal::unix::{self, SignalKind, signal};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use super::election_ticks::advance_ticks;
-use super::ports::{Port, Socket};
+use super::listeners::Listeners;
+use super::ports::Port;
+use super::start::Process;
 use super::systemd::notify_ready;
 use super::{ExitReason, report};
 use crate::actors::applier::SaveIndex;
@@ -17,25 +19,29 @@ use crate::actors::exit::Reason;
 use crate::actors::integrity::Peers;
 use crate::actors::raft::{DropWaiters, SaveCommit};
 use crate::actors::shared::Shared;
-use crate::actors::spawn::{Arbiters, task};
+use crate::actors::spawn::{Arbiters, blocking, task};
 use crate::actors::wal_writer::{Close, WalWriter};
-use crate::api::listener::{self, ListenerServices, Workers};
+use crate::api::listener::ListenerServices;
 use crate::assembly;
-use crate::config::Config;
+use crate::core::repair::Finding;
 use crate::logging::with_causes;
 use crate::member::{Actors, Member};
 use crate::peer::witness::Witness;
-use crate::storage::lock::DataDirLock;
+use crate::signals;
 
 /// How long a member that its own raft refuses waits for the reason.
 const STOP_REASON: Duration = Duration::from_secs(2);
+
+/// How long a member that has failed waits for a finding. Damage can stop an engine, and a second caller may report that
+/// before the first reports the damage.
+const LATE_FINDING: Duration = Duration::from_millis(100);
 
 /// How long a member that stops waits for the collector of its spans.
 const LAST_SPANS: Duration = Duration::from_secs(2);
 
 /// A started member.
 pub(super) struct Daemon {
-    pub(super) config: Config,
+    pub(super) process: Process,
     pub(super) member: Arc<Member>,
     /// The state that the member's actors publish.
     pub(super) shared: Arc<Shared>,
@@ -46,28 +52,13 @@ pub(super) struct Daemon {
     pub(super) wal: Addr<WalWriter>,
     /// Receives the reasons for which parts of the member cannot go on.
     pub(super) exits: mpsc::UnboundedReceiver<Reason>,
-    /// The sockets that do not accept yet.
-    pub(super) listeners: Vec<Listener>,
-    pub(super) workers: Workers,
-    pub(super) peer_workers: Workers,
-    pub(super) options: listener::Options,
+    /// The services of each socket, until it accepts.
+    pub(super) services: Vec<Option<ListenerServices>>,
+    /// The ports for clients and metrics.
+    pub(super) client_ports: Listeners,
+    /// They stay open until the log is closed.
+    pub(super) peer_ports: Listeners,
     pub(super) arbiters: Arbiters,
-    pub(super) _lock: DataDirLock,
-}
-
-/// A socket, with the services for it.
-pub(super) struct Listener {
-    pub(super) socket: Socket,
-    pub(super) served: ListenerServices,
-}
-
-/// The daemon's ends of two channels: it tells the listeners to stop, and they report failures.
-struct ListenerControl {
-    /// Stops the listeners for clients and metrics.
-    stop: watch::Sender<bool>,
-    /// Stops the port of the other members. This port stays open until the log is closed.
-    stop_peers: watch::Sender<bool>,
-    failures: mpsc::UnboundedSender<std::io::Error>,
 }
 
 impl Daemon {
@@ -75,27 +66,26 @@ impl Daemon {
     pub(super) async fn serve(mut self) -> ExitReason {
         let started = Instant::now();
         tracing::info!("starting etcd server");
-        report::addresses(&self.shared, &self.config);
-        let (failures, mut failed) = mpsc::unbounded_channel();
-        let accepting = ListenerControl {
-            stop: watch::Sender::new(false),
-            stop_peers: watch::Sender::new(false),
-            failures,
-        };
+        report::addresses(&self.shared, &self.process.config);
         // A member publishes itself through a leader, and a leader needs the other members.
-        self.accept(|port| port == Port::Peer, &accepting);
-        self.accept(|port| port == Port::Metrics, &accepting);
+        self.accept(|port| port == Port::Peer);
+        if self.process.standby.is_none() {
+            self.accept(|port| port == Port::Metrics);
+        }
         task(report::peer_urls(
             self.member.clone(),
-            self.config.cluster.advertise_peer_urls.clone(),
+            self.process.config.cluster.advertise_peer_urls.clone(),
         ));
         task(advance_ticks(
             self.member.clone(),
             self.actors.raft.clone(),
-            self.config.raft.clone(),
+            self.process.config.raft.clone(),
         ));
-        if let Err(ended) = self.publish(&mut failed).await {
-            return ended;
+        if let Err(ended) = self.publish().await {
+            return match ended {
+                ExitReason::Failed => self.restart_if_damaged(None).await,
+                ended => ended,
+            };
         }
         // Until here a signal simply ends the process.
         let mut signals = match Signals::handle() {
@@ -106,63 +96,56 @@ impl Daemon {
             }
         };
         self.witness.start(self.checks.dialer.clone()).await;
-        self.accept(|_| true, &accepting);
+        self.accept(|_| true);
+        if let Some(standby) = self.process.standby.take() {
+            standby.end().await;
+        }
+        self.process.restart.member_is_ready();
         tracing::info!(took = ?started.elapsed(), "ready to serve client requests");
         notify_ready();
-        report::client_traffic(&self.config);
-        assembly::start_checks(&self.config, &self.checks);
+        report::client_traffic(&self.process.config);
+        assembly::start_checks(&self.process.config, &self.checks);
         let ended = tokio::select! {
             signal = signals.next() => ExitReason::Signal(signal),
             reason = self.exits.recv() => self.ended(reason),
-            Some(error) = failed.recv() => listener_ended(&error),
+            Some(error) = self.process.failed_listeners.recv() => listener_ended(&error),
         };
         match ended {
-            ExitReason::Failed => return ended,
+            ExitReason::Failed => return self.restart_if_damaged(Some(signals)).await,
             // Requests that wait for raft would get no answer.
             ExitReason::Removed => self.actors.raft.do_send(DropWaiters),
             ExitReason::Signal(signal) => {
                 tracing::info!(signal = %signal_name(signal), "received signal; shutting down");
             }
         }
-        self.stop(&accepting).await;
+        let (exit, restart) = (self.shared.exit.clone(), self.process.restart.clone());
+        self.stop().await;
+        if let Some(finding) = exit.finding() {
+            restart.record(&finding);
+        }
         ended
     }
 
     /// Starts accepting on the ports that `wanted` picks.
-    fn accept(&mut self, wanted: fn(Port) -> bool, accepting: &ListenerControl) {
-        for listener in self.listeners.extract_if(.., |listener| wanted(listener.socket.port)) {
-            let Listener { socket: Socket { port, urls, bound, security }, served } = listener;
-            let mut options = self.options;
-            let (workers, stop) = if port == Port::Peer {
-                // A stream takes more for as long as its buffers do: this finds a peer that has gone.
-                options.write_timeout = Some(self.config.raft.write_timeout);
-                options.connection_age = None;
-                (self.peer_workers.clone(), accepting.stop_peers.subscribe())
-            } else {
-                (self.workers.clone(), accepting.stop.subscribe())
-            };
-            for url in &urls {
-                tracing::info!(address = url.as_str(), "{}", port.serving());
+    fn accept(&mut self, wanted: fn(Port) -> bool) {
+        for (socket, served) in self.process.sockets.iter().zip(&mut self.services) {
+            let Some(served) = served.take_if(|_| wanted(socket.port)) else { continue };
+            for url in &socket.urls {
+                tracing::info!(address = url.as_str(), "{}", socket.port.serving());
             }
-            let accepted = listener::accept(bound, served, security, workers, options, stop);
-            let failures = accepting.failures.clone();
-            task(async move {
-                if let Err(error) = accepted.await {
-                    drop(failures.send(error));
-                }
-            });
+            match socket.port {
+                Port::Peer => self.peer_ports.accept(socket, served),
+                _ => self.client_ports.accept(socket, served),
+            }
         }
     }
 
     /// Publishes this member in the cluster, or answers how it ended before.
-    async fn publish(
-        &mut self,
-        failed: &mut mpsc::UnboundedReceiver<std::io::Error>,
-    ) -> Result<(), ExitReason> {
+    async fn publish(&mut self) -> Result<(), ExitReason> {
         let published = tokio::select! {
-            published = assembly::publish(&self.member, &*self.peers, &self.config) => published,
+            published = assembly::publish(&self.member, &*self.peers, &self.process.config) => published,
             reason = self.exits.recv() => return Err(self.ended(reason)),
-            Some(error) = failed.recv() => return Err(listener_ended(&error)),
+            Some(error) = self.process.failed_listeners.recv() => return Err(listener_ended(&error)),
         };
         if published {
             return Ok(());
@@ -176,7 +159,7 @@ impl Daemon {
     fn ended(&self, reason: Option<Reason>) -> ExitReason {
         match reason {
             Some(Reason::Removed) => {
-                report::removed(&self.config);
+                report::removed(&self.process.config);
                 ExitReason::Removed
             }
             Some(Reason::Failed { part, error }) => {
@@ -185,17 +168,52 @@ impl Daemon {
                 crate::fatal!(part, error, hint, "member stopped");
                 ExitReason::Failed
             }
-            None => ExitReason::Failed,
+            Some(Reason::Damaged(_)) | None => ExitReason::Failed,
         }
     }
 
+    /// Executes this program again if the member has failed because of damage. Returns if the process is to end instead.
+    async fn restart_if_damaged(&mut self, signals: Option<Signals>) -> ExitReason {
+        if !self.shared.exit.is_damaged() {
+            tokio::time::sleep(LATE_FINDING).await;
+        }
+        let Some(first) = self.shared.exit.finding() else { return ExitReason::Failed };
+        tokio::join!(self.record(first.clone()), self.member.withdraw());
+        // From here on, a signal ends the process by itself.
+        if let Err(error) = signals::stop_handling() {
+            tracing::warn!(%error, "a signal during the restart may be lost");
+        }
+        match self.process.standby.take() {
+            Some(standby) => standby.end().await,
+            None => self.client_ports.retire().await,
+        }
+        let worst = self.shared.exit.finding().expect("a finding stays");
+        if worst != first {
+            self.record(worst.clone()).await;
+        }
+        if let Some(mut signals) = signals
+            && let Ok(signal) = tokio::time::timeout(Duration::ZERO, signals.next()).await
+        {
+            return ExitReason::Signal(signal);
+        }
+        self.process.restart.exec(&worst);
+        ExitReason::Failed
+    }
+
+    async fn record(&self, finding: Finding) {
+        let restart = self.process.restart.clone();
+        blocking(move || restart.record(&finding)).await.ok();
+    }
+
     /// Stops the member's parts in order: clients first, the disk last.
-    async fn stop(mut self, accepting: &ListenerControl) {
-        let request_timeout = self.config.raft.request_timeout();
+    async fn stop(mut self) {
+        let request_timeout = self.process.config.raft.request_timeout();
         let deadline = Instant::now() + request_timeout;
-        accepting.stop.send_replace(true);
+        // So each port closes with its listener.
+        drop(self.process.sockets);
+        self.client_ports.stop();
         self.member.stop();
-        while self.workers.connections() > 0 && Instant::now() < deadline {
+        while self.client_ports.workers.connections() > 0 && Instant::now() < deadline {
             // Cancelled each time, because another defragmentation may just have begun.
             self.member.cancel_defragmentation();
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -222,13 +240,13 @@ impl Daemon {
         if self.wal.send(Close).await.is_err() {
             tracing::warn!("write-ahead log was closed already");
         }
-        accepting.stop_peers.send_replace(true);
+        self.peer_ports.stop();
         for arbiter in self.arbiters.0.drain(..) {
             arbiter.stop();
         }
         tracing::info!(
-            name = %self.config.member.name,
-            "data-dir" = %self.config.member.data_dir.display(),
+            name = %self.process.config.member.name,
+            "data-dir" = %self.process.config.member.data_dir.display(),
             "closed etcd server"
         );
     }

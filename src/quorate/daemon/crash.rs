@@ -1,0 +1,136 @@
+//! Turns a crash inside the engine into a finding: a panic, a bad memory access or an abort, as after a failed allocation.
+//! Any other crash ends the process.
+//!
+//! The thread that has crashed only writes a byte to a pipe, and never runs again. A thread that waits for this byte does
+//! the rest. It may allocate and log, and its exec passes on the main thread's priority and signal mask.
+
+use std::io::{self, PipeWriter, Read};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use engine_shared::scope::Scope;
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
+use nix::unistd::{getpid, gettid};
+
+use super::restart::Restart;
+use crate::core::repair::{DamageKind, Finding};
+
+/// Time for the main thread to hand leadership over and restart. It may wait for a lock of the crashed thread instead.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// After this time without an exec, the crash takes its normal course.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(20);
+
+const SIGNALS: [Signal; 3] = [Signal::SIGBUS, Signal::SIGSEGV, Signal::SIGABRT];
+/// The byte for a panic. Any other is the number of a signal.
+const PANIC: u8 = 0;
+
+static PIPE: OnceLock<PipeWriter> = OnceLock::new();
+static MAIN_HAS_CRASHED: AtomicBool = AtomicBool::new(false);
+static PANIC_MESSAGE: OnceLock<String> = OnceLock::new();
+/// The earlier actions of [`SIGNALS`]. Rust's own handler reports stack overflows.
+static PREVIOUS: [OnceLock<SigAction>; 3] = [const { OnceLock::new() }; 3];
+
+/// A member that has lost an actor must not go on answering. Release builds abort on a panic anyway;
+/// this does the same, after the log line, in builds that unwind.
+pub(super) fn end_on_panic() {
+    let log = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        log(info);
+        // A failpoint stands for a kill, also inside an engine.
+        let message = info.payload_as_str().unwrap_or_default();
+        if Scope::current() == Scope::Engine && !message.starts_with("failpoint panic") {
+            PANIC_MESSAGE.get_or_init(|| format!("panic: {message}"));
+            report(PANIC);
+        }
+        Scope::Outside.run(|| std::process::abort())
+    }));
+}
+
+/// From now on, a crash inside the engine at `files` restarts the member for a repair.
+pub(super) fn watch_engine(files: PathBuf, restart: Arc<Restart>) -> io::Result<()> {
+    let (mut crashes, pipe) = io::pipe()?;
+    std::thread::Builder::new().name("engine-crash".into()).spawn(move || {
+        let mut crash = [0];
+        if crashes.read_exact(&mut crash).is_ok() {
+            handle(crash[0], &files, &restart);
+        }
+    })?;
+    PIPE.set(pipe).map_err(|_| io::Error::other("this process has run a member before"))?;
+    // It would replace the handler below when an engine opens.
+    engine_shared::sigbus::leave_to_caller();
+    let action =
+        SigAction::new(SigHandler::SigAction(on_signal), SaFlags::SA_ONSTACK, SigSet::empty());
+    for (signal, previous) in SIGNALS.into_iter().zip(&PREVIOUS) {
+        // SAFETY: the handler is async-signal-safe.
+        previous.set(unsafe { sigaction(signal, &action) }?).ok();
+    }
+    Ok(())
+}
+
+fn handle(crash: u8, files: &Path, restart: &Restart) -> ! {
+    // Raft may go on only if nothing can have overwritten its memory.
+    let (how, memory_is_intact) = match Signal::try_from(i32::from(crash)) {
+        Ok(Signal::SIGBUS) => ("a page of a mapped file cannot be read (SIGBUS)", true),
+        Ok(signal) => (signal.as_str(), false),
+        Err(_) => (PANIC_MESSAGE.get().map_or("panic", String::as_str), true),
+    };
+    let cause = format!("storage engine in {} has crashed: {how}", files.display());
+    let mut finding = Finding::new(DamageKind::Engine, cause);
+    tracing::error!(path = %files.display(), how, "storage engine has crashed");
+    if let Some(exit) = restart.running_member() {
+        if !memory_is_intact {
+            exit.halt();
+        }
+        exit.damaged(finding.clone());
+        if !MAIN_HAS_CRASHED.load(Ordering::Acquire) {
+            std::thread::sleep(HANDOVER_TIMEOUT);
+        }
+        finding = exit.finding().unwrap_or(finding);
+    }
+    restart.record(&finding);
+    restart.exec(&finding);
+    // SAFETY: it ends the process without running anything else of it.
+    unsafe { libc::_exit(1) }
+}
+
+/// Wakes the waiting thread, if there is one, and waits for its exec. Async-signal-safe.
+fn report(crash: u8) {
+    MAIN_HAS_CRASHED.fetch_or(gettid() == getpid(), Ordering::Release);
+    // SAFETY: the pipe stays open, and the buffer has a byte.
+    let write =
+        |pipe: &PipeWriter| unsafe { libc::write(pipe.as_raw_fd(), (&raw const crash).cast(), 1) };
+    if PIPE.get().map(write) == Some(1) {
+        std::thread::sleep(EXEC_TIMEOUT);
+    }
+}
+
+extern "C" fn on_signal(number: libc::c_int, info: *mut libc::siginfo_t, _: *mut libc::c_void) {
+    // SAFETY: the kernel passes a valid record, which has a PID with SI_TKILL.
+    let (is_fault, is_raised) = unsafe {
+        let info = &*info;
+        (info.si_code > 0, info.si_code == libc::SI_TKILL && info.si_pid() == libc::getpid())
+    };
+    let is_engines = match Scope::current() {
+        Scope::Engine => true,
+        Scope::Visitor => number == libc::SIGBUS,
+        Scope::Outside => false,
+    };
+    // A signal from another process says nothing about the thread that it hits.
+    if is_engines && (is_fault || is_raised) {
+        report(number as u8);
+    }
+    let Some(at) = SIGNALS.iter().position(|signal| *signal as libc::c_int == number) else {
+        return;
+    };
+    let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
+    // SAFETY: a handler may make both calls. A fault repeats when it returns.
+    unsafe {
+        sigaction(SIGNALS[at], PREVIOUS[at].get().filter(|_| is_fault).unwrap_or(&default)).ok();
+        if !is_fault {
+            libc::raise(number);
+        }
+    }
+}

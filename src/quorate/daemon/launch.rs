@@ -1,0 +1,225 @@
+//! Starts the threads and actors of an opened member, and connects them to its peers and ports.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::error::StartError;
+use super::listeners::Listeners;
+use super::open::OpenedMember;
+use super::ports::{self, PortServices};
+use super::serve::Daemon;
+use super::start::Process;
+use crate::access::Access;
+use crate::actors::exit::Exit;
+use crate::actors::peer_messages;
+use crate::actors::raft::{EndQuarantine, RaftActor};
+use crate::actors::shared::Shared;
+use crate::actors::spawn::{Arbiters, Mailbox, task};
+use crate::api::grpc;
+use crate::api::grpc::maintenance::Maintenance;
+use crate::api::listener::{Services, Workers};
+use crate::assembly::{self, Dependencies, PeerHandles, StartedMember};
+use crate::auth::token::Tokens;
+use crate::bootstrap::prior_run::InitialMember;
+use crate::config::{Config, Gate, Url};
+use crate::core::mvcc::save_schedule::CHANGES_MIN;
+use crate::core::types::{Index, MemberId};
+use crate::member::Actors;
+use crate::metrics::Metrics;
+use crate::peer::client::Dialer;
+use crate::peer::context::{self, PeerContext, RaftHandle};
+use crate::peer::network::Network;
+use crate::peer::raft_routes::PeerHandler;
+use crate::peer::snapshot::{FromEngine, Snapshots};
+use crate::peer::v2_api_support::Agreement;
+use crate::peer::witness::Witness;
+use crate::repair::donor::{self, Donor};
+use crate::storage::snap_dir::SnapDir;
+
+/// The most transport threads that a member chooses by itself: more do not help while one thread applies.
+const CHOSEN_THREADS_MAX: usize = 8;
+
+/// Starts the actors. Their ports do not accept yet.
+pub(super) fn launch(
+    process: Process,
+    opened: OpenedMember,
+    tokens: Arc<Tokens>,
+) -> Result<Daemon, StartError> {
+    let OpenedMember { member_storage, mut found, node, shared, exits, peers, initial_member } =
+        opened;
+    let (config, dialer, exit) = (&process.config, process.dialer.clone(), shared.exit.clone());
+    process.restart.member_runs(exit.clone());
+    let log_end = Index(found.recovered.last_index);
+    let remotes = std::mem::take(&mut found.remotes);
+    let snapshots = member_storage.snapshots.clone();
+    let mut arbiters = Arbiters::default();
+    let raft_thread = arbiters.start("raft");
+    let network = Mailbox::<Network>::new(peer_messages::MAILBOX);
+    let witness =
+        Witness::open(config, member_storage.disk.clone(), shared.clone(), exit.clone(), &node);
+    let parts = Dependencies {
+        shared: shared.clone(),
+        exit: exit.clone(),
+        peers: PeerHandles {
+            send: network.addr().recipient(),
+            members: network.addr().recipient(),
+            thread: Box::new(raft_thread.clone()),
+        },
+        dialer: dialer.clone(),
+        tokens,
+        index_changes: CHANGES_MIN,
+    };
+    let StartedMember { access, actors, wal } =
+        assembly::start(config, member_storage, found, node, parts, &mut arbiters);
+    let checks = assembly::Checks {
+        member: access.member.clone(),
+        shared: shared.clone(),
+        actors: actors.clone(),
+        dialer: dialer.clone(),
+        exit: exit.clone(),
+        log_end,
+    };
+    let agreement = Agreement::new(access.member.clone(), dialer.clone());
+    let deps = peer_deps(config, &shared, &actors, exit, dialer, snapshots, witness.clone());
+    let peer_handler = connect_peers(config, deps, network, remotes, &raft_thread);
+    if let Some(initial_member) = initial_member {
+        let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
+        task(end_quarantine(
+            initial_member,
+            peer_handler.net.clone(),
+            heartbeat,
+            actors.raft.clone(),
+        ));
+    }
+
+    let offer = PortServices {
+        config,
+        access: &access,
+        services: services(config, &access, ports::options(config).receive_max),
+        peer_handler,
+        donor: donor::router(Donor {
+            member: access.member.clone(),
+            shared: shared.clone(),
+            actors: actors.clone(),
+            dialer: process.dialer.clone(),
+            dir: config.member.snap_dir(),
+        }),
+        agreement: config.listen.v2.then(|| Arc::new(agreement)),
+    };
+    let services = process.sockets.iter().map(|socket| Some(offer.on(socket.port))).collect();
+    let listeners = |threads, connections_max| {
+        let workers = Workers::new(threads, connections_max);
+        Listeners::new(Arbiter::current(), workers, process.listener_failures.clone())
+    };
+    let client_ports =
+        listeners(transport_threads(config, &mut arbiters), ports::connections_max()?);
+    // The peer port is served where raft and the peers are, so that a message between members changes no thread.
+    let peer_ports = listeners(vec![raft_thread], ports::PEER_CONNECTIONS_MAX);
+    let member = access.member.clone();
+    Ok(Daemon {
+        process,
+        member,
+        shared,
+        actors,
+        peers,
+        checks,
+        witness,
+        wal,
+        exits,
+        services,
+        client_ports,
+        peer_ports,
+        arbiters,
+    })
+}
+
+/// Lets a founder vote if no peer knows an earlier run of it, or stops it.
+async fn end_quarantine(
+    initial_member: InitialMember,
+    net: Arc<PeerContext>,
+    heartbeat: Duration,
+    raft: Addr<RaftActor>,
+) {
+    let checked = match initial_member.is_alone() {
+        true => initial_member.wait_for_dials(&net, heartbeat).await,
+        false => initial_member.wait_for_quorum(&net.dialer).await,
+    };
+    match checked {
+        Ok(()) => raft.do_send(EndQuarantine),
+        Err(error) => match error.finding() {
+            Some(finding) => net.exit.damaged(finding),
+            None => net.exit.fail("bootstrap", &error),
+        },
+    }
+}
+
+/// The parts that the network of members is connected to.
+fn peer_deps(
+    config: &Config,
+    shared: &Arc<Shared>,
+    actors: &Actors,
+    exit: Exit,
+    dialer: Dialer,
+    snapshots: SnapDir,
+    witness: Arc<Witness>,
+) -> context::Dependencies {
+    let from_engine = FromEngine {
+        shared: shared.clone(),
+        applier: actors.applier.clone(),
+        snapshots: snapshots.clone(),
+    };
+    context::Dependencies {
+        cluster_id: shared.cluster_id,
+        local: shared.member_id,
+        own_urls: config.cluster.advertise_peer_urls.clone(),
+        dialer,
+        raft: RaftHandle {
+            step: actors.raft.clone().recipient(),
+            unreachable: actors.raft.clone().recipient(),
+            snapshot_done: actors.raft.clone().recipient(),
+        },
+        liveness: shared.reachable.clone(),
+        exit,
+        metrics: Metrics::global(),
+        members: shared.published.load().members.clone(),
+        witness: Some(witness),
+        snapshots: Snapshots::new(Box::new(from_engine), snapshots),
+    }
+}
+
+/// Starts the members' network on its mailbox. The answer serves the other members' requests.
+fn connect_peers(
+    config: &Config,
+    deps: context::Dependencies,
+    mailbox: Mailbox<Network>,
+    remotes: Vec<(MemberId, Vec<Url>)>,
+    thread: &ArbiterHandle,
+) -> Arc<PeerHandler> {
+    let net = PeerContext::new(deps, context::Options { read_timeout: config.raft.read_timeout });
+    let peer_handler = Arc::new(PeerHandler { net: net.clone(), network: mailbox.addr() });
+    mailbox.start_in(thread, move || Network::new(net, remotes));
+    peer_handler
+}
+
+fn services(config: &Config, access: &Arc<Access>, receive_max: usize) -> Arc<Services> {
+    let maintenance = Maintenance::new(access.clone(), config.member.snap_dir());
+    let stops_on_defrag = config.gates.enabled(Gate::StopGRPCServiceOnDefrag);
+    Arc::new(Services::new(grpc::TonicRoutes::new(
+        access,
+        maintenance,
+        stops_on_defrag,
+        receive_max,
+    )))
+}
+
+fn transport_threads(config: &Config, arbiters: &mut Arbiters) -> Vec<ArbiterHandle> {
+    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = match config.listen.transport_threads {
+        // A CPU is left to the actors. They would interrupt a further thread, and wake it for each group.
+        0 => (cpus - 1).clamp(1, CHOSEN_THREADS_MAX),
+        set => set as usize,
+    };
+    (0..threads).map(|_| arbiters.start("transport")).collect()
+}

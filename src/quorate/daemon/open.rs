@@ -1,0 +1,303 @@
+//! Reads and checks the data directory, or creates it. No actor runs yet, so a failure leaves no file open for a repair.
+
+use std::sync::Arc;
+
+use engine_api::{Engine, EngineError, Reclaim};
+use quorate_discovery::DiscoveryError;
+use tokio::sync::mpsc;
+
+use super::error::StartError;
+use super::start::Process;
+use super::{available_memory, directory, report};
+use crate::actors::damage::EngineFailure;
+use crate::actors::exit::{Exit, Reason};
+use crate::actors::integrity::{self, Peers};
+use crate::actors::read_ahead::read_ahead;
+use crate::actors::shared::{self, PublishedState, Shared};
+use crate::assembly::{self, MemberStorage, RecoveredMember};
+use crate::bootstrap::prior_run::InitialMember;
+use crate::bootstrap::{self, BootstrapError, Plan, discover};
+use crate::config::{Config, Gate, Url};
+use crate::core::membership::server_version;
+use crate::core::raft::Node;
+use crate::core::types::Index;
+use crate::engines;
+use crate::peer::client::Dialer;
+use crate::peer::hashkv::HashClient;
+use crate::spans::{self, Tracer};
+use crate::storage::disk::SharedDisk;
+use crate::storage::initial_log::{FOUNDING_TERM, InitialLog};
+use crate::storage::lock::DataDirLock;
+use crate::storage::snap_dir::SnapDir;
+use crate::storage::wal::{self, WalOptions};
+
+/// A member that is about to run.
+pub(super) struct OpenedMember {
+    pub(super) member_storage: MemberStorage,
+    pub(super) found: RecoveredMember,
+    pub(super) node: Node,
+    pub(super) shared: Arc<Shared>,
+    pub(super) exits: mpsc::UnboundedReceiver<Reason>,
+    pub(super) peers: Arc<dyn Peers>,
+    /// A founder that still has to hear from a quorum.
+    pub(super) initial_member: Option<InitialMember>,
+}
+
+/// Opens the member of a locked directory.
+///
+/// # Errors
+/// [`StartError::finding`] tells whether a repair can help.
+pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartError> {
+    let (config, disk, dialer) = (&process.config, &process.disk, &process.dialer);
+    let plan = Plan::of(config, wal::has_log(&**disk, &config.member.wal_dir())?);
+    let mut initial_member = match plan {
+        Plan::Restart => check_restart(config, disk, dialer).await?,
+        Plan::NewCluster | Plan::Join => None,
+    };
+    let initial_log = match bootstrap::initial_log(config, plan, dialer, server_version()).await {
+        Ok(initial_log) => initial_log,
+        // The repair needs the lock.
+        Err(error) if error.finding().is_some() => return Err(error.into()),
+        Err(error) => {
+            directory::give_back(&config.member.data_dir);
+            return Err(match error {
+                BootstrapError::Discovery(error) => without_cluster(config, error),
+                error => error.into(),
+            });
+        }
+    };
+
+    let member_storage = member_storage(config, disk.clone(), &mut process.lock)?;
+    let mut found = read_directory(config, &member_storage, plan, initial_log.as_ref())?;
+    defragment(config, &*found.engine)?;
+    if plan == Plan::NewCluster {
+        initial_member = InitialMember::of(&found.recovered);
+    }
+    let revision = found.machine.store.now().revision();
+    let initial_member =
+        initial_member.map(|initial_member| initial_member.with_revision(revision));
+    let founding_revision = initial_member.as_ref().filter(|it| !it.is_alone()).map(|_| revision);
+    let mut node = assembly::restore_node(config, &mut found, shared::random())?;
+    node.set_quarantined(initial_member.is_some());
+    let (exit, exits) = Exit::new();
+    let shared =
+        share(config, &found, exit, tracer(config)?, founding_revision, initial_log.is_some());
+    // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
+    if found.saved_index.is_some() {
+        let (files, keys) = (found.engine.row_files(), found.machine.store.now().live_keys());
+        let is_sole_voter = node.conf_state().voters == [shared.member_id.0];
+        read_ahead(files, keys, available_memory::bytes(), is_sole_voter).await;
+    }
+    let peers: Arc<dyn Peers> =
+        Arc::new(HashClient { cluster_id: found.cluster_id, dialer: dialer.clone() });
+    if plan == Plan::Restart && config.gates.enabled(Gate::InitialCorruptCheck) {
+        let timeout = config.raft.request_timeout();
+        let checked = integrity::check_at_start(&shared, &*peers, timeout).await;
+        checked.map_err(|text| {
+            shared.exit.finding().map_or(StartError::Refused(text), StartError::Damaged)
+        })?;
+    }
+    Ok(OpenedMember { member_storage, found, node, shared, exits, peers, initial_member })
+}
+
+/// Refuses a member that has lost acknowledged writes, before any of its files is opened for writing. Answers a founder
+/// that still has to hear from a quorum.
+async fn check_restart(
+    config: &Config,
+    disk: &SharedDisk,
+    dialer: &Dialer,
+) -> Result<Option<InitialMember>, StartError> {
+    let wal_dir = config.member.wal_dir();
+    let state = wal::verify_tail(&**disk, &wal_dir)?;
+    if state.term != FOUNDING_TERM || config.cluster.force_new {
+        return Ok(None);
+    }
+    let mut initial_member =
+        InitialMember::of(&wal::read(&**disk, &wal_dir, |_| Default::default())?);
+    if let Some(initial_member) = &mut initial_member {
+        initial_member.check(dialer).await?;
+    }
+    Ok(initial_member)
+}
+
+/// The next step of a member that discovery has not brought into a cluster.
+fn without_cluster(config: &Config, error: DiscoveryError) -> StartError {
+    if let DiscoveryError::Full { cluster } = &error
+        && config.discovery.becomes_proxy
+        && let Ok(peers) = discover::full(cluster)
+    {
+        tracing::warn!(%error, "discovery cluster is full, falling back to proxy");
+        return StartError::BecomeProxy(peers.iter().map(Url::to_string).collect());
+    }
+    report::discovery_failed(config, &error);
+    BootstrapError::Discovery(error).into()
+}
+
+pub(super) fn wal_options(config: &Config) -> WalOptions {
+    WalOptions { cached: !config.wal_direct_io(), ..WalOptions::default() }
+}
+
+fn member_storage(
+    config: &Config,
+    disk: SharedDisk,
+    lock: &mut DataDirLock,
+) -> Result<MemberStorage, StartError> {
+    let snapshots = SnapDir::open(disk.clone(), &config.member.snap_dir())?;
+    if engines::etcds() == Some(config.storage.engine) {
+        // It locks its file itself, and would find it locked.
+        lock.release_db();
+    }
+    let installer = assembly::installer(config, &disk, &snapshots)?;
+    Ok(MemberStorage {
+        disk,
+        snapshots,
+        installer,
+        wal: wal_options(config),
+        now: shared::system_time(),
+    })
+}
+
+/// Reads the data directory, and makes this member the only one if `--force-new-cluster` asks for it.
+fn read_directory(
+    config: &Config,
+    member_storage: &MemberStorage,
+    plan: Plan,
+    initial_log: Option<&InitialLog>,
+) -> Result<RecoveredMember, StartError> {
+    let mut found = assembly::read_directory(config, member_storage, initial_log)?;
+    if config.cluster.force_new && plan == Plan::Restart {
+        let applied = found.machine.applied();
+        bootstrap::force_new_cluster::force(
+            &mut found.log,
+            &mut found.recovered,
+            &found.machine.members,
+            applied,
+        )?;
+    }
+    if found.machine.members.removed().any(|id| id == found.member_id) {
+        return Err(StartError::Removed);
+    }
+    Ok(found)
+}
+
+/// Gives space back before the member serves, if the configuration asks for it and there is enough to give.
+fn defragment(config: &Config, engine: &dyn Engine) -> Result<(), StartError> {
+    let threshold = config.storage.bootstrap_defrag_threshold_mib << 20;
+    if threshold == 0 {
+        return Ok(());
+    }
+    if engine.about().reclaim == Reclaim::Never {
+        tracing::warn!(
+            engine = engine.name(),
+            "not defragmented before serving: the engine cannot give space back"
+        );
+        return Ok(());
+    }
+    let (size, in_use) = (engine.size()?, engine.size_after_reclaim()?);
+    if size.saturating_sub(in_use) < threshold {
+        tracing::info!(
+            "current-db-size-bytes" = size,
+            "current-db-size-in-use-bytes" = in_use,
+            "bootstrap-defrag-threshold-bytes" = threshold,
+            "Skipping defragmentation"
+        );
+        return Ok(());
+    }
+    match engine.reclaim_alone() {
+        Ok(reclaimed) => tracing::info!(
+            before = reclaimed.before,
+            after = reclaimed.after,
+            "defragmented before serving"
+        ),
+        // On a full disk, for example. The engine goes on with its old file, and so does the member.
+        Err(error @ (EngineError::Io { .. } | EngineError::Unusable(_)))
+            if !error.is_damage() && engine.view().is_ok() =>
+        {
+            tracing::warn!(%error, "not defragmented before serving");
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
+}
+
+/// The tracer of calls, if the configuration asks for tracing.
+fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
+    let tracing = &config.tracing;
+    if !tracing.enabled {
+        return Ok(None);
+    }
+    let options = spans::Options {
+        address: tracing.address.clone(),
+        service_name: tracing.service_name.clone(),
+        instance_id: tracing.instance_id.clone(),
+        // Checked with the rest of the configuration.
+        per_million: tracing.sampling_rate.unsigned_abs(),
+    };
+    let tracer = Tracer::start(&options).map_err(|error| StartError::Refused(error.to_string()))?;
+    tracing::debug!(
+        address = tracing.address,
+        "service-name" = tracing.service_name,
+        "service-instance-id" = tracing.instance_id,
+        "sampling-rate" = tracing.sampling_rate,
+        "distributed tracing enabled"
+    );
+    Ok(Some(tracer))
+}
+
+/// Publishes the state that was found, for the actors and for metrics.
+fn share(
+    config: &Config,
+    found: &RecoveredMember,
+    exit: Exit,
+    tracer: Option<Tracer>,
+    founding_revision: Option<i64>,
+    is_new: bool,
+) -> Arc<Shared> {
+    let published = PublishedState::of(&found.machine, found.engine.clone(), None);
+    let mut shared = Shared::new(found.cluster_id, found.member_id, published);
+    shared.exit = exit;
+    shared.tracer = tracer;
+    shared.founding_revision = founding_revision;
+    shared.committed_at_start = Index(found.recovered.hard_state.commit);
+    let shared = Arc::new(shared);
+    tracing::info!(
+        "cluster-id" = %found.cluster_id,
+        "local-member-id" = %found.member_id,
+        "commit-index" = found.recovered.hard_state.commit,
+        "applied-index" = found.machine.applied().0,
+        revision = found.machine.store.now().revision(),
+        "{}",
+        if is_new { "starting local member" } else { "restarting local member" }
+    );
+    report::identity(&shared, config);
+    shared
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_api::{Batch, Durability, Options, Table};
+
+    use super::*;
+
+    #[test]
+    fn a_member_starts_even_if_it_cannot_be_defragmented() {
+        let dir = tempfile::tempdir().expect("a directory for the test");
+        let bbolt = engines::find("bbolt").expect("it is built in");
+        let engine = bbolt.open(dir.path(), &Options::defaults(bbolt.about)).expect("it is new");
+        for bytes in [4 << 20, 1] {
+            let mut batch = Batch::default();
+            batch.put(Table::Key, "k", vec![0_u8; bytes]);
+            engine.commit(&batch, Durability::Durable).expect("there is space");
+        }
+        let mut config = Config::default();
+        config.storage.bootstrap_defrag_threshold_mib = 1;
+        // A directory stands where the copy would be.
+        let taken = dir.path().join("db.tmp.reclaim");
+        std::fs::create_dir(&taken).expect("made");
+        defragment(&config, &*engine).expect("the member starts");
+        assert!(engine.size().expect("known") > 4 << 20);
+        std::fs::remove_dir(&taken).expect("removed");
+        defragment(&config, &*engine).expect("the member starts");
+        assert!(engine.size().expect("known") < 1 << 20);
+    }
+}
