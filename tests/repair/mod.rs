@@ -9,6 +9,7 @@
 //! ```
 
 mod faults;
+mod process;
 mod rollback;
 
 use std::path::PathBuf;

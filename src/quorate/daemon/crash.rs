@@ -134,3 +134,76 @@ extern "C" fn on_signal(number: libc::c_int, info: *mut libc::siginfo_t, _: *mut
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::hint::black_box;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::Command;
+
+    use nix::sys::resource::{Resource, setrlimit};
+
+    use super::*;
+    use crate::engines;
+    use crate::storage::disk::OsDisk;
+    use crate::storage::repair::Marks;
+
+    /// Names the crash of a child process.
+    const CASE: &str = "CRASH_TEST_CASE";
+
+    fn recurse(depth: u64) -> u64 {
+        if black_box(depth) == u64::MAX { 0 } else { black_box(recurse(depth + 1)) }
+    }
+
+    fn crash_as(case: &str) {
+        setrlimit(Resource::RLIMIT_CORE, 0, 0).unwrap();
+        let (marks, sockets) = (Marks::new(Arc::new(OsDisk), Path::new(".")), Vec::new().into());
+        end_on_panic();
+        watch_engine("files".into(), Restart::new(marks, engines::DEFAULT, &sockets, 0)).unwrap();
+        let (place, how) = case.split_once(' ').unwrap();
+        let crash: fn() = match how {
+            "panic" => || panic!("a bad page"),
+            "failpoint" => || panic!("failpoint panic: any"),
+            "allocation" => || drop(black_box(Vec::<u8>::with_capacity(1 << 62))),
+            _ => || assert_eq!(recurse(0), 0),
+        };
+        match place {
+            "engine" => Scope::Engine.run(crash),
+            "visitor" => Scope::Visitor.run(crash),
+            name => {
+                std::thread::Builder::new().name(name.into()).spawn(crash).unwrap().join().unwrap()
+            }
+        }
+    }
+
+    /// A test is another program, so it ends instead of an exec.
+    #[test]
+    fn only_a_crash_inside_the_engine_is_a_finding() {
+        if let Ok(case) = std::env::var(CASE) {
+            return crash_as(&case);
+        }
+        for (case, cause) in [
+            ("engine panic", Some("panic: a bad page")),
+            ("engine allocation", Some("SIGABRT")),
+            ("engine recursion", Some("SIGSEGV")),
+            ("fjall:worker panic", Some("panic: a bad page")),
+            ("engine failpoint", None),
+            ("visitor panic", None),
+            ("raft allocation", None),
+            ("raft recursion", None),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            child.arg("only_a_crash_inside_the_engine").env(CASE, case).current_dir(&dir);
+            let status = child.output().unwrap().status;
+            let marked = Marks::new(Arc::new(OsDisk), dir.path()).read().unwrap();
+            let expected =
+                cause.map(|cause| format!("storage engine in files has crashed: {cause}"));
+            assert_eq!(marked.map(|finding| finding.cause), expected, "{case}");
+            match cause {
+                Some(_) => assert_eq!(status.code(), Some(1), "{case}"),
+                None => assert_eq!(status.signal(), Some(libc::SIGABRT), "{case}"),
+            }
+        }
+    }
+}
