@@ -263,11 +263,26 @@ pub trait Engine: Send + Sync + 'static {
     /// # Errors
     /// `Corrupt` or `Io` for the first damage; `Poisoned`.
     fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
-        scan_in_slices(self, pace)
+        match self.scrub_files(pace)? {
+            ControlFlow::Continue(()) => scan_in_slices(self, pace),
+            ControlFlow::Break(()) => Ok(()),
+        }
+    }
+
+    /// The first step of the default [`scrub`](Engine::scrub): drops the caches that would hide damage from a scan, or
+    /// verifies the files behind them. Returns `Break` if `pace` has.
+    ///
+    /// # Errors
+    /// As `scrub`.
+    fn scrub_files(
+        &self,
+        _pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, EngineError> {
+        Ok(ControlFlow::Continue(()))
     }
 }
 
-/// Reads all rows, with a new view for each MiB. This is the default of [`Engine::scrub`].
+/// Reads all rows, with a new view for each MiB. This is the second step of the default [`Engine::scrub`].
 ///
 /// # Errors
 /// As [`Engine::view`] and [`View::scan`].

@@ -23,6 +23,16 @@ pub(crate) fn describe(error: &fjall::Error) -> String {
     format!("{cause} (fjall: {error:?})")
 }
 
+/// A file that an opening does not find is lost, because a database is created whole.
+pub(crate) fn lost_file(dir: &Path, error: EngineError) -> EngineError {
+    match &error {
+        EngineError::Io { source, .. } if source.kind() == ErrorKind::NotFound => {
+            EngineError::Corrupt { at: dir.display().to_string(), what: error.to_string() }
+        }
+        _ => error,
+    }
+}
+
 /// Looks for the file that has kept the database at `path` from opening. Answers `error` if it finds none.
 pub(crate) fn locate(path: &Path, error: EngineError) -> EngineError {
     if !matches!(error, EngineError::Corrupt { .. } | EngineError::Io { .. }) {

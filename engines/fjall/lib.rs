@@ -32,6 +32,7 @@
 mod damage;
 mod journal;
 mod mark;
+mod scrub;
 mod space;
 mod store;
 
@@ -195,7 +196,7 @@ impl Fjall {
     pub fn open(dir: &Path, options: &Options) -> Result<Fjall, EngineError> {
         create_dir(dir)?;
         let lock = lock(dir)?;
-        let store = store::open(dir, options)?;
+        let store = store::open(dir, options).map_err(|error| damage::lost_file(dir, error))?;
         // fjall creates files that other users may read. Until the next opening, only the directory protects its new
         // files.
         restrict(dir)?;
@@ -418,6 +419,13 @@ impl Engine for Fjall {
     /// merged.
     fn cancel_reclaim(&self) {
         self.shared.reclaiming.cancel();
+    }
+
+    fn scrub_files(
+        &self,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, EngineError> {
+        scrub::scrub(&self.shared, pace)
     }
 }
 

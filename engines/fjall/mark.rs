@@ -13,7 +13,7 @@
 //! that is older than the truth makes the check weaker, never wrong.
 
 use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use engine_api::EngineError;
@@ -124,6 +124,11 @@ impl MarkFile {
             });
         };
         Ok(MarkFile { file, path: path.to_path_buf(), turn, state, unsynced: 0 })
+    }
+
+    /// Whether the path still leads to this file.
+    pub(crate) fn is_in_place(&self) -> bool {
+        matches!((self.file.metadata(), self.path.metadata()), (Ok(a), Ok(b)) if a.ino() == b.ino())
     }
 
     pub(crate) fn state(&self) -> State {

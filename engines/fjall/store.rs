@@ -309,10 +309,12 @@ pub(crate) fn convert(doing: &str, dir: &Path, error: fjall::Error) -> EngineErr
             "{} is in use: its fjall database is locked by another process",
             dir.display()
         )),
-        fjall::Error::InvalidVersion(version) => EngineError::Unusable(match version {
-            Some(version) => format!("{} is of version {version} of fjall", dir.display()),
-            None => format!("{} is not a fjall database", dir.display()),
-        }),
+        fjall::Error::InvalidVersion(Some(version)) => {
+            EngineError::Unusable(format!("{} is of version {version} of fjall", dir.display()))
+        }
+        fjall::Error::InvalidVersion(None) => {
+            corrupt("its file named version is damaged".to_owned())
+        }
         fjall::Error::JournalRecovery(error) => {
             corrupt(format!("a journal cannot be replayed ({error:?})"))
         }
@@ -361,7 +363,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
     let compression = options.word(COMPRESSION);
     remove_dir_if_there(&dir.join(NEW))?;
     if exists(&path)? {
-        check_is_fjall(&path)?;
+        check_is_fjall(&path, exists(&mark_path)?)?;
     } else {
         if exists(&mark_path)? && MarkFile::open(&mark_path)?.state().durable > 0 {
             return Err(EngineError::Corrupt {
@@ -379,10 +381,10 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
     let durable = mark.state().durable;
     let cut = check_journals(dir, &path, durable)?;
     let db = database(&path, cache_bytes)?;
-    let own = existing(&db, OWN, dir)?;
+    let own = existing(&db, OWN, dir, durable)?;
     let mut tables = Vec::with_capacity(Table::ALL.len());
     for table in Table::ALL {
-        tables.push(existing(&db, table.name(), dir)?);
+        tables.push(existing(&db, table.name(), dir, durable)?);
     }
     let tables = tables.try_into().unwrap_or_else(|_| unreachable!("as many as there are tables"));
 
@@ -429,8 +431,12 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
     Ok(Store { shared, own: found })
 }
 
-fn existing(db: &Database, name: &str, dir: &Path) -> Result<Keyspace, EngineError> {
+fn existing(db: &Database, name: &str, dir: &Path, durable: u64) -> Result<Keyspace, EngineError> {
     if !db.keyspace_exists(name) {
+        if durable > 0 {
+            let what = format!("the tree {name} is missing");
+            return Err(EngineError::Corrupt { at: dir.display().to_string(), what });
+        }
         return Err(EngineError::Unusable(format!(
             "{} holds a fjall database of another program: it has no tree {name}",
             dir.display()
@@ -475,21 +481,25 @@ fn sync_dirs(dir: &Path) -> Result<(), EngineError> {
     sync_dir(dir)
 }
 
-/// Refuses a directory that fjall would misread as its own.
-fn check_is_fjall(path: &Path) -> Result<(), EngineError> {
+/// Refuses a directory that fjall would misread as its own. Beside a mark it was ours, so what it lacks is lost.
+fn check_is_fjall(path: &Path, has_mark: bool) -> Result<(), EngineError> {
     let foreign = |what: &str| {
         Err(EngineError::Unusable(format!("{} is not a fjall database: {what}", path.display())))
+    };
+    let lacks = |what: &str| match has_mark {
+        true => Err(EngineError::Corrupt { at: path.display().to_string(), what: what.to_owned() }),
+        false => foreign(what),
     };
     if !path.is_dir() {
         return foreign("it is no directory");
     }
     let version = path.join("version");
     if !exists(&version)? {
-        return foreign("it has no file named version");
+        return lacks("it has no file named version");
     }
     let trees = path.join(TREES);
     if !trees.is_dir() {
-        return foreign("it has no directory named keyspaces");
+        return lacks("it has no directory named keyspaces");
     }
     for entry in fs::read_dir(&trees).map_err(|error| failed("list", &trees, error))? {
         let entry = entry.map_err(|error| failed("list", &trees, error))?;

@@ -408,7 +408,10 @@ fn missing_files_are_noticed() {
     let error = without(&|dir| fs::write(dir.join(MARK), [7; 1024]).unwrap());
     assert!(matches!(error, EngineError::Corrupt { .. }), "{error}");
     let error = without(&|dir| fs::remove_file(dir.join(FJALL).join("version")).unwrap());
-    assert!(error.to_string().contains("not a fjall database"), "{error}");
+    assert!(
+        matches!(&error, EngineError::Corrupt { what, .. } if what.contains("version")),
+        "{error}"
+    );
     let error = without(&|dir| fs::create_dir(dir.join(FJALL).join("keyspaces/mine")).unwrap());
     assert!(error.to_string().contains("keyspaces/mine"), "{error}");
     let error = without(&|dir| fs::write(dir.join(FJALL).join("x.jnl"), "").unwrap());

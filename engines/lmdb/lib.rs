@@ -41,7 +41,7 @@
 //!   that is another program's, and a `head` without a whole slot. Each state is in two slots of `head`, so damage of a
 //!   single slot loses nothing. Damage of both slots of the newest state looks like a write that a power loss cut
 //!   short. Then the state before is opened, and some of its pages may have been reused.
-//! - A page that the disk has changed is noticed only if it leads nowhere. Otherwise its rows are read as they are. A
+//! - A page that the disk has changed is noticed only if it leads nowhere. Otherwise `engine_checked` has to notice it. A
 //!   page whose inner structure is damaged can end the process. A read error of the disk ends the process too (SIGBUS),
 //!   as with every memory map. A message on the standard error then names the directory.
 //! - A full disk is only an error. LMDB writes to its lock file through a map, where a full disk would be a SIGBUS, so
@@ -57,6 +57,7 @@ mod reclaim;
 mod store;
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -69,6 +70,7 @@ use engine_shared::files::{Lock, create_dir, failed, lock, restrict, sync_dir, s
 use engine_shared::long_keys::LongKeys;
 use engine_shared::poison::Poison;
 use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
+use engine_shared::refresh::refresh;
 use engine_shared::sigbus::explain_faults;
 use parking_lot::{Mutex, RwLock};
 
@@ -94,7 +96,7 @@ const MAP_STEP: usize = 1 << 16;
 /// The promises and options of the engine.
 pub const ABOUT: About = About {
     name: "lmdb",
-    summary: "copy-on-write B-tree in one memory-mapped file; fast reads, no checksums",
+    summary: "copy-on-write B-tree in one memory-mapped file; fast reads",
     buffered_survives: Survives::OrderlyEnd,
     durable_survives: Survives::PowerLoss,
     reclaim: Reclaim::Online,
@@ -316,6 +318,14 @@ impl Engine for Lmdb {
 
     fn cancel_reclaim(&self) {
         self.reclaiming.cancel();
+    }
+
+    fn scrub_files(
+        &self,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, EngineError> {
+        let path = self.store().path().to_path_buf();
+        Ok(refresh(&path, pace))
     }
 }
 

@@ -417,6 +417,7 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
         heed::Error::Mdb(
             error @ (MdbError::PageNotFound
             | MdbError::Corrupted
+            | MdbError::KeyExist
             | MdbError::VersionMismatch
             | MdbError::Invalid
             | MdbError::CursorFull

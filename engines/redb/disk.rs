@@ -2,8 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::ops::Bound;
-use std::os::unix::fs::MetadataExt;
+use std::ops::{Bound, Range};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +12,7 @@ use engine_shared::write_back::WriteBack;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
+use crate::block_sums::BlockSums;
 use crate::write_coalescing::WriteBuffer;
 
 /// The state of a file that the engine and redb share.
@@ -20,6 +21,7 @@ pub(crate) struct DiskState {
     /// Sends pages to the disk early. Its handle also tells the size of the file.
     pub(crate) write_back: WriteBack,
     write_buffer: WriteBuffer,
+    pub(crate) sums: BlockSums,
     /// Set once the engine works with this file. A copy has to end in time instead.
     in_use: AtomicBool,
     /// Set once another file has taken the place of this file.
@@ -35,6 +37,7 @@ impl DiskState {
         DiskState {
             write_back,
             write_buffer: WriteBuffer::default(),
+            sums: BlockSums::default(),
             in_use: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
@@ -60,6 +63,14 @@ impl DiskState {
     pub(crate) fn size(&self) -> io::Result<u64> {
         let metadata = self.write_back.file().metadata()?;
         Ok(metadata.len().min(metadata.blocks() * 512))
+    }
+
+    /// See [`BlockSums::first_changed`].
+    pub(crate) fn first_changed(&self, blocks: Range<usize>) -> io::Result<Option<u64>> {
+        self.sums.first_changed(blocks, |offset, out| {
+            self.write_buffer
+                .read(offset, out, |out| self.write_back.file().read_exact_at(out, offset))
+        })
     }
 
     /// From now on, the engine works with this file.
@@ -134,6 +145,7 @@ impl StorageBackend for Disk {
     fn set_len(&self, len: u64) -> Result<(), io::Error> {
         self.state.check_abandoned()?;
         self.state.write_buffer.flush(&self.state.write_back)?;
+        self.state.sums.truncate(len);
         self.file.set_len(len)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::SetLen(len));
@@ -158,7 +170,8 @@ impl StorageBackend for Disk {
         self.state.check_abandoned()?;
         #[cfg(test)]
         self.state.faults.check_write()?;
-        self.state.write_buffer.write(offset, data, &self.state.write_back)?;
+        let write = || self.state.write_buffer.write(offset, data, &self.state.write_back);
+        self.state.sums.write(offset, data, write)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::Write { offset, data: data.to_vec() });
         Ok(())

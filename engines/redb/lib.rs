@@ -18,6 +18,7 @@
 //! two commits share a read transaction. An open view keeps the pages that later commits free from being reused, so the
 //! file grows while a view is open.
 
+mod block_sums;
 mod disk;
 mod meta_table;
 mod parts;
@@ -29,6 +30,7 @@ mod write;
 mod write_coalescing;
 
 use std::fs;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -41,6 +43,7 @@ use engine_shared::files::{
 };
 use engine_shared::poison::Poison;
 use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
+use engine_shared::refresh::refresh;
 use parking_lot::{Mutex, RwLock};
 
 use store::{Snapshot, Store};
@@ -224,6 +227,22 @@ impl Engine for Redb {
 
     fn cancel_reclaim(&self) {
         self.reclaiming.cancel();
+    }
+
+    fn scrub_files(
+        &self,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, EngineError> {
+        const SLICE_BLOCKS: usize = 256;
+        let mut flow = self.row_files().iter().try_for_each(|path| refresh(path, pace));
+        let (mut at, end) = (0, self.store().disk().sums.end());
+        while at < end && flow.is_continue() {
+            let blocks = SLICE_BLOCKS.min(end - at);
+            self.store().verify_blocks(at..at + blocks)?;
+            at += blocks;
+            flow = pace((blocks * block_sums::BLOCK) as u64);
+        }
+        Ok(flow)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The engine's own table, which marks a file as ours and has the facts about its content.
 
-use engine_api::EngineError;
+use engine_api::{EngineError, Table};
 use redb::{ReadTransaction, TableDefinition, TableError, TableHandle, WriteTransaction};
 
 use crate::store::DbPath;
@@ -32,6 +32,10 @@ pub(crate) fn read(read: &ReadTransaction, place: &DbPath) -> Result<MetaRecord,
     let own = match read.open_table(OWN) {
         Ok(own) => own,
         Err(TableError::TableDoesNotExist(_)) => {
+            let mut tables = read.list_tables().map_err(|error| place.storage("read", error))?;
+            if tables.any(|table| table.name() == Table::Members.name()) {
+                return Err(place.corrupt(format!("the table {name:?} is missing")));
+            }
             return Err(EngineError::Unusable(format!(
                 "{path} is a redb file of another program: it has no table {name:?}"
             )));
@@ -55,6 +59,7 @@ pub(crate) fn read(read: &ReadTransaction, place: &DbPath) -> Result<MetaRecord,
             };
             Ok(MetaRecord { usage, values: number(VALUES, Some(0))? })
         }
+        other @ (0 | 16..) => Err(place.corrupt(format!("{other} is no format"))),
         other => Err(EngineError::Unusable(format!(
             "{path} has format {other}; this version reads {WHOLE_VALUES} to {POINTERS}"
         ))),

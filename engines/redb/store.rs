@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fs::File;
 use std::io;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -98,10 +98,7 @@ impl DbPath {
             DatabaseError::DatabaseAlreadyOpen => {
                 EngineError::Unusable(format!("{} is in use by another process", self.0.display()))
             }
-            DatabaseError::UpgradeRequired(version) => EngineError::Unusable(format!(
-                "{} has redb's file format {version}, which this version does not read",
-                self.0.display()
-            )),
+            // Also `UpgradeRequired`: no release has written an older format of redb.
             other => self.corrupt(other.to_string()),
         }
     }
@@ -197,6 +194,14 @@ impl Store {
         let read = database.begin_read().map_err(|error| place.begin(error))?;
         let MetaRecord { usage, values } = meta_table::read(&read, &place)?;
         let values = Values::open(path, values, &read, &place)?;
+        // No checksum covers this count, and one that is too high raises NOSPACE for the whole cluster.
+        let metadata =
+            disk.write_back.file().metadata().map_err(|error| place.io("examine", error))?;
+        if usage.live > metadata.len() + values.file.length() {
+            return Err(
+                place.corrupt(format!("{} live bytes are more than the files hold", usage.live))
+            );
+        }
         Ok(Store {
             inner: Arc::new(Inner { database, disk, values, place }),
             usage: Mutex::new(usage),
@@ -217,6 +222,16 @@ impl Store {
     pub(crate) fn size(&self) -> Result<u64, EngineError> {
         let size = self.inner.disk.size().map_err(|error| self.inner.place.io("examine", error))?;
         Ok(size + self.values().file.length())
+    }
+
+    /// Checks that the file still has what redb has read from these blocks, or written to them.
+    pub(crate) fn verify_blocks(&self, blocks: Range<usize>) -> Result<(), EngineError> {
+        let place = &self.inner.place;
+        match self.disk().first_changed(blocks) {
+            Ok(None) => Ok(()),
+            Ok(Some(at)) => Err(place.corrupt(format!("the block at byte {at} has changed"))),
+            Err(error) => Err(place.storage("read", StorageError::Io(error))),
+        }
     }
 
     /// From now on, nobody else waits for the disk.
@@ -340,7 +355,7 @@ fn check_magic(file: &File, place: &DbPath) -> Result<(), EngineError> {
     let mut start = [0; MAGIC.len()];
     match file.read_exact_at(&mut start, 0) {
         Ok(()) if start == MAGIC => Ok(()),
-        Ok(()) => Err(EngineError::Unusable(format!("{} is not a redb file", place.0.display()))),
+        Ok(()) => Err(place.corrupt("the file does not begin with redb's header")),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(place.corrupt("the file is shorter than its header"))
         }

@@ -2,6 +2,7 @@
 //!
 //! - [`files`] keeps other processes and other users out of a directory, and makes names durable.
 //! - [`reclaim`] gives space back by copying, while commits go on.
+//! - [`refresh`] makes a scrub read the disk, not the page cache.
 //! - [`replace`] keeps the owner, the mode and the symlinks of a file that is replaced.
 //! - [`long_keys`] stores keys that are longer than a file can hold.
 //! - [`scope`] tells whether a crash has happened inside an engine.
@@ -20,6 +21,7 @@ pub mod files;
 pub mod long_keys;
 pub mod poison;
 pub mod reclaim;
+pub mod refresh;
 pub mod replace;
 pub mod scope;
 pub mod sigbus;

@@ -297,8 +297,10 @@ fn foreign_files_are_named() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join(DATA), "#!/bin/sh\necho not a database\n").unwrap();
     let error = error_of(dir.path());
-    assert!(matches!(error, EngineError::Unusable(_)), "{error}");
-    assert_eq!(error.to_string(), format!("{} is not a redb file", path(dir.path())));
+    assert!(
+        matches!(&error, EngineError::Corrupt { at, .. } if *at == path(dir.path())),
+        "{error}"
+    );
 
     let dir = tempfile::tempdir().unwrap();
     drop(redb::Database::create(dir.path().join(DATA)).unwrap());
