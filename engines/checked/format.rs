@@ -16,11 +16,6 @@ pub(crate) const HIDDEN_END: &[u8] = b"~quorate0";
 /// The key of the root in the table `meta`.
 pub(crate) const ROOT: &[u8] = HIDDEN;
 
-/// The key of an empty row in the table `members`. An older release would change rows without their checksums. It fails
-/// to parse this row, and prints the key. The row also tells a lost root from an engine that never had one.
-pub(crate) const GUARD: &[u8] =
-    b"~quorate/this directory is not damaged: it has format 9 and needs a newer release";
-
 pub(crate) const VERSION: u8 = 1;
 
 /// The most entries of a node. A change rewrites a whole leaf, and each leaf takes memory.

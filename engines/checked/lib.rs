@@ -10,6 +10,7 @@
 //! The wrapper has no thread and reads no clock, so the simulator can run it.
 
 mod format;
+mod guard;
 mod raw;
 mod tree;
 mod update;
@@ -257,9 +258,12 @@ impl Engine for Checked {
         })
     }
 
-    fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
-        self.damage.note(self.reload())?;
-        scan_in_slices(self, pace)
+    fn scrub_files(
+        &self,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, EngineError> {
+        let flow = self.inner.scrub_files(pace)?;
+        self.damage.note(self.reload()).map(|()| flow)
     }
 }
 
@@ -274,3 +278,6 @@ fn refuse_hidden_keys(batch: &Batch) -> Result<(), EngineError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

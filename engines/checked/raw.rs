@@ -3,10 +3,11 @@
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::ops::{ControlFlow, RangeBounds};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use engine_api::{EngineError, Table, View};
 
-use crate::format::{self, GUARD, HIDDEN, HIDDEN_END, ROOT, VERSION};
+use crate::format::{self, HIDDEN, HIDDEN_END, ROOT, VERSION};
+use crate::guard::{self, GUARD};
 use crate::tree::Root;
 
 pub(crate) const MISSING: &str = "the row is missing";
@@ -31,6 +32,14 @@ impl RawView<'_> {
         EngineError::Corrupt { at, what: what.to_owned() }
     }
 
+    pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.rows.get(table, key)?.and_then(|mut stored| {
+            let prefix = stored.len() - guard::decode(table, key, &stored)?.len();
+            stored.advance(prefix);
+            Some(stored)
+        }))
+    }
+
     /// Scans all rows but the hidden ones, with a visitor that may fail. Returns `Break` if the visitor has.
     pub fn scan(
         &self,
@@ -42,7 +51,9 @@ impl RawView<'_> {
         let mut scan = |from: Bound<&[u8]>, to: Bound<&[u8]>| {
             let mut outcome = Ok(ControlFlow::Continue(()));
             self.rows.scan(table, from, to, &mut |key, value| {
-                outcome = visit(key, value);
+                if let Some(value) = guard::decode(table, key, value) {
+                    outcome = visit(key, value);
+                }
                 *outcome.as_ref().unwrap_or(&ControlFlow::Break(()))
             })?;
             outcome

@@ -8,7 +8,8 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use engine_api::{Batch, EngineError, Op, Table};
 
-use crate::format::{ENTRIES_MAX, GUARD, ROOT, checksum, encode_node, encode_root, node_key};
+use crate::format::{ENTRIES_MAX, ROOT, checksum, encode_node, encode_root, node_key};
+use crate::guard::{self, GUARD, STORAGE_VERSION};
 use crate::raw::{RawView, UNORDERED};
 use crate::tree::{Content, Entry, Node, Root, Target};
 
@@ -58,7 +59,7 @@ impl<'e> Update<'e> {
             changes.dedup_by(|a, b| a.0 == b.0);
             self.apply(table, changes)?;
         }
-        Ok(self.finish(&batch.ops))
+        self.finish(&batch.ops)
     }
 
     /// Extends the trees over about `bytes` bytes of unchecked rows, and at least one row.
@@ -91,16 +92,19 @@ impl<'e> Update<'e> {
                 break;
             }
         }
-        Ok(self.finish(&[]))
+        self.finish(&[])
     }
 
-    fn finish(mut self, ops: &[Op]) -> (Root, Batch) {
+    fn finish(mut self, ops: &[Op]) -> Result<(Root, Batch), EngineError> {
         let mut batch = Batch { ops: Vec::with_capacity(ops.len() + self.writes.len() + 2) };
-        batch.ops.extend_from_slice(ops);
         let row = encode_root(&self.root);
         if self.root.row.replace(row.clone()).is_none() {
             batch.put(Table::Members, GUARD, Bytes::new());
+            batch
+                .ops
+                .push(guard::put_version(self.raw.get(Table::Meta, STORAGE_VERSION)?.as_deref()));
         }
+        batch.ops.extend(ops.iter().map(guard::encode));
         batch.put(Table::Meta, ROOT, row);
         for (id, row) in self.writes {
             match row {
@@ -108,7 +112,7 @@ impl<'e> Update<'e> {
                 None => batch.delete(Table::Meta, node_key(id)),
             }
         }
-        (self.root, batch)
+        Ok((self.root, batch))
     }
 
     /// Applies ascending changes. Only once for each table, because the view lacks the new nodes.

@@ -24,7 +24,7 @@ impl CheckedView<'_> {
             return Ok(None);
         }
         let (raw, tree) = (&self.raw, self.root.tree(table));
-        let found = raw.rows.get(table, key)?;
+        let found = raw.get(table, key)?;
         if !tree.covers(key) {
             return Ok(found);
         }

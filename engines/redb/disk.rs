@@ -139,7 +139,9 @@ impl StorageBackend for Disk {
         };
         self.state
             .write_buffer
-            .read(offset, out, |out| self.file.read(offset, out).map_err(as_damage))
+            .read(offset, out, |out| self.file.read(offset, out).map_err(as_damage))?;
+        self.state.sums.note_read(offset, out);
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> Result<(), io::Error> {

@@ -82,6 +82,13 @@ impl Engine for Scoped<Arc<dyn Engine>> {
         self.call(|engine| engine.scrub(&mut |bytes| Scope::Outside.run(|| pace(bytes))))
     }
 
+    fn scrub_files(
+        &self,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, EngineError> {
+        self.call(|engine| engine.scrub_files(&mut |bytes| Scope::Outside.run(|| pace(bytes))))
+    }
+
     fn about(&self) -> &'static About {
         self.call(|engine| engine.about())
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use engine_api::{Batch, Durability, Engine, Table};
+use engine_api::{Batch, Durability, Table};
 use quorate::core::auth::ENABLED;
 use quorate::core::storage_version::STORAGE_VERSION;
 
@@ -225,11 +225,9 @@ fn a_directory_of_a_newer_release_is_refused() {
     let setup = filled(&[]);
     let whole = setup.temp.path().join("whole");
     copy_dir(&setup.data, &whole);
-    let engine = engine_redb::Redb::open(
-        &setup.engine_dir(),
-        &engine_api::Options::defaults(&engine_redb::ABOUT),
-    )
-    .unwrap();
+    let engine = quorate::engines::DEFAULT
+        .open(&setup.engine_dir(), &engine_api::Options::defaults(&engine_redb::ABOUT))
+        .unwrap();
     let mut batch = Batch::default();
     batch.put(Table::Meta, STORAGE_VERSION.to_vec(), b"3.9.0".to_vec());
     engine.commit(&batch, Durability::Durable).unwrap();
@@ -245,11 +243,9 @@ fn a_directory_of_a_newer_release_is_refused() {
 fn a_database_that_authentication_protects_is_served_to_its_users_alone() {
     let setup = filled(&[]);
     let enabled = |enabled: u8| {
-        let engine = engine_redb::Redb::open(
-            &setup.engine_dir(),
-            &engine_api::Options::defaults(&engine_redb::ABOUT),
-        )
-        .unwrap();
+        let engine = quorate::engines::DEFAULT
+            .open(&setup.engine_dir(), &engine_api::Options::defaults(&engine_redb::ABOUT))
+            .unwrap();
         let mut batch = Batch::default();
         batch.put(Table::Auth, ENABLED, vec![enabled]);
         engine.commit(&batch, Durability::Durable).unwrap();

@@ -4,6 +4,7 @@
 
 use crate::process;
 
+mod checksums;
 mod convert;
 mod docs;
 mod etcd;

@@ -62,6 +62,7 @@ targets! {
     peer_stream 1000,
     raft 1000,
     redb_pointer 30,
+    row_checksums 1000,
     rows 1000,
     saved_index 1000,
     snap 1000,

@@ -142,6 +142,7 @@ pub const FAMILIES: &[(&str, &str, &[&str], Option<(f64, f64, i32)>)] = &[
     ("promhttp_metric_handler_requests_in_flight", "gauge", &[], None),
     ("quorate_wal_batch_entries", "histogram", &[], Some((1.0, 2.0, 14))),
     ("quorate_overlay_writes", "gauge", &[], None),
+    ("quorate_engine_has_checksums", "gauge", &[], None),
     ("quorate_applier_queue", "gauge", &[], None),
     ("quorate_connections_closed_for_room_total", "counter", &[], None),
     ("quorate_member_diverged", "gauge", &[], None),

@@ -3,9 +3,12 @@
 //! in:  `Commit` from actors/applier/mod.rs, one at a time
 //! out: `BatchCommitted` to actors/applier/mod.rs
 //!
-//! The committer is alone on its thread, because an engine commit blocks.
+//! The committer is alone on its thread, because an engine commit blocks. Between commits, it adds checksums to an
+//! engine that lacks them.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::prelude::*;
 use engine_api::{Batch, Durability, Engine};
@@ -16,6 +19,10 @@ use crate::actors::shared::Shared;
 use crate::actors::spawn::blocks_here;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
+
+/// The bytes of rows that get checksums in a step, and the pause after it. A commit may wait for a step.
+const CHECKSUM_STEP_BYTES: u64 = 1 << 20;
+const CHECKSUM_PAUSE: Duration = Duration::from_millis(20);
 
 /// A batch for the engine.
 #[derive(Message)]
@@ -42,24 +49,61 @@ pub struct BatchCommitter {
     shared: Arc<Shared>,
     exit: Exit,
     metrics: &'static Metrics,
+    /// While checksums are added: the bytes committed since the last step.
+    migration: Option<u64>,
 }
 
 impl BatchCommitter {
     /// A committer that reports to `applier`.
     pub fn new(applier: Recipient<BatchCommitted>, shared: Arc<Shared>, exit: Exit) -> Self {
-        BatchCommitter { applier, shared, exit, metrics: Metrics::global() }
+        BatchCommitter { applier, shared, exit, metrics: Metrics::global(), migration: None }
+    }
+
+    /// Does a step of the migration, and sets a timer for the next.
+    fn add_checksums(&mut self, ctx: &mut Context<Self>) {
+        if self.exit.failed() {
+            return;
+        }
+        // An engine that is being replaced must not write: its paths lead to the new files.
+        if let Some(_in_place) = self.shared.reclaiming.try_lock() {
+            let engine = self.shared.published.load().engine.clone();
+            let lacked = self.migration.is_some() || !engine.has_checksums();
+            // New rows are appended ahead of the migration, so it has to be faster than the commits.
+            let step = engine.add_checksums(CHECKSUM_STEP_BYTES + self.migration.unwrap_or(0));
+            self.metrics.engine_has_checksums.set(f64::from(engine.has_checksums()));
+            match step {
+                Ok(ControlFlow::Continue(())) => {}
+                Ok(ControlFlow::Break(())) => {
+                    if lacked && engine.has_checksums() {
+                        tracing::info!("added checksums to the storage engine");
+                    }
+                    self.migration = None;
+                    return;
+                }
+                Err(error) => return self.exit.engine_failed("storage engine", &error),
+            }
+            if self.migration.is_none() {
+                tracing::info!("adding checksums to the storage engine");
+            }
+            self.migration = Some(0);
+        } else {
+            // No step makes up for a whole defragmentation.
+            self.migration = self.migration.and(Some(0));
+        }
+        ctx.run_later(CHECKSUM_PAUSE, Self::add_checksums);
     }
 }
 
 impl Actor for BatchCommitter {
     type Context = Context<Self>;
 
-    fn started(&mut self, _: &mut Self::Context) {
+    fn started(&mut self, ctx: &mut Self::Context) {
         // The niceness stays: under overload, writes are throttled to the speed of this thread. The simulator's thread
         // is not the committer's alone.
         if !blocks_here() {
             quorate_sched::patient();
         }
+        self.add_checksums(ctx);
     }
 }
 
@@ -76,6 +120,9 @@ impl Handler<Commit> for BatchCommitter {
         failpoint!("afterCommit");
         self.metrics.backend_commit_seconds.record(started.elapsed());
         self.shared.measure_at(&*commit.engine, commit.index);
+        if let Some(bytes) = &mut self.migration {
+            *bytes += commit.batch.ops.iter().map(|op| op.len() as u64).sum::<u64>();
+        }
         let durable = commit.durability == Durability::Durable;
         // One commit is in flight at a time, so the mailbox gets at most one answer.
         self.applier.do_send(BatchCommitted { index: commit.index, durable });

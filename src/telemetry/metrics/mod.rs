@@ -414,6 +414,8 @@ catalogue! {
         "Copies of the data that damaged peers asked for; result is done or failed.";
     overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
         "Writes that are applied but not yet in a commit of the storage engine.";
+    engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,
+        "1 if checksums cover all data of the storage engine; 0 while they are added, and for the engine memory.";
     applier_queue: Gauge = "quorate_applier_queue", [], NONE,
         "Committed entries that wait to be applied.";
     connections_closed_for_room: Counter = "quorate_connections_closed_for_room_total", [], NONE,

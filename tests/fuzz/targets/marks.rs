@@ -57,3 +57,8 @@ pub fn redb_pointer(data: &[u8]) {
     engine.commit(&batch, Durability::Buffered).unwrap();
     assert_eq!(engine.view().unwrap().get(Table::Key, b"key").unwrap().as_deref(), Some(data));
 }
+
+/// A node or the root of the row checksums. Each of the 64 keys of a node may repeat the key before it.
+pub fn row_checksums(data: &[u8]) {
+    bounded(data, 512, || engine_checked::fuzz(data));
+}

@@ -1,0 +1,42 @@
+//! Makes older releases refuse the engine. They would change rows without their checksums, or export hidden rows.
+//!
+//! Before it writes or exports, each of them parses the members or the storage version, and prints what it fails to parse.
+
+use bytes::Bytes;
+use engine_api::{Op, Table};
+
+/// The key of an empty row in the table `members`. It also tells a lost root from an engine that never had one.
+pub(crate) const GUARD: &[u8] =
+    b"~quorate/this directory is not damaged: it has format 9 and needs a newer release";
+
+pub(crate) const STORAGE_VERSION: &[u8] = b"storageVersion";
+
+/// The stored value if there is no storage version, and the prefix of the version otherwise.
+const ABSENT: &[u8] = b"Quorate format 9";
+const PRESENT: &[u8] = b"Quorate format 9, etcd ";
+
+fn is_version(table: Table, key: &[u8]) -> bool {
+    table == Table::Meta && key == STORAGE_VERSION
+}
+
+pub(crate) fn put_version(version: Option<&[u8]>) -> Op {
+    let value = version.map_or(ABSENT.to_vec(), |version| [PRESENT, version].concat());
+    Op::Put { table: Table::Meta, key: Bytes::from_static(STORAGE_VERSION), value: value.into() }
+}
+
+/// The operation for the inner engine.
+pub(crate) fn encode(op: &Op) -> Op {
+    match op {
+        Op::Put { table, key, value } if is_version(*table, key) => put_version(Some(value)),
+        Op::Delete { table, key } if is_version(*table, key) => put_version(None),
+        _ => op.clone(),
+    }
+}
+
+/// The value that readers get, which is a suffix of `stored`; `None` if they get no row.
+pub(crate) fn decode<'v>(table: Table, key: &[u8], stored: &'v [u8]) -> Option<&'v [u8]> {
+    if !is_version(table, key) {
+        return Some(stored);
+    }
+    (stored != ABSENT).then(|| stored.strip_prefix(PRESENT).unwrap_or(stored))
+}
