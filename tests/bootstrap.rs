@@ -318,7 +318,7 @@ fn a_founder_whose_data_is_lost_is_refused() {
     let running =
         Fake::serve(|_| Pages::from([("/members", page(r#","clientURLs":["http://c:1"]"#))]));
     let cluster = format!("--initial-cluster=m={},a={}", setup.peer_url(), running.url());
-    let refusal = setup.quorate(&[&cluster]).refusal();
+    let refusal = setup.quorate(&[&cluster, "--auto-repair=false"]).refusal();
     // The log may also be in another place, and the engine's files may be here.
     let known = format!(
         "member {own:x} has already been bootstrapped: the cluster knows it, but its write-ahead log is not here"
@@ -327,7 +327,7 @@ fn a_founder_whose_data_is_lost_is_refused() {
     assert!(refusal.contains("--wal-dir"), "{refusal}");
     assert!(refusal.contains(&format!("`etcdctl member remove {own:x}`")), "{refusal}");
     assert!(setup.wal().is_none());
-    assert_eq!(*running.asked.lock().unwrap(), ["/members"]);
+    assert_eq!(*running.asked.lock().unwrap(), ["/members", "/quorate/repair", "/members"]);
 
     // One that was only named there has not run.
     let waiting = Fake::serve(|_| Pages::from([("/members", page(""))]));

@@ -227,7 +227,8 @@ fn a_member_may_restart_during_the_discovery_but_not_return_without_its_data() {
     service.args.push(format!("--discovery-service=http://{}", service.client));
     let _service = service.start();
     let token = http(service.client, "GET", "/new?size=2", &[]).body;
-    let setups = ["a", "b"].map(|name| member(name, &[format!("--discovery={token}")]));
+    let args = [format!("--discovery={token}"), "--auto-repair=false".to_owned()];
+    let setups = ["a", "b"].map(|name| member(name, &args));
     let mut waiting = setups[0].spawn();
     waiting.wait_logged("found peers from discovery server; waiting for more");
     waiting.kill();

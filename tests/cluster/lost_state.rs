@@ -1,4 +1,5 @@
-//! Members that have lost what they acknowledged: they stay out, say what to do, and the cluster keeps every write.
+//! Members that have lost what they acknowledged, and may not repair themselves: they stay out, say what to do, and the
+//! cluster keeps every write.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,8 +19,12 @@ const PUTS: usize = 40;
 const WIPED: &str = "has already been bootstrapped";
 const RESTORED: &str = "was restored from a backup";
 
-async fn three() -> Cluster {
-    let cluster = Cluster::start(Program::Quorate, 3, Options::brisk()).await;
+fn without_repair() -> Options {
+    Options::brisk().with(&["--auto-repair=false"])
+}
+
+async fn three(options: Options) -> Cluster {
+    let cluster = Cluster::start(Program::Quorate, 3, options).await;
     // C has applied that B has run.
     wait_for("a put", || async {
         cluster.client(C).put("first", "1").await.map_err(|e| e.to_string())
@@ -37,7 +42,7 @@ async fn put_all(cluster: &Cluster) {
 
 /// A cluster that is down. Only A and B have the puts, and both were killed.
 async fn only_two_have_the_puts() -> Cluster {
-    let mut cluster = three().await;
+    let mut cluster = three(without_repair()).await;
     cluster.terminate(C).await;
     put_all(&cluster).await;
     cluster.kill(A);
@@ -55,38 +60,26 @@ async fn has_all_puts(cluster: &mut Cluster, node: Node) {
     }
 }
 
-async fn logs(cluster: &Cluster, node: Node, from: usize, text: &str) {
-    wait_for(text, || async {
-        let log = cluster.members[node].log_text();
-        log[from..].contains(text).then_some(()).ok_or(log)
-    })
-    .await;
-}
-
-async fn run_until(cluster: &mut Cluster, node: Node, text: &str) {
-    let from = cluster.members[node].log_text().len();
-    cluster.run(node);
-    logs(cluster, node, from, text).await;
-}
-
-/// B does not start, names `why` and the way out, and changes no file.
+/// B does not start, names `why` and the way out, and changes no file but its lock.
 async fn b_is_refused(cluster: &mut Cluster, why: &str) {
-    let before = files(&cluster.members[B].data);
+    let data = cluster.members[B].data.clone();
+    let kept = || files(&data).into_iter().filter(|(name, _)| name != Path::new("member/lock"));
+    let before = kept();
     let (status, log) = cluster.refused(B).await;
     assert_eq!(status.code(), Some(1), "{log}");
     assert!(log.contains(why) && log.contains("etcdctl member remove"), "{log}");
-    assert!(files(&cluster.members[B].data) == before, "a file has changed: {log}");
+    assert!(kept().eq(before), "a file has changed: {log}");
 }
 
 /// B starts while no peer answers, twice, and ends when C comes.
 async fn b_ends_at_its_first_contact(cluster: &mut Cluster, why: &str) {
-    run_until(cluster, B, "waiting for a quorum").await;
+    cluster.run_until(B, "waiting for a quorum").await;
     cluster.kill(B);
-    run_until(cluster, B, "waiting for a quorum").await;
+    cluster.run_until(B, "waiting for a quorum").await;
     let from = cluster.members[B].log_text().len();
     cluster.run(C);
     assert_eq!(cluster.wait_end(B).await.code(), Some(1));
-    logs(cluster, B, from, why).await;
+    cluster.wait_logged(B, from, why).await;
 }
 
 fn wipe(cluster: &Cluster, node: Node) {
@@ -136,7 +129,7 @@ fn a_hole_in_the_wal_loses_no_write() {
         bytes[block..block + 4096].fill(0);
         fs::write(&path, bytes).unwrap();
         cluster.run(C);
-        b_is_refused(&mut cluster, "data is damaged").await;
+        b_is_refused(&mut cluster, "member is damaged").await;
         cluster.run(A);
         has_all_puts(&mut cluster, C).await;
     });
@@ -163,7 +156,7 @@ fn a_wiped_member_does_not_vote_under_its_old_id() {
 #[test]
 fn a_member_is_restored_only_together_with_the_others() {
     with_own_cluster(async {
-        let mut cluster = three().await;
+        let mut cluster = three(Options::brisk()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
         let backup = save(&cluster);
@@ -188,13 +181,13 @@ fn a_member_is_restored_only_together_with_the_others() {
 #[test]
 fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
     with_own_cluster(async {
-        let mut cluster = three().await;
+        let mut cluster = three(Options::brisk()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
         let backup = save(&cluster);
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
         restore(&cluster, A, &backup);
-        run_until(&mut cluster, A, "waiting for a quorum").await;
+        cluster.run_until(A, "waiting for a quorum").await;
         wipe(&cluster, B);
         let (_, log) = cluster.refused(B).await;
         assert!(log.contains("this member begins at revision 1, but"), "{log}");
@@ -214,7 +207,7 @@ fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
 fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
     needs::require!(Etcd34);
     with_own_cluster(async {
-        let mut cluster = three().await;
+        let mut cluster = three(Options::brisk()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
         let backup = save(&cluster);
@@ -232,7 +225,7 @@ fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
 #[test]
 fn the_wiped_first_member_of_a_grown_cluster_does_not_found_it_again() {
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 1, without_repair()).await;
         let second = cluster.place_joining(&[A]);
         cluster.client(A).member_add(&cluster.members[second].peer_url, false).await.unwrap();
         cluster.run(second);

@@ -154,7 +154,7 @@ fn a_log_that_ends_before_what_the_engine_has_applied_is_refused() {
     let mut older = sound.clone();
     older[at..].fill(0);
     std::fs::write(&path, &older).unwrap();
-    refuses(&setup, &["has lost synced records", "add it again"]);
+    refuses(&setup, &["has lost synced records", "etcdctl member add"]);
     // A log of etcd has no mark. The bytes behind its end must not be cleared either.
     std::fs::remove_file(setup.wal_dir().join(quorate::storage::wal::SYNC_MARK)).unwrap();
     older[at + 4096..].copy_from_slice(&sound[at + 4096..]);
@@ -183,7 +183,10 @@ fn an_engine_whose_log_is_gone_is_not_started() {
     let aside = setup.temp.path().join("wal");
     std::fs::rename(setup.wal_dir(), &aside).unwrap();
     let wal_dir = setup.wal_dir().display().to_string();
-    refuses(&setup, &["there is no write-ahead log in", &wal_dir, "--wal-dir", "add it again"]);
+    refuses(
+        &setup,
+        &["there is no write-ahead log in", &wal_dir, "--wal-dir", "etcdctl member add"],
+    );
     assert!(!setup.wal_dir().exists());
     std::fs::rename(&aside, setup.wal_dir()).unwrap();
     serves_all(&setup);

@@ -4,11 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use quorate::core::membership::REPLACE_MEMBER;
 use quorate::storage::wal::SYNC_MARK;
 
 use crate::process::{Daemon, Setup, copy_dir, files, runtime};
 use crate::tmpfs::Tmpfs;
+
+const RESTORE: &str = "quorate utl snapshot restore BACKUP";
 
 fn fill(setup: &Setup) -> Daemon {
     let daemon = setup.start();
@@ -64,7 +65,7 @@ fn the_only_member_goes_on_without_lost_records_only_on_request() {
     fs::File::options().write(true).open(segment).unwrap().set_len(4096).unwrap();
     let mark = setup.wal_dir().join(SYNC_MARK);
     let said = setup.refused();
-    for part in ["has lost synced records", REPLACE_MEMBER, &format!("delete {}", mark.display())] {
+    for part in ["has lost synced records", RESTORE, &format!("delete {}", mark.display())] {
         assert!(said.contains(part), "{part:?} is not in: {said}");
     }
     fs::remove_file(mark).unwrap();
@@ -81,7 +82,7 @@ fn a_damaged_engine_is_refused_with_the_way_out() {
             fs::write(dir.join(name), vec![b'?'; bytes.len()]).unwrap();
         }
         let said = setup.refused();
-        assert!(said.contains(REPLACE_MEMBER), "{}: {said}", engine.name());
+        assert!(said.contains(RESTORE), "{}: {said}", engine.name());
     }
 }
 

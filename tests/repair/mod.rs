@@ -8,9 +8,16 @@
 //! is_repaired(&mut cluster, B, 1).await;
 //! ```
 
+mod copies;
 mod faults;
+mod matrix;
 mod process;
+mod refusals;
 mod rollback;
+mod spread;
+mod table;
+mod upgrade;
+mod wiped;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -54,6 +61,12 @@ fn binary() -> PathBuf {
 
 fn options(engine: &str) -> Options {
     Options { binary: Some(binary()), ..Options::brisk() }.with(&[&format!("--engine={engine}")])
+}
+
+/// With the default timeouts, and without proxies: peers dial a member that is down all the time.
+fn direct(engine: &str) -> Options {
+    let Options { heartbeat_ms, election_ms, .. } = Options::default();
+    Options { is_direct: true, heartbeat_ms, election_ms, ..options(engine) }
 }
 
 /// A cluster whose members have all applied the [`KEYS`].
@@ -131,9 +144,40 @@ async fn is_repaired(cluster: &mut Cluster, node: Node, count: usize) {
 
 /// The exit code and the output of `quorate utl check` for a stopped member.
 fn utl_check(member: &Member) -> (Option<i32>, String) {
-    let output = Command::new(binary()).args(["utl", "check"]).arg(&member.data).output().unwrap();
+    let output = Command::new(binary())
+        .args(["utl", "check"])
+        .arg(&member.data)
+        .envs(member.env.clone())
+        .output()
+        .unwrap();
     (
         output.status.code(),
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
     )
+}
+
+/// Runs `quorate ctl` against a member. Answers its output, or its error.
+fn ctl(member: &Member, args: &[&str]) -> Result<String, String> {
+    let endpoint = format!("--endpoints=127.0.0.1:{}", member.client_port);
+    let output = Command::new(binary()).args(["ctl", &endpoint]).args(args).output().unwrap();
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}
+
+/// Stops a member, damages it, and starts it.
+async fn restart_with(cluster: &mut Cluster, node: Node, fault: impl FnOnce(&Member)) {
+    cluster.terminate(node).await;
+    fault(&cluster.members[node]);
+    cluster.run(node);
+}
+
+/// Waits until the member gives up because of `why`, and answers its last words.
+async fn gives_up(cluster: &mut Cluster, node: Node, why: &str) -> String {
+    assert_eq!(cluster.wait_end(node).await.code(), Some(1));
+    let log = cluster.members[node].log_text();
+    let fatal = log.lines().rfind(|line| line.contains(r#""level":"fatal""#)).expect("a reason");
+    let fatal: serde_json::Value = serde_json::from_str(fatal).unwrap();
+    let said = fatal["error"].as_str().expect("an error");
+    assert!(said.contains(why), "{why:?} is not in: {said}");
+    said.to_owned()
 }

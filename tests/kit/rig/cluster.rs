@@ -35,6 +35,8 @@ pub struct Options {
     pub seed: u64,
     /// The ports with TLS; `None` without TLS.
     pub secure: Option<Secure>,
+    /// Whether members dial each other without proxies. No link can be cut then, but a dial costs the test no CPU.
+    pub is_direct: bool,
 }
 
 impl Default for Options {
@@ -48,6 +50,7 @@ impl Default for Options {
             binary: None,
             seed: Random::fresh_seed(),
             secure: None,
+            is_direct: false,
         }
     }
 }
@@ -184,13 +187,14 @@ impl Cluster {
         let dir = self.dir.path().join(&name);
         std::fs::create_dir(&dir).unwrap();
         let peer_port = free_port();
-        let proxy = self.net.proxy(node, SocketAddr::from(([127, 0, 0, 1], peer_port)));
+        let own = SocketAddr::from(([127, 0, 0, 1], peer_port));
+        let dialled = if self.options.is_direct { own } else { self.net.proxy(node, own) };
         self.members.push(Member {
             data: dir.join("data"),
             name,
             dir,
             client_port: free_port(),
-            peer_url: format!("{}://{proxy}", self.scheme(|secure| secure.peers)),
+            peer_url: format!("{}://{dialled}", self.scheme(|secure| secure.peers)),
             peer_port,
             binary: self.options.binary.clone(),
             args: self.options.own_args.get(node).cloned().unwrap_or_default(),

@@ -1,0 +1,141 @@
+//! A member that has lost its volume comes back under its old command line, however the cluster has changed since.
+
+use super::faults::{flip_value, wipe};
+use super::{A, B, C, all_agree, direct, filled, is_repaired, repairs, restart_with};
+use crate::rig::cluster::{Cluster, Initial};
+use crate::rig::net::Node;
+use crate::rig::wait_for;
+use crate::scenario::with_own_cluster;
+
+async fn changeable(members: usize) -> Cluster {
+    filled(members, direct("redb").with(&["--strict-reconfig-check=false"])).await
+}
+
+async fn add(cluster: &mut Cluster, node: Node, is_learner: bool) {
+    let (client, url) = (cluster.client(A), &cluster.members[node].peer_url);
+    wait_for("an addition", || async {
+        match client.member_add(url, is_learner).await {
+            Err(status) if !status.message().contains("already exist") => Err(status.to_string()),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    cluster.run_until(node, "ready to serve client requests").await;
+}
+
+async fn grow(cluster: &mut Cluster, is_learner: bool) -> Node {
+    let node = cluster.place_joining(&cluster.running());
+    add(cluster, node, is_learner).await;
+    node
+}
+
+async fn remove(cluster: &mut Cluster, node: Node) {
+    let id = cluster.id(node).await;
+    cluster.terminate(node).await;
+    cluster
+        .by_any("a removal", |client| async move {
+            match client.member_remove(id).await {
+                Err(status) if status.code() != tonic::Code::NotFound => Err(status),
+                _ => Ok(()),
+            }
+        })
+        .await;
+    all_agree(cluster).await;
+}
+
+/// With either `--initial-cluster-state`.
+async fn comes_back(cluster: &mut Cluster, node: Node) {
+    let id = cluster.id(node).await;
+    for state in [Initial::New, Initial::Existing] {
+        let before = repairs(&cluster.members[node]);
+        cluster.members[node].initial = state;
+        restart_with(cluster, node, wipe).await;
+        is_repaired(cluster, node, before + 1).await;
+        assert_eq!(cluster.id(node).await, id, "{state:?}");
+    }
+}
+
+#[test]
+fn with_a_stale_initial_cluster() {
+    with_own_cluster(async {
+        let mut cluster = changeable(3).await;
+        grow(&mut cluster, false).await;
+        remove(&mut cluster, C).await;
+        comes_back(&mut cluster, B).await;
+    });
+}
+
+#[test]
+fn after_a_replacement_under_a_new_id() {
+    with_own_cluster(async {
+        let mut cluster = changeable(3).await;
+        remove(&mut cluster, B).await;
+        wipe(&cluster.members[B]);
+        cluster.members[B].initial = Initial::Existing;
+        add(&mut cluster, B, false).await;
+        comes_back(&mut cluster, B).await;
+    });
+}
+
+#[test]
+fn as_the_first_member_of_a_grown_cluster() {
+    with_own_cluster(async {
+        let mut cluster = changeable(1).await;
+        grow(&mut cluster, false).await;
+        grow(&mut cluster, false).await;
+        // So the others dial in time on a busy machine too.
+        let slow = ["--heartbeat-interval=1500", "--election-timeout=15000"];
+        cluster.members[A].args.extend(slow.map(str::to_owned));
+        comes_back(&mut cluster, A).await;
+    });
+}
+
+#[test]
+fn before_its_peers_are_up() {
+    with_own_cluster(async {
+        let mut cluster = changeable(3).await;
+        [A, B, C].into_iter().for_each(|node| cluster.kill(node));
+        wipe(&cluster.members[B]);
+        cluster.run_until(B, "waiting for a quorum").await;
+        cluster.heal();
+        is_repaired(&mut cluster, B, 1).await;
+    });
+}
+
+#[test]
+fn a_learner_stays_a_learner() {
+    with_own_cluster(async {
+        let mut cluster = changeable(1).await;
+        let learner = grow(&mut cluster, true).await;
+        let id = cluster.id(learner).await;
+        cluster.terminate(learner).await;
+        wipe(&cluster.members[learner]);
+        cluster.run_until(learner, "ready to serve client requests").await;
+        assert!(cluster.client(learner).status().await.unwrap().is_learner);
+        cluster
+            .by_any("the promotion", |client| async move { client.member_promote(id).await })
+            .await;
+        is_repaired(&mut cluster, learner, 1).await;
+    });
+}
+
+#[test]
+fn a_removed_member_gets_no_copy() {
+    with_own_cluster(async {
+        let mut cluster = changeable(3).await;
+        remove(&mut cluster, B).await;
+        flip_value(&cluster.members[B]);
+        let (_, log) = cluster.refused(B).await;
+        assert!(log.contains("permanently removed from the cluster"), "{log}");
+        for (state, why) in
+            [(Initial::New, "permanently removed"), (Initial::Existing, "member count is unequal")]
+        {
+            wipe(&cluster.members[B]);
+            cluster.members[B].initial = state;
+            let (_, log) = cluster.refused(B).await;
+            assert!(log.contains(why), "{log}");
+        }
+        assert_eq!(repairs(&cluster.members[B]), 0);
+        all_agree(&cluster).await;
+    });
+}
