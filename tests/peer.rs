@@ -279,7 +279,8 @@ impl Node {
     /// The names of the files of received snapshots, whole or not.
     fn files(&self) -> Vec<String> {
         let entries = std::fs::read_dir(self.dir.path()).unwrap();
-        entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+        let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| quorate::storage::snap_dir::checksum_index(name).is_none()).collect()
     }
 
     fn metric(&self, line: &str) -> f64 {
@@ -738,6 +739,20 @@ fn a_snapshot_arrives_with_its_database() {
         assert_eq!(a.metric("etcd_network_snapshot_send_inflights_total{To=\"2\"}"), 0.0);
         assert_eq!(b.metric("etcd_network_snapshot_receive_success{From=\"1\"}"), 1.0);
         assert_eq!(b.metric("etcd_network_snapshot_receive_inflights_total{From=\"1\"}"), 0.0);
+    });
+}
+
+#[test]
+fn a_snapshot_that_is_damaged_on_the_senders_disk_does_not_arrive() {
+    run(async {
+        let ((a, url_a), (b, url_b)) = (listening(), listening());
+        let both = [(1, &*url_a), (2, &*url_b)];
+        let mut a =
+            Node::with(a, membership(CLUSTER, 1, &both, &[]), OPTIONS, DAMAGED_ON_DISK.into());
+        let b = Node::start(b, membership(CLUSTER, 2, &both, &[]));
+        a.send(vec![snapshot_message(1, 2)]);
+        assert_eq!(a.told().await, Told::Snapshot(SnapshotDone { to: b.id, ok: false }));
+        assert!(b.files().iter().all(|name| name.starts_with("tmp.")), "{:?}", b.files());
     });
 }
 

@@ -24,6 +24,7 @@ pub mod raft;
 pub mod reconfig;
 pub mod repair;
 pub mod request_summary;
+pub mod scrub;
 pub mod snap;
 pub mod storage_version;
 pub mod types;

@@ -19,6 +19,7 @@ pub mod lock;
 pub mod offline;
 pub mod page_cache;
 pub mod repair;
+pub mod scrub;
 pub mod sha;
 pub mod snap_dir;
 pub mod snap_fallback;

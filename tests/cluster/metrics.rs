@@ -32,6 +32,10 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("quorate_member_diverged", "tests/cluster/compare.rs"),
     ("quorate_members_differ", "tests/cluster/compare.rs"),
     ("quorate_comparisons_total", "tests/cluster/compare.rs"),
+    ("quorate_scrub_last_success_timestamp_seconds", "tests/repair/scrub.rs"),
+    ("quorate_scrub_read_bytes_total", "tests/repair/scrub.rs"),
+    ("quorate_scrub_findings_total", "tests/repair/scrub.rs"),
+    ("quorate_scrub_unrepaired", "tests/repair/scrub.rs"),
     ("etcd_network_snapshot_send_failures", "tests/peer.rs"),
     ("quorate_connections_closed_for_room_total", "tests/abuse.rs"),
 ];

@@ -14,6 +14,7 @@ mod matrix;
 mod process;
 mod refusals;
 mod rollback;
+mod scrub;
 mod spread;
 mod table;
 mod upgrade;

@@ -31,6 +31,8 @@ pub enum BboltError {
     },
     #[error("not a bbolt file: no valid meta page")]
     NoMeta,
+    #[error("it does not match the checksum that it was received with")]
+    Changed,
     #[error(
         "file of {bytes} bytes is cut short: its meta page counts {pages} pages of {page_bytes} bytes"
     )]

@@ -33,7 +33,7 @@ use prost::encoding::{
 };
 use quorate_proto::{raftpb, walpb};
 
-pub use self::replay::{Replay, ReplayedState, SnapshotScan};
+pub use self::replay::{Replay, ReplayedState, SnapshotScan, check_kind};
 pub use self::sync_mark::SyncMark;
 
 /// The size at which a segment is closed and the next begins, and the space that is allocated for each segment. It is
@@ -111,6 +111,12 @@ pub enum Damage {
     Hole { last: u64, found: u64 },
     #[error("snapshot record for index {index} has term {found}, not {asked}")]
     SnapshotTerm { index: u64, asked: u64, found: u64 },
+    #[error(
+        "the segment does not end with the record that was written last: it is cut short or replaced"
+    )]
+    WrongEnd,
+    #[error("record type {0} does not fit the record's place or content")]
+    WrongKind(RecordKind),
     #[error("no metadata record")]
     NoMetadata,
     #[error("no snapshot record for index {index}, term {term}")]

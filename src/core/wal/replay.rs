@@ -174,6 +174,32 @@ pub struct ReplayedState {
     pub last_index: u64,
 }
 
+/// Checks the type of the record at `position` in its segment. The checksum does not cover the type, and with one bit
+/// flipped, an entry decodes as a hard state and the other way round.
+///
+/// # Errors
+/// `WrongKind`, `Undecodable`.
+pub fn check_kind(position: u64, kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
+    /// Three numbers with their keys.
+    const STATE_BYTES_MAX: usize = 33;
+    let fits = match kind {
+        RecordKind::Crc => true,
+        RecordKind::Metadata => position == 1,
+        _ if position < 2 => false,
+        RecordKind::Snapshot => true,
+        _ if data.len() > STATE_BYTES_MAX => kind == RecordKind::Entry,
+        RecordKind::Entry => {
+            let entry: raftpb::Entry = decode(kind, data)?;
+            entry.r#type == 0 || !entry.data.is_empty()
+        }
+        RecordKind::State => {
+            let state: raftpb::HardState = decode(kind, data)?;
+            state.term > 0 || state.vote == 0
+        }
+    };
+    if fits { Ok(()) } else { Err(Damage::WrongKind(kind)) }
+}
+
 fn decode<M: Message + Default>(kind: RecordKind, data: &[u8]) -> Result<M, Damage> {
     M::decode(data).map_err(|source| Damage::Undecodable { kind, source })
 }

@@ -90,6 +90,7 @@ impl EngineFailure for InstallError {
     fn is_damage(&self) -> bool {
         match self {
             InstallError::Engine(error) => error.is_damage(),
+            InstallError::Io(error) => error.is_unreadable(),
             InstallError::Database { source: BboltError::Read { source, .. }, .. } => {
                 is_unreadable(source)
             }

@@ -17,6 +17,8 @@
 //! applier ── Members ──► peer      peer/compare ── StateAt ──► applier
 //! api/v2 ── Watch, Unwatch, GetStats (actors/v2_watchers.rs) ──► applier ══ events (a channel) ══► api/v2
 //! applier ── TakeSnapshot ──► snapshotter ── SaveSnapshot, Release ──► wal
+//! scrubber ── GetExtent, CloseSegment ──► wal      scrubber ── GetRecorded ──► snapshotter
+//! scrubber ── RecordSnapshot ──► applier      scrubber ── Requests (an entry to take a snapshot of) ──► raft
 //! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── DropWaiters ──► raft ──► applier
 //! applier ── LeasesReplaced ──► lease      applier ── StoreReplaced ──► compactor
 //! applier ── Installed ──► snapshotter      daemon ── EndQuarantine, SaveCommit ──► raft
@@ -69,6 +71,7 @@ pub mod read_ahead;
 pub mod replication_stats;
 pub mod reply_batching;
 pub mod request;
+pub mod scrubber;
 pub mod shared;
 pub mod snapshot_export;
 pub mod snapshotter;

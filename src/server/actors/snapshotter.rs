@@ -1,7 +1,7 @@
 //! The snapshotter: records that the engine has reached an index, so that the log before this index can go.
 //!
 //! in:  `TakeSnapshot` from actors/applier/mod.rs, after the engine has that index on disk; `Installed` from there, after
-//!      it has taken over a received database
+//!      it has taken over a received database; `GetRecorded` from actors/scrubber/mod.rs
 //! out: `SaveSnapshot` and `Release` to actors/wal_writer.rs
 //!
 //! This order may never change: engine on disk, then `.snap` file on disk, then its WAL record, then release. A `.snap`
@@ -66,6 +66,11 @@ impl TakeSnapshot {
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct Installed(pub Index);
+
+/// Asks for the index of the newest snapshot whose record is on disk. Its files stay until the answer changes.
+#[derive(Message)]
+#[rtype(result = "u64")]
+pub struct GetRecorded;
 
 type WriteResult = Result<walpb::Snapshot, SnapError>;
 
@@ -132,9 +137,9 @@ impl Snapshotter {
                 this.recorded = this.recorded.max(log);
                 this.shared.snapshot.fetch_max(log.0, Ordering::AcqRel);
                 this.purge_log();
+                this.purged(this.snapshots.release_dbs(databases.0));
             }
         }));
-        self.purged(self.snapshots.release_dbs(databases.0));
     }
 
     /// Removes the old files of each kind, even if a file of another kind cannot be removed.
@@ -200,6 +205,14 @@ impl Actor for Snapshotter {
         // Also at the start. Otherwise a member that always ends within an interval would gather files without end.
         self.purge(ctx);
         ctx.run_interval(PURGE_INTERVAL, Self::purge);
+    }
+}
+
+impl Handler<GetRecorded> for Snapshotter {
+    type Result = u64;
+
+    fn handle(&mut self, _: GetRecorded, _: &mut Self::Context) -> u64 {
+        self.recorded.0
     }
 }
 

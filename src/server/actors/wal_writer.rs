@@ -1,6 +1,7 @@
 //! The WAL writer: appends the entries from raft, and syncs all waiting entries together.
 //!
-//! in:  `Append`, `SyncCommit` from actors/raft/mod.rs, `SaveSnapshot` and `Release` from actors/snapshotter.rs
+//! in:  `Append`, `SyncCommit` from actors/raft/mod.rs, `SaveSnapshot` and `Release` from actors/snapshotter.rs,
+//!      `GetExtent` and `CloseSegment` from actors/scrubber/mod.rs
 //! out: `Persisted` to actors/raft/mod.rs
 //!
 //! The writer is alone on its thread, because it blocks in fdatasync. Entries that arrive during a sync are written
@@ -15,7 +16,7 @@ use crate::actors::snapshotter;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
 use crate::storage::snap_dir::{SnapDir, SnapError};
-use crate::storage::wal::{WalError, WalLog};
+use crate::storage::wal::{Extent, WalError, WalLog};
 
 /// Puts entries and hard state into the log.
 #[derive(Message)]
@@ -50,6 +51,16 @@ pub struct SaveSnapshot(pub walpb::Snapshot);
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Release(pub Index);
+
+/// Asks what the files of the log should hold. `None` if the member has failed.
+#[derive(Message)]
+#[rtype(result = "Option<Extent>")]
+pub struct GetExtent;
+
+/// No more records go into the damaged segment with this sequence number.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct CloseSegment(pub u64);
 
 /// Syncs and closes the log. The answer comes afterwards.
 #[derive(Message)]
@@ -256,6 +267,27 @@ impl Handler<Release> for WalWriter {
             this.log.release_to(index.0);
             Ok(())
         });
+    }
+}
+
+impl Handler<GetExtent> for WalWriter {
+    type Result = Option<Extent>;
+
+    fn handle(&mut self, _: GetExtent, _: &mut Self::Context) -> Self::Result {
+        let mut extent = None;
+        self.guarded(|this| {
+            extent = Some(this.log.extent()?);
+            Ok(())
+        });
+        extent
+    }
+}
+
+impl Handler<CloseSegment> for WalWriter {
+    type Result = ();
+
+    fn handle(&mut self, CloseSegment(seq): CloseSegment, _: &mut Self::Context) {
+        self.guarded(|this| Ok(this.log.close_segment(seq)?));
     }
 }
 

@@ -14,6 +14,7 @@ use crate::actors::exit::Exit;
 use crate::actors::lease::LeaseManager;
 use crate::actors::peer_messages;
 use crate::actors::raft::{self, RaftActor};
+use crate::actors::scrubber::{self, Scrubber};
 use crate::actors::shared::Shared;
 use crate::actors::snapshotter::{self, Snapshotter};
 use crate::actors::spawn::{Mailbox, Thread, Threads};
@@ -104,6 +105,9 @@ pub fn start(
     let cold = threads.thread("cold");
     mailboxes.leases.start_in(&*cold, build.leases());
     mailboxes.compactor.start_in(&*cold, build.compactor(unfinished));
+    if let Some(interval) = config.scrub_interval() {
+        Mailbox::new(1).start_in(&*cold, build.scrubber(interval, disk.clone(), snapshots.clone()));
+    }
     mailboxes.snapshotter.start_in(&*cold, build.snapshotter(disk, snapshots));
     started
 }
@@ -327,6 +331,33 @@ impl ActorFactory<'_> {
         let shared = self.shared.clone();
         let (applier, raft) = (self.to.applier.clone(), self.to.raft.clone());
         move || Compactor::new(shared, applier, raft, options, auto, unfinished)
+    }
+
+    fn scrubber(
+        &self,
+        interval: Duration,
+        disk: SharedDisk,
+        snapshots: SnapDir,
+    ) -> impl FnOnce() -> Scrubber + Send + use<> {
+        let scrubber = Scrubber {
+            shared: self.shared.clone(),
+            disk,
+            snapshots,
+            raft: self.to.raft.clone(),
+            wal: self.to.wal.clone(),
+            applier: self.to.applier.clone(),
+            snapshotter: self.to.snapshotter.clone(),
+            exit: self.exit.clone(),
+            options: scrubber::Options {
+                interval,
+                data_dir: self.config.member.data_dir.clone(),
+                wal_dir: self.config.member.wal_dir(),
+                persistent: self.persistent,
+                auto_repair: self.config.auto_repair(),
+                request_timeout: self.config.raft.request_timeout(),
+            },
+        };
+        move || scrubber
     }
 
     fn snapshotter(

@@ -216,8 +216,23 @@ impl Installer {
         Ok(engine)
     }
 
-    /// Copies a database into an empty engine, and makes it durable.
+    /// As [`Installer::copy`], if the database is as it was received.
     fn fill(
+        &self,
+        engine: &dyn Engine,
+        path: &Path,
+        snapshot: &raftpb::Snapshot,
+    ) -> Result<(), InstallError> {
+        let copied = self.copy(engine, path, snapshot);
+        // Afterwards, so that it covers damage during the copy. Damage also explains any other error.
+        match self.snaps.db_is_intact(index_of(snapshot), &mut |_| ControlFlow::Continue(()))? {
+            true => copied,
+            false => Err(InstallError::Database { path: path.into(), source: BboltError::Changed }),
+        }
+    }
+
+    /// Copies a database into an empty engine, and makes it durable.
+    fn copy(
         &self,
         engine: &dyn Engine,
         path: &Path,

@@ -327,3 +327,20 @@ fn a_database_that_cannot_stand_for_the_snapshot_is_refused() {
     let text = refused(12, &[1]);
     assert!(text.ends_with("not a bbolt file: no valid meta page"), "{text}");
 }
+
+#[test]
+fn a_database_that_has_changed_since_its_receipt_is_refused() {
+    for persistent in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let installer = installer(Arc::new(OsDisk), dir.path(), persistent);
+        receive(dir.path(), 9, &content(9, &[member(1, false)], &[(b"note", "a value")]));
+        let path = dir.path().join("snap").join(quorate_core::snap::db_name(9));
+        let mut bytes = std::fs::read(&path).unwrap();
+        let at = bytes.windows(7).position(|window| window == b"a value").unwrap();
+        bytes[at] ^= 1;
+        std::fs::write(&path, bytes).unwrap();
+        let error = installer.install(&snapshot(9, &[1], &[])).err().unwrap();
+        assert!(matches!(error, InstallError::Database { source: BboltError::Changed, .. }));
+        assert!(!dir.path().join("engine-redb").exists());
+    }
+}

@@ -16,6 +16,7 @@
 mod open;
 mod preallocate;
 mod read;
+mod scrub;
 mod sync_mark;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ use self::preallocate::{Preallocator, SPARES, prepare};
 pub use self::read::{
     Record, RecoveredWal, TornWrite, dump, has_log, indexes, newest, read, read_near, verify_tail,
 };
+pub use self::scrub::{DAMAGED_SEGMENT, Extent, discard_through, drop_purged, scrub};
 use self::sync_mark::MarkFile;
 pub use self::sync_mark::SYNC_MARK;
 use super::FileError;
@@ -268,6 +270,33 @@ impl WalLog {
         }
     }
 
+    /// Writes the appended records, and says what the files hold then.
+    ///
+    /// # Errors
+    /// `Io`, as [`WalLog::append`].
+    pub fn extent(&mut self) -> Result<Extent, WalError> {
+        self.check()?;
+        let outcome = self.flush();
+        self.keep(outcome)?;
+        let needed = self.segments.iter().map(|segment| segment.name).collect();
+        Ok(Extent { needed, offset: self.tail_at, crc: self.encoder.crc() })
+    }
+
+    /// Begins a new segment if the damaged segment `seq` is still the tail.
+    ///
+    /// # Errors
+    /// `Io`, as [`WalLog::append`].
+    pub fn close_segment(&mut self, seq: u64) -> Result<(), WalError> {
+        self.check()?;
+        if self.tail().name.seq != seq {
+            return Ok(());
+        }
+        // Whatever has removed or replaced the segment may have done the same to the mark.
+        self.mark = MarkFile::open(&*self.disk, &self.dir)?;
+        let outcome = self.cut();
+        self.keep(outcome)
+    }
+
     /// Gives up the segment that is made ahead of time, before the log is closed.
     pub fn stop_preparing(&mut self) {
         self.preallocator = None;
@@ -422,8 +451,9 @@ impl WalLog {
         let name = SegmentName { seq, index: self.last_index + 1 };
         let path = self.dir.join(name.to_string());
         let prepared = match self.preallocator.as_mut().and_then(Preallocator::take) {
-            Some(prepared) => prepared,
-            None => prepare(&*self.disk, &self.dir.join(SPARES[0]), self.options.segment_bytes)?,
+            // Somebody may have deleted it.
+            Some(prepared) if self.disk.exists(&prepared.path).unwrap_or(true) => prepared,
+            _ => prepare(&*self.disk, &self.dir.join(SPARES[0]), self.options.segment_bytes)?,
         };
         debug_assert!(self.buffer.is_empty());
         self.header();

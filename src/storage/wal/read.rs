@@ -166,7 +166,7 @@ pub fn dump(
     }))
 }
 
-fn segment_names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
+pub(super) fn segment_names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, WalError> {
     let names = match disk.list(dir) {
         Ok(names) => names,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
@@ -209,22 +209,23 @@ pub(super) fn open_listed(
 }
 
 /// A segment read in pieces from the front.
-struct Reader<'a> {
+pub(super) struct Reader<'a> {
     segment: &'a Segment,
-    size: u64,
+    /// Nothing is read beyond this.
+    pub(super) size: u64,
     buffer: Vec<u8>,
     /// The position in the file at which the buffer begins.
     buffer_at: u64,
 }
 
 impl<'a> Reader<'a> {
-    fn new(segment: &'a Segment, buffer: Vec<u8>) -> Result<Self, WalError> {
+    pub(super) fn new(segment: &'a Segment, buffer: Vec<u8>) -> Result<Self, WalError> {
         let size = segment.file.size().map_err(FileError::at("examine", &segment.path))?;
         Ok(Reader { segment, size, buffer, buffer_at: 0 })
     }
 
     /// The bytes from `at` on that are at hand, at least `need` of them if the file has as many.
-    fn window(&mut self, at: u64, need: usize) -> Result<&[u8], WalError> {
+    pub(super) fn window(&mut self, at: u64, need: usize) -> Result<&[u8], WalError> {
         let held = at
             .checked_sub(self.buffer_at)
             .map_or(0, |skip| (self.buffer.len() as u64).saturating_sub(skip) as usize);

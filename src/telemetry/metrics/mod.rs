@@ -394,6 +394,14 @@ catalogue! {
         "Physical bytes at which the store takes no more writes; -1 without a limit.";
     wal_batch_entries: Histogram = "quorate_wal_batch_entries", [], exponential(1.0, 2.0, 14),
         "Entries that one WAL fdatasync made durable.";
+    last_scrub: Gauge = "quorate_scrub_last_success_timestamp_seconds", [], NONE,
+        "Unix time at which the last scrub ended with all files sound; 0 if there was none.";
+    scrub_bytes: CounterVec = "quorate_scrub_read_bytes_total", ["part"], NONE,
+        "Bytes that scrubs have read; part is engine, wal or snapshot.";
+    scrub_damage: CounterVec = "quorate_scrub_findings_total", ["part"], NONE,
+        "Damaged files that scrubs have found; part is engine, wal or snapshot.";
+    scrub_unrepaired: Gauge = "quorate_scrub_unrepaired", [], NONE,
+        "1 while this member runs with files that a scrub has found damaged, else 0.";
     disk_stalled: Gauge = "quorate_disk_stalled", [], NONE,
         "1 while the write-ahead log has waited for the disk longer than an election timeout, else 0.";
     disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,

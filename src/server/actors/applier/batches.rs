@@ -35,6 +35,12 @@ pub struct Checkpoint(pub oneshot::Sender<Index>);
 #[rtype(result = "()")]
 pub struct Flush(pub oneshot::Sender<Index>);
 
+/// Asks for a snapshot at this applied index or later, unless one is under way. The answer is false if that needs
+/// another entry first: a received database may be ahead of its snapshot.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct RecordSnapshot(pub Index);
+
 /// Bytes of values at which a batch is cut, even if the committer is busy. An engine may write the pages of a larger
 /// batch and read them again, because they do not fit into its cache together.
 const BATCH_BYTES: usize = 4 << 20;
@@ -252,6 +258,21 @@ impl Handler<Checkpoint> for Applier {
         if !self.is_committing() {
             self.cut(ctx);
         }
+    }
+}
+
+impl Handler<RecordSnapshot> for Applier {
+    type Result = bool;
+
+    fn handle(&mut self, RecordSnapshot(index): RecordSnapshot, ctx: &mut Self::Context) -> bool {
+        if self.deps.shared.snapshot_asked.load(Ordering::Acquire) >= index.0 {
+            return true;
+        }
+        self.snapshot_floor = self.snapshot_floor.max(index);
+        self.snapshot_wanted = true;
+        self.durable_wanted = true;
+        self.after_change(ctx);
+        self.machine.applied() > self.snapshot_index
     }
 }
 

@@ -64,7 +64,7 @@ use crate::core::types::{Index, Term};
 use crate::metrics::Metrics;
 use crate::storage::install::Installer;
 
-pub use batches::{Checkpoint, Flush};
+pub use batches::{Checkpoint, Flush, RecordSnapshot};
 pub use compact::{CompactSlice, Slice};
 pub use save_index::SaveIndex;
 pub use state_at::StateAt;

@@ -134,8 +134,8 @@ impl Source {
         tree.add(&self.wal, &to.join("wal"), Some(&wal::is_part))?;
         tree.add(&self.dir.join("member"), to, Some(&|name| name == "snap.copy"))?;
         let of_snap = |name: &str| {
-            [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end))
-                && !name.starts_with("tmp")
+            let is_kept = [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end));
+            (is_kept || crate::snap_dir::checksum_index(name).is_some()) && !name.starts_with("tmp")
         };
         let (from, to) = (self.dir.join("member").join("snap"), to.join("snap"));
         match from.is_dir() {

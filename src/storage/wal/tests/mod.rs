@@ -2,6 +2,7 @@
 
 mod damage;
 mod directory;
+mod scrubbing;
 
 use std::sync::Arc;
 

@@ -6,6 +6,8 @@
 //! The newest snapshot has a copy beside the directory, `member/snap.copy`, unless it is large. Only a snapshot tells
 //! whether there are keys of the v2 API, so a member cannot start without it even if there are none.
 
+mod scrub;
+
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,6 +16,8 @@ use std::time::{Duration, Instant};
 use prost::encoding::encoded_len_varint;
 use quorate_proto::{raftpb, walpb};
 
+use self::scrub::checksum_name;
+pub use self::scrub::{DAMAGED_SNAPSHOT, checksum_index};
 use super::FileError;
 use crate::disk::{DiskFile, OpenMode, SharedDisk, read_file};
 use quorate_core::bbolt::ReadAt;
@@ -326,7 +330,7 @@ impl SnapDir {
         let file =
             self.disk.open(&aside, OpenMode::Truncate).map_err(FileError::at("create", &aside))?;
         let (snaps, started) = (self.clone(), Instant::now());
-        Ok(DbReceiver { snaps, index, aside, file, at: 0, started, finished: false })
+        Ok(DbReceiver { snaps, index, aside, file, at: 0, crc: 0, started, finished: false })
     }
 
     /// The path of the database received for the snapshot at `index`, if it is there.
@@ -339,17 +343,18 @@ impl SnapDir {
         Ok(there.then_some(path))
     }
 
-    /// Removes received databases for snapshots below `index`. Returns the removed files.
+    /// Removes received databases for snapshots below `index`, and their checksums. Returns the databases.
     ///
     /// # Errors
     /// `Io`.
     pub fn release_dbs(&self, index: u64) -> Result<Vec<PathBuf>, SnapError> {
         let mut removed = Vec::new();
-        for name in self.names(".snap.db")? {
-            if parse_db_name(&name).is_some_and(|of| of < index) {
+        for name in self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))? {
+            let database = parse_db_name(&name);
+            if database.or_else(|| checksum_index(&name)).is_some_and(|of| of < index) {
                 let path = self.dir.join(name);
                 self.disk.remove_file(&path).map_err(FileError::at("remove", &path))?;
-                removed.push(path);
+                removed.extend(database.map(|_| path));
             }
         }
         Ok(removed)
@@ -452,6 +457,7 @@ pub struct DbReceiver {
     aside: PathBuf,
     file: Box<dyn DiskFile>,
     at: u64,
+    crc: u32,
     started: Instant,
     finished: bool,
 }
@@ -463,6 +469,7 @@ impl DbReceiver {
     /// `Io`.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapError> {
         self.file.write_at(bytes, self.at).map_err(FileError::at("write", &self.aside))?;
+        self.crc = crc32c::crc32c_append(self.crc, bytes);
         self.at += bytes.len() as u64;
         Ok(())
     }
@@ -472,7 +479,7 @@ impl DbReceiver {
         self.at
     }
 
-    /// Makes the backend durable under its name.
+    /// Makes the backend durable under its name, with its checksum.
     ///
     /// # Errors
     /// `Io`.
@@ -480,7 +487,12 @@ impl DbReceiver {
         let (metrics, syncing) = (Metrics::global(), Instant::now());
         self.file.sync_all().map_err(FileError::at("sync", &self.aside))?;
         metrics.snap_db_fsync_seconds.record(syncing.elapsed());
-        let path = self.snaps.dir.join(db_name(self.index));
+        let SnapDir { disk, dir } = &self.snaps;
+        let checksum = dir.join(checksum_name(self.index, self.crc));
+        disk.open(&checksum, OpenMode::WriteOrCreate)
+            .map_err(FileError::at("create", &checksum))?;
+        disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
+        let path = dir.join(db_name(self.index));
         self.snaps.publish(&self.aside, &path)?;
         metrics.snap_db_save_seconds.record(self.started.elapsed());
         self.finished = true;
@@ -662,7 +674,49 @@ mod tests {
         let mut receiver = snaps.receive_db(8).unwrap();
         receiver.write(b"half").unwrap();
         drop(receiver);
-        assert_eq!(mem.list(Path::new("/s")).unwrap(), ["0000000000000007.snap.db"]);
+        assert_eq!(
+            mem.list(Path::new("/s")).unwrap(),
+            [db_name(7), checksum_name(7, crc32c::crc32c(b"new"))]
+        );
+    }
+
+    #[test]
+    fn a_database_that_is_received_twice_has_its_checksum_after_any_crash() {
+        let go_on = &mut |_| std::ops::ControlFlow::Continue(());
+        for step in 0..10 {
+            let (mem, snaps) = open();
+            let receive = |bytes: &[u8]| {
+                let mut receiver = snaps.receive_db(7)?;
+                receiver.write(bytes)?;
+                receiver.finish()
+            };
+            let path = receive(b"first").unwrap();
+            mem.fail_from(mem.changes() + step, Fault::Io);
+            assert!(receive(b"second").is_ok() || step < 9);
+            for seed in 0..8 {
+                let after = SnapDir::at(Arc::new(mem.crash(seed)), snaps.dir());
+                assert_eq!(after.scrub_db(7, go_on).unwrap(), None);
+                after.disk.open(&path, OpenMode::Write).unwrap().write_at(b"?", 2).unwrap();
+                assert!(after.scrub_db(7, go_on).unwrap().is_some());
+            }
+        }
+    }
+
+    #[test]
+    fn a_scrub_finds_damaged_replaced_and_missing_snapshots() {
+        let (mem, snaps) = open();
+        let paths = [1, 2, 3, 4].map(|index| snaps.save(&snapshot(1, index)).unwrap().path);
+        let found = |recorded| {
+            let damaged = snaps.scrub(Some(recorded), &mut |_| std::ops::ControlFlow::Continue(()));
+            Vec::from_iter(damaged.unwrap().iter().map(|file| file.number))
+        };
+        assert!(found(4).is_empty());
+        mem.open(&paths[0], OpenMode::Write).unwrap().write_at(b"??", 12).unwrap();
+        mem.rename(&paths[3], &paths[1]).unwrap();
+        assert_eq!((found(1), found(4)), (vec![1], vec![1, 2, 4]));
+        [1, 2].into_iter().try_for_each(|index| snaps.discard(index)).unwrap();
+        assert!(found(3).is_empty());
+        assert_eq!(mem.list(snaps.dir()).unwrap()[1..], [DAMAGED_SNAPSHOT]);
     }
 
     #[test]
@@ -685,6 +739,7 @@ mod tests {
                 "0000000000000001-0000000000000003.snap",
                 "0000000000000001-0000000000000004.snap",
                 "0000000000000004.snap.db",
+                "0000000000000004.snap.db.crc-00000000",
             ]
         );
     }

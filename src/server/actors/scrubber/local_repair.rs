@@ -1,0 +1,85 @@
+//! Repairs a damaged WAL or snapshot file without a peer's data: a new snapshot makes the file unnecessary.
+//!
+//! This order may never change: begin a sound segment, record a snapshot of an entry in it, move the damaged files
+//! aside. After a crash before the record, a start meets the damage as it would have without the scrub. After the
+//! record, it reads none of these files, and the next scrub finds them again.
+
+use std::time::Duration;
+
+use quorate_proto::etcdserverpb as pb;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::{Damaged, ScrubError, Scrubber};
+use crate::actors::applier::RecordSnapshot;
+use crate::actors::raft::Requests;
+use crate::actors::request::{Proposal, ProposalResult};
+use crate::actors::snapshotter::GetRecorded;
+use crate::actors::wal_writer::CloseSegment;
+use crate::core::command::{Command, LoggedCommand};
+use crate::core::types::Index;
+use crate::storage::wal;
+
+/// The pause after a failed proposal, and the time that a snapshot gets before it is asked for again.
+const RETRY: Duration = Duration::from_millis(200);
+
+impl Scrubber {
+    pub(super) async fn can_repair(&self, damaged: &Damaged) -> Result<bool, ScrubError> {
+        // A directory is not created again: its file system may be unmounted.
+        let dirs = [self.options.wal_dir.as_path(), self.snapshots.dir()];
+        if !dirs.iter().all(|dir| matches!(self.disk.exists(dir), Ok(true))) {
+            return Ok(false);
+        }
+        let (extent, recorded) = (self.extent().await?, self.snapshotter.send(GetRecorded).await?);
+        let is_needed = damaged.segments.iter().any(|file| file.number >= extent.needed[0].seq)
+            || damaged.snapshots.iter().any(|file| file.number >= recorded);
+        Ok(self.options.persistent || !is_needed)
+    }
+
+    pub(super) async fn repair(&self, damaged: Damaged) -> Result<(), ScrubError> {
+        let segment = damaged.segments.first().map(|file| file.number);
+        let mut index = damaged.snapshots.iter().map(|file| file.number + 1).max().unwrap_or(0);
+        if let Some(seq) = segment {
+            self.wal.send(CloseSegment(seq)).await?;
+            index = index.max(self.extent().await?.releasing_index(seq));
+        }
+        self.record_snapshot(Index(index)).await?;
+        self.offload(move |this| {
+            if let Some(seq) = segment {
+                wal::discard_through(&*this.disk, &this.options.wal_dir, seq)?;
+            }
+            damaged.snapshots.iter().try_for_each(|file| this.snapshots.discard(file.number))?;
+            tracing::info!("repaired damaged files locally");
+            Ok(())
+        })
+        .await?
+    }
+
+    /// Returns when a snapshot at `index` or later is on record. That needs a quorum, however long it takes.
+    async fn record_snapshot(&self, index: Index) -> Result<(), ScrubError> {
+        while self.snapshotter.send(GetRecorded).await? < index.0 {
+            if self.exit.failed() {
+                return Err(ScrubError::Stopped);
+            }
+            if self.shared.published.load().applied >= index {
+                if !self.applier.send(RecordSnapshot(index)).await? {
+                    self.add_entry().await;
+                }
+            } else if self.add_entry().await {
+                continue;
+            }
+            sleep(RETRY).await;
+        }
+        Ok(())
+    }
+
+    /// Moves the applied index on with the entry of `etcdctl alarm list`, which changes nothing.
+    async fn add_entry(&self) -> bool {
+        let id = self.shared.next_id();
+        let data = LoggedCommand::new(id, Command::Alarm(pb::AlarmRequest::default())).encode();
+        let (reply, applied) = oneshot::channel::<ProposalResult>();
+        let proposals = vec![Proposal { id, data, reply: reply.into() }];
+        self.raft.do_send(Requests { proposals, reads: Vec::new() });
+        matches!(timeout(self.options.request_timeout, applied).await, Ok(Ok(Ok(_))))
+    }
+}

@@ -1,0 +1,97 @@
+//! Reads the files of a running member. A file that the member itself replaces or purges meanwhile is no finding.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{ENGINE, SNAPSHOT, ScrubError, Scrubber, WAL};
+use crate::actors::damage::EngineFailure;
+use crate::actors::snapshotter::GetRecorded;
+use crate::actors::spawn::blocks_here;
+use crate::actors::wal_writer::GetExtent;
+use crate::core::repair::{DamageKind, Finding};
+use crate::logging::with_causes;
+use crate::metrics::Metrics;
+use crate::storage::scrub::{DamagedFile, Pace};
+use crate::storage::snap_dir::SnapError;
+use crate::storage::wal::{self, Extent};
+
+/// A scrub pauses for a second for so many bytes, so it is slower still on a slow disk.
+const BYTES_PER_SECOND: f64 = (32 << 20) as f64;
+
+impl Scrubber {
+    /// Runs `scan` with a pace that breaks when the member ends.
+    async fn paced<T: Send + 'static>(
+        &self,
+        part: &'static str,
+        scan: impl FnOnce(&Self, &mut Pace<'_>) -> T + Send + 'static,
+    ) -> Result<T, ScrubError> {
+        self.offload(move |this| {
+            let read = Metrics::global().scrub_bytes.with(&[part]);
+            scan(this, &mut |bytes| {
+                read.increment(bytes);
+                // The snapshotter ends with the thread of this actor.
+                if this.exit.failed() || !this.snapshotter.connected() {
+                    return ControlFlow::Break(());
+                }
+                if !blocks_here() {
+                    std::thread::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
+                }
+                ControlFlow::Continue(())
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn scan_engine(&self) -> Result<Option<Finding>, ScrubError> {
+        self.paced(ENGINE, |this, pace| {
+            let engine = this.shared.published.load().engine.clone();
+            // Its successor was verified when it was installed.
+            let is_replaced = || !Arc::ptr_eq(&engine, &this.shared.published.load().engine);
+            let mut pace = |bytes| if is_replaced() { ControlFlow::Break(()) } else { pace(bytes) };
+            let Err(error) = engine.scrub(&mut pace) else { return Ok(None) };
+            // An installation takes the files away before it publishes the new engine.
+            drop(this.shared.reclaiming.lock());
+            if is_replaced() {
+                return Ok(None);
+            }
+            match error.is_damage() {
+                true => Ok(Some(Finding::new(DamageKind::Engine, with_causes(&error)))),
+                false => Err(error.into()),
+            }
+        })
+        .await?
+    }
+
+    pub(super) async fn extent(&self) -> Result<Extent, ScrubError> {
+        self.wal.send(GetExtent).await?.ok_or(ScrubError::Stopped)
+    }
+
+    pub(super) async fn scan_wal(&self) -> Result<Vec<DamagedFile>, ScrubError> {
+        let before = self.extent().await?;
+        let scan = self.paced(WAL, move |this, pace| {
+            wal::scrub(&*this.disk, &this.options.wal_dir, Some(&before), pace)
+        });
+        let mut damaged = scan.await??;
+        let after = self.extent().await?;
+        wal::drop_purged(&*self.disk, &self.options.wal_dir, &after, &mut damaged)?;
+        Ok(damaged)
+    }
+
+    pub(super) async fn scan_snapshots(&self) -> Result<Vec<DamagedFile>, ScrubError> {
+        let recorded = self.snapshotter.send(GetRecorded).await?;
+        let scan = self.paced(SNAPSHOT, move |this, pace| {
+            let mut damaged = this.snapshots.scrub(Some(recorded), pace)?;
+            if recorded > 0 && !this.options.persistent {
+                let cause = this.snapshots.scrub_db(recorded, pace)?;
+                damaged.extend(cause.map(|cause| DamagedFile { number: recorded, cause }));
+            }
+            Ok::<_, SnapError>(damaged)
+        });
+        let mut damaged = scan.await??;
+        if self.snapshotter.send(GetRecorded).await? != recorded {
+            damaged.retain(|file| file.number != recorded);
+        }
+        Ok(damaged)
+    }
+}

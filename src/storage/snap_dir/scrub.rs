@@ -1,0 +1,136 @@
+//! Verifies snapshot files and received databases.
+//!
+//! etcd's database has no checksum, so an empty file beside it has one in its name. A leader may send the same index
+//! twice, with other bytes. Each receipt adds its name before it replaces the database, and any of the names counts. So
+//! neither a crash nor a concurrent reader finds a sound database without its checksum.
+
+use std::path::Path;
+
+use super::{PIECE, SnapDir, SnapError};
+use crate::FileError;
+use crate::disk::{OpenMode, read_file};
+use crate::scrub::{DamagedFile, Pace, cause_of, unless_gone};
+use quorate_core::bbolt::BboltError;
+use quorate_core::snap::{SnapName, db_name, decode, outline, parse_db_name};
+
+/// The last damaged file that [`SnapDir::discard`] has moved aside.
+pub const DAMAGED_SNAPSHOT: &str = "damaged.snap.broken";
+
+pub(super) fn checksum_name(index: u64, crc: u32) -> String {
+    format!("{}.crc-{crc:08x}", db_name(index))
+}
+
+/// The index of the database whose checksum has this name.
+pub fn checksum_index(name: &str) -> Option<u64> {
+    parse_db_name(name.split_once(".crc-")?.0)
+}
+
+impl SnapDir {
+    /// Whether the database for `index` is as it was received. One that etcd or an earlier release has received has no
+    /// checksum, and passes.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn db_is_intact(&self, index: u64, pace: &mut Pace<'_>) -> Result<bool, FileError> {
+        let path = self.dir.join(db_name(index));
+        let file = self.disk.open(&path, OpenMode::Read).map_err(FileError::at("open", &path))?;
+        let mut names = self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))?;
+        names.retain(|name| checksum_index(name) == Some(index));
+        let (mut piece, mut at, mut crc) = (vec![0; PIECE], 0, 0);
+        loop {
+            let read = file.read_at(&mut piece, at).map_err(FileError::at("read", &path))?;
+            if read == 0 {
+                file.forget();
+                return Ok(names.is_empty() || names.contains(&checksum_name(index, crc)));
+            }
+            (at, crc) = (at + read as u64, crc32c::crc32c_append(crc, &piece[..read]));
+            if pace(read as u64).is_break() {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Says what is wrong with the database for `index`, if anything.
+    ///
+    /// # Errors
+    /// `Io`, unless it means damage.
+    pub fn scrub_db(&self, index: u64, pace: &mut Pace<'_>) -> Result<Option<String>, SnapError> {
+        let path = self.dir.join(db_name(index));
+        Ok(match self.db_is_intact(index, pace) {
+            Ok(true) => None,
+            Ok(false) => Some(format!("database {}: {}", path.display(), BboltError::Changed)),
+            Err(error) => Some(cause_of(error)?),
+        })
+    }
+
+    /// Reads the snapshot files from the disk, and answers the damaged ones by their indexes. With the index of the
+    /// newest `recorded` snapshot, its file has to be there, and later files do not count.
+    ///
+    /// # Errors
+    /// `Io`, unless it means damage.
+    pub fn scrub(
+        &self,
+        recorded: Option<u64>,
+        pace: &mut Pace<'_>,
+    ) -> Result<Vec<DamagedFile>, SnapError> {
+        let mut damaged = Vec::new();
+        let mut missing = recorded.filter(|index| *index > 0);
+        for name in self.snapshot_names()? {
+            if name.index > recorded.unwrap_or(u64::MAX) {
+                continue;
+            }
+            let path = self.dir.join(name.to_string());
+            let cause = match self.verify(&path, name) {
+                Ok(Ok(bytes)) if pace(bytes).is_break() => return Ok(damaged),
+                Ok(Ok(_)) => None,
+                Ok(Err(what)) => Some(format!("{} is damaged ({what})", path.display())),
+                // It was purged.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+                Err(error) => Some(cause_of(FileError::at("read", &path)(error))?),
+            };
+            missing.take_if(|index| *index == name.index);
+            damaged.extend(cause.map(|cause| DamagedFile { number: name.index, cause }));
+        }
+        if let Some(index) = missing {
+            let cause = format!("{} lacks the snapshot at index {index}", self.dir.display());
+            damaged.push(DamagedFile { number: index, cause });
+        }
+        Ok(damaged)
+    }
+
+    /// Answers the length of the file, or what is wrong with it.
+    fn verify(&self, path: &Path, name: SnapName) -> std::io::Result<Result<u64, String>> {
+        let file = self.disk.open(path, OpenMode::Read)?;
+        file.forget();
+        let snapshot = match outline(&file)? {
+            Some((snapshot, _)) => Ok(snapshot),
+            None => decode(read_file(&*self.disk, path)?.into()),
+        };
+        file.forget();
+        Ok(match snapshot.map(|snapshot| snapshot.metadata.unwrap_or_default()) {
+            Ok(at) if (at.term, at.index) == (name.term, name.index) => Ok(file.size()?),
+            Ok(at) => Err(format!("it holds index {} of term {}", at.index, at.term)),
+            Err(damage) => Err(damage.to_string()),
+        })
+    }
+
+    /// Moves the snapshot file for `index` aside. A later snapshot has to be on record.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub fn discard(&self, index: u64) -> Result<(), SnapError> {
+        for name in self.snapshot_names()?.iter().filter(|name| name.index == index) {
+            let path = self.dir.join(name.to_string());
+            unless_gone(self.disk.rename(&path, &self.dir.join(DAMAGED_SNAPSHOT)))
+                .map_err(FileError::at("rename", &path))?;
+        }
+        Ok(self.disk.sync_dir(&self.dir).map_err(FileError::at("sync", &self.dir))?)
+    }
+
+    fn snapshot_names(&self) -> Result<Vec<SnapName>, SnapError> {
+        if !self.disk.exists(&self.dir).map_err(FileError::at("examine", &self.dir))? {
+            return Ok(Vec::new());
+        }
+        Ok(self.names(".snap")?.iter().filter_map(|name| SnapName::parse(name)).collect())
+    }
+}
