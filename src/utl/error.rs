@@ -3,6 +3,7 @@
 use std::io;
 
 use quorate_core::storage_version::MigrationError;
+use quorate_server::actors::damage::EngineFailure;
 use quorate_storage::FileError;
 use quorate_storage::wal::WalError;
 
@@ -32,6 +33,18 @@ pub enum UtlError {
 }
 
 impl UtlError {
+    /// Whether the files of a member do not hold what was written to them.
+    pub fn is_damage(&self) -> bool {
+        use OfflineError::{Data, Database, Engine, Rows, Wal};
+        match self {
+            UtlError::Wal(error) | UtlError::Offline(Wal(error)) => error.is_damage(),
+            UtlError::Offline(Engine { source, .. } | Rows { source, .. }) => source.is_damage(),
+            UtlError::Offline(Data { source, .. }) => source.is_damage(),
+            UtlError::Offline(Database { path, .. }) => path.ends_with("snap/db"),
+            _ => false,
+        }
+    }
+
     /// The exit code of etcdutl for such a failure.
     pub fn exit_code(&self) -> u8 {
         match self {

@@ -2,6 +2,7 @@
 //! `etcd-dump-db`, with their arguments, output and exit codes.
 
 mod arguments;
+mod crash;
 mod defrag;
 mod dump_db;
 mod dump_logs;
@@ -29,6 +30,7 @@ use arguments::{Cli, ConvertArgs, EngineTask, SnapshotTask, Task, with_two_dashe
 use error::UtlError;
 use output::{Format, formatted, print, tell};
 use progress::TerminalProgress;
+use quorate_storage::offline::check::{Isolate, check};
 use quorate_storage::offline::convert::{Converted, convert};
 use quorate_storage::offline::error::OfflineError;
 use quorate_storage::offline::job::Job;
@@ -65,6 +67,7 @@ pub fn run_as(program: &str, args: &[String]) -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return explain(&error),
     };
+    crash::advise_on_crash();
     match run_task(cli, shown) {
         Ok(code) => code,
         Err(UtlError::Offline(OfflineError::Interrupted)) => {
@@ -78,6 +81,11 @@ pub fn run_as(program: &str, args: &[String]) -> ExitCode {
             let code = error.exit_code();
             if !matches!(error, UtlError::Output(_)) || code == 1 {
                 tell(format_args!("Error: {error}"));
+            }
+            if error.is_damage() {
+                tell(
+                    "For a data directory, `quorate utl check DIR` says what is damaged and what to do",
+                );
             }
             ExitCode::from(code)
         }
@@ -139,8 +147,10 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
         }
         Task::Check(args) => {
             let json = Format::is_json(&write_out)?;
-            let report =
-                quorate_storage::offline::check::check(&args.dir, args.wal_dir.as_deref(), job)?;
+            note_signals();
+            // SAFETY: neither the program nor the check has started a thread.
+            let isolate: &Isolate = &|limit, work| unsafe { crash::in_child(limit, work) };
+            let report = check(&args.dir, args.wal_dir.as_deref(), job, isolate)?;
             print(&match json {
                 true => format!("{}\n", serde_json::json!(report)),
                 false => report.text(),

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::process::{copy_dir, files};
+use crate::process::{copy_dir, env_number, files};
 
 use super::{done, persistent, saved, str, text, utl};
 
@@ -28,13 +28,20 @@ fn change(path: &Path, at: usize, bytes: &[u8]) {
 fn whole_directories_are_in_order_and_damage_is_found() {
     for engine in persistent() {
         let (setup, _) = saved(engine.name());
+        let before = files(&setup.data);
         let printed = done(&["check", str(&setup.data)]);
+        assert!(files(&setup.data) == before, "a check has changed something");
+        assert!(!printed.contains("note: "), "{printed}");
         let end = format!("{} is in order\n", setup.data.display());
         assert!(printed.ends_with(&end), "{printed}");
         assert!(
             printed.contains(&format!("engine {}: 170 keys at revision ", engine.name())),
             "{printed}"
         );
+
+        let mut without_room = utl(&["check", str(&setup.data)]);
+        without_room.env("TMPDIR", setup.temp.path().join("missing"));
+        assert!(super::written(&without_room.output().unwrap()).ends_with(&end));
 
         // A record of the log.
         let copy = setup.temp.path().join("log");
@@ -70,4 +77,82 @@ fn a_damaged_page_of_the_database_is_named_with_its_offset() {
     assert!(files(&setup.data) == before, "a check has changed something");
     let output = utl(&["dump-db", "scan-keys", str(&setup.data), "0"]).output().unwrap();
     assert!(text(&output.stdout).lines().count() > 100, "the other pages are still shown");
+}
+
+#[test]
+fn a_mark_is_damage_and_missing_checksums_are_named() {
+    let (setup, _) = saved("bbolt");
+    fs::remove_file(setup.data.join("member/snap/db.tmp.checksums")).unwrap();
+    fs::write(setup.data.join("member/damaged.wal"), "rolled back").unwrap();
+    damaged(&setup.data, &["damaged.wal says: rolled back", "repairs itself", "checksums yet"]);
+}
+
+/// `CHECK_FAULTS=100` with `--nocapture` prints a table of so many faults for each engine and kind.
+#[test]
+fn random_faults_in_an_engine_are_reported_or_change_nothing() {
+    const BLOCK: usize = 4096;
+    let mut failures = Vec::new();
+    for engine in persistent() {
+        let (setup, _) = saved(engine.name());
+        let data = str(&setup.data);
+        done(&["defrag", "--data-dir", data]);
+        let sound = done(&["check", data]);
+        let dir = engine.dir(&setup.data).unwrap();
+        let content = files(&dir);
+        let mut blocks = Vec::new();
+        for (name, bytes) in &content {
+            let used = bytes.chunks(BLOCK).enumerate().filter(|(_, block)| *block != [0; BLOCK]);
+            blocks.extend(used.map(|(n, block)| (dir.join(name), n * BLOCK, block)));
+        }
+        for fault in ["one bit", "zeroed block"] {
+            let (mut silent, mut reported, mut aborted) = (0, 0, 0);
+            for seed in 0..env_number("CHECK_FAULTS", 5) {
+                let mut random = fastrand::Rng::with_seed(seed);
+                let (path, at, block) = &blocks[random.usize(..blocks.len())];
+                let mut changed = block.to_vec();
+                match fault {
+                    "one bit" => changed[random.usize(..block.len())] ^= 1 << random.u8(..8),
+                    _ => changed.fill(0),
+                }
+                change(path, *at, &changed);
+                let output = utl(&["check", data]).output().unwrap();
+                change(path, *at, block);
+                let printed = text(&output.stdout);
+                match output.status.code() {
+                    Some(0) if sound.lines().all(|line| printed.contains(line)) => continue,
+                    Some(1) if printed.contains("what to do: ") => {
+                        reported += 1;
+                        continue;
+                    }
+                    Some(0) => silent += 1,
+                    _ => aborted += 1,
+                }
+                failures.push(format!("{fault}, seed {seed}, {path:?} at {at}: {output:?}"));
+            }
+            let name = engine.name();
+            println!("{name}, {fault}: {silent} silent / {reported} reported / {aborted} abort");
+            assert!(reported > 0, "{name}, {fault}");
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn an_engine_that_crashes_its_reader_ends_each_command_with_advice() {
+    let (setup, _) = saved("redb");
+    let data = str(&setup.data);
+    done(&["defrag", "--data-dir", data]);
+    let file = setup.engine_dir().join("data.redb");
+    let place = fs::read(&file).unwrap().windows(50).rposition(|window| window == [b'n'; 50]);
+    change(&file, place.unwrap() / 4096 * 4096, &[0; 4096]);
+    let link = setup.temp.path().join("etcdutl");
+    std::os::unix::fs::symlink(super::BINARY, &link).unwrap();
+    let output = std::process::Command::new(link).args(["check", data]).output().unwrap();
+    assert!(text(&output.stdout).contains(str(&setup.engine_dir())), "{output:?}");
+    assert_eq!((output.status.code(), &*text(&output.stderr)), (Some(1), ""));
+    for args in [&["hashkv", data][..], &["defrag", "--data-dir", data]] {
+        let output = utl(args).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert!(text(&output.stderr).contains("`quorate utl check DIR`"), "{output:?}");
+    }
 }

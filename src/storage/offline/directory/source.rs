@@ -57,17 +57,7 @@ impl Source {
                 wal.display()
             )));
         }
-        let mut held = None;
-        let locks = job.wait_for_lock(|| match lock(&dir, &member, &wal) {
-            Err(OfflineError::Lock(error)) => {
-                held = Some(error);
-                Ok(None)
-            }
-            locked => locked.map(Some),
-        })?;
-        let Some(locks) = locks else {
-            return Err(held.expect("it was held by another process").into());
-        };
+        let locks = lock_shared(&dir, &wal, job)?;
         let mut found = Vec::new();
         for engine in engines::ALL {
             let Some(home) = engine.home(&dir) else { continue };
@@ -146,6 +136,22 @@ impl Source {
     }
 }
 
+/// Keeps members off `dir` as long as the answer lives. Waits for a member that runs.
+///
+/// # Errors
+/// `Lock`, `File`, `Interrupted`.
+pub fn lock_shared(dir: &Path, wal: &Path, job: &Job<'_>) -> Result<Vec<File>, OfflineError> {
+    let mut held = None;
+    let locks = job.wait_for_lock(|| match lock(dir, &dir.join("member"), wal) {
+        Err(OfflineError::Lock(error)) => {
+            held = Some(error);
+            Ok(None)
+        }
+        locked => locked.map(Some),
+    })?;
+    locks.ok_or_else(|| held.expect("it was held by another process").into())
+}
+
 /// Takes the locks that a member of Quorate or etcd holds while it runs. They are shared locks, which need no write
 /// access to the files.
 fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError> {
@@ -164,7 +170,8 @@ fn lock(dir: &Path, member: &Path, wal: &Path) -> Result<Vec<File>, OfflineError
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(FileError::at("open", &own)(error).into()),
     }
-    for entry in fs::read_dir(wal).map_err(FileError::at("list", wal))? {
+    // Whoever reads the log reports a directory that is missing.
+    for entry in fs::read_dir(wal).into_iter().flatten() {
         let path = entry.map_err(FileError::at("list", wal))?.path();
         if path.file_name().and_then(|name| SegmentName::parse(name.to_str()?)).is_none() {
             continue;

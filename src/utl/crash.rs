@@ -1,0 +1,111 @@
+//! Keeps a damaged engine from ending a command without advice. The libraries of engines trust their files: they may
+//! panic, loop, or follow a wild pointer.
+
+use std::io::{ErrorKind, Read, Write};
+use std::os::unix::net::UnixStream;
+use std::time::{Duration, Instant};
+
+use nix::sys::resource::{Resource, setrlimit};
+use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, kill, sigaction, signal};
+use nix::sys::wait::{WaitStatus, waitpid};
+use nix::unistd::{ForkResult, fork};
+
+use crate::signals::is_signalled;
+use quorate_storage::offline::check::Crash;
+use quorate_storage::offline::error::OfflineError;
+
+/// The signals that a process gets for its own faults.
+const FAULTS: [Signal; 5] =
+    [Signal::SIGSEGV, Signal::SIGBUS, Signal::SIGABRT, Signal::SIGILL, Signal::SIGFPE];
+
+/// From now on, a panic or a fault ends the process with advice and exit code 1.
+pub fn advise_on_crash() {
+    extern "C" fn advise(_: libc::c_int) {
+        const ADVICE: &str = "Error: the command has crashed, probably on a damaged file: `quorate utl check DIR` says \
+                              what is damaged and what to do\n";
+        // SAFETY: a signal handler may call both.
+        unsafe {
+            libc::write(libc::STDERR_FILENO, ADVICE.as_ptr().cast(), ADVICE.len());
+            libc::_exit(1);
+        }
+    }
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        print(info);
+        advise(0);
+    }));
+    engine_shared::sigbus::leave_to_caller();
+    let action = SigAction::new(SigHandler::Handler(advise), SaFlags::SA_ONSTACK, SigSet::empty());
+    for fault in FAULTS {
+        // SAFETY: the handler only writes and exits.
+        unsafe { sigaction(fault, &action) }.ok();
+    }
+}
+
+/// Does `work` in a child process, which gets the time `limit`. A fork needs neither the path nor the name of the program.
+///
+/// # Safety
+/// The process must have no other thread.
+/// # Errors
+/// `Interrupted`; `Refused` if the system does not run the child to its end.
+pub unsafe fn in_child(
+    limit: Duration,
+    work: &dyn Fn() -> String,
+) -> Result<Result<String, Crash>, OfflineError> {
+    let failed = |error: &dyn std::fmt::Display| {
+        OfflineError::Refused(format!("the process that reads the engine: {error}"))
+    };
+    let (mut from_child, to_parent) = UnixStream::pair().map_err(|error| failed(&error))?;
+    from_child
+        .set_read_timeout(Some(Duration::from_millis(100)))
+        .map_err(|error| failed(&error))?;
+    // SAFETY: it installs no handler. If the signal were ignored, the child's status would be lost.
+    unsafe { signal(Signal::SIGCHLD, SigHandler::SigDfl) }.ok();
+    // SAFETY: no other thread can hold a lock.
+    let ForkResult::Parent { child } = unsafe { fork() }.map_err(|error| failed(&error))? else {
+        run_child(to_parent, work)
+    };
+    drop(to_parent);
+    let (began, mut answer) = (Instant::now(), Vec::new());
+    while let Err(error) = from_child.read_to_end(&mut answer) {
+        if error.kind() != ErrorKind::WouldBlock || is_signalled() || began.elapsed() > limit {
+            kill(child, Signal::SIGKILL).ok();
+            break;
+        }
+    }
+    let status = waitpid(child, None);
+    let answer = String::from_utf8_lossy(&answer).into_owned();
+    let how = match status {
+        _ if is_signalled() => return Err(OfflineError::Interrupted),
+        Ok(WaitStatus::Exited(_, 0)) => return Ok(Ok(answer)),
+        Ok(WaitStatus::Signaled(_, by, _)) if FAULTS.contains(&by) => {
+            format!("its reader got {by}")
+        }
+        _ if began.elapsed() > limit => format!("its reader did not end in {} s", limit.as_secs()),
+        Ok(WaitStatus::Signaled(_, by, _)) => {
+            return Err(failed(&format_args!("it got {by}; is there enough memory?")));
+        }
+        Ok(_) => answer,
+        Err(error) => return Err(failed(&error)),
+    };
+    Ok(Err(Crash(how)))
+}
+
+fn run_child(parent: UnixStream, work: &dyn Fn() -> String) -> ! {
+    fn end(mut parent: &UnixStream, answer: &str, code: libc::c_int) -> ! {
+        parent.write_all(answer.as_bytes()).ok();
+        // SAFETY: it runs no destructors, whose files and locks are the parent's.
+        unsafe { libc::_exit(code) }
+    }
+    nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).ok();
+    setrlimit(Resource::RLIMIT_CORE, 0, 0).ok();
+    for fault in FAULTS {
+        // SAFETY: it installs no handler.
+        unsafe { signal(fault, SigHandler::SigDfl) }.ok();
+    }
+    let parent: &UnixStream = Box::leak(Box::new(parent));
+    std::panic::set_hook(Box::new(move |info| {
+        end(parent, info.payload_as_str().unwrap_or("its reader has failed"), 1)
+    }));
+    end(parent, &work(), 0)
+}
