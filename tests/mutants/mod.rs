@@ -112,6 +112,9 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
         ["test", "-p", "quorate-core", "--lib", path] => module("src/core", path),
         ["test", "-p", "quorate-server", "--lib", path] => module("src/server", path),
         ["test", "-p", "quorate-storage", "--lib", path] => module("src/storage", path),
+        ["test", "-p", "quorate-sim", "--test", "seeds", _] => {
+            files(root().join("tests/sim/tests/seeds")).collect()
+        }
         ["test", "-p", package, "--lib", _] => {
             let engine = package.strip_prefix("engine-").expect("an engine's package");
             let dirs = [engine, "conformance"].map(|dir| root().join("engines").join(dir));

@@ -8,6 +8,9 @@ use quorate::core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP};
 use quorate_proto::raftpb;
 use rustc_hash::FxHasher;
 
+const MSG_VOTE: u32 = 5;
+const MSG_VOTE_RESP: u32 = 6;
+
 /// The observed leaders and their logs.
 #[derive(Default)]
 pub struct RaftAudit {
@@ -16,6 +19,8 @@ pub struct RaftAudit {
     entries: BTreeMap<(u64, u64), u64>,
     /// The term of each entry that a leader has reported as committed, and the term of the first such leader.
     committed: BTreeMap<u64, (u64, u64)>,
+    /// The last vote that each member has sent: its term, and the candidate.
+    votes: BTreeMap<u64, (u64, u64)>,
     pub violation: Option<String>,
     /// A hash of all messages.
     pub trace: u64,
@@ -34,11 +39,30 @@ impl RaftAudit {
         }
     }
 
+    /// Looks at the state in which a member starts. It must not be free to vote again where it has voted. A new WAL may
+    /// lack a vote in a later term, whose candidate can never win (docs/repair.md).
+    pub fn started(&mut self, member: u64, state: &raftpb::HardState, has_new_wal: bool) {
+        let Some((term, candidate)) = self.votes.get(&member).copied() else { return };
+        if has_new_wal && state.term < term {
+            self.votes.remove(&member);
+            return;
+        }
+        let is_bound =
+            state.term > term || (state.term == term && [candidate, member].contains(&state.vote));
+        self.check(is_bound, || {
+            format!("member {member:x} has forgotten its vote for {candidate:x} in term {term}: {state:?}")
+        });
+    }
+
     /// Looks at a message of raft.
     pub fn sent(&mut self, message: &raftpb::Message) {
         let kind = message.r#type;
         self.trace = (self.trace.rotate_left(5) ^ hash(&message.encode_to_vec()))
             .wrapping_mul(0x517c_c1b7_2722_0a95);
+        if kind == MSG_VOTE || (kind == MSG_VOTE_RESP && !message.reject) {
+            let candidate = if kind == MSG_VOTE { message.from } else { message.to };
+            self.votes.insert(message.from, (message.term, candidate));
+        }
         if ![MSG_APP, MSG_HEARTBEAT, MSG_SNAP].contains(&kind) {
             return;
         }

@@ -1,22 +1,25 @@
 //! Whole clusters in a single thread, from a seed.
 //!
 //! The members are real: every actor of the server, its write-ahead log, its services. Their surroundings are
-//! simulated: disks that lose unsynced writes, threads that hang, a network that loses and delays, and a clock that
-//! moves only when there is nothing else to do. So minutes of a cluster's life take milliseconds, and a seed that fails
-//! always fails in the same way.
+//! simulated: disks that lose unsynced writes or [`damage`] synced ones, threads that hang, a network that loses and
+//! delays, and a clock that moves only when there is nothing else to do. So minutes of a cluster's life take
+//! milliseconds, and a seed that fails always fails in the same way.
 //!
 //! [`run`] is a life. Clients call and watch while faults strike. Then the faults end, and every answer has to agree
 //! with a single history ([`history`]).
 
 pub mod audit;
 pub mod client;
+pub mod damage;
 pub mod engine;
 pub mod history;
 pub mod leases;
+pub mod log;
 pub mod machine;
 pub mod members;
 pub mod network;
 pub mod panics;
+mod pipe;
 pub mod report;
 pub mod scenario;
 pub mod users;
@@ -48,8 +51,14 @@ impl Default for Options {
 /// The first thing that is wrong.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
     let options = *options;
-    let running = std::thread::spawn(move || scenario::run(seed, &options));
-    running.join().unwrap_or_else(|_| {
+    on_own_thread(seed, move || scenario::run(seed, &options))
+}
+
+fn on_own_thread(
+    seed: u64,
+    life: impl FnOnce() -> Result<Report, Violation> + Send + 'static,
+) -> Result<Report, Violation> {
+    std::thread::spawn(life).join().unwrap_or_else(|_| {
         let what = "the simulator itself has panicked".to_owned();
         Err(Violation { seed, after: Duration::ZERO, what })
     })

@@ -1,6 +1,5 @@
 //! Members that are replaced while the cluster lives.
 
-use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::cluster_server::Cluster as _;
 use tokio::time::Instant;
 
+use crate::damage::limits;
 use crate::machine::Machine;
 use crate::scenario::heal;
 use crate::users::User;
@@ -56,15 +56,21 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
     let size = world.machines.borrow().len();
     let mut generation = 0;
     loop {
+        world.replacing.borrow_mut().clear();
         tokio::time::sleep(Duration::from_millis(random.u64(500..5000))).await;
         if Instant::now() >= end {
             return;
         }
         let at = random.usize(0..size);
         let url = world.machines.borrow()[at].peer_url();
-        let damaged = random.u32(0..3) == 0 && damage(&world, at, &mut random).await;
-        let late = if !damaged && random.bool() { fall_silent(&world, at).await } else { None };
-        let removed = remove(&world, at, &url, (!damaged).then_some(end)).await;
+        if !limits::may_replace(&world, at) {
+            continue;
+        }
+        world.replacing.borrow_mut().insert(at);
+        world.replacements.update(|count| count + 1);
+        let late = if random.bool() { fall_silent(&world, at).await } else { None };
+        // Some operators insist, until the cluster is healthy enough.
+        let removed = remove(&world, at, &url, (random.u32(0..3) > 0).then_some(end)).await;
         if let Some(id) = late {
             if removed {
                 hand_over(&world).await;
@@ -79,8 +85,9 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
         world.changing.borrow_mut().insert(at);
         world.crash(at, random.bool());
         let mut left = vec![at];
-        if random.bool() {
+        if size == 3 && random.bool() {
             let next = (at + random.usize(1..size)) % size;
+            world.replacing.borrow_mut().insert(next);
             leave_alone(&world, next, &mut random).await;
             left.push(next);
             tokio::time::sleep(Duration::from_millis(random.u64(0..1000))).await;
@@ -98,10 +105,12 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
             let learner = random.bool();
             let members = add(&world, at, &name, learner).await;
             world.count("member added");
-            let heir = world.machines.borrow()[at].heir(&name, &members);
+            let mut heir = world.machines.borrow()[at].heir(&name, &members);
+            // With authentication, a promotion needs the certificate of a peer, and pipes have none.
+            heir.config.given.auto_promote = !world.users.get() && random.bool();
             world.machines.borrow_mut()[at] = heir;
             while world.process(at).is_none() {
-                world.join(at).await;
+                world.start(at);
                 tokio::time::sleep(AGAIN).await;
             }
             if learner {
@@ -110,7 +119,20 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
             world.changing.borrow_mut().remove(&at);
             world.count("member replaced");
         }
+        while !all_know_the_voters(&world) {
+            tokio::time::sleep(AGAIN).await;
+        }
     }
+}
+
+/// Whether each member has applied the changes that have made all machines voters.
+fn all_know_the_voters(world: &World) -> bool {
+    let machines = world.machines.borrow();
+    let mut voters: Vec<u64> = machines.iter().filter_map(|machine| Some(machine.id?.0)).collect();
+    voters.sort_unstable();
+    machines.iter().all(|machine| {
+        machine.newest.as_ref().is_some_and(|state| state.members.conf_state().voters == voters)
+    })
 }
 
 /// Ends a member whose last messages are still under way. They arrive when the network releases them.
@@ -143,7 +165,7 @@ async fn leave_alone(world: &World, at: usize, random: &mut fastrand::Rng) {
     let stays = |other: &usize| *other != at && !world.changing.borrow().contains(other);
     let last = (0..size).find(stays).expect("two of three members are left");
     world.calm.set(true);
-    heal(world).await;
+    heal(world);
     tokio::time::sleep(CALM).await;
     let url = world.machines.borrow()[at].peer_url();
     remove(world, at, &url, None).await;
@@ -155,7 +177,7 @@ async fn leave_alone(world: &World, at: usize, random: &mut fastrand::Rng) {
     }
     let leads = async {
         loop {
-            heal(world).await;
+            heal(world);
             if list(world, at).await.is_some() {
                 return;
             }
@@ -215,34 +237,6 @@ fn members_with(world: &World, url: &str) -> Option<Vec<String>> {
     })
 }
 
-/// Flips a bit on the disk of a machine while its member is away. Either the member notices this and does not start, or
-/// the bit does not matter for acknowledged writes. In any case the machine has to be replaced. Answers whether it was
-/// replaced.
-async fn damage(world: &World, at: usize, random: &mut fastrand::Rng) -> bool {
-    if world.process(at).is_none() {
-        return false;
-    }
-    world.changing.borrow_mut().insert(at);
-    world.crash(at, random.bool());
-    let disk = world.machines.borrow()[at].disk.clone();
-    let dir = if random.u32(0..4) == 0 { "/data/member/snap" } else { "/data/member/wal" };
-    let Some(path) = disk.flip(Path::new(dir), random.u64(..), is_record_type) else { return true };
-    world.count("fault: bit flipped");
-    if let Err(error) = world.try_to_start(at).await {
-        world.count("damaged file refused");
-        if !error.to_string().contains(&*path.to_string_lossy()) {
-            world.violate(format!("{} is damaged, which is told as: {error}", path.display()));
-        }
-    }
-    true
-}
-
-/// Whether this byte of a log may be the type of a record. etcd's format has no checksum of this type, so a changed
-/// byte can turn an entry into a vote.
-fn is_record_type(bytes: &[u8], at: usize) -> bool {
-    at % 8 == 1 && bytes[at - 1] == 0x08 && bytes.get(at + 1) == Some(&0x10)
-}
-
 /// Removes the member at `url`. An unhealthy cluster refuses this, and then the member stays. Without `end`, the
 /// removal is repeated until it succeeds.
 async fn remove(world: &World, at: usize, url: &str, end: Option<Instant>) -> bool {
@@ -297,10 +291,12 @@ async fn add(world: &World, at: usize, name: &str, is_learner: bool) -> Vec<Stri
 /// Makes a voter of a learner, as soon as it has caught up.
 async fn promote(world: &World, at: usize, name: &str) {
     let url = peer_url_of(name);
+    let by_itself = world.machines.borrow()[at].config.auto_promote();
     loop {
         if let Some((teller, members)) = list(world, at).await {
             let member = members.iter().find(|member| member.peer_ur_ls == [url.as_str()]);
             match member {
+                Some(member) if member.is_learner && by_itself => {}
                 Some(member) if member.is_learner => {
                     let request = pb::MemberPromoteRequest { id: member.id };
                     // A follower hands tokens on, and no certificates.
@@ -309,14 +305,12 @@ async fn promote(world: &World, at: usize, name: &str) {
                         world.count("promotion refused or lost");
                     }
                 }
+                _ if by_itself => return world.count("learner promoted by itself"),
                 _ => return,
             }
         }
         // No other task starts the member of this machine meanwhile.
-        if world.process(at).is_none() {
-            world.machines.borrow()[at].disk.heal();
-            world.start(at).await;
-        }
+        world.start(at);
         tokio::time::sleep(AGAIN).await;
     }
 }

@@ -11,22 +11,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use axum::Router;
+use bytes::Bytes;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
-use quorate::access::Access;
 use quorate::actors::applier::{Applier, Flush};
 use quorate::actors::peer_messages::{Members, Send};
 use quorate::actors::raft::{RaftActor, SnapshotDone, Step, Unreachable};
 use quorate::actors::shared::Shared;
 use quorate::config::Url;
-use quorate::core::raft::MSG_SNAP;
+use quorate::core::raft::{MSG_APP, MSG_SNAP};
+use quorate::core::repair::witness::Report;
 use quorate::core::types::MemberId;
 use quorate::peer::client::{Connection, Network as Pipes};
 use quorate::peer::context::PeerContext;
 use quorate::peer::pipeline::PostError;
-use quorate::peer::questions;
 use quorate::peer::raft_routes::refuse_message;
+use quorate::peer::witness::Witness;
 use quorate::storage::export::write_snapshot;
 use quorate::storage::snap_dir::SnapDir;
 use quorate_proto::raftpb;
@@ -35,6 +37,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::audit::RaftAudit;
+use crate::pipe::Pipe;
 use crate::report::Counts;
 
 /// Type of a proposal that a follower hands to the leader.
@@ -67,6 +70,8 @@ struct Flight {
     message: raftpb::Message,
     /// The database that a snapshot comes with.
     database: Option<Vec<u8>>,
+    /// What the sender has witnessed of the receiver.
+    report: Option<Report>,
 }
 
 impl PartialEq for Flight {
@@ -90,15 +95,15 @@ impl Ord for Flight {
 }
 
 /// A running member, as the network reaches it.
-#[derive(Clone)]
-struct Port {
-    raft: Addr<RaftActor>,
-    snapshots: SnapDir,
-    shared: Arc<Shared>,
-    /// Connections to its handlers, to be served on its own thread.
-    accepted: mpsc::UnboundedSender<DuplexStream>,
-    host: String,
-    net: Arc<PeerContext>,
+pub struct Port {
+    /// The place of its machine.
+    pub at: usize,
+    pub url: Url,
+    pub raft: Addr<RaftActor>,
+    pub snapshots: SnapDir,
+    pub shared: Arc<Shared>,
+    pub net: Arc<PeerContext>,
+    pub witness: Arc<Witness>,
 }
 
 struct State {
@@ -108,13 +113,32 @@ struct State {
     flown: u64,
     /// When the last message on the usual way from one to another arrives: there they keep their order.
     last: BTreeMap<(u64, u64), Instant>,
-    /// Who does not reach whom.
-    cut: BTreeSet<(u64, u64)>,
+    /// Which machine does not reach which, by their places. A wiped member does not know its ID.
+    cut: BTreeSet<(usize, usize)>,
+    /// The place of each member that has ever run.
+    places: BTreeMap<u64, usize>,
+    /// The place of each host, and where it takes connections.
+    listeners: BTreeMap<String, (usize, mpsc::UnboundedSender<DuplexStream>)>,
+    /// The machine that gets no appends.
+    without_appends: Option<usize>,
+    /// The next connection that carries these bytes changes them.
+    garbled: Option<Bytes>,
     /// What some members have sent, which stays under way until it is released.
     held: BTreeMap<u64, Vec<Flight>>,
-    ports: BTreeMap<u64, Port>,
+    ports: BTreeMap<u64, Arc<Port>>,
     audit: RaftAudit,
     counts: Counts,
+}
+
+impl State {
+    /// The port of member `to`, if member `from` reaches it.
+    fn route(&self, from: u64, to: u64) -> Option<&Arc<Port>> {
+        self.ports.get(&to).filter(|port| !self.cut.contains(&(self.places[&from], port.at)))
+    }
+
+    fn connects(&self, a: usize, b: usize) -> bool {
+        !self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a))
+    }
 }
 
 /// The network; all machines share it.
@@ -132,6 +156,10 @@ impl Network {
             flown: 0,
             last: BTreeMap::new(),
             cut: BTreeSet::new(),
+            places: BTreeMap::new(),
+            listeners: BTreeMap::new(),
+            without_appends: None,
+            garbled: None,
             held: BTreeMap::new(),
             ports: BTreeMap::new(),
             audit: RaftAudit::default(),
@@ -145,9 +173,60 @@ impl Network {
     }
 
     /// `from` does not reach `to` any more.
-    pub fn cut(&self, from: MemberId, to: MemberId) {
-        self.state.lock().cut.insert((from.0, to.0));
+    pub fn cut(&self, from: usize, to: usize) {
+        self.state.lock().cut.insert((from, to));
         self.refresh();
+    }
+
+    /// Whether two machines reach each other.
+    pub fn connects(&self, a: usize, b: usize) -> bool {
+        self.state.lock().connects(a, b)
+    }
+
+    /// All appends to this machine are lost.
+    pub fn lose_appends(&self, to: Option<usize>) {
+        self.state.lock().without_appends = to;
+    }
+
+    /// The next connection that carries `bytes` flips a bit in them.
+    pub fn garble(&self, bytes: Bytes) {
+        self.state.lock().garbled = Some(bytes);
+    }
+
+    /// What arrives in the place of `sent`, if that differs.
+    pub(crate) fn garbled(&self, sent: &[u8]) -> Option<Vec<u8>> {
+        let mut state = self.state.lock();
+        let wanted = state.garbled.as_deref()?;
+        let at = sent.windows(wanted.len()).position(|bytes| bytes == wanted)?;
+        state.garbled = None;
+        state.counts.add("fault: bit flipped in transit", 1);
+        let mut changed = sent.to_vec();
+        changed[at] ^= 1;
+        Some(changed)
+    }
+
+    /// Loses the messages that are under way to a machine, as the end of its connections does.
+    pub fn reset(&self, at: usize) {
+        let State { flights, places, .. } = &mut *self.state.lock();
+        flights.retain(|Reverse(flight)| places[&flight.message.to] != at);
+    }
+
+    /// See [`RaftAudit::started`].
+    pub fn audit_start(&self, member: MemberId, state: &raftpb::HardState, has_new_wal: bool) {
+        self.state.lock().audit.started(member.0, state, has_new_wal);
+    }
+
+    /// The running members that have a peer at `url`.
+    pub fn peers_of(&self, url: &Url) -> Vec<Arc<Port>> {
+        let lists = |port: &&Arc<Port>| {
+            port.shared
+                .published
+                .load()
+                .members
+                .members()
+                .any(|member| member.peer_urls == [url.as_str()])
+        };
+        self.state.lock().ports.values().filter(lists).cloned().collect()
     }
 
     /// Everyone reaches everyone.
@@ -186,19 +265,27 @@ impl Network {
     }
 
     /// Connects a member that has started.
-    pub fn plug(
-        &self,
-        shared: Arc<Shared>,
-        raft: Addr<RaftActor>,
-        snapshots: SnapDir,
-        host: String,
-        accepted: mpsc::UnboundedSender<DuplexStream>,
-        net: Arc<PeerContext>,
-    ) {
-        let id = shared.member_id;
-        let port = Port { raft, snapshots, shared, accepted, host, net };
-        self.state.lock().ports.insert(id.0, port);
+    pub fn plug(&self, port: Port) {
+        let (id, mut state) = (port.shared.member_id.0, self.state.lock());
+        state.places.insert(id, port.at);
+        state.ports.insert(id, Arc::new(port));
+        drop(state);
         self.refresh();
+    }
+
+    /// Serves the peer port of a machine, on the thread that polls the answer.
+    pub fn listen(&self, at: usize, url: &Url, router: Router) -> impl Future<Output = ()> + use<> {
+        let (listener, mut accepted) = mpsc::unbounded_channel();
+        self.state.lock().listeners.insert(url.host().to_owned(), (at, listener));
+        async move {
+            while let Some(connection) = accepted.recv().await {
+                let service = TowerToHyperService::new(router.clone());
+                let server = hyper::server::conn::http1::Builder::new();
+                tokio::task::spawn_local(
+                    server.serve_connection(TokioIo::new(connection), service),
+                );
+            }
+        }
     }
 
     /// Disconnects a member that has stopped.
@@ -213,9 +300,8 @@ impl Network {
     fn refresh(&self) {
         let state = self.state.lock();
         for (id, port) in &state.ports {
-            for other in state.ports.keys().filter(|other| *other != id) {
-                let (there, back) = ((*id, *other), (*other, *id));
-                if state.cut.contains(&there) || state.cut.contains(&back) {
+            for (other, peer) in state.ports.iter().filter(|(other, _)| *other != id) {
+                if !state.connects(port.at, peer.at) {
                     port.shared.reachable.down(MemberId(*other));
                 } else {
                     port.shared.reachable.up(MemberId(*other));
@@ -231,13 +317,16 @@ impl Network {
     }
 
     /// Sends a message; one that is lost at once is answered by false. `sender` may pass it on for another member.
-    fn send(&self, sender: MemberId, message: raftpb::Message, database: Option<Vec<u8>>) -> bool {
+    fn send(&self, sender: &Shared, message: raftpb::Message, database: Option<Vec<u8>>) -> bool {
+        let (sender, report) = (sender.member_id, sender.report_of(MemberId(message.to)));
         let mut state = self.state.lock();
         let state = &mut *state;
         state.audit.sent(&message);
         state.counts.add("snapshot sent", u64::from(message.r#type == MSG_SNAP));
         let way = (sender.0, message.to);
-        if state.cut.contains(&way) || !state.ports.contains_key(&message.to) {
+        let is_lost =
+            |port: &Arc<Port>| message.r#type == MSG_APP && state.without_appends == Some(port.at);
+        if state.route(sender.0, message.to).is_none_or(is_lost) {
             state.counts.add("message to nobody", 1);
             return false;
         }
@@ -272,6 +361,7 @@ impl Network {
                 posted: strayed || message.from != sender.0 || message.r#type == MSG_SNAP,
                 message: message.clone(),
                 database: database.clone(),
+                report,
             };
             match state.held.get_mut(&sender.0) {
                 Some(held) => held.push(flight),
@@ -290,14 +380,15 @@ impl Network {
                 match state.flights.peek() {
                     Some(Reverse(next)) if next.at <= Instant::now() => {
                         let Reverse(flight) = state.flights.pop().expect("it was seen");
-                        Ok((flight, state.ports.clone(), state.cut.clone()))
+                        let to = state.route(flight.sender, flight.message.to).cloned();
+                        Ok((state.ports.get(&flight.sender).cloned(), to, flight))
                     }
                     next => Err(next.map(|Reverse(flight)| flight.at)),
                 }
             };
             match due {
-                Ok((flight, ports, cut)) => {
-                    let delivered = deliver(flight, &ports, &cut);
+                Ok((from, to, flight)) => {
+                    let delivered = deliver(flight, from.as_deref(), to.as_deref());
                     let mut state = self.state.lock();
                     match delivered {
                         Delivered::Refused => state.counts.add("message refused", 1),
@@ -319,34 +410,22 @@ impl Network {
         }
     }
 
-    /// Connections of `from` to the handlers of other members.
-    pub fn pipes(self: &Arc<Self>, from: MemberId) -> Pipes {
+    /// Connections of the machine `from` to the peer ports of others. They take time, so that faults strike between them.
+    pub fn pipes(self: &Arc<Self>, from: usize) -> Pipes {
         let network = self.clone();
         Arc::new(move |url: &Url| {
-            let found = {
-                let state = network.state.lock();
-                let port = state.ports.iter().find(|(_, port)| port.host == url.host());
-                port.filter(|(to, _)| {
-                    !state.cut.contains(&(from.0, **to)) && !state.cut.contains(&(**to, from.0))
-                })
-                .map(|(_, port)| port.accepted.clone())
-            };
+            let (network, host) = (network.clone(), url.host().to_owned());
             Box::pin(async move {
-                let accepted = found.ok_or(io::ErrorKind::ConnectionRefused)?;
-                let (here, there) = tokio::io::duplex(64 << 10);
-                accepted.send(there).map_err(|_| io::ErrorKind::ConnectionRefused)?;
-                Ok(Box::new(here) as Box<dyn Connection>)
+                let delay = network.state.lock().weather.delay;
+                tokio::time::sleep(delay).await;
+                let found = network.state.lock().listeners.get(&host).cloned();
+                let found = found.filter(|(to, _)| network.connects(from, *to));
+                let (to, listener) = found.ok_or(io::ErrorKind::ConnectionRefused)?;
+                let (stream, there) = tokio::io::duplex(64 << 10);
+                listener.send(there).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+                Ok(Box::new(Pipe { stream, network, from, to }) as Box<dyn Connection>)
             })
         })
-    }
-}
-
-/// Serves connections of other members, as the peer port does, on the thread that polls this.
-pub async fn accept(access: Arc<Access>, mut accepted: mpsc::UnboundedReceiver<DuplexStream>) {
-    while let Some(connection) = accepted.recv().await {
-        let service = TowerToHyperService::new(questions(access.clone()));
-        let server = hyper::server::conn::http1::Builder::new();
-        tokio::task::spawn_local(server.serve_connection(TokioIo::new(connection), service));
     }
 }
 
@@ -376,7 +455,7 @@ fn admit(sender: u64, message: &raftpb::Message, to: &Port, from: Option<&Port>)
     }
     if let Some(from) = from {
         if forbidden {
-            let told = PostError::Removed { url: to.host.clone(), text: String::new() };
+            let told = PostError::Removed { url: to.url.to_string(), text: String::new() };
             from.net.removed(MemberId(message.to), &told);
         }
         from.raft.do_send(Unreachable(MemberId(message.to)));
@@ -384,15 +463,15 @@ fn admit(sender: u64, message: &raftpb::Message, to: &Port, from: Option<&Port>)
     Delivered::Refused
 }
 
-fn deliver(flight: Flight, ports: &BTreeMap<u64, Port>, cut: &BTreeSet<(u64, u64)>) -> Delivered {
-    let Flight { sender, posted, message, database, .. } = flight;
+fn deliver(flight: Flight, from: Option<&Port>, target: Option<&Port>) -> Delivered {
+    let Flight { sender, posted, message, database, report, .. } = flight;
     let to = message.to;
-    let target = ports.get(&to).filter(|_| !cut.contains(&(sender, to)));
     let admitted = match target {
-        Some(port) if posted => admit(sender, &message, port, ports.get(&sender)),
+        Some(port) if posted => admit(sender, &message, port, from),
         _ => Delivered::Otherwise,
     };
     let target = target.filter(|_| matches!(admitted, Delivered::Otherwise));
+    let target = target.filter(|port| port.witness.admits(MemberId(sender), report));
     let mut ok = target.is_some();
     if let Some(port) = target {
         if let Some(database) = database {
@@ -409,7 +488,7 @@ fn deliver(flight: Flight, ports: &BTreeMap<u64, Port>, cut: &BTreeSet<(u64, u64
         }
     }
     if message.r#type == MSG_SNAP
-        && let Some(sender) = ports.get(&sender)
+        && let Some(sender) = from
     {
         sender.raft.do_send(SnapshotDone { to: MemberId(to), ok });
     }
@@ -441,14 +520,15 @@ impl Wire {
             let now = shared.published.load();
             let v2_at = |index| shared.v2_at(index);
             let written = write_snapshot(&*now.engine, &now.members, &v2_at, &mut database);
-            let (snapshot, _) = written.ok()?;
+            let (snapshot, _) =
+                written.map_err(|error| shared.exit.report_if_damage(&error)).ok()?;
             Some((snapshot, database))
         };
         ctx.spawn(made.into_actor(self).map(move |made, this, _| {
             let to = MemberId(message.to);
             let sent = made.is_some_and(|(snapshot, database)| {
                 message.snapshot = Some(snapshot);
-                this.network.send(this.shared.member_id, message, Some(database))
+                this.network.send(&this.shared, message, Some(database))
             });
             if !sent {
                 this.raft.do_send(SnapshotDone { to, ok: false });
@@ -467,7 +547,7 @@ impl Handler<Send> for Wire {
                 continue;
             }
             let to = MemberId(message.to);
-            if !self.network.send(self.shared.member_id, message, None) {
+            if !self.network.send(&self.shared, message, None) {
                 self.raft.do_send(Unreachable(to));
             }
         }

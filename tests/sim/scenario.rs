@@ -9,7 +9,6 @@ use std::time::Duration;
 use quorate::actors::raft::TransferLeader;
 use quorate::actors::shared::PublishedState;
 use quorate::api::grpc::maintenance::Maintenance;
-use quorate::core::types::MemberId;
 use quorate::storage::disk::Fault;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
@@ -21,7 +20,7 @@ use crate::network::Weather;
 use crate::report::{Report, Violation};
 use crate::users::User;
 use crate::world::World;
-use crate::{Options, leases, members, panics, users, v2};
+use crate::{Options, damage, leases, members, panics, users, v2};
 
 /// Within this a cluster without faults has to serve everybody again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
@@ -37,9 +36,11 @@ const STEPS: &[&str] = &[
     "alarm lifted by hand",
     "compaction",
     "crowd served",
+    "damage found",
     "delete",
     "downgrade cancelled",
     "downgrade enabled",
+    "engine repaired",
     "leadership handed over",
     "lease granted",
     "lease renewed",
@@ -54,6 +55,7 @@ const STEPS: &[&str] = &[
     "space given back",
     "swap",
     "transaction",
+    "WAL repaired",
     "write of the v2 API",
 ];
 
@@ -71,18 +73,9 @@ pub fn age() -> Duration {
 /// # Errors
 /// The first thing that is wrong.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
-    panics::keep();
-    quorate::actors::spawn::block_here();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .start_paused(true)
-        .build()
-        .expect("a runtime without sockets needs nothing");
-    runtime.block_on(async {
-        let began = Instant::now();
-        BEGAN.set(Some(began));
+    simulate(seed, options.life, || {
         let mut random = fastrand::Rng::with_seed(seed);
-        let size = if random.u32(0..8) == 0 { 1 } else { 3 };
+        let size = [1, 3, 3, 3, 3, 3, 5, 5][random.usize(0..8)];
         let names: Vec<String> = (0..size).map(|n| format!("m{n}")).collect();
         let mut machines: Vec<_> =
             names.iter().map(|name| Machine::new(name, &names, false)).collect();
@@ -92,6 +85,8 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         }
         let forgetful = random.u32(0..4) == 0;
         machines.iter_mut().for_each(|machine| machine.forgets_date = forgetful);
+        let upgraded = random.u32(0..4) == 0;
+        machines.iter_mut().for_each(|machine| machine.begins_unchecked = upgraded);
         // Some features are off by default, and others are on.
         let gates = [None, None, Some(true), Some(false)][random.usize(0..4)];
         if let Some(on) = gates {
@@ -107,8 +102,31 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         if forgetful {
             world.count("fault: clocks begin anew");
         }
-        let living = world.run(life(world.clone(), random, *options));
-        let ended = match tokio::time::timeout(options.life + ENDS_WITHIN, living).await {
+        if size == 5 {
+            world.count("five members");
+        }
+        (world.clone(), life(world, random, *options))
+    })
+}
+
+/// Runs the world and the life that `set_up` makes. Its faults last for `faulty`.
+pub(crate) fn simulate<F: Future<Output = ()>>(
+    seed: u64,
+    faulty: Duration,
+    set_up: impl FnOnce() -> (Rc<World>, F),
+) -> Result<Report, Violation> {
+    panics::keep();
+    quorate::actors::spawn::block_here();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime without sockets needs nothing");
+    runtime.block_on(async {
+        let began = Instant::now();
+        BEGAN.set(Some(began));
+        let (world, life) = set_up();
+        let ended = match tokio::time::timeout(faulty + ENDS_WITHIN, world.run(life)).await {
             Ok(ended) => ended.and_then(|()| world.history.borrow().check()),
             Err(_) => Err("somebody waits for ever".into()),
         };
@@ -125,20 +143,20 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
 async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
     let size = world.machines.borrow().len();
     if let Some(change) = options.power_lost_at {
-        world.failing.borrow_mut().push(0);
         world.machines.borrow()[0].disk.fail_from(change, Fault::Io);
-        if world.try_to_start(0).await.is_err() {
-            world.count("fault: power lost at the first start");
-            let forgotten = world.machines.borrow_mut()[0].forget(&mut random, true);
-            forgotten.expect("engines in memory do not fail");
-        }
-    }
-    for at in (0..size).filter(|at| world.is_down(*at)).collect::<Vec<_>>() {
-        if !world.start(at).await {
-            return;
-        }
     }
     let peace = options.power_lost_at.is_some();
+    let has_damage = !peace && random.u32(0..if size == 1 { 4 } else { 2 }) == 0;
+    // Damage may strike a majority. The cluster may stop for good then, so no change of its members is begun.
+    let is_unlimited = has_damage && (size == 1 || random.u32(0..4) == 0);
+    if has_damage {
+        damage::prepare(&world);
+        for machine in &mut *world.machines.borrow_mut() {
+            // A start should often need several segments.
+            machine.segment_bytes >>= random.u32(1..5);
+        }
+    }
+    (0..size).for_each(|at| world.start(at));
     let keeper = peace.then(|| tokio::task::spawn_local(restart(world.clone())));
     if random.u32(0..3) == 0 {
         users::set_up(&world).await;
@@ -154,7 +172,10 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
     }
     let end = Instant::now() + options.life;
     let ranges = ranges.map(|client| tokio::task::spawn_local(client.replace_ranges(end)));
-    let changes = (size > 1 && !peace && random.u32(0..3) == 0)
+    if has_damage {
+        tokio::task::spawn_local(damage::strike(world.clone(), is_unlimited, end));
+    }
+    let changes = (size > 1 && !peace && !is_unlimited && random.u32(0..3) == 0)
         .then(|| tokio::task::spawn_local(members::replace(world.clone(), random.fork(), end)));
     let clients: Vec<_> = (0..random.usize(2..6))
         .map(|name| tokio::task::spawn_local(Client::new(&world, name).run(end)))
@@ -180,13 +201,16 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
         keeper.abort();
     }
     // What is under way has to come to an end, for which the cluster has to be well.
-    heal(&world).await;
+    heal(&world);
+    // A disk that failed a moment ago may still end a member, without which there may be no quorum.
+    let keeper = tokio::task::spawn_local(restart(world.clone()));
     if let Some(changes) = changes {
-        // A disk that failed a moment ago may still end a member, without which there may be no quorum.
-        let keeper = tokio::task::spawn_local(restart(world.clone()));
         within(&world, "the members are replaced", changes).await;
-        keeper.abort();
     }
+    if !damage::settle(&world).await {
+        return;
+    }
+    keeper.abort();
     recover(&world, &until, SUPERVISOR).await;
     if let Some(known) = v2 {
         let known = known.await.unwrap_or_default();
@@ -238,13 +262,13 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
     if !peace && random.u32(0..8) == 0 {
         world.count("fault: power lost at the end");
         (0..size).for_each(|at| world.crash(at, true));
-        heal(&world).await;
+        heal(&world);
         recover(&world, &until, SUPERVISOR + 1).await;
     }
 }
 
 /// Waits for what has to come while all is well.
-async fn within(world: &World, what: &str, wait: impl Future) {
+pub(crate) async fn within(world: &World, what: &str, wait: impl Future) {
     if tokio::time::timeout(RECOVERS_WITHIN, wait).await.is_err() {
         let members = states(world).await;
         world.violate(format!("not within {RECOVERS_WITHIN:?} without faults: {what}; {members}"));
@@ -258,27 +282,29 @@ async fn states(world: &World) -> String {
     for at in 0..size {
         let asked = world.call(at, |access| async move { Ok(access.member.raft_status().await?) });
         states += &format!("\n  machine {at}: {:?}", asked.await);
+        states += &format!(", {:?}", world.machines.borrow()[at].damage);
     }
     states
 }
 
 /// Ends all faults.
-pub async fn heal(world: &World) {
+pub fn heal(world: &World) {
     world.network.set_weather(Weather::FAIR);
     world.network.heal();
     let size = world.machines.borrow().len();
     for at in 0..size {
         world.machines.borrow()[at].disk.heal();
         world.machines.borrow()[at].load(0);
-        if world.is_down(at) && !world.start(at).await {
-            return;
+        world.machines.borrow()[at].damage.power_lost_at.set(None);
+        if world.is_down(at) {
+            world.start(at);
         }
     }
 }
 
 /// Every member has to serve writes again, and all come to the same state, which is the one that the history makes. The
 /// writes are in the name of `client`.
-async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
+pub(crate) async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
     let size = world.machines.borrow().len();
     // A disk that failed a moment ago may still end its member.
     let mut client = Client::new(world, client);
@@ -291,14 +317,13 @@ async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
                     disarm(world, at, Some(removed.0)).await;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                if world.is_down(at) && !world.start(at).await {
-                    return;
+                if world.is_down(at) {
+                    world.start(at);
                 }
             }
         }
     };
     within(world, "every member acknowledges a write", serve).await;
-    world.failing.borrow_mut().clear();
     until.set(world.history.borrow().newest());
     let equal = async {
         loop {
@@ -336,15 +361,13 @@ async fn recover(world: &Rc<World>, until: &Cell<i64>, client: usize) {
 }
 
 /// Starts members again that have ended.
-async fn restart(world: Rc<World>) {
+pub(crate) async fn restart(world: Rc<World>) {
     let size = world.machines.borrow().len();
     loop {
         for at in 0..size {
             if world.is_down(at) {
                 world.count("member started again");
-                if !world.start(at).await {
-                    return;
-                }
+                world.start(at);
             }
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -358,7 +381,7 @@ async fn faults(world: &Rc<World>, random: &mut fastrand::Rng, end: Instant) {
     tokio::time::sleep(Duration::from_millis(random.u64(0..3000))).await;
     while Instant::now() < end {
         if world.calm.get() {
-            heal(world).await;
+            heal(world);
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         }
@@ -373,11 +396,8 @@ async fn faults(world: &Rc<World>, random: &mut fastrand::Rng, end: Instant) {
             28..52 => {
                 if let Some(down) = (0..size).find(|at| world.is_down(*at)) {
                     world.machines.borrow()[down].disk.heal();
-                    world.failing.borrow_mut().retain(|failing| *failing != down);
                     world.count("member started again");
-                    if !world.start(down).await {
-                        return;
-                    }
+                    world.start(down);
                 }
             }
             52..60 if size > 1 => partition(world, random),
@@ -430,8 +450,8 @@ async fn faults(world: &Rc<World>, random: &mut fastrand::Rng, end: Instant) {
     }
 }
 
-fn crash(world: &Rc<World>, random: &mut fastrand::Rng, at: usize, power: bool) {
-    if world.process(at).is_none() {
+pub(crate) fn crash(world: &Rc<World>, random: &mut fastrand::Rng, at: usize, power: bool) {
+    if world.machines.borrow()[at].is_idle() {
         return;
     }
     world.count(if power { "fault: power lost" } else { "fault: process killed" });
@@ -443,31 +463,31 @@ fn crash(world: &Rc<World>, random: &mut fastrand::Rng, at: usize, power: bool) 
             tokio::time::sleep(wait).await;
             if world.is_down(at) {
                 world.machines.borrow()[at].disk.heal();
-                world.start(at).await;
+                world.start(at);
             }
         });
     }
 }
 
-fn partition(world: &World, random: &mut fastrand::Rng) {
-    let ids: Vec<MemberId> = world
-        .running()
-        .into_iter()
-        .filter_map(|at| Some(world.process(at)?.access.member.id()))
-        .collect();
-    let Some(alone) = random.choice(&ids).copied() else { return };
+/// Cuts a minority off.
+pub(crate) fn partition(world: &World, random: &mut fastrand::Rng) {
+    let mut places: Vec<usize> = (0..world.machines.borrow().len()).collect();
+    random.shuffle(&mut places);
+    let (minority, others) = places.split_at(random.usize(1..=places.len() / 2));
     let one_way = random.u32(0..3) == 0;
     world.count(if one_way { "fault: one-way partition" } else { "fault: partition" });
-    for other in ids.into_iter().filter(|id| *id != alone) {
-        world.network.cut(alone, other);
-        if !one_way {
-            world.network.cut(other, alone);
+    for &at in minority {
+        for &other in others {
+            world.network.cut(at, other);
+            if !one_way {
+                world.network.cut(other, at);
+            }
         }
     }
 }
 
 fn fail_disk(world: &World, random: &mut fastrand::Rng, at: usize) {
-    if world.process(at).is_none() || world.failing.borrow().contains(&at) {
+    if world.process(at).is_none() {
         return;
     }
     let fault = if random.bool() { Fault::NoSpace } else { Fault::Io };
@@ -475,7 +495,6 @@ fn fail_disk(world: &World, random: &mut fastrand::Rng, at: usize) {
         Fault::NoSpace => "fault: disk full",
         Fault::Io => "fault: disk fails",
     });
-    world.failing.borrow_mut().push(at);
     let machines = world.machines.borrow();
     let disk = &machines[at].disk;
     disk.fail_from(disk.changes() + random.u64(0..20), fault);
@@ -487,7 +506,8 @@ fn exceed_quota(world: &Rc<World>, random: &mut fastrand::Rng, at: usize) {
         return;
     }
     world.count("fault: quota exceeded");
-    world.machines.borrow()[at].load(1 << 40);
+    // More than any real disk has free, because a donor compares the two.
+    world.machines.borrow()[at].load(1 << 50);
     let (world, wait) = (world.clone(), Duration::from_millis(random.u64(1..4000)));
     let by_hand = random.u32(0..3) == 0;
     tokio::task::spawn_local(async move {

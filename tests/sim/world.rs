@@ -6,18 +6,21 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate::access::Access;
-use quorate::actors::exit::Reason;
-use tokio::sync::oneshot;
+use quorate::core::repair::Finding;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 use tonic::Status;
 
+use crate::damage::judge;
+use crate::engine::without_faults;
 use crate::history::History;
-use crate::machine::{Machine, Process, StartError};
+use crate::machine::{Event, Machine, Process, StartError};
 use crate::network::Network;
 use crate::panics;
 use crate::report::Counts;
@@ -59,8 +62,14 @@ pub struct World {
     random: RefCell<fastrand::Rng>,
     /// The first violation.
     violation: RefCell<Option<String>>,
-    /// Machines whose disk fails, by their place.
-    pub failing: RefCell<Vec<usize>>,
+    /// There are threads that were never polled.
+    has_new_threads: Cell<bool>,
+    /// The machines that a change of the members is about, until all members have applied it.
+    pub replacing: RefCell<BTreeSet<usize>>,
+    /// The number of such changes that were begun.
+    pub replacements: Cell<usize>,
+    /// Wakes those who aim faults at a repair.
+    pub repair_begun: Notify,
     /// Authentication is on.
     pub users: Cell<bool>,
     /// The machines whose members come or go. No other task touches them.
@@ -84,7 +93,10 @@ impl World {
             counts: RefCell::default(),
             random: RefCell::new(fastrand::Rng::with_seed(seed)),
             violation: RefCell::default(),
-            failing: RefCell::default(),
+            has_new_threads: Cell::new(false),
+            replacing: RefCell::default(),
+            replacements: Cell::new(0),
+            repair_begun: Notify::new(),
             users: Cell::new(false),
             changing: RefCell::default(),
             calm: Cell::new(false),
@@ -145,7 +157,7 @@ impl World {
     pub fn is_down(&self, at: usize) -> bool {
         let machines = self.machines.borrow();
         let machine = &machines[at];
-        machine.process.is_none() && !machine.removed && !self.changing.borrow().contains(&at)
+        machine.is_idle() && !machine.removed && !self.changing.borrow().contains(&at)
     }
 
     /// Places of machines on which a member runs.
@@ -193,9 +205,9 @@ impl World {
 
     /// Stops a thread of a member for some time; all of them without a name.
     pub fn stop(self: &Rc<Self>, at: usize, name: Option<&str>, time: Duration) {
-        let Some(process) = self.process(at) else { return };
+        let machines = self.machines.borrow();
         let until = Instant::now() + time;
-        for thread in process.threads.iter().filter(|t| name.is_none_or(|name| t.name == name)) {
+        for thread in machines[at].threads().filter(|t| name.is_none_or(|name| t.name == name)) {
             thread.stopped_until.set(thread.stopped_until.get().max(Some(until)));
         }
         // Wakes the run when the time is over.
@@ -225,71 +237,104 @@ impl World {
         }
     }
 
-    /// Starts the member of a machine. A failed start is a violation.
-    pub async fn start(&self, at: usize) -> bool {
-        let started = self.try_to_start(at).await;
-        if let Err(error) = &started {
-            self.violate(format!("machine {at} does not start: {error}"));
-        }
-        started.is_ok()
-    }
-
-    /// Starts a member that first has to ask the others, which may not answer.
-    pub async fn join(&self, at: usize) {
-        if self.try_to_start(at).await.is_err() {
-            self.count("joining has to wait");
+    /// Cuts a machine off from all others.
+    pub fn isolate(&self, at: usize) {
+        for other in (0..self.machines.borrow().len()).filter(|other| *other != at) {
+            self.network.cut(at, other);
+            self.network.cut(other, at);
         }
     }
 
-    /// Starts the member of a machine, if it can start.
-    ///
-    /// # Errors
-    /// The errors of the member's start.
-    pub async fn try_to_start(&self, at: usize) -> Result<(), StartError> {
-        // The machine is away meanwhile: starting may wait for others.
-        let placeholder = Machine::new("away", &[], true);
-        let mut machine = std::mem::replace(&mut self.machines.borrow_mut()[at], placeholder);
+    /// Begins the start of a member, unless its machine has a process. A start that fails without a reason is a
+    /// violation.
+    pub fn start(&self, at: usize) {
+        if self.machines.borrow()[at].is_idle() {
+            self.execute(at, None);
+        }
+    }
+
+    fn execute(&self, at: usize, finding: Option<Finding>) {
         let seed = self.random.borrow_mut().u64(..);
-        let started = machine.start(&self.network, seed).await;
-        if machine.process.as_ref().is_some_and(|process| process.has_resumed) {
-            self.count("start from a saved index");
+        self.machines.borrow_mut()[at].start(at, &self.network, seed, finding);
+        self.has_new_threads.set(true);
+    }
+
+    /// Follows the process of a machine.
+    fn take(&self, at: usize, event: Event) -> Result<(), String> {
+        let disk_has_failed = self.machines.borrow()[at].disk.has_failed();
+        match event {
+            Event::Started(process) => {
+                if process.has_resumed {
+                    self.count("start from a saved index");
+                }
+                let machine = &mut self.machines.borrow_mut()[at];
+                machine.id = Some(process.shared.member_id);
+                (machine.starting, machine.process) = (None, Some(process.clone()));
+                self.has_new_threads.set(true);
+                judge::start(self, machine, &process)?;
+            }
+            Event::Found(finding) => judge::finding(self, at, &finding)?,
+            Event::Withdrawn(finding) => {
+                self.count("damage found while running");
+                self.crash(at, false);
+                self.execute(at, Some(finding));
+            }
+            Event::RepairBegun => self.repair_begun.notify_waiters(),
+            Event::Repaired(kind) => judge::repair(self, at, kind)?,
+            Event::Ended(StartError::Removed) => {
+                self.count("member ended as removed");
+                self.crash(at, false);
+                self.machines.borrow_mut()[at].removed = true;
+            }
+            Event::Ended(_) if disk_has_failed => {
+                self.count(match &self.machines.borrow()[at] {
+                    Machine { id: None, .. } => "fault: power lost at the first start",
+                    Machine { process: None, .. } => "fault: power lost in a repair",
+                    _ => "member ended by its disk",
+                });
+                let power = self.random.borrow_mut().u32(0..4) > 0;
+                self.crash(at, power);
+            }
+            Event::Ended(error) => {
+                self.crash(at, false);
+                match error {
+                    StartError::CannotJoin(_) => self.count("joining has to wait"),
+                    StartError::Refused(error) => judge::refusal(self, at, &error)?,
+                    error => return Err(error.to_string()),
+                }
+            }
         }
-        self.machines.borrow_mut()[at] = machine;
-        started
+        Ok(())
+    }
+
+    /// Compares the state of a member with the history, if it is new.
+    fn compare(&self, at: usize) -> Result<(), String> {
+        let Some(process) = self.process(at) else { return Ok(()) };
+        // No fault makes rows that are wrong and yet match their checksums.
+        if process.shared.diverged.load(Ordering::Acquire) {
+            return Err("the comparison of members blames this one".into());
+        }
+        let now = process.access.member.now();
+        if process.looked_at.replace(Some(now.clone())).is_some_and(|old| Arc::ptr_eq(&old, &now)) {
+            return Ok(());
+        }
+        let look = || self.history.borrow_mut().look(&process.shared, &now, process.seen.get());
+        process.seen.set(without_faults(look)?);
+        let newest = &mut self.machines.borrow_mut()[at].newest;
+        if newest.as_ref().is_none_or(|newest| newest.applied < now.applied) {
+            *newest = Some(now);
+        }
+        Ok(())
     }
 
     /// Looks at every member that has something new to show.
     fn look(&self) {
         let count = self.machines.borrow().len();
         for at in 0..count {
-            let Some(process) = self.process(at) else { continue };
-            let now = process.access.member.now();
-            let same =
-                process.looked_at.borrow().as_ref().is_some_and(|old| Arc::ptr_eq(old, &now));
-            if !same {
-                let seen =
-                    self.history.borrow_mut().look(&process.shared, &now, process.seen.get());
-                match seen {
-                    Ok(seen) => process.seen.set(seen),
-                    Err(what) => self.violate(format!("machine {at}: {what}")),
-                }
-                *process.looked_at.borrow_mut() = Some(now);
-            }
-            match process.wants_to_end() {
-                Some(Reason::Failed { .. }) if self.failing.borrow().contains(&at) => {
-                    self.count("member ended by its disk");
-                    let power = self.random.borrow_mut().bool();
-                    self.crash(at, power);
-                }
-                Some(Reason::Failed { part, error }) => {
-                    self.violate(format!("machine {at}: {part} failed: {error}"));
-                }
-                Some(Reason::Removed) => {
-                    self.count("member ended as removed");
-                    self.crash(at, false);
-                    self.machines.borrow_mut()[at].removed = true;
-                }
-                None => {}
+            let events = self.machines.borrow()[at].events.take();
+            let take = |()| events.into_iter().try_for_each(|event| self.take(at, event));
+            if let Err(what) = self.compare(at).and_then(take) {
+                self.violate(format!("machine {at}: {what}"));
             }
         }
         if let Some(what) = self.network.violation() {
@@ -314,6 +359,9 @@ impl World {
             self.look();
             let ended = scenario.as_mut().poll(context);
             self.strike();
+            if self.has_new_threads.take() {
+                context.waker().wake_by_ref();
+            }
             match self.violation.borrow_mut().take() {
                 Some(what) => Poll::Ready(Err(what)),
                 None => ended.map(Ok),
@@ -324,9 +372,8 @@ impl World {
 
     fn let_members_go_on(&self, context: &mut Context<'_>, order: &mut fastrand::Rng) {
         let now = Instant::now();
-        let processes: Vec<_> =
-            self.machines.borrow().iter().filter_map(|machine| machine.process.clone()).collect();
-        let mut threads: Vec<_> = processes.iter().flat_map(|process| &process.threads).collect();
+        let mut threads: Vec<_> =
+            self.machines.borrow().iter().flat_map(Machine::threads).cloned().collect();
         order.shuffle(&mut threads);
         for thread in threads {
             thread.poll(context, now);

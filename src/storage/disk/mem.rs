@@ -41,6 +41,8 @@ struct State {
     /// Operations so far that change something.
     changes: u64,
     fault: Option<(u64, Fault)>,
+    /// Whether `fault` has struck.
+    has_failed: bool,
     /// The time that a write takes.
     delay: Duration,
 }
@@ -66,6 +68,8 @@ struct Inode {
     locks: HashMap<LockKind, u64>,
     /// Whether the file was read since it was last forgotten.
     is_kept: bool,
+    /// A read of this byte fails with EIO, until the byte is overwritten or cut off.
+    unreadable: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -97,6 +101,40 @@ impl MemDisk {
     /// [`MemDisk::changes`] from 0.
     pub fn fail_from(&self, n: u64, fault: Fault) {
         self.state().fault = Some((n, fault));
+    }
+
+    /// Whether an operation has failed because of [`MemDisk::fail_from`].
+    pub fn has_failed(&self) -> bool {
+        self.state().has_failed
+    }
+
+    /// Lets reads of byte `at` of a file fail with EIO, also after a crash. `None` lets them succeed again.
+    pub fn fail_reads(&self, path: &Path, at: Option<u64>) {
+        if let Some(inode) = self.state().inode_at(path) {
+            inode.unreadable = at;
+        }
+    }
+
+    /// Changes a file for good, without the knowledge of programs: `damage` gets its synced and its present content.
+    pub fn damage(&self, path: &Path, damage: impl Fn(&mut Vec<u8>)) {
+        if let Some(inode) = self.state().inode_at(path) {
+            damage(&mut inode.durable);
+            damage(&mut inode.bytes);
+        }
+    }
+
+    /// Removes a file or a directory for good, without the knowledge of programs.
+    pub fn lose(&self, path: &Path) {
+        let (mut state, removal) = (self.state(), NameChange::Remove(path.to_path_buf()));
+        removal.apply(&mut state.durable_names);
+        removal.apply(&mut state.names);
+    }
+
+    /// Makes the content of a file durable, as the kernel does after some time.
+    pub fn write_back(&self, path: &Path) {
+        if let Some(inode) = self.state().inode_at(path) {
+            inode.sync();
+        }
     }
 
     /// Lets each write block its thread for this time.
@@ -135,7 +173,8 @@ impl MemDisk {
         for node in names.values() {
             if let Node::File(id) = node {
                 let bytes = state.inodes[id].after_crash(&mut pick);
-                inodes.insert(*id, Inode { durable: bytes.clone(), bytes, ..Inode::default() });
+                let (durable, unreadable) = (bytes.clone(), state.inodes[id].unreadable);
+                inodes.insert(*id, Inode { durable, bytes, unreadable, ..Inode::default() });
             }
         }
         MemDisk(Arc::new(Mutex::new(State {
@@ -195,13 +234,18 @@ impl State {
     fn change(&mut self, needs_space: bool) -> io::Result<()> {
         let n = self.changes;
         self.changes += 1;
-        match self.fault {
-            Some((from, Fault::Io)) if n >= from => Err(io::Error::from_raw_os_error(5)),
-            Some((from, Fault::NoSpace)) if n >= from && needs_space => {
-                Err(io::Error::from_raw_os_error(28))
-            }
-            _ => Ok(()),
-        }
+        let code = match self.fault {
+            Some((from, Fault::Io)) if n >= from => 5,
+            Some((from, Fault::NoSpace)) if n >= from && needs_space => 28,
+            _ => return Ok(()),
+        };
+        self.has_failed = true;
+        Err(io::Error::from_raw_os_error(code))
+    }
+
+    fn inode_at(&mut self, path: &Path) -> Option<&mut Inode> {
+        let Node::File(id) = self.names.get(path)? else { return None };
+        self.inodes.get_mut(id)
     }
 
     fn rename_now(&mut self, change: NameChange) {
@@ -287,6 +331,10 @@ impl Inode {
     }
 
     fn make(&mut self, change: Change) {
+        self.unreadable.take_if(|bad| match &change {
+            Change::Write { at, bytes } => (*at..at + bytes.len() as u64).contains(bad),
+            Change::Size(size) => *size <= *bad,
+        });
         Self::apply(&mut self.bytes, &change);
         self.pending.push(change);
     }
@@ -512,6 +560,9 @@ impl DiskFile for MemFile {
             let bytes = &inode.bytes;
             let from = usize::try_from(at).unwrap_or(usize::MAX).min(bytes.len());
             let n = buffer.len().min(bytes.len() - from);
+            if inode.unreadable.is_some_and(|bad| (from..from + n).contains(&(bad as usize))) {
+                return Err(io::Error::from_raw_os_error(5));
+            }
             buffer[..n].copy_from_slice(&bytes[from..from + n]);
             Ok(n)
         })

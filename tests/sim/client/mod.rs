@@ -185,13 +185,19 @@ impl Client {
         let past =
             if self.random.u32(0..4) == 0 { (before - self.random.i64(0..30)).max(0) } else { 0 };
         let request = pb::RangeRequest {
-            key: key.clone(),
-            range_end: range_end.clone(),
+            key,
+            range_end,
             revision: past,
             serializable: !linearizable,
             ..Default::default()
         };
-        let user = self.user;
+        self.read(at, request).await;
+    }
+
+    /// Reads from a certain machine.
+    pub async fn read(&mut self, at: usize, request: pb::RangeRequest) {
+        let pb::RangeRequest { key, range_end, revision: past, .. } = request.clone();
+        let (user, before, linearizable) = (self.user, self.before(), !request.serializable);
         let may = user.may(Access::Read, &key, &range_end);
         let range = self.world.call(at, |access| async move {
             Kv(access).range(user.asks(request)).await.map(tonic::Response::into_inner)

@@ -8,8 +8,6 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use quorate_sim::report::{Counts, Violation};
 use quorate_sim::{Options, run};
-use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::FormatTime;
 
 /// Lets whole clusters live in one thread, with faults, and checks what they promise.
 #[derive(Parser, Debug)]
@@ -37,24 +35,10 @@ struct Arguments {
     log: bool,
 }
 
-/// The clock that the members live by.
-struct ClusterTime;
-
-impl FormatTime for ClusterTime {
-    fn format_time(&self, out: &mut Writer<'_>) -> std::fmt::Result {
-        write!(out, "{:>9.3?}", quorate_sim::scenario::age())
-    }
-}
-
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.log {
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_timer(ClusterTime)
-            .with_writer(std::io::stderr)
-            .init();
+        quorate_sim::log::show();
     }
     let options = |seed| Options {
         life: Duration::from_secs(arguments.life),

@@ -3,6 +3,9 @@
 //! Its rows live outside the simulated disk, on a [`Shelf`]. A file on the disk names them. So the engine's directory
 //! can be renamed, replaced or lost like a real directory.
 
+mod faults;
+mod migration;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -11,9 +14,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use engine_api::{
     About, Batch, Durability, Engine, EngineError, Reclaim, Reclaimed, Survives, View,
 };
+use engine_checked::Checked;
 use engine_memory::Memory;
 use parking_lot::Mutex;
 use quorate::storage::disk::{MemDisk, OpenMode, SharedDisk, read_file};
+
+use self::faults::Faults;
+pub use self::faults::{RowFault, without_faults};
+pub use self::migration::checked;
 
 /// The promises of the engine, which are those of the default engine.
 pub const ABOUT: About = About {
@@ -34,13 +42,14 @@ const NAME: &str = "rows";
 
 /// The rows of an engine.
 #[derive(Default, Debug)]
-struct Rows {
+pub struct Rows {
     /// The rows after the last durable commit.
     durable: Memory,
     /// The batches since the last durable commit, in order.
     buffered: Mutex<Vec<Batch>>,
     /// The rows after all commits.
     live: Memory,
+    faults: Mutex<Faults>,
 }
 
 impl Rows {
@@ -50,11 +59,19 @@ impl Rows {
         for batch in [contents(&self.durable)?].iter().chain(&self.buffered.lock()[..kept]) {
             left.commit(batch, Durability::Durable)?;
         }
+        *left.faults.lock() = self.faults.lock().clone();
         Ok(left)
+    }
+
+    /// Whether the migration has reached all rows.
+    pub fn has_checksums(self: &Arc<Self>) -> bool {
+        let engine = Arc::new(Simulated { rows: self.clone(), ballast: Arc::default() });
+        without_faults(|| Checked::open(engine).is_ok_and(|engine| engine.has_checksums()))
     }
 
     fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
         self.live.commit(batch, durability)?;
+        self.faults.lock().overwrite(batch);
         let mut buffered = self.buffered.lock();
         buffered.push(batch.clone());
         if durability == Durability::Durable {
@@ -120,6 +137,12 @@ impl Shelf {
         Ok(Arc::new(self.engine(rows)))
     }
 
+    /// The rows of the engine in `dir` of `disk`, whether it is open or not.
+    pub fn rows_in(&self, disk: &MemDisk, dir: &Path) -> Option<Arc<Rows>> {
+        let id = read_file(disk, &dir.join(NAME)).ok()?.try_into().ok()?;
+        self.rows.lock().get(&u64::from_le_bytes(id)).cloned()
+    }
+
     fn engine(&self, rows: Arc<Rows>) -> Simulated {
         Simulated { rows, ballast: self.ballast.clone() }
     }
@@ -162,7 +185,7 @@ impl Engine for Simulated {
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
-        self.rows.live.view()
+        Ok(self.rows.faults.lock().over(self.rows.live.view()?))
     }
 
     fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {

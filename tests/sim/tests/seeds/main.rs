@@ -1,5 +1,7 @@
 //! Runs some hundred seeds, and checks that a seed repeats. `quorate-sim --seeds 1000000` runs more.
 
+mod repair;
+
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,7 +13,7 @@ use quorate_sim::{Options, run};
 const SEEDS: u64 = 300;
 
 /// After so many, no more are run if all has happened that is expected.
-const SEEDS_AT_A_TIME: u64 = 100;
+const SEEDS_AT_A_TIME: u64 = 50;
 
 /// Short lives, so that there are many; `SIM_LIFE` gives them more seconds.
 const LIFE_SECONDS: u64 = 3;
@@ -24,37 +26,59 @@ const EXPECTED: &[&str] = &[
     "authentication switched on",
     "compaction",
     "crowd served",
-    "damaged file refused",
+    "damage found while running",
+    "damage in a running member",
+    "damage in a stopped member",
+    "damaged majority stayed out",
+    "engine repaired",
     "engines durable in silence",
     "event of the v2 API",
     "event of the v2 API from the history",
     "fault: all members lose power",
     "fault: bad weather",
-    "fault: bit flipped",
     "fault: clock jumps",
     "fault: clocks begin anew",
     "fault: clocks drift",
+    "fault: directory rolled back",
+    "fault: directory wiped",
     "fault: disk fails",
     "fault: disk full",
     "fault: disk slow",
+    "fault: engine lost",
     "fault: one-way partition",
     "fault: partition",
     "fault: power lost",
     "fault: power lost at a step",
     "fault: power lost at the end",
+    "fault: power lost in a repair",
     "fault: power lost when left alone",
     "fault: process killed",
     "fault: process paused",
     "fault: quota exceeded",
+    "fault: repair disturbed",
+    "fault: row key flipped",
+    "fault: row missing",
+    "fault: row stale",
+    "fault: row unreadable",
+    "fault: row value flipped",
+    "fault: snapshot file damaged",
     "fault: thread hangs",
+    "fault: WAL bit flipped",
+    "fault: WAL block zeroed",
+    "fault: WAL cut",
+    "fault: WAL segment missing",
+    "fault: WAL unreadable",
+    "five members",
     "get of the v2 API",
     "leadership handed over",
+    "learner promoted by itself",
     "lease found ended",
     "lease renewed",
     "lease with a checkpoint renewed",
     "member ended by its disk",
     "member left alone",
     "member replaced",
+    "member sound again",
     "message doubled",
     "message lost",
     "message strayed",
@@ -66,14 +90,17 @@ const EXPECTED: &[&str] = &[
     "range deleted",
     "range put",
     "refused for lack of space",
+    "repair refused",
     "snapshot sent",
     "space given back",
     "start from a saved index",
+    "start with a migration",
     "swap",
     "swap of the v2 API",
     "swap of the v2 API refused",
     "transaction",
     "two members added at once",
+    "WAL repaired",
     "watch found its past compacted",
     "watch opened",
     "write of the v2 API",
@@ -87,8 +114,15 @@ fn number(name: &str, default: u64) -> u64 {
     asked(name).unwrap_or(default)
 }
 
+fn log_if_asked() {
+    if std::env::var_os("RUST_LOG").is_some() {
+        quorate_sim::log::show();
+    }
+}
+
 /// Runs many seeds, on all CPUs, and answers what happened in them.
 fn run_all(seeds: &[u64], options: impl Fn(u64) -> Options + Sync) -> Counts {
+    log_if_asked();
     let (next, total) = (AtomicUsize::new(0), Mutex::new(Counts::default()));
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {

@@ -1,0 +1,87 @@
+//! When a fault may strike. These conditions keep it outside of what docs/repair.md lists as undetectable.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate::core::repair::witness::Position;
+use quorate::core::wal::SyncMark;
+use quorate::storage::disk::{MemDisk, read_file};
+use quorate::storage::wal::SYNC_MARK;
+use quorate::storage::witness_file::WitnessFile;
+
+use super::inject::Backup;
+use crate::engine::{Rows, shared};
+use crate::machine::{DATA_DIR, Loss, Machine, WAL_DIR};
+use crate::world::World;
+
+/// Whether a majority without this machine is sound, and is not being replaced.
+pub fn can_spare(world: &World, at: usize) -> bool {
+    let (machines, replacing) = (world.machines.borrow(), world.replacing.borrow());
+    let is_out = |other: &usize| {
+        *other == at || replacing.contains(other) || machines[*other].damage.worst.is_some()
+    };
+    (0..machines.len()).filter(is_out).count() * 2 < machines.len()
+}
+
+/// The rows of a machine, once all have checksums. Older damage would get a valid checksum.
+pub fn checked_rows(world: &World, at: usize) -> Option<Arc<Rows>> {
+    world.machines.borrow()[at].rows().filter(Rows::has_checksums)
+}
+
+/// The recorded end of the synced WAL. Damage behind it looks like a torn write. The mark is written back, because a
+/// loss of power could otherwise leave an older one.
+pub fn synced(disk: &MemDisk) -> Option<SyncMark> {
+    let path = Path::new(WAL_DIR).join(SYNC_MARK);
+    disk.write_back(&path);
+    SyncMark::decode(&<[u8; SyncMark::BYTES]>::try_from(read_file(disk, &path).ok()?).ok()?)
+}
+
+/// Wiped members have to stay a minority, or they would found the cluster again. The command line has to name a peer that
+/// is still there and knows better.
+pub fn may_wipe(world: &World, at: usize) -> bool {
+    let machines = world.machines.borrow();
+    let own = &machines[at];
+    let peers = || machines.iter().filter(|peer| peer.name != own.name);
+    let wiped = 1 + peers().filter(|peer| peer.damage.loss.is_some()).count();
+    let is_named = |peer: &Machine| own.config.cluster.initial.contains_key(&peer.name);
+    wiped * 2 < machines.len()
+        && (wiped == 1 || world.replacements.get() == 0)
+        && peers().all(|peer| peer.damage.loss != Some(Loss::RolledBack))
+        && peers().any(is_named)
+        && is_witnessed(world, at, Position::default())
+}
+
+/// A member that has lost its directory is no witness. A backup from before a change of the members may not know any.
+pub fn may_roll_back(world: &World, at: usize, backup: &Backup) -> bool {
+    let machines = world.machines.borrow();
+    machines.len() > 1
+        && machines.iter().all(|machine| machine.damage.loss.is_none())
+        && backup.replacements == world.replacements.get()
+        && is_witnessed(world, at, backup.log_end)
+}
+
+/// A new member has witnessed nothing, so none comes while a rollback is unrepaired. A wiped founder can do without one of
+/// the peers on its command line.
+pub fn may_replace(world: &World, at: usize) -> bool {
+    let allows = |machine: &Machine| match machine.damage.loss {
+        Some(loss) => loss == Loss::Wiped && world.replacements.get() == 0,
+        None => true,
+    };
+    can_spare(world, at) && world.machines.borrow().iter().all(allows)
+}
+
+/// Whether each peer knows for good that the member's log went beyond `log_end`. A single witness is not enough: the member
+/// might vote for a peer that is none before it hears from this witness.
+fn is_witnessed(world: &World, at: usize, log_end: Position) -> bool {
+    let machines = world.machines.borrow();
+    let Some(id) = machines[at].id else { return false };
+    let knows = |peer: &Machine| {
+        peer.disk.write_back(&Path::new(DATA_DIR).join("member/witnessed"));
+        let ledger = WitnessFile::new(shared(&peer.disk.crash(0)), Path::new(DATA_DIR)).read();
+        let report = ledger.and_then(|ledger| ledger.reports.get(&id).copied());
+        report.is_some_and(|report| !log_end.reaches(report.applied))
+    };
+    let mut peers =
+        machines.iter().filter(|peer| peer.id != Some(id) && peer.damage.loss.is_none());
+    world.replacing.borrow().is_empty() && peers.all(knows)
+}

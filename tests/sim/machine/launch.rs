@@ -1,0 +1,236 @@
+//! Starts the actors and tasks of an opened member, as the daemon does.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::actors::exit::{Exit, Reason};
+use quorate::actors::peer_messages::MAILBOX;
+use quorate::actors::raft::EndQuarantine;
+use quorate::actors::shared::{PublishedState, Shared};
+use quorate::actors::spawn::{Mailbox, Threads};
+use quorate::assembly::{
+    self, Checks, Dependencies, MemberStorage, PeerHandles, RecoveredMember, StartedMember,
+};
+use quorate::auth::token::Tokens;
+use quorate::bootstrap::prior_run::InitialMember;
+use quorate::config::{Config, Gate};
+use quorate::core::raft::Node;
+use quorate::core::repair::witness::Position;
+use quorate::core::types::Index;
+use quorate::metrics::Metrics;
+use quorate::peer::context::{self, PeerContext, RaftHandle};
+use quorate::peer::hashkv::HashClient;
+use quorate::peer::questions;
+use quorate::peer::snapshot::{FromEngine, Snapshots};
+use quorate::peer::witness::{self, Witness};
+use quorate::repair::donor::{self, Donor};
+use quorate::storage::repair::Marks;
+use quorate::storage::snap_dir::SnapDir;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::threads::Loops;
+use super::{Event, Process, Start, StartError, WorldClock};
+use crate::network::{Port, Wire};
+
+/// The index is saved after so few changes that a short life has starts with it and without it.
+const INDEX_CHANGES: u64 = 20;
+
+impl Start {
+    pub(super) fn launch(
+        &mut self,
+        storage: MemberStorage,
+        found: RecoveredMember,
+        node: Node,
+        founder: Option<InitialMember>,
+    ) -> Process {
+        let (exit, exits) = Exit::new();
+        let shared = self.share(&found, &exit);
+        let (config, dialer) = (&self.config, &self.dialer);
+        let witness =
+            Witness::open(config, storage.disk.clone(), shared.clone(), exit.clone(), &node);
+        let mut loops = Loops::default();
+        let transport = loops.start("transport");
+        let wire = Mailbox::<Wire>::new(MAILBOX);
+        let parts = Dependencies {
+            shared: shared.clone(),
+            exit: exit.clone(),
+            peers: PeerHandles {
+                send: wire.addr().recipient(),
+                members: wire.addr().recipient(),
+                thread: loops.thread("raft"),
+            },
+            dialer: dialer.clone(),
+            tokens: self.tokens(),
+            index_changes: INDEX_CHANGES,
+        };
+        let (has_resumed, hard_state) = (found.saved_index.is_some(), found.recovered.hard_state);
+        let index = node.last_index();
+        let log_end = Position { term: node.term_at(index).unwrap_or_default(), index };
+        let snapshots = storage.snapshots.clone();
+        let StartedMember { access, actors, .. } =
+            assembly::start(config, storage, found, node, parts, &mut loops);
+        let checks = Checks {
+            member: access.member.clone(),
+            shared: shared.clone(),
+            actors: actors.clone(),
+            dialer: dialer.clone(),
+            exit,
+            log_end: index,
+        };
+
+        let net = self.net(&checks, snapshots.clone(), witness.clone());
+        let actor = Wire {
+            network: self.network.clone(),
+            net: net.clone(),
+            shared: shared.clone(),
+            raft: actors.raft.clone(),
+            applier: actors.applier.clone(),
+        };
+        wire.start_in(&*loops.thread("peers"), move || actor);
+        let donor = Donor {
+            member: access.member.clone(),
+            shared: shared.clone(),
+            actors: actors.clone(),
+            dialer: dialer.clone(),
+            dir: std::env::temp_dir(),
+        };
+        let router = questions(access.clone())
+            .merge(witness::router(witness.clone()))
+            .merge(donor::router(donor));
+        transport.tasks.spawn_local(self.network.listen(self.at, &self.url, router));
+
+        let (tasks, is_ready) = (&transport.tasks, Rc::new(Cell::new(false)));
+        if let Some(founder) = founder {
+            tasks.spawn_local(end_quarantine(founder, checks.clone()));
+        }
+        let reporter = self.has_witnesses.then(|| witness.clone());
+        tasks.spawn_local(serve(config.clone(), checks.clone(), reporter, is_ready.clone()));
+        loops.start("main").tasks.spawn_local(end(
+            exits,
+            checks,
+            self.marks.clone(),
+            self.events.clone(),
+        ));
+        let (at, url, raft) = (self.at, self.url.clone(), actors.raft.clone());
+        self.network.plug(Port { at, url, raft, snapshots, shared: shared.clone(), net, witness });
+        Process {
+            threads: loops.0,
+            transport,
+            access,
+            shared,
+            actors,
+            is_ready,
+            log_end,
+            hard_state,
+            looked_at: RefCell::new(None),
+            seen: Cell::default(),
+            has_resumed,
+        }
+    }
+
+    fn share(&mut self, found: &RecoveredMember, exit: &Exit) -> Arc<Shared> {
+        let published = PublishedState::of(&found.machine, found.engine.clone(), None);
+        let (unix_ms, seed) = (self.calendar.unix_ms(), self.random.u64(..));
+        let mut shared =
+            Shared::started_at(found.cluster_id, found.member_id, published, unix_ms, seed);
+        shared.exit = exit.clone();
+        shared.committed_at_start = Index(found.recovered.hard_state.commit);
+        Arc::new(shared)
+    }
+
+    fn tokens(&self) -> Arc<Tokens> {
+        let clock = WorldClock { started: Instant::now(), calendar: self.calendar.clone() };
+        let ttl = Duration::from_secs(self.config.auth.token_ttl_s);
+        let tokens = Tokens::new(&self.config.auth.token, ttl, Box::new(clock));
+        Arc::new(tokens.expect("simple tokens need no key"))
+    }
+
+    /// What the member's peer port knows, which refuses the messages of removed members.
+    fn net(&self, checks: &Checks, snapshots: SnapDir, witness: Arc<Witness>) -> Arc<PeerContext> {
+        let Checks { shared, actors, .. } = checks;
+        let from_engine = FromEngine {
+            shared: shared.clone(),
+            applier: actors.applier.clone(),
+            snapshots: snapshots.clone(),
+        };
+        let links = context::Dependencies {
+            cluster_id: shared.cluster_id,
+            local: shared.member_id,
+            own_urls: vec![self.url.clone()],
+            dialer: self.dialer.clone(),
+            raft: RaftHandle {
+                step: actors.raft.clone().recipient(),
+                unreachable: actors.raft.clone().recipient(),
+                snapshot_done: actors.raft.clone().recipient(),
+            },
+            liveness: shared.reachable.clone(),
+            exit: shared.exit.clone(),
+            metrics: Metrics::global(),
+            witness: Some(witness),
+            snapshots: Snapshots::new(Box::new(from_engine), snapshots),
+            members: shared.published.load().members.clone(),
+        };
+        PeerContext::new(links, context::Options { read_timeout: Duration::from_secs(5) })
+    }
+}
+
+/// A single founder does not wait for dials, because its simulated cluster never grows.
+async fn end_quarantine(founder: InitialMember, checks: Checks) {
+    match founder.wait_for_quorum(&checks.dialer).await {
+        Ok(()) => checks.actors.raft.do_send(EndQuarantine),
+        Err(error) => match error.finding() {
+            Some(finding) => checks.exit.damaged(finding),
+            None => checks.exit.fail("bootstrap", &error),
+        },
+    }
+}
+
+/// Publishes the member, and starts the tasks of a member that serves.
+async fn serve(
+    mut config: Config,
+    checks: Checks,
+    witness: Option<Arc<Witness>>,
+    is_ready: Rc<Cell<bool>>,
+) {
+    config.gates.set(Gate::CompactHashCheck, true);
+    let peers = HashClient { cluster_id: checks.shared.cluster_id, dialer: checks.dialer.clone() };
+    if !assembly::publish(&checks.member, &peers, &config).await {
+        return;
+    }
+    if let Some(witness) = witness {
+        witness.start(checks.dialer.clone()).await;
+    }
+    assembly::start_checks(&config, &checks);
+    is_ready.set(true);
+}
+
+/// Waits until the member cannot go on, and tells the world.
+async fn end(
+    mut exits: mpsc::UnboundedReceiver<Reason>,
+    checks: Checks,
+    marks: Marks,
+    events: Rc<RefCell<Vec<Event>>>,
+) {
+    let reason = exits.recv().await.expect("the member has a sender");
+    let record = || {
+        let finding = checks.exit.finding().expect("a finding stays");
+        // If the disk fails, the next process still inherits the finding.
+        marks.record(&finding).ok();
+        finding
+    };
+    let last = match reason {
+        Reason::Removed => Event::Ended(StartError::Removed),
+        Reason::Failed { part, error } if !checks.exit.is_damaged() => {
+            Event::Ended(StartError::Failed(format!("{part} failed: {error}")))
+        }
+        _ => {
+            events.borrow_mut().push(Event::Found(record()));
+            checks.member.withdraw().await;
+            Event::Withdrawn(record())
+        }
+    };
+    events.borrow_mut().push(last);
+}

@@ -1,0 +1,296 @@
+//! A machine: a disk, and at times a member that runs on it, with all of its actors.
+
+mod launch;
+mod record;
+mod start;
+mod threads;
+
+use std::cell::{Cell, RefCell};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use engine_api::EngineError;
+use quorate::access::Access;
+use quorate::actors::shared::{PublishedState, Shared};
+use quorate::auth::token::Clock;
+use quorate::config::{AuthToken, ClusterState, Config, Gate, Url};
+use quorate::core::repair::Finding;
+use quorate::core::repair::witness::Position;
+use quorate::core::types::{MemberId, Uptime};
+use quorate::member::Actors;
+use quorate::storage::disk::MemDisk;
+use quorate_proto::raftpb;
+use tokio::time::Instant;
+
+pub use self::record::{Loss, Record};
+use self::start::Start;
+pub use self::start::{Event, StartError};
+pub use self::threads::Loop;
+use crate::engine::{Rows, Shelf};
+use crate::history::Seen;
+use crate::network::Network;
+use crate::scenario::age;
+
+pub const DATA_DIR: &str = "/data";
+pub const ENGINE_DIR: &str = "/data/member/engine";
+pub const SNAP_DIR: &str = "/data/member/snap";
+pub const WAL_DIR: &str = "/data/member/wal";
+
+/// The calendar clock of a machine. It may be set to any time.
+#[derive(Clone, Default)]
+struct Calendar(Arc<AtomicU64>);
+
+impl Calendar {
+    /// A clock that is right: what expires before the year 2000 never expires by the v2 API.
+    fn today() -> Self {
+        Calendar(Arc::new(AtomicU64::new(1_800_000_000_000)))
+    }
+
+    fn unix_ms(&self) -> u64 {
+        self.0.load(Ordering::Relaxed).wrapping_add(age().as_millis() as u64)
+    }
+
+    fn set(&self, unix_ms: u64) {
+        self.0.store(unix_ms.wrapping_sub(age().as_millis() as u64), Ordering::Relaxed);
+    }
+}
+
+/// A machine's clocks, for tokens.
+struct WorldClock {
+    started: Instant,
+    calendar: Calendar,
+}
+
+impl Clock for WorldClock {
+    fn uptime(&self) -> Uptime {
+        Uptime(self.started.elapsed().as_millis() as u64)
+    }
+
+    fn unix_s(&self) -> u64 {
+        self.calendar.unix_ms() / 1000
+    }
+}
+
+/// A member that runs.
+pub struct Process {
+    pub threads: Vec<Rc<Loop>>,
+    /// The thread that serves the calls of clients.
+    pub transport: Rc<Loop>,
+    pub access: Arc<Access>,
+    /// The state that the member's actors publish.
+    pub shared: Arc<Shared>,
+    pub actors: Actors,
+    /// Whether it has published itself through the log.
+    pub is_ready: Rc<Cell<bool>>,
+    /// The end of its log, and its term and vote, at the start.
+    pub log_end: Position,
+    pub hard_state: raftpb::HardState,
+    /// The state that was looked at last.
+    pub looked_at: RefCell<Option<Arc<PublishedState>>>,
+    pub seen: Cell<Seen>,
+    /// Whether its start has used a saved index.
+    pub has_resumed: bool,
+}
+
+/// All that a machine has stored.
+#[derive(Default)]
+pub struct Volume {
+    pub disk: MemDisk,
+    engines: Shelf,
+}
+
+/// A machine: its disk, its clock, and the member that runs on it.
+pub struct Machine {
+    pub name: String,
+    pub disk: MemDisk,
+    engines: Shelf,
+    pub config: Config,
+    /// The thread of a start that is under way. It may be a repair.
+    pub starting: Option<Rc<Loop>>,
+    pub process: Option<Rc<Process>>,
+    /// What its process has done since the world has looked.
+    pub events: Rc<RefCell<Vec<Event>>>,
+    /// The ID of its member, once it has run.
+    pub id: Option<MemberId>,
+    /// The newest state that its member has ever shown.
+    pub newest: Option<Arc<PublishedState>>,
+    pub damage: Record,
+    pub segment_bytes: u64,
+    /// Its first process writes an engine without checksums, as an earlier release does.
+    pub begins_unchecked: bool,
+    /// Whether its member tells its progress to its peers. Peers of etcd or of an earlier release do not keep it.
+    pub has_witnesses: bool,
+    /// Whether its member has learned of its removal from the cluster. Such a member does not run any more.
+    pub removed: bool,
+    calendar: Calendar,
+    /// Whether the machine has no battery for its clock, which then shows the same date at each start.
+    pub forgets_date: bool,
+}
+
+/// The URL at which other members reach the machine's member.
+fn peer_url(name: &str) -> Url {
+    Url::parse(&format!("http://{name}:2380")).expect("a name makes a URL")
+}
+
+impl Machine {
+    /// A machine with an empty disk, for a member of a cluster that `others` belong to as well.
+    pub fn new(name: &str, members: &[String], joins: bool) -> Machine {
+        let mut config = Config::default();
+        config.member.name = name.to_owned();
+        config.member.data_dir = PathBuf::from(DATA_DIR);
+        config.cluster.advertise_peer_urls = vec![peer_url(name)];
+        config.cluster.initial =
+            members.iter().map(|name| (name.clone(), vec![peer_url(name)])).collect();
+        config.cluster.token = "simulated".to_owned();
+        if joins {
+            config.cluster.state = ClusterState::Existing;
+        }
+        // Small, so that a short life sees all of it happen.
+        config.raft.snapshot_count = 60;
+        config.raft.snapshot_catchup_entries = 20;
+        config.storage.batch_limit = 40;
+        config.compaction.batch_limit = 10;
+        config.auth.token = AuthToken::Simple;
+        config.auth.bcrypt_cost = 4;
+        config.lease_checkpoint_interval = Duration::from_secs(1);
+        config.checks.corrupt_check_time = Duration::from_secs(5);
+        config.checks.compact_hash_check_time = Duration::from_secs(3);
+        config.given.compare_interval = Duration::from_secs(4);
+        config.given.scrub_interval = Duration::from_secs(5);
+        Machine {
+            name: name.to_owned(),
+            disk: MemDisk::new(),
+            engines: Shelf::default(),
+            config,
+            starting: None,
+            process: None,
+            events: Rc::default(),
+            id: None,
+            newest: None,
+            damage: Record::default(),
+            segment_bytes: 16 << 10,
+            begins_unchecked: false,
+            has_witnesses: true,
+            removed: false,
+            calendar: Calendar::today(),
+            forgets_date: false,
+        }
+    }
+
+    /// A machine with an empty disk in the place of this one. Its member joins the running cluster of `members`.
+    pub fn heir(&self, name: &str, members: &[String]) -> Machine {
+        let mut heir = Machine::new(name, members, true);
+        heir.config.gates = self.config.gates;
+        heir.config.given.scrub_interval = self.config.given.scrub_interval;
+        heir
+    }
+
+    /// Switches all feature gates on or off.
+    pub fn set_gates(&mut self, on: bool) {
+        for gate in Gate::ALL {
+            self.config.gates.set(*gate, on);
+        }
+    }
+
+    /// Whether the log gets checkpoints of leases.
+    pub fn has_checkpoints(&self) -> bool {
+        self.config.gates.enabled(Gate::LeaseCheckpoint)
+    }
+
+    /// Sets the clock that tells the date.
+    pub fn set_clock(&self, unix_ms: u64) {
+        self.calendar.set(unix_ms);
+    }
+
+    /// Lets the engine occupy so many bytes beyond its rows.
+    pub fn load(&self, bytes: u64) {
+        self.engines.load(bytes);
+    }
+
+    /// Whether the engine would lose commits in a crash.
+    pub fn is_buffered(&self) -> bool {
+        self.engines.is_buffered()
+    }
+
+    /// Lets the clock that its raft counts by go at so many percent of the world's.
+    pub fn drift(&mut self, percent: u64) {
+        self.config.raft.heartbeat_ms = self.config.raft.heartbeat_ms * 100 / percent;
+    }
+
+    /// The member's peer URL as text.
+    pub fn peer_url(&self) -> String {
+        peer_url(&self.name).as_str().to_owned()
+    }
+
+    /// The rows of its engine, if it has one.
+    pub fn rows(&self) -> Option<Arc<Rows>> {
+        self.engines.rows_in(&self.disk, Path::new(ENGINE_DIR))
+    }
+
+    /// Whether it has no process at all.
+    pub fn is_idle(&self) -> bool {
+        self.process.is_none() && self.starting.is_none()
+    }
+
+    /// The threads of its process.
+    pub fn threads(&self) -> impl Iterator<Item = &Rc<Loop>> {
+        self.process.iter().flat_map(|process| &process.threads).chain(&self.starting)
+    }
+
+    /// Begins a start on the files of the disk. `finding` comes from a process that has executed itself again.
+    pub fn start(
+        &mut self,
+        at: usize,
+        network: &Arc<Network>,
+        seed: u64,
+        finding: Option<Finding>,
+    ) {
+        assert!(self.is_idle(), "one member runs on a machine");
+        if self.forgets_date {
+            self.set_clock(0);
+        }
+        let thread = Rc::new(Loop::new("start"));
+        thread.tasks.spawn_local(Start::new(self, at, network, seed).run(finding));
+        self.starting = Some(thread);
+    }
+
+    /// Ends the process abruptly. `random` decides which unsynced writes survive. After a mere kill of the process, all
+    /// writes survive. Afterwards the disk can be written.
+    ///
+    /// # Errors
+    /// Never expected.
+    pub fn crash(
+        &mut self,
+        network: &Network,
+        random: &mut fastrand::Rng,
+        power: bool,
+    ) -> Result<(), EngineError> {
+        if self.is_idle() {
+            return Ok(());
+        }
+        // Before anything ends in order, as closing a file may write.
+        self.mount(self.copy(random, power)?);
+        (self.starting, self.events) = (None, Rc::default());
+        if let Some(process) = self.process.take() {
+            network.unplug(process.access.member.id());
+        }
+        Ok(())
+    }
+
+    /// What a crash would leave now.
+    ///
+    /// # Errors
+    /// Never expected.
+    pub fn copy(&self, random: &mut fastrand::Rng, power: bool) -> Result<Volume, EngineError> {
+        let disk = self.disk.crash(if power { random.u64(..) } else { 1 });
+        Ok(Volume { disk, engines: self.engines.crash(|buffered| random.usize(0..=buffered))? })
+    }
+
+    /// Replaces all that it has stored.
+    pub fn mount(&mut self, volume: Volume) {
+        (self.disk, self.engines) = (volume.disk, volume.engines);
+    }
+}

@@ -1,0 +1,250 @@
+//! The steps of a start, in the daemon's order: open the member, with a repair whenever it is damaged.
+
+use std::cell::{Cell, RefCell};
+use std::hash::BuildHasher;
+use std::net::{IpAddr, Ipv6Addr};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::assembly::{self, DirectoryError, MemberStorage};
+use quorate::bootstrap::prior_run::InitialMember;
+use quorate::bootstrap::{BootstrapError, Plan, join, new_cluster};
+use quorate::config::{Config, Url};
+use quorate::core::membership::server_version;
+use quorate::core::repair::{DamageKind, Finding};
+use quorate::core::v2::Timestamp;
+use quorate::engines::Home;
+use quorate::logging::with_causes;
+use quorate::peer::client::{self, Dialer};
+use quorate::repair::{self, Repair, RepairError};
+use quorate::storage::disk::{Fault, MemDisk};
+use quorate::storage::initial_log::FOUNDING_TERM;
+use quorate::storage::install::{Installer, OpenEngine};
+use quorate::storage::repair::{Marks, history};
+use quorate::storage::snap_dir::SnapDir;
+use quorate::storage::wal::{self, WalOptions};
+use rustc_hash::FxBuildHasher;
+use tokio::task::spawn_local;
+
+use super::{Calendar, DATA_DIR, ENGINE_DIR, Machine, Process, SNAP_DIR, WAL_DIR, peer_url};
+use crate::engine::{Shelf, checked, shared};
+use crate::network::Network;
+
+const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two dials of a peer's stream.
+const REDIAL: Duration = Duration::from_millis(400);
+
+/// A step in the life of a process.
+pub enum Event {
+    Found(Finding),
+    RepairBegun,
+    Repaired(DamageKind),
+    Started(Rc<Process>),
+    /// The member has recorded its finding and handed leadership over. It executes itself again.
+    Withdrawn(Finding),
+    Ended(StartError),
+}
+
+/// Why a member does not start, or does not go on.
+#[derive(thiserror::Error, Debug)]
+pub enum StartError {
+    #[error("it was removed")]
+    Removed,
+    /// The peers do not answer, or do not know of this member yet.
+    #[error("it cannot join: {0}")]
+    CannotJoin(String),
+    #[error(transparent)]
+    Refused(Box<RepairError>),
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// What a process knows of its machine.
+pub(super) struct Start {
+    pub(super) at: usize,
+    pub(super) url: Url,
+    pub(super) config: Config,
+    pub(super) network: Arc<Network>,
+    pub(super) dialer: Dialer,
+    pub(super) calendar: Calendar,
+    pub(super) random: fastrand::Rng,
+    pub(super) events: Rc<RefCell<Vec<Event>>>,
+    pub(super) marks: Marks,
+    pub(super) has_witnesses: bool,
+    disk: MemDisk,
+    engines: Shelf,
+    wal: WalOptions,
+    is_unchecked: bool,
+    power_lost_at: Rc<Cell<Option<u64>>>,
+}
+
+impl Start {
+    pub(super) fn new(machine: &mut Machine, at: usize, network: &Arc<Network>, seed: u64) -> Self {
+        Start {
+            at,
+            url: peer_url(&machine.name),
+            config: machine.config.clone(),
+            network: network.clone(),
+            dialer: Dialer::through(network.pipes(at), DIAL_TIMEOUT),
+            calendar: machine.calendar.clone(),
+            random: fastrand::Rng::with_seed(seed),
+            events: machine.events.clone(),
+            marks: Marks::new(shared(&machine.disk), Path::new(DATA_DIR)),
+            has_witnesses: machine.has_witnesses,
+            disk: machine.disk.clone(),
+            engines: machine.engines.clone(),
+            wal: WalOptions {
+                segment_bytes: machine.segment_bytes,
+                zero_ahead_bytes: 1 << 10,
+                prepare_ahead: false,
+                cached: false,
+            },
+            is_unchecked: std::mem::take(&mut machine.begins_unchecked),
+            power_lost_at: machine.damage.power_lost_at.clone(),
+        }
+    }
+
+    pub(super) async fn run(mut self, finding: Option<Finding>) {
+        let started = self.repair_and_open(finding).await;
+        self.tell(started.map(Rc::new).map_or_else(Event::Ended, Event::Started));
+    }
+
+    fn tell(&self, event: Event) {
+        self.events.borrow_mut().push(event);
+    }
+
+    async fn repair_and_open(
+        &mut self,
+        mut finding: Option<Finding>,
+    ) -> Result<Process, StartError> {
+        loop {
+            let marked = self.marks.read().expect("names can always be read");
+            if let Some(worst) = marked.into_iter().chain(finding).max_by_key(|it| it.kind) {
+                self.repair(worst).await?;
+            }
+            let error = match self.open().await {
+                Ok(process) => return process.ok_or(StartError::Removed),
+                Err(error) => error,
+            };
+            // A disk that fails stands for a loss of power here, after which nothing more happens.
+            finding = error.finding().filter(|_| !self.disk.has_failed());
+            let text = with_causes(&error);
+            match (&finding, error) {
+                (Some(finding), _) => self.tell(Event::Found(finding.clone())),
+                (
+                    None,
+                    DirectoryError::Bootstrap(
+                        BootstrapError::NoCluster(_)
+                        | BootstrapError::Mismatch { .. }
+                        | BootstrapError::Incompatible,
+                    ),
+                ) => return Err(StartError::CannotJoin(text)),
+                (None, _) => return Err(StartError::Failed(format!("it does not start: {text}"))),
+            }
+        }
+    }
+
+    async fn repair(&mut self, finding: Finding) -> Result<(), StartError> {
+        self.tell(Event::RepairBegun);
+        if let Some(change) = self.power_lost_at.take() {
+            self.disk.fail_from(self.disk.changes() + change, Fault::Io);
+        }
+        let deps = repair::Dependencies {
+            config: self.config.clone(),
+            disk: shared(&self.disk),
+            home: Some(Home::own(PathBuf::from(ENGINE_DIR))),
+            wal: self.wal,
+            dialer: self.dialer.clone(),
+            token: self.random.u64(..),
+            now: self.now(),
+            free_bytes: |_| None,
+        };
+        let repair = Repair::new(deps, finding);
+        let port = spawn_local(self.network.listen(self.at, &self.url, repair.router()));
+        let dials = spawn_local(dial_streams(self.network.clone(), self.url.clone()));
+        let repaired = repair.run().await;
+        port.abort();
+        dials.abort();
+        repaired.map_err(|error| match error.is_removed() {
+            true => StartError::Removed,
+            false => StartError::Refused(Box::new(error)),
+        })?;
+        // The repair may have found worse damage than it began with.
+        let (_, kind) =
+            history(&self.disk, Path::new(DATA_DIR)).0.pop().expect("a repair is recorded");
+        self.tell(Event::Repaired(kind));
+        Ok(())
+    }
+
+    /// `None` if the member was removed.
+    async fn open(&mut self) -> Result<Option<Process>, DirectoryError> {
+        let (config, dialer, wal_dir) = (&self.config, &self.dialer, Path::new(WAL_DIR));
+        let plan = Plan::of(config, wal::has_log(&self.disk, wal_dir)?);
+        let mut founder = None;
+        if plan == Plan::Restart && wal::verify_tail(&self.disk, wal_dir)?.term == FOUNDING_TERM {
+            founder = InitialMember::of(&wal::read(&self.disk, wal_dir, |_| Default::default())?);
+        }
+        if let Some(founder) = &mut founder {
+            founder.check(dialer).await?;
+        }
+        let initial_log = match plan {
+            Plan::Restart => None,
+            Plan::NewCluster => Some(new_cluster::found(config, dialer).await?),
+            Plan::Join => Some(join::join(config, dialer, server_version(), &address_of).await?),
+        };
+        let storage = self.storage()?;
+        let mut found = assembly::read_directory(config, &storage, initial_log.as_ref())?;
+        if found.machine.members.removed().any(|id| id == found.member_id) {
+            return Ok(None);
+        }
+        if plan == Plan::NewCluster {
+            founder = InitialMember::of(&found.recovered);
+        }
+        let mut node = assembly::restore_node(config, &mut found, self.random.u64(..))?;
+        node.set_quarantined(founder.is_some());
+        Ok(Some(self.launch(storage, found, node, founder)))
+    }
+
+    fn storage(&self) -> Result<MemberStorage, DirectoryError> {
+        let disk = shared(&self.disk);
+        let snapshots = SnapDir::open(disk.clone(), Path::new(SNAP_DIR))?;
+        let (shelf, files, is_unchecked) = (self.engines.clone(), disk.clone(), self.is_unchecked);
+        let open: OpenEngine = Arc::new(move |dir| {
+            let engine = shelf.open(&files, dir)?;
+            if is_unchecked { Ok(engine) } else { checked(engine) }
+        });
+        let home = Some(Home::own(PathBuf::from(ENGINE_DIR)));
+        let installer =
+            Installer::new(disk.clone(), snapshots.clone(), home, open, server_version());
+        Ok(MemberStorage { disk, snapshots, installer, wal: self.wal, now: self.now() })
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp(self.calendar.unix_ms() as i64 * 1_000_000)
+    }
+}
+
+/// A made-up address for each host. It is only compared with others.
+fn address_of(host: &str) -> std::io::Result<IpAddr> {
+    Ok(Ipv6Addr::from(u128::from(FxBuildHasher.hash_one(host))).into())
+}
+
+/// The simulator has no streams, but a damaged member learns of its peers from their attempts to open one.
+async fn dial_streams(network: Arc<Network>, url: Url) {
+    loop {
+        tokio::time::sleep(REDIAL).await;
+        for peer in network.peers_of(&url) {
+            let request =
+                hyper::Request::get(format!("/raft/stream/message/{}", peer.shared.member_id))
+                    .header("X-Etcd-Cluster-ID", peer.shared.cluster_id.to_string())
+                    .header("X-Server-From", peer.shared.member_id.to_string())
+                    .header("X-PeerURLs", peer.url.as_str())
+                    .body(Default::default())
+                    .expect("IDs and URLs make a request");
+            let dialer = Dialer::through(network.pipes(peer.at), DIAL_TIMEOUT);
+            client::call(&dialer, &url, request, DIAL_TIMEOUT).await.ok();
+        }
+    }
+}
