@@ -186,6 +186,8 @@ impl ReadAt for LockedFile {
 pub struct Database {
     pub path: PathBuf,
     pub reader: Arc<Reader<LockedFile>>,
+    /// Whether it has page checksums, which all pages have matched.
+    pub(super) has_checksums: bool,
 }
 
 impl Database {
@@ -198,7 +200,7 @@ impl Database {
         let path = path.to_path_buf();
         match Reader::open(file) {
             Ok(reader) => match engine_bbolt::verify(&path) {
-                Ok(_) => Ok(Database { path, reader: Arc::new(reader) }),
+                Ok(has_checksums) => Ok(Database { path, reader: Arc::new(reader), has_checksums }),
                 Err(source) => Err(OfflineError::Rows { path, source }),
             },
             Err(source) => Err(OfflineError::Database { path, source }),

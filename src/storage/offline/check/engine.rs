@@ -70,9 +70,8 @@ impl EngineFiles {
         if self.path.is_file() {
             let database = Database::open(&self.path, job)?;
             database.reader.check(&mut |_, _, _| {}).map_err(|error| database.damaged(error))?;
+            let has_checksums = database.has_checksums;
             let backend = Backend::File(database);
-            let has_checksums = engine_bbolt::verify(&self.path)
-                .map_err(|error| backend.unreadable(error.into()))?;
             let view = backend.view()?;
             self.read_keys(&*view, has_checksums, report)
                 .map_err(|error| backend.unreadable(error))?;
