@@ -8,6 +8,8 @@ use quorate::core::repair::witness::Ledger;
 use quorate::core::types::MemberId;
 use quorate::storage::disk::OsDisk;
 use quorate::storage::witness_file::WitnessFile;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::scenario::with_own_cluster;
@@ -163,4 +165,66 @@ fn a_member_without_fsync_reports_nothing() {
         cluster.terminate(B).await;
         assert_eq!(ledger(&cluster.members[C]).reports.len(), 1);
     });
+}
+
+#[test]
+fn a_heartbeat_of_etcd_shows_a_rollback_without_a_witness() {
+    needs::require!(Etcd34);
+    with_own_cluster(async {
+        let own_programs = vec![Program::Etcd, Program::Quorate, Program::Quorate];
+        let no_reports = vec!["--unsafe-no-fsync".to_owned()];
+        let own_args = vec![vec![], no_reports, vec![]];
+        let options = Options { own_programs, own_args, ..Options::calm() };
+        let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
+        cluster.let_lead(A).await;
+        let copy = copy_stopped(&mut cluster, B).await;
+        fill(&cluster).await;
+        cluster.kill(B);
+        roll_back(&cluster.members[B], &copy);
+        cluster.run_until(B, "is beyond the last entry").await;
+        is_repaired(&mut cluster, B, 1).await;
+    });
+}
+
+/// Without a stream, messages are posted. The test takes such a POST in B's place, and passes its head on.
+#[test]
+fn a_post_of_a_witness_shows_a_rollback_only_to_its_receiver() {
+    with_own_cluster(async {
+        let mut cluster = three("redb").await;
+        let copy = copy_stopped(&mut cluster, B).await;
+        c_witnesses(&cluster, B).await;
+        let to = format!("x-raft-to: {:x}", cluster.id(B).await);
+        cluster.kill(B);
+        let address = ("127.0.0.1", cluster.members[B].peer_port);
+        let listener = TcpListener::bind(address).await.unwrap();
+        let head = wait_for("a POST", || async {
+            let head = read_head(listener.accept().await.unwrap().0).await;
+            if head.starts_with("POST /raft ") { Ok(head) } else { Err(head) }
+        })
+        .await;
+        drop(listener);
+        cluster.kill(A);
+        cluster.kill(C);
+        roll_back(&cluster.members[B], &copy);
+        cluster.run(B);
+
+        let post = async |head: &str| {
+            let connect = || async { TcpStream::connect(address).await.map_err(|e| e.to_string()) };
+            let mut stream = wait_for("the peer port", connect).await;
+            let without_body = head.replace("content-length", "x-length");
+            stream.write_all(without_body.as_bytes()).await.unwrap();
+            read_head(stream).await
+        };
+        let answer = post(&head.replace(&to, "x-raft-to: 1")).await;
+        assert!(answer.starts_with("HTTP/1.1 412"), "{answer}");
+        assert!(!cluster.members[B].log_text().contains(WITNESSED));
+        post(&head).await;
+        cluster.wait_logged(B, 0, WITNESSED).await;
+    });
+}
+
+async fn read_head(stream: TcpStream) -> String {
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.is_ok_and(|n| n > 0) {}
+    head
 }

@@ -381,3 +381,47 @@ fn a_change_that_has_waited_for_another_is_checked_again() {
         assert!(answers.pop().unwrap().await.expect("an answer in time").unwrap().is_ok());
     });
 }
+
+/// Trims the log as if no entries were kept for slow followers. Answers how many stay.
+#[derive(Message)]
+#[rtype(result = "usize")]
+struct Trim;
+
+impl Handler<Trim> for RaftActor {
+    type Result = usize;
+
+    fn handle(&mut self, _: Trim, _: &mut Self::Context) -> usize {
+        self.options.catch_up_entries = 0;
+        self.look_at_applied();
+        self.compact(self.node.last_applied());
+        self.node.log_len()
+    }
+}
+
+#[test]
+fn the_log_is_held_until_a_repaired_member_has_caught_up() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        go_on_alone(rig).await;
+        let add_learner = async |id| {
+            let r#type = raftpb::ConfChangeType::AddLearnerNode as i32;
+            let change = raftpb::ConfChange { r#type, ..join(id) };
+            let (reply, added) = oneshot::channel();
+            rig.raft.do_send(ChangeConf { change, allowed: Box::new(|| Ok(())), reply });
+            added.await.unwrap().is_ok()
+        };
+        assert!(add_learner(3).await);
+        rig.raft.do_send(HoldLog { member: MemberId(3), transfer_ended: true });
+        // A refused change is an entry too.
+        assert!(!add_learner(3).await);
+        let status = rig.raft.send(GetStatus).await.unwrap();
+        let (term, index) = (status.term.0, status.last_index.0);
+        assert_eq!(rig.raft.send(Trim).await.unwrap() as u64, index);
+
+        let r#type = crate::core::raft::MSG_APP_RESP;
+        let ack = raftpb::Message { r#type, from: 3, to: LOCAL, term, index, ..Default::default() };
+        rig.raft.do_send(Step(vec![ack]));
+        assert!(rig.raft.send(Trim).await.unwrap() <= 1);
+    });
+}
