@@ -87,6 +87,7 @@ impl Replay {
     /// # Errors
     /// If the record contradicts earlier records.
     pub fn take(&mut self, kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
+        check_content(kind, data)?;
         let (start_index, start_term) = self.start;
         match kind {
             RecordKind::Crc => {}
@@ -174,27 +175,34 @@ pub struct ReplayedState {
     pub last_index: u64,
 }
 
-/// Checks the type of the record at `position` in its segment. The checksum does not cover the type, and with one bit
-/// flipped, an entry decodes as a hard state and the other way round.
+/// Checks the type of the record at `position` in its segment. The checksum does not cover the type.
 ///
 /// # Errors
 /// `WrongKind`, `Undecodable`.
 pub fn check_kind(position: u64, kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
+    if (kind == RecordKind::Metadata) != (position == 1) {
+        return Err(Damage::WrongKind(kind));
+    }
+    check_content(kind, data)
+}
+
+/// With one bit of its type flipped, an entry decodes as a hard state, and the other way round. The entry's type then
+/// stands for the term, and its term for the vote.
+fn check_content(kind: RecordKind, data: &[u8]) -> Result<(), Damage> {
     /// Three numbers with their keys.
     const STATE_BYTES_MAX: usize = 33;
     let fits = match kind {
-        RecordKind::Crc => true,
-        RecordKind::Metadata => position == 1,
-        _ if position < 2 => false,
-        RecordKind::Snapshot => true,
+        RecordKind::Crc | RecordKind::Metadata | RecordKind::Snapshot => true,
         _ if data.len() > STATE_BYTES_MAX => kind == RecordKind::Entry,
         RecordKind::Entry => {
             let entry: raftpb::Entry = decode(kind, data)?;
-            entry.r#type == 0 || !entry.data.is_empty()
+            // A conf change may be empty. A hard state of term 1 has no vote: elections begin with term 2.
+            matches!((entry.r#type, entry.term), (0, _) | (1, 1..)) || !entry.data.is_empty()
         }
         RecordKind::State => {
             let state: raftpb::HardState = decode(kind, data)?;
-            state.term > 0 || state.vote == 0
+            let as_entry: raftpb::Entry = decode(kind, data)?;
+            (state.term > 0 || state.vote == 0) && as_entry.data.is_empty()
         }
     };
     if fits { Ok(()) } else { Err(Damage::WrongKind(kind)) }

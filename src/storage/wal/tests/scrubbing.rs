@@ -124,3 +124,22 @@ fn a_crash_during_a_local_repair_leaves_a_whole_log_or_visible_damage() {
         }
     }
 }
+
+#[test]
+fn a_start_takes_no_entry_for_a_hard_state_nor_the_reverse() {
+    let (mem, mut log) = filled();
+    log.append(&[entry(2, 17, 0)], None).unwrap();
+    log.close().unwrap();
+    let mut records = Vec::new();
+    dump(&mem, dir(), |it| records.push((it.segment.to_owned(), it.at + 9, it.kind as u8)))
+        .unwrap();
+    for (path, at, kind) in records.into_iter().rev().take(3) {
+        let file = mem.open(&path, OpenMode::Write).unwrap();
+        file.write_at(&[kind ^ 1], at).unwrap();
+        assert!(matches!(
+            reopen(&mem),
+            Err(WalError::Corrupt { damage: Damage::WrongKind(_), .. })
+        ));
+        file.write_at(&[kind], at).unwrap();
+    }
+}
