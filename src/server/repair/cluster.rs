@@ -8,7 +8,9 @@ use super::wire::PeerState;
 use crate::bootstrap::prior_run::find_own;
 use crate::config::{Config, Url};
 use crate::core::membership::MemberRecord;
+use crate::core::repair::Finding;
 use crate::core::repair::policy::{self, Health, Need, Obstacle, Offer, Peer};
+use crate::core::repair::witness::{Position, Report};
 use crate::core::types::{ClusterId, MemberId};
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, peer_urls};
@@ -97,6 +99,17 @@ impl<'a> Cluster<'a> {
             self.own = Some(MemberId(own));
             self.members = state.members.clone();
         }
+    }
+
+    /// The finding, if a peer has witnessed more of this member than a WAL that ends at `log_end` has.
+    pub(super) fn rollback(&self, log_end: Position) -> Option<Finding> {
+        let own = self.own?.0;
+        self.peers().find_map(|peer| {
+            let states = peer_urls(peer).into_iter().filter_map(|url| self.states.get(&url));
+            let (_, report) =
+                states.flat_map(|state| &state.witnessed).find(|(id, _)| *id == own)?;
+            report.parse::<Report>().ok()?.check(MemberId(peer.id), log_end).err()
+        })
     }
 
     /// The peers that can give a copy, the best first.

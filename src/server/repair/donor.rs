@@ -93,12 +93,14 @@ pub fn router(donor: Donor) -> Router {
 
 async fn state(State(service): State<Arc<Service>>) -> PeerState {
     let members = service.donor.member.now().members.clone();
+    let reports = service.donor.shared.witnessed.lock().reports.clone();
     PeerState {
         health: service.donor.health(),
         cluster_id: Some(service.donor.shared.cluster_id.0),
         members: members.members().cloned().collect(),
         removed: members.removed().map(|id| id.0).collect(),
         sending_to: service.sending_to.lock().iter().copied().collect(),
+        witnessed: reports.iter().map(|(id, report)| (id.0, report.to_string())).collect(),
     }
 }
 

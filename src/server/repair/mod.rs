@@ -28,7 +28,9 @@ use self::wire::CopyRequest;
 use crate::actors::spawn::blocking;
 use crate::config::{Config, Url};
 use crate::core::repair::policy::{Health, Need, Offer, repair_bytes};
+use crate::core::repair::witness::Position;
 use crate::core::repair::{DamageKind, Finding};
+use crate::core::types::{Index, Term};
 use crate::core::v2::Timestamp;
 use crate::engines::Home;
 use crate::logging::rate_limit::Seldom;
@@ -137,8 +139,8 @@ impl Repair {
         if history(&*self.dir.disk, &self.dir.data_dir).is_exhausted(self.now_s()) {
             return Err(Refusal::TooOften);
         }
-        let need = self.need(finding).await.map_err(ReplaceError::from)?;
-        let copy = self.obtain_copy(finding, need, cluster).await?;
+        let (need, log_end) = self.need(finding).await.map_err(ReplaceError::from)?;
+        let copy = self.obtain_copy(finding, need, log_end, cluster).await?;
 
         let index = copy.snapshot.metadata.as_ref().map(|metadata| metadata.index);
         let (found, wal, now_s) = (finding.clone(), self.deps.wal, self.now_s());
@@ -153,30 +155,43 @@ impl Repair {
         Ok(())
     }
 
-    /// Reads the WAL, which a finding about the engine says nothing of.
-    async fn need(&self, finding: &mut Finding) -> Result<Need, WalError> {
+    /// Reads the WAL, which a finding about the engine says nothing of. Also answers its end, if it is sound.
+    async fn need(&self, finding: &mut Finding) -> Result<(Need, Option<Position>), WalError> {
         if finding.kind != DamageKind::Wal {
             *finding = match self.with_dir(DamagedDir::read_wal).await {
-                Ok(log) => return Ok(Need::AtLeast(log.start.index())),
+                Ok(log) => {
+                    let term = Term(log.entries.last().map_or(log.start.term(), |last| last.term));
+                    let end = Position { term, index: Index(log.last_index) };
+                    return Ok((Need::AtLeast(log.start.index()), Some(end)));
+                }
                 Err(error @ WalError::Missing { .. }) => Finding::new(DamageKind::Wal, error),
                 Err(error) => error.finding().ok_or(error)?,
             };
             report(finding);
         }
-        Ok(Need::Barrier)
+        Ok((Need::Barrier, None))
     }
 
     /// Tries the possible donors in turn, until a copy is on disk.
     async fn obtain_copy(
         &self,
-        finding: &Finding,
-        need: Need,
+        finding: &mut Finding,
+        mut need: Need,
+        mut log_end: Option<Position>,
         cluster: &mut Cluster<'_>,
     ) -> Result<ReceivedCopy, Refusal> {
         let (mut attempt, mut backoff) = (0, POLL);
         loop {
             self.port.lock().health = Health::Damaged(finding.kind);
             let donors = self.wait_for_donors(finding, need, cluster).await?;
+            // A copy without a barrier would lengthen the WAL, and so hide its rollback.
+            if let Some(rollback) = log_end.and_then(|end| cluster.rollback(end)) {
+                report(&rollback);
+                (*finding, need, log_end) = (rollback.clone(), Need::Barrier, None);
+                let recorded = self.with_dir(move |dir| dir.marks().record(&rollback)).await;
+                recorded.map_err(ReplaceError::from)?;
+                continue;
+            }
             let (url, offer) = &donors[attempt % donors.len()];
             self.check_space(repair_bytes(need, offer.live_bytes)).await?;
             let request = CopyRequest {

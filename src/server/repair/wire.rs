@@ -37,6 +37,9 @@ pub struct PeerState {
     pub removed: Vec<u64>,
     /// The members for which it is making or sending a copy.
     pub sending_to: Vec<u64>,
+    /// The reports that it has witnessed, with the IDs of their members.
+    #[serde(default)]
+    pub witnessed: Vec<(u64, String)>,
 }
 
 impl PeerState {
@@ -47,6 +50,7 @@ impl PeerState {
             members: Vec::new(),
             removed: Vec::new(),
             sending_to: Vec::new(),
+            witnessed: Vec::new(),
         }
     }
 
