@@ -7,13 +7,11 @@
 use std::io::{self, PipeWriter, Read};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use engine_shared::scope::Scope;
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
-use nix::unistd::{getpid, gettid};
 
 use super::restart::Restart;
 use crate::core::repair::{DamageKind, Finding};
@@ -28,7 +26,6 @@ const SIGNALS: [Signal; 3] = [Signal::SIGBUS, Signal::SIGSEGV, Signal::SIGABRT];
 const PANIC: u8 = 0;
 
 static PIPE: OnceLock<PipeWriter> = OnceLock::new();
-static MAIN_HAS_CRASHED: AtomicBool = AtomicBool::new(false);
 static PANIC_MESSAGE: OnceLock<String> = OnceLock::new();
 /// The earlier actions of [`SIGNALS`]. Rust's own handler reports stack overflows.
 static PREVIOUS: [OnceLock<SigAction>; 3] = [const { OnceLock::new() }; 3];
@@ -85,9 +82,7 @@ fn handle(crash: u8, files: &Path, restart: &Restart) -> ! {
             exit.halt();
         }
         exit.damaged(finding.clone());
-        if !MAIN_HAS_CRASHED.load(Ordering::Acquire) {
-            std::thread::sleep(HANDOVER_TIMEOUT);
-        }
+        std::thread::sleep(HANDOVER_TIMEOUT);
         finding = exit.finding().unwrap_or(finding);
     }
     restart.record(&finding);
@@ -98,7 +93,6 @@ fn handle(crash: u8, files: &Path, restart: &Restart) -> ! {
 
 /// Wakes the waiting thread, if there is one, and waits for its exec. Async-signal-safe.
 fn report(crash: u8) {
-    MAIN_HAS_CRASHED.fetch_or(gettid() == getpid(), Ordering::Release);
     // SAFETY: the pipe stays open, and the buffer has a byte.
     let write =
         |pipe: &PipeWriter| unsafe { libc::write(pipe.as_raw_fd(), (&raw const crash).cast(), 1) };

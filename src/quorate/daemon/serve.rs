@@ -104,7 +104,9 @@ impl Daemon {
         tracing::info!(took = ?started.elapsed(), "ready to serve client requests");
         notify_ready();
         report::client_traffic(&self.process.config);
-        assembly::start_checks(&self.process.config, &self.checks);
+        // They call the engine, and this thread has to outlast its crash.
+        let (config, checks) = (self.process.config.clone(), self.checks.clone());
+        self.arbiters.start("checks").spawn_fn(move || assembly::start_checks(&config, &checks));
         let ended = tokio::select! {
             signal = signals.next() => ExitReason::Signal(signal),
             reason = self.exits.recv() => self.ended(reason),

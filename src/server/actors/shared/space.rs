@@ -14,10 +14,6 @@ impl Shared {
     /// Measures the engine for [`Shared::sizes`]. To be called after each commit, after a defragmentation, and when the
     /// engine was replaced. Answers `false` if the engine has failed.
     pub fn measure(&self, engine: &dyn Engine) -> bool {
-        // An engine that has crashed would take this thread too, which may be the one that restarts the member.
-        if self.exit.is_damaged() {
-            return false;
-        }
         let (live, physical) = match (engine.size_in_use(), engine.size()) {
             (Ok(live), Ok(physical)) => (live, physical),
             (Err(error), _) | (_, Err(error)) => {
