@@ -100,6 +100,28 @@ groups:
       summary: "The data of member {{ $labels.server_id }} differs from the data of the other members."
       description: "The alarm CORRUPT of member {{ $labels.server_id }} is in force. The cluster refuses reads and writes of keys."
       runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratecorrupt
+  - alert: QuorateMemberDamaged
+    expr: quorate_repair_in_progress == 1 or quorate_scrub_unrepaired == 1
+    for: 5m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} has damaged files, and is not repaired yet."
+      description: "The member has known of the damage for 5 minutes. Its log says what the repair waits for."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratememberdamaged
+  - alert: QuorateMemberRepaired
+    expr: time() - (quorate_repair_last_timestamp_seconds > 0) < 3600 or increase(quorate_scrub_findings_total[1h]) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} had damaged or lost data."
+      description: "The member has needed a repair in the last hour. Its disk may be failing."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratememberrepaired
+  - alert: QuorateMembersDiffer
+    expr: quorate_member_diverged == 1 or quorate_members_differ == 1
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} has found that members hold different data."
+      description: "No checksum shows which data is wrong, so no member is overwritten. The cluster goes on serving."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratemembersdiffer
 - name: quorate-clients
   rules:
   - alert: QuorateWatchBacklog

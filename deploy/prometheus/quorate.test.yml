@@ -33,6 +33,11 @@ tests:
   - {series: 'quorate_connections_closed_for_room_total{instance="crowded"}', values: '0x50 4x10'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="old certificate", side="peer", use="server"}', values: '500000x70'}
   - {series: 'quorate_tls_files_unusable{instance="bad file", side="client", file="certificate"}', values: '_x50 1x10'}
+  - {series: 'quorate_repair_in_progress{instance="waits"}', values: '0x40 1x30'}
+  - {series: 'quorate_scrub_unrepaired{instance="unrepaired"}', values: '0x40 1x30'}
+  - {series: 'quorate_repair_last_timestamp_seconds{instance="repaired"}', values: '0x40 2400x30'}
+  - {series: 'quorate_scrub_findings_total{instance="scrubbed"}', values: '0x40 1x30'}
+  - {series: 'quorate_members_differ{instance="differs"}', values: '0x40 1x30'}
   promql_expr_test:
   - expr: sum by (alertname, instance, server_id) (ALERTS{alertstate="firing"})
     eval_time: 60m
@@ -46,6 +51,11 @@ tests:
     - {labels: '{alertname="QuoratePhysicalBytesNearBound", instance="large files"}', value: 1}
     - {labels: '{alertname="QuorateNoSpace", server_id="full"}', value: 1}
     - {labels: '{alertname="QuorateCorrupt", server_id="corrupt"}', value: 1}
+    - {labels: '{alertname="QuorateMemberDamaged", instance="waits"}', value: 1}
+    - {labels: '{alertname="QuorateMemberDamaged", instance="unrepaired"}', value: 1}
+    - {labels: '{alertname="QuorateMemberRepaired", instance="repaired"}', value: 1}
+    - {labels: '{alertname="QuorateMemberRepaired", instance="scrubbed"}', value: 1}
+    - {labels: '{alertname="QuorateMembersDiffer", instance="differs"}', value: 1}
     - {labels: '{alertname="QuorateLogDiskHangs", instance="hangs"}', value: 1}
     - {labels: '{alertname="QuorateLogDiskStalls", instance="stalls"}', value: 1}
     - {labels: '{alertname="QuorateWatchBacklog", instance="watched"}', value: 1}
@@ -60,6 +70,7 @@ tests:
 - interval: 1m
   input_series:
   - {series: 'quorate_engine_info{instance="well", engine="redb"}', values: '1x1440'}
+  - {series: 'quorate_repair_last_timestamp_seconds{instance="well"}', values: '0x1440'}
   - {series: 'process_start_time_seconds{instance="well"}', values: '100x500 30300x939'}
   - {series: 'quorate_overlay_writes{instance="well"}', values: '0x200 400x200 60000x2 0x1036'}
   - {series: 'etcd_disk_backend_commit_duration_seconds_count{instance="well"}', values: '0+600x500 0+600x939'}

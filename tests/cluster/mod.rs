@@ -4,7 +4,7 @@
 
 mod auto_promote;
 mod compare;
-mod corrupt;
+pub mod corrupt;
 mod crash;
 mod disk;
 mod downgrade;

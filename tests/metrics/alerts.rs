@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
 use super::deploy::{deploy, read};
+use crate::cluster::corrupt;
 use crate::page::{Prometheus, fetch};
 use crate::peers;
 use crate::pki::{self, Authority, Leaf};
@@ -46,6 +47,7 @@ const FAULTS: &[(&str, &[&str])] = &[
             "etcdGRPCRequestsSlow",
         ],
     ),
+    ("etcd-damage", &["QuorateMembersDiffer", "QuorateMemberRepaired", "QuorateMemberDamaged"]),
     ("etcd-hangs", &["QuorateLogDiskHangs"]),
     ("etcd-clients", &["QuorateWatchBacklog", "QuorateConnectionsClosed"]),
     ("etcd-tls", &["QuorateCertificateExpires", "QuorateTlsFilesNotRead"]),
@@ -270,6 +272,20 @@ async fn spoil(certificate: &Path, client: SocketAddr, metrics: SocketAddr) {
     .await;
 }
 
+/// A member with other data, then its repair, then a repair without peers.
+async fn damage(cluster: &mut Cluster, prometheus: &Prometheus, job: &str) {
+    corrupt::restart_with(cluster, 1, corrupt::WRONG).await;
+    fires(prometheus, job, "QuorateMembersDiffer").await;
+    let mark = cluster.members[1].data.join("member/damaged.diverged");
+    cluster.kill(1);
+    fs::write(&mark, "").unwrap();
+    cluster.run(1);
+    fires(prometheus, job, "QuorateMemberRepaired").await;
+    (0..3).for_each(|node| cluster.kill(node));
+    fs::write(&mark, "").unwrap();
+    cluster.run(1);
+}
+
 /// Elections until their alert fires, then a single member of three.
 async fn lose_majority(cluster: &mut Cluster, prometheus: &Prometheus, job: &str) -> Node {
     let elections = async {
@@ -330,6 +346,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             Cluster::start(Program::Quorate, 3, Options::brisk()),
             clients.wait_ready(),
         );
+        let mut damaged = corrupt::filled(3, &["--compare-interval=1s"]).await;
         let authority = Authority::new("alerts");
         let certificate = authority.issue(&Leaf::default()).write(dir.path(), "server");
         let metrics = free_address();
@@ -348,6 +365,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             ("etcd-quota", quota.client_ports()),
             ("etcd-files", files.client_ports()),
             ("etcd-disk", disk.client_ports()),
+            ("etcd-damage", damaged.client_ports()),
             ("etcd-hangs", hangs.client_ports()),
             ("etcd-clients", clients.client_ports()),
             ("etcd-tls", vec![metrics.port()]),
@@ -372,6 +390,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
                 fail_steadily(&down, left);
             },
             restart(&mut memory, &prometheus, "etcd-memory"),
+            damage(&mut damaged, &prometheus, "etcd-damage"),
             outrun_engine(&stuck),
             fill(files.client(0)),
             async {
