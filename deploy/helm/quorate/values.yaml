@@ -46,7 +46,7 @@ replicaCount: 3
 
 # `existing` for members that join a cluster that runs. Only a member with an empty volume reads it, and a change restarts
 # no pod. Empty: `new` in an installation, `existing` in an upgrade.
-# With either state, a member that has lost its data refuses to start until it is removed and added again.
+# With either state, a member that has lost its data copies it from a peer.
 initialClusterState: new
 initialClusterToken: etcd-cluster-k8s
 
