@@ -31,13 +31,16 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(super) fn new(config: &'a Config, survey: Survey) -> Self {
-        let Survey { cluster_id: id, member_id: own, mut members } = survey;
-        if members.is_empty() {
-            members.extend(config.cluster.initial.iter().map(|(name, urls)| MemberRecord {
-                name: name.clone(),
-                peer_urls: urls.iter().map(Url::to_string).collect(),
-                ..MemberRecord::default()
-            }));
+        let Survey { cluster_id: id, member_id: own, mut members, has_all_members } = survey;
+        // With a part of the list, the member would take itself for alone, or its peers for no majority.
+        for (name, urls) in config.cluster.initial.iter().filter(|_| !has_all_members) {
+            if find_own(&members, urls).is_none() {
+                members.push(MemberRecord {
+                    name: name.clone(),
+                    peer_urls: urls.iter().map(Url::to_string).collect(),
+                    ..MemberRecord::default()
+                });
+            }
         }
         Cluster {
             config,

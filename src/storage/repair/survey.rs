@@ -18,6 +18,8 @@ pub struct Survey {
     pub cluster_id: Option<ClusterId>,
     pub member_id: Option<MemberId>,
     pub members: Vec<MemberRecord>,
+    /// Whether the members go back to a snapshot, or to all founders.
+    pub has_all_members: bool,
 }
 
 impl DamagedDir {
@@ -49,15 +51,20 @@ impl DamagedDir {
             known_until = newest.index();
         }
 
-        let (mut metadata, mut term) = (None, 0);
+        let (mut metadata, mut term, mut has_founders) = (None, 0, false);
+        let mut unbroken_until = 0;
         let read = wal::dump(&*self.disk, &self.wal_dir, |record| match record.kind {
             RecordKind::Metadata => metadata = walpb::Metadata::decode(record.data).ok(),
             RecordKind::State => {
                 term = raftpb::HardState::decode(record.data).map_or(term, |state| state.term)
             }
             RecordKind::Entry => {
-                if let Ok(entry) = raftpb::Entry::decode(record.data)
-                    && entry.r#type == raftpb::EntryType::EntryConfChange as i32
+                let Ok(entry) = raftpb::Entry::decode(record.data) else { return };
+                if entry.index == unbroken_until + 1 {
+                    unbroken_until = entry.index;
+                    has_founders |= entry.term > FOUNDING_TERM;
+                }
+                if entry.r#type == raftpb::EntryType::EntryConfChange as i32
                     && entry.index > known_until
                     && let Ok(change) = confchange::decode(&entry.data)
                 {
@@ -73,6 +80,7 @@ impl DamagedDir {
             cluster_id: metadata.as_ref().map(|it| ClusterId(it.cluster_id())),
             member_id: metadata.filter(|_| !is_founder).map(|it| MemberId(it.node_id())),
             members: members.members().cloned().collect(),
+            has_all_members: known_until > 0 || has_founders,
         }
     }
 }
