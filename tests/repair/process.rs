@@ -153,7 +153,6 @@ fn a_member_that_waits_for_help_answers_its_ports_and_systemd() {
         let systemd = UnixDatagram::bind(&socket).unwrap();
         systemd.set_read_timeout(Some(PATIENCE)).unwrap();
         member.env.push(("NOTIFY_SOCKET", socket));
-        member.args.push("--force-new-cluster".into());
         let address = address(member);
         cluster.run_until(B, WAITING).await;
 

@@ -116,6 +116,41 @@ fn two_damaged_wals_of_three_need_an_operator() {
 }
 
 #[test]
+fn a_forced_member_takes_no_copy_from_its_old_cluster() {
+    with_own_cluster(async {
+        let mut cluster = filled(3, direct("redb")).await;
+        [B, C].into_iter().for_each(|node| cluster.kill(node));
+        cluster.members[A].args.push("--force-new-cluster".to_owned());
+        restart_with(&mut cluster, A, |_| ()).await;
+        all_agree(&cluster).await;
+        restart_with(&mut cluster, A, flip_value).await;
+        gives_up(&mut cluster, A, "--force-new-cluster asks").await;
+
+        cluster.members[A].args.pop();
+        [B, C].into_iter().for_each(|node| cluster.run(node));
+        cluster.wait_serving(B).await;
+        cluster.run(A);
+        gives_up(&mut cluster, A, "it knows no other member").await;
+    });
+}
+
+#[test]
+fn wiped_members_found_no_empty_cluster_after_a_peer_has_told_them() {
+    with_own_cluster(async {
+        let mut cluster = filled(3, direct("redb")).await;
+        [B, C].into_iter().for_each(|node| cluster.kill(node));
+        for node in [B, C] {
+            wipe(&cluster.members[node]);
+            cluster.run_until(node, WAITING).await;
+            cluster.kill(node);
+        }
+        cluster.kill(A);
+        cluster.run_until(B, DAMAGED).await;
+        cluster.run_until(C, DAMAGED).await;
+    });
+}
+
+#[test]
 fn two_damaged_engines_copy_from_the_third() {
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;

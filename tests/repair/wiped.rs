@@ -139,3 +139,17 @@ fn a_removed_member_gets_no_copy() {
         all_agree(&cluster).await;
     });
 }
+
+#[test]
+fn a_member_that_restarts_itself_forces_no_new_cluster_again() {
+    with_own_cluster(async {
+        let mut cluster = changeable(1).await;
+        cluster.members[A]
+            .args
+            .extend(["--force-new-cluster", "--scrub-interval=200ms"].map(str::to_owned));
+        restart_with(&mut cluster, A, |_| ()).await;
+        grow(&mut cluster, false).await;
+        flip_value(&cluster.members[A]);
+        is_repaired(&mut cluster, A, 1).await;
+    });
+}

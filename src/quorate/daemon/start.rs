@@ -59,6 +59,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let mut config = config.clone();
     // The files that would tell the engine may be gone.
     config.storage.engine = inherited.engine.unwrap_or(config.storage.engine);
+    // The process before has obeyed the flag, and the cluster may have grown since.
+    config.cluster.force_new &= inherited.execs == 0;
     let config = prepare(&config)?;
     let tokens = tokens(&config)?;
     let mut finding = inherited.finding.take();
@@ -127,10 +129,6 @@ impl Process {
         if self.standby.is_none() {
             self.standby =
                 Some(Standby::start(&self.config, &self.sockets, self.listener_failures.clone())?);
-        }
-        // A member that a peer has repaired belongs to that peer's cluster.
-        if std::mem::take(&mut self.config.cluster.force_new) {
-            tracing::warn!("--force-new-cluster is ignored in a repair");
         }
         // The damaged files may not name the peers any more.
         if let Err(error) = discover::locate(&mut self.config).await {

@@ -25,13 +25,24 @@ pub(super) struct Cluster<'a> {
     pub(super) is_removed: bool,
     /// The best list so far. A member of `--initial-cluster` has the ID 0.
     members: Vec<MemberRecord>,
+    /// A peer that lists one of these lags, or still runs the cluster from before a `--force-new-cluster`.
+    removed: Vec<MemberId>,
+    /// The cluster from before a restore may have the same IDs, and dial this member.
+    is_restored: bool,
     /// The last answers.
     pub(super) states: BTreeMap<Url, PeerState>,
 }
 
 impl<'a> Cluster<'a> {
     pub(super) fn new(config: &'a Config, survey: Survey) -> Self {
-        let Survey { cluster_id: id, member_id: own, mut members, has_all_members } = survey;
+        let Survey {
+            cluster_id: id,
+            member_id: own,
+            mut members,
+            removed,
+            is_restored,
+            has_all_members,
+        } = survey;
         // With a part of the list, the member would take itself for alone, or its peers for no majority.
         for (name, urls) in config.cluster.initial.iter().filter(|_| !has_all_members) {
             if find_own(&members, urls).is_none() {
@@ -49,6 +60,8 @@ impl<'a> Cluster<'a> {
             recorded: own,
             is_removed: false,
             members,
+            removed,
+            is_restored,
             states: BTreeMap::new(),
         }
     }
@@ -78,7 +91,7 @@ impl<'a> Cluster<'a> {
         dialer: &Dialer,
         mut dialers: BTreeMap<(u64, u64), MemberRecord>,
     ) {
-        dialers.retain(|(cluster_id, _), _| self.may_be(Some(*cluster_id)));
+        dialers.retain(|(cluster_id, _), _| !self.is_restored && self.may_be(Some(*cluster_id)));
         let urls: BTreeSet<Url> =
             self.peers().chain(dialers.values()).flat_map(peer_urls).collect();
         let states = join_all(urls.iter().map(|url| ask(dialer, url))).await;
@@ -86,6 +99,9 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .zip(states)
             .filter(|(_, state)| self.may_be(state.cluster_id))
+            .filter(|(_, state)| {
+                !state.members.iter().any(|it| self.removed.contains(&MemberId(it.id)))
+            })
             .collect();
 
         let has_removed =

@@ -29,7 +29,7 @@ pub(super) enum FetchError {
     Call(#[from] CallError),
     #[error("{0}")]
     Declined(String),
-    #[error("the donor has given up; its log says why")]
+    #[error("the donor has given up or hangs; its log says why")]
     Abandoned,
     #[error("the copy did not arrive")]
     Receive(#[from] ReceiveError),
@@ -45,6 +45,7 @@ impl Repair {
         url: &Url,
         request: CopyRequest,
         need: Need,
+        live_bytes: u64,
     ) -> Result<ReceivedCopy, FetchError> {
         let (deliver, delivery) = oneshot::channel();
         self.port.lock().awaited = Some((request.token, deliver));
@@ -72,10 +73,12 @@ impl Repair {
                 tokio::time::sleep(DONOR_POLL).await;
             }
         };
+        // The donor's disk may hang. Any other reads more than 1 MiB a second.
+        let patience = Duration::from_secs(60 + (live_bytes >> 20));
         tokio::select! {
             biased;
             Ok(delivery) = delivery => self.receive(delivery, request, need).await,
-            () = abandoned => Err(FetchError::Abandoned),
+            _ = tokio::time::timeout(patience, abandoned) => Err(FetchError::Abandoned),
         }
     }
 

@@ -136,6 +136,10 @@ impl Repair {
             }
             return Err(Refusal::Disabled);
         }
+        // The operator wants this member's data, and a repair would replace it.
+        if self.deps.config.cluster.force_new {
+            return Err(Refusal::Forced);
+        }
         if history(&*self.dir.disk, &self.dir.data_dir).is_exhausted(self.now_s()) {
             return Err(Refusal::TooOften);
         }
@@ -193,14 +197,14 @@ impl Repair {
                 continue;
             }
             let (url, offer) = &donors[attempt % donors.len()];
-            self.check_space(repair_bytes(need, offer.live_bytes)).await?;
+            self.check_space(need, offer.live_bytes).await?;
             let request = CopyRequest {
                 cluster_id: cluster.id.unwrap_or_default().0,
                 member_id: cluster.own.unwrap_or_default().0,
                 token: self.deps.token.wrapping_add(attempt as u64),
                 barrier: need == Need::Barrier,
             };
-            match self.fetch(url, request, need).await {
+            match self.fetch(url, request, need, offer.live_bytes).await {
                 Ok(copy) => return Ok(copy),
                 Err(FetchError::Disk(error)) => return Err(Refusal::Disk(error.into())),
                 Err(error) => {
@@ -226,6 +230,10 @@ impl Repair {
             if cluster.is_removed {
                 return Err(Refusal::Removed);
             }
+            if cluster.states.values().any(|state| matches!(state.health, Health::Sound(_))) {
+                let finding = finding.clone();
+                self.with_dir(move |dir| dir.mark_if_wiped(&finding)).await?;
+            }
             match cluster.donors(need) {
                 Ok(donors) => return Ok(donors),
                 Err(obstacle) if obstacle.is_final() => {
@@ -247,14 +255,19 @@ impl Repair {
         }
     }
 
-    async fn check_space(&self, needed: u64) -> Result<(), Refusal> {
+    async fn check_space(&self, need: Need, live_bytes: u64) -> Result<(), Refusal> {
         // Creates the directory, and removes the part of a copy that a crash has left.
         let opened =
             self.with_dir(|dir| SnapDir::open(dir.disk.clone(), dir.snapshots.dir())).await;
-        match (self.deps.free_bytes)(opened.map_err(ReplaceError::from)?.dir()) {
-            Some(free) if free < needed => Err(Refusal::NoSpace { needed, free }),
+        let check = |dir: &Path, needed| match (self.deps.free_bytes)(dir) {
+            Some(free) if free < needed => {
+                Err(Refusal::NoSpace { dir: dir.to_owned(), needed, free })
+            }
             _ => Ok(()),
-        }
+        };
+        check(opened.map_err(ReplaceError::from)?.dir(), repair_bytes(need, live_bytes))?;
+        // It may be on another disk.
+        check(&self.dir.wal_dir, repair_bytes(need, 0))
     }
 
     fn remedy(&self, finding: &Finding, refusal: &Refusal, cluster: &Cluster<'_>) -> String {

@@ -1,6 +1,6 @@
 //! Why a member is not repaired, and the commands that an operator runs instead.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::config::{Config, url};
 use crate::core::repair::history::{REPAIRS_MAX, WINDOW_S};
@@ -14,10 +14,12 @@ use crate::storage::wal::SYNC_MARK;
 pub enum Refusal {
     #[error("--auto-repair is false")]
     Disabled,
+    #[error("--force-new-cluster asks to keep its data")]
+    Forced,
     #[error("it was repaired {REPAIRS_MAX} times within {} minutes, so its disk is probably failing", WINDOW_S / 60)]
     TooOften,
     #[error("the repair needs {needed} bytes of disk space, and {free} are free")]
-    NoSpace { needed: u64, free: u64 },
+    NoSpace { dir: PathBuf, needed: u64, free: u64 },
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     #[error(transparent)]
@@ -60,17 +62,20 @@ impl Remedies<'_> {
             Refusal::Disabled => format!(
                 "Start it with --auto-repair=true, or {replace}. If it is the only member, {restore}"
             ),
+            Refusal::Forced => format!(
+                "Force a sound member instead, or start this one without that flag, or {restore}"
+            ),
             Refusal::TooOften => format!(
                 "Replace the disk and start the member with an empty data directory. To try this disk again, run `rm {}`",
                 path(&history_path(&self.dir.data_dir))
             ),
-            Refusal::NoSpace { .. } => {
+            Refusal::NoSpace { dir, .. } => {
                 let kept = self.dir.kept().into_iter().map(|dir| {
                     format!(" `rm -r {}` deletes the files of an earlier repair.", path(&dir))
                 });
                 format!(
                     "Free space in {} and start the member again.{} Or {replace}",
-                    path(&self.dir.data_dir),
+                    path(dir),
                     kept.collect::<String>()
                 )
             }
@@ -96,7 +101,11 @@ impl Remedies<'_> {
         };
         let mark = self.dir.marks().path(finding.kind);
         if finding.kind != DamageKind::Engine && self.dir.disk.exists(&mark).unwrap_or(false) {
-            format!("{remedy}. The finding is recorded in {}", mark.display())
+            format!(
+                "{remedy}. If its files are the best that are left, stop all other members, run `rm {}`, and \
+                 start it once with --force-new-cluster",
+                path(&mark)
+            )
         } else if finding.cause.contains(SYNC_MARK) {
             format!(
                 "{remedy}. If all members were restored over their old files, or if the only member is to go on without \

@@ -69,6 +69,8 @@ impl DamagedDir {
 
         // The steps below pass through states that would look like a sound member with a short WAL.
         self.marks().record(finding)?;
+        // The copies of failed attempts would fill the disk.
+        self.snapshots.release_dbs(index)?;
         self.snapshots.save(&copy.snapshot)?;
         self.keep_engine()?;
         match finding.kind {
@@ -185,6 +187,23 @@ impl DamagedDir {
         disk.rename(from, to).map_err(FileError::at("rename", from))?;
         sync_parent(disk, to)?;
         sync_parent(disk, from)
+    }
+
+    /// Marks a directory without WAL and engine. Otherwise wiped members could found an empty cluster, once the peer that
+    /// knows of their past is down.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn mark_if_wiped(&self, finding: &Finding) -> Result<(), ReplaceError> {
+        let has_engine =
+            self.home.as_ref().map_or(Ok(false), |home| exists(&*self.disk, &home.path()))?;
+        if !has_engine
+            && !wal::has_log(&*self.disk, &self.wal_dir)?
+            && self.marks().read()?.is_none()
+        {
+            self.marks().record(finding)?;
+        }
+        Ok(())
     }
 
     /// The directories that hold damaged files.

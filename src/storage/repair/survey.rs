@@ -18,6 +18,10 @@ pub struct Survey {
     pub cluster_id: Option<ClusterId>,
     pub member_id: Option<MemberId>,
     pub members: Vec<MemberRecord>,
+    /// The members whose removal is committed.
+    pub removed: Vec<MemberId>,
+    /// Whether the WAL is whole, and begins with the restore of a backup.
+    pub is_restored: bool,
     /// Whether the members go back to a snapshot, or to all founders.
     pub has_all_members: bool,
 }
@@ -51,12 +55,15 @@ impl DamagedDir {
             known_until = newest.index();
         }
 
-        let (mut metadata, mut term, mut has_founders) = (None, 0, false);
-        let mut unbroken_until = 0;
+        let (mut metadata, mut state, mut is_restored) =
+            (None, raftpb::HardState::default(), false);
+        let (mut changes, mut unbroken_until, mut has_founders) = (Vec::new(), 0, false);
         let read = wal::dump(&*self.disk, &self.wal_dir, |record| match record.kind {
             RecordKind::Metadata => metadata = walpb::Metadata::decode(record.data).ok(),
             RecordKind::State => {
-                term = raftpb::HardState::decode(record.data).map_or(term, |state| state.term)
+                state = raftpb::HardState::decode(record.data).unwrap_or(state);
+                // Only a restore writes a vote in this term.
+                is_restored |= state.term == FOUNDING_TERM && state.vote != 0;
             }
             RecordKind::Entry => {
                 let Ok(entry) = raftpb::Entry::decode(record.data) else { return };
@@ -64,22 +71,31 @@ impl DamagedDir {
                     unbroken_until = entry.index;
                     has_founders |= entry.term > FOUNDING_TERM;
                 }
+                // An entry overwrites all from its index on.
+                changes.retain(|(index, _)| *index < entry.index);
                 if entry.r#type == raftpb::EntryType::EntryConfChange as i32
                     && entry.index > known_until
                     && let Ok(change) = confchange::decode(&entry.data)
                 {
-                    // A change that was refused then is refused now.
-                    members.apply(&change).ok();
+                    changes.push((entry.index, change));
                 }
             }
             RecordKind::Snapshot | RecordKind::Crc => {}
         });
+        for (index, change) in changes {
+            if index <= state.commit || change.r#type != raftpb::ConfChangeType::RemoveNode as i32 {
+                // A change that was refused then is refused now.
+                members.apply(&change).ok();
+            }
+        }
         // A wiped founder has computed its first ID again, but it may have been replaced since.
-        let is_founder = read.is_ok() && term == FOUNDING_TERM;
+        let is_founder = read.is_ok() && state.term == FOUNDING_TERM;
         Survey {
             cluster_id: metadata.as_ref().map(|it| ClusterId(it.cluster_id())),
             member_id: metadata.filter(|_| !is_founder).map(|it| MemberId(it.node_id())),
             members: members.members().cloned().collect(),
+            removed: members.removed().collect(),
+            is_restored: is_restored && read.is_ok(),
             has_all_members: known_until > 0 || has_founders,
         }
     }
