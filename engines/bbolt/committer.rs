@@ -200,8 +200,9 @@ impl Committer {
         Ok(ControlFlow::Break(()))
     }
 
-    /// Begins a scrub: verifies the newer meta page and the length, and answers the pages to scrub.
+    /// Begins a scrub: verifies the path, the newer meta page and the length, and answers the pages to scrub.
     pub(crate) fn begin_scrub(&mut self) -> Result<Range<u64>, EngineError> {
+        self.store.disk.verify_path(&self.store.path)?;
         // replacing the stored checksums costs as little as verifying them
         self.log.rewrite_next();
         let page_bytes = self.store.page_bytes as u64;

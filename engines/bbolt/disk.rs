@@ -7,6 +7,8 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use engine_api::EngineError;
+use engine_shared::file_id::FileId;
 use engine_shared::files::write_parts;
 use engine_shared::write_back::WriteBack;
 use rustix::fs::{Advice, fadvise};
@@ -25,6 +27,9 @@ pub(crate) trait Disk: Send + Sync {
 
     /// Makes everything written, and the length, durable.
     fn sync(&self) -> io::Result<()>;
+
+    /// Fails with `Corrupt` if `path` no longer leads to this file.
+    fn verify_path(&self, path: &Path) -> Result<(), EngineError>;
 
     /// Asks the system to drop these bytes from its cache, so that the next read comes from the disk.
     fn evict(&self, _at: u64, _bytes: u64) {}
@@ -97,6 +102,10 @@ impl Drop for OsFile {
 }
 
 impl Disk for File {
+    fn verify_path(&self, path: &Path) -> Result<(), EngineError> {
+        FileId::of(self, path)?.verify(path)
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.metadata()?.len())
     }
@@ -128,6 +137,10 @@ impl Disk for File {
 }
 
 impl Disk for OsFile {
+    fn verify_path(&self, path: &Path) -> Result<(), EngineError> {
+        self.file.verify_path(path)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }

@@ -5,7 +5,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `db` | the tables, as buckets of a bbolt file; locked with `flock`, as etcd does, while it is open |
-//! | `db.tmp.checksums` | a checksum for each page; rebuilt if it is missing, damaged or of another database |
+//! | `db.tmp.checksums` | a checksum for each page; rebuilt if it is missing or of another database |
 //! | `db.tmp.reclaim` | an unfinished copy ([`Engine::reclaim`], first start); removed on opening, by etcd as well |
 //!
 //! A buffered commit stays in memory until a durable commit or an orderly drop, which makes all commits durable. Beyond
@@ -171,6 +171,7 @@ impl Bbolt {
                     .map_err(|error| failed("create", &new, error))?
                     .ok_or_else(|| in_use(&new))?;
                 log::remove(&beside(&data, CHECKSUMS_SUFFIX))?;
+                log::remove(&beside(&data, NEXT_CHECKSUMS_SUFFIX))?;
                 let committer = Committer::create(disk, &data, settings, log)?;
                 files.rename(&new, &data).map_err(|error| failed("rename", &new, error))?;
                 sync_dir(&*files, dir)?;
@@ -308,9 +309,15 @@ impl Engine for Bbolt {
 
 impl Drop for Bbolt {
     fn drop(&mut self) {
-        if self.poison.reason().is_none() {
+        let committer = &mut self.writer.get_mut().committer;
+        // the flush of a replaced file could rename its checksums over those of its successor
+        let is_replaced = matches!(
+            committer.store().disk.verify_path(&self.data),
+            Err(EngineError::Corrupt { .. })
+        );
+        if self.poison.reason().is_none() && !is_replaced {
             // no caller can get this error; the file keeps the last durable state
-            let _ = self.writer.get_mut().committer.flush();
+            let _ = committer.flush();
         }
     }
 }

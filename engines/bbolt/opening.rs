@@ -63,7 +63,7 @@ impl Opened {
                  {pages} pages of {page_bytes} bytes"
             )));
         }
-        let (sums, checksums) = log::load(path, &meta).unzip();
+        let (sums, checksums) = log::load(path, &meta)?.unzip();
         let other = 1 - meta_page;
         // a valid change by another program leaves two whole meta pages
         if sums.is_none()

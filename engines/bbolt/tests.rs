@@ -116,6 +116,10 @@ impl Files for Unsynced {
 }
 
 impl Disk for UnsyncedDisk {
+    fn verify_path(&self, path: &Path) -> Result<(), EngineError> {
+        self.0.verify_path(path)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.0.len()
     }
@@ -212,6 +216,10 @@ impl Files for Recorded {
 }
 
 impl Disk for RecordedDisk {
+    fn verify_path(&self, path: &Path) -> Result<(), EngineError> {
+        self.disk.verify_path(path)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.disk.len()
     }

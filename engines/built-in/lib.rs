@@ -205,4 +205,37 @@ mod tests {
             assert_eq!(opened.name(), engine.name());
         }
     }
+
+    fn scrub(engine: &dyn engine_api::Engine) -> Result<(), engine_api::EngineError> {
+        engine.scrub(&mut |_| std::ops::ControlFlow::Continue(()))
+    }
+
+    #[test]
+    fn a_scrub_finds_a_deleted_or_replaced_file_but_blames_no_reclaim() {
+        for (name, other) in [("redb", None), ("lmdb", Some("head")), ("bbolt", Some("db"))] {
+            let Some(kind) = find(name) else { continue };
+            let temp = tempfile::tempdir().unwrap();
+            let (dir, aside) = (temp.path().join("engine"), temp.path().join("aside"));
+            let engine = kind.open(&dir, &Options::defaults(kind.about)).unwrap();
+            std::thread::scope(|scope| {
+                let reclaims = scope.spawn(|| (0..10).try_for_each(|_| engine.reclaim().map(drop)));
+                while !reclaims.is_finished() {
+                    scrub(&*engine).unwrap();
+                }
+                reclaims.join().unwrap().unwrap();
+            });
+            for path in engine.row_files().into_iter().chain(other.map(|name| dir.join(name))) {
+                let finds = |what: &str| {
+                    let text = scrub(&*engine).unwrap_err().to_string();
+                    let start = format!("corrupt storage at {}", path.display());
+                    assert!(text.starts_with(&start) && text.contains(what), "{text}");
+                };
+                std::fs::rename(&path, &aside).unwrap();
+                finds("deleted");
+                std::fs::copy(&aside, &path).unwrap();
+                finds("replaced");
+                std::fs::rename(&aside, &path).unwrap();
+            }
+        }
+    }
 }

@@ -26,6 +26,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use engine_api::EngineError;
+use engine_shared::file_id::FileId;
 use engine_shared::files::{failed, private_file, sync_dir};
 
 use crate::corrupt;
@@ -156,6 +157,11 @@ pub(crate) struct Head {
 }
 
 impl Head {
+    /// Verifies that the path still leads to the open file.
+    pub(crate) fn verify_path(&self, path: &Path) -> Result<(), EngineError> {
+        FileId::of(&self.file, path)?.verify(path)
+    }
+
     /// Makes the file `name` in `dir`, naming `point`; durable when it returns. A crash before leaves no
     /// file of this name.
     pub(crate) fn create(dir: &Path, name: &str, point: &Checkpoint) -> Result<Head, EngineError> {

@@ -324,6 +324,11 @@ impl Engine for Lmdb {
         &self,
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, EngineError> {
+        // a reclaim switches files under this lock
+        let writer = self.writer.lock();
+        writer.head.verify_path(&self.dir.join(HEAD))?;
+        self.store().verify_path()?;
+        drop(writer);
         let path = self.store().path().to_path_buf();
         Ok(refresh(&path, pace))
     }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use bytes::Bytes;
 use engine_api::{Batch, EngineError, Op, Table, View, is_empty_range};
+use engine_shared::file_id::FileId;
 use engine_shared::files::{failed, private_file, remove_if_there};
 use engine_shared::replace::own_like;
 use failpoint::failpoint;
@@ -234,6 +235,11 @@ impl Store {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Verifies that the path still leads to the open file.
+    pub(crate) fn verify_path(&self) -> Result<(), EngineError> {
+        FileId::of(&self.file, &self.path)?.verify(&self.path)
     }
 
     fn failed(&self, doing: &str, error: heed::Error) -> EngineError {

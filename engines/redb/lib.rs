@@ -234,6 +234,11 @@ impl Engine for Redb {
         pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, EngineError> {
         const SLICE_BLOCKS: usize = 256;
+        // a reclaim switches files under this lock, and stops the engine if it fails halfway
+        let writer = self.writer.lock();
+        self.poison.check()?;
+        self.store().verify_paths()?;
+        drop(writer);
         let mut flow = self.row_files().iter().try_for_each(|path| refresh(path, pace));
         let (mut at, end) = (0, self.store().disk().sums.end());
         while at < end && flow.is_continue() {

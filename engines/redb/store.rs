@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use engine_api::{Batch, Durability, EngineError, Table, View, is_empty_range};
+use engine_shared::file_id::FileId;
 use engine_shared::files::private_file;
 use engine_shared::replace::own_like;
 use failpoint::failpoint;
@@ -133,6 +134,7 @@ pub(crate) struct Store {
     inner: Arc<Inner>,
     usage: Mutex<Usage>,
     repaired: bool,
+    file_id: FileId,
 }
 
 impl Store {
@@ -173,6 +175,12 @@ impl Store {
         Store::over(file, path, place, cache_bytes, |_| Ok(()))
     }
 
+    /// Verifies that both paths still lead to the open files.
+    pub(crate) fn verify_paths(&self) -> Result<(), EngineError> {
+        self.file_id.verify(self.inner.place.path())?;
+        self.inner.values.file.verify_path()
+    }
+
     fn over(
         file: File,
         path: &Path,
@@ -180,6 +188,7 @@ impl Store {
         cache_bytes: usize,
         prepare: impl FnOnce(&Database) -> Result<(), EngineError>,
     ) -> Result<Store, EngineError> {
+        let file_id = FileId::of(&file, path)?;
         let repaired = Arc::new(AtomicBool::new(false));
         let opened = Disk::new(file, path).and_then(|(backend, disk)| {
             let repaired = Arc::clone(&repaired);
@@ -203,6 +212,7 @@ impl Store {
             );
         }
         Ok(Store {
+            file_id,
             inner: Arc::new(Inner { database, disk, values, place }),
             usage: Mutex::new(usage),
             repaired: repaired.load(Ordering::Acquire),

@@ -1,6 +1,7 @@
 //! The code that storage engines with files share.
 //!
 //! - [`files`] keeps other processes and other users out of a directory, and makes names durable.
+//! - [`file_id`] finds out that an open file was deleted or replaced.
 //! - [`reclaim`] gives space back by copying, while commits go on.
 //! - [`refresh`] makes a scrub read the disk, not the page cache.
 //! - [`replace`] keeps the owner, the mode and the symlinks of a file that is replaced.
@@ -17,6 +18,7 @@ compile_error!(
 );
 
 pub mod deferred_delete;
+pub mod file_id;
 pub mod files;
 pub mod long_keys;
 pub mod poison;

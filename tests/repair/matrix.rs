@@ -40,6 +40,8 @@ enum Target {
     FjallTable,
     /// lmdb's `head` and fjall's `mark`.
     Head,
+    /// The first record in the file beside bbolt's database.
+    PageChecksums,
     MiddleEntry,
     LastEntry,
     Snapshot,
@@ -78,6 +80,7 @@ fn all_faults() -> Vec<Fault> {
         at(LastEntry, &[Bit, Zeros, Cut]),
         vec![Wiped(Initial::New), Wiped(Initial::Existing), RolledBack],
         at(OnlySnapshot, &[Bit]),
+        at(PageChecksums, &all),
         at(SavedIndex, &all),
         at(ValueBehindSavedIndex, &[Bit]),
     ]
@@ -160,6 +163,7 @@ impl Target {
                     .map(|path| (path, 16))
                     .collect()
             }
+            PageChecksums => vec![(member.data.join("member/snap/db.tmp.checksums"), 100)],
             MiddleEntry => entry(30),
             LastEntry => entry(1),
             Snapshot => vec![snapshot()],
@@ -176,7 +180,11 @@ impl Case {
 
     fn expected(&self, engine: &str) -> Expected {
         match (self.fault, self.is_running()) {
-            (At(SavedIndex, _), _) => Expected::NoRepair,
+            (At(SavedIndex, _) | At(PageChecksums, Missing), _) => Expected::NoRepair,
+            (At(PageChecksums, _), true) => Expected::RightData,
+            (At(SmallValue | LongValue | Head, Missing), true) if engine != "fjall" => {
+                Expected::Repair
+            }
             (At(Snapshot | Head | FirstEngineBlock, _), _) => Expected::RightData,
             (AppliedIndexBit | At(OnlySnapshot, _) | At(LastEntry, _), true) => Expected::RightData,
             (At(_, Missing) | Wiped(_), true) => Expected::RepairByNextStart,
@@ -327,6 +335,7 @@ impl Row for Case {
         match self.fault {
             // Only redb has a file for long values.
             At(LongValue, Cut | Missing | ReadError) => engine == "redb",
+            At(PageChecksums, _) => engine == "bbolt",
             At(FjallTable, _) => engine == "fjall",
             At(Head, _) => engine == "lmdb" || engine == "fjall",
             // Only a start reads the saved index.

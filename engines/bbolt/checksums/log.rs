@@ -16,6 +16,7 @@ use engine_api::EngineError;
 use engine_shared::files::{failed, remove_if_there};
 use engine_shared::replace::{beside, dir_of, own_like};
 use parking_lot::RwLock;
+use rustix::io::Errno;
 use twox_hash::XxHash3_64;
 
 use super::{Checksums, UNKNOWN};
@@ -32,12 +33,40 @@ const UNFINISHED_SUFFIX: &str = ".new";
 /// the records between them.
 const SLACK_BYTES: u64 = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 
-/// The checksums of the database `data` as of `meta`, and the file that has them. A log that cannot be read counts as
-/// missing, because it says nothing about the database.
-pub(crate) fn load(data: &Path, meta: &Meta) -> Option<(Checksums, PathBuf)> {
-    [CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX].into_iter().find_map(|suffix| {
+/// The records that a log has before it gets its name. No crash tears them.
+const FIRST_RECORDS: usize = 2;
+
+/// The checksums of the database `data` as of `meta`, and the file that has them.
+///
+/// # Errors
+/// `Corrupt` if no log has them and one is damaged: new checksums would hide damage of the database. `Io`.
+pub(crate) fn load(data: &Path, meta: &Meta) -> Result<Option<(Checksums, PathBuf)>, EngineError> {
+    let mut result = Ok(None);
+    for suffix in [CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX] {
         let path = beside(data, suffix);
-        Some((replay(&fs::read(&path).ok()?, meta)?, path))
+        match read(&path, meta) {
+            Ok(Some(sums)) => return Ok(Some((sums, path))),
+            Ok(None) => {}
+            Err(error) => result = result.and(Err(error)),
+        }
+    }
+    result
+}
+
+fn read(path: &Path, meta: &Meta) -> Result<Option<Checksums>, EngineError> {
+    let replayed = match fs::read(path) {
+        Ok(log) => replay(&log, meta),
+        Err(error) => match Errno::from_io_error(&error) {
+            Some(Errno::NOENT) => Ok(None),
+            Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN | Errno::NODATA) => {
+                Err(error.to_string())
+            }
+            _ => return Err(failed("read", path, error)),
+        },
+    };
+    replayed.map_err(|cause| EngineError::Corrupt {
+        at: path.display().to_string(),
+        what: format!("{cause}; deleting this file accepts the database as it is, unverified"),
     })
 }
 
@@ -48,39 +77,61 @@ pub(crate) fn exists(data: &Path) -> bool {
 
 /// Removes the log at `path`, and an unfinished rewrite of it.
 pub(crate) fn remove(path: &Path) -> Result<(), EngineError> {
-    remove_if_there(path)?;
-    remove_if_there(&beside(path, UNFINISHED_SUFFIX))
+    // `remove_if_there` shortens a large file, which would count as damaged if a power loss brought its name back
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", path, error)),
+        _ => remove_if_there(&beside(path, UNFINISHED_SUFFIX)),
+    }
 }
 
 fn meta_bytes(meta: &Meta) -> Vec<u8> {
     meta.encode(0)[HEADER_BYTES..HEADER_BYTES + META_BYTES].to_vec()
 }
 
-/// Applies the records up to that of `meta`. `None` if the log ends or is damaged before it.
-fn replay(log: &[u8], meta: &Meta) -> Option<Checksums> {
-    let mut rest = log.strip_prefix(MAGIC)?;
+/// Applies the records up to that of `meta`. `None` if another program may have written `meta`. The error is damage
+/// that no crash explains.
+fn replay(log: &[u8], meta: &Meta) -> Result<Option<Checksums>, String> {
+    let mut rest = log.strip_prefix(MAGIC).ok_or("the magic number is wrong")?;
     let wanted = meta_bytes(meta);
     let mut sums = vec![UNKNOWN; meta.pages as usize];
-    let mut chain = 0;
-    loop {
-        let length = rest.try_get_u64_le().ok()?;
-        let mut body = rest.split_off(..length as usize)?;
-        chain = XxHash3_64::oneshot_with_seed(chain, body);
-        if rest.try_get_u64_le().ok()? != chain {
-            return None;
-        }
-        let found = body.split_off(..META_BYTES)?;
-        while !body.is_empty() {
-            let (first, count) = (body.try_get_u64_le().ok()?, body.try_get_u64_le().ok()?);
-            let run = body.split_off(..count.checked_mul(4)? as usize)?;
-            for (n, sum) in sums.iter_mut().skip(first as usize).take(count as usize).enumerate() {
-                *sum = u32_at(run, 4 * n);
-            }
-        }
+    let (mut chain, mut records) = (0, 0);
+    while let Some((found, after)) = apply_record(rest, &mut chain, &mut sums) {
         if found == wanted {
-            return Some(Checksums(RwLock::new(sums)));
+            return Ok(Some(Checksums(RwLock::new(sums))));
+        }
+        (rest, records) = (after, records + 1);
+    }
+    // A torn length cannot tell whether this record is the last. But if the meta is in the rest, its record and all
+    // before it were synced. Either part identifies the meta, and the damage may be in the other.
+    let (fields, hash) = wanted.split_at(META_BYTES - 8);
+    let has = |part: &[u8]| rest.windows(part.len()).any(|bytes| bytes == part);
+    if records < FIRST_RECORDS || has(fields) || has(hash) {
+        return Err(format!("the record at byte {} is damaged", log.len() - rest.len()));
+    }
+    Ok(None)
+}
+
+/// Applies the first record of `rest`, if it is whole. Answers its meta and the bytes after the record.
+fn apply_record<'l>(
+    mut rest: &'l [u8],
+    chain: &mut u64,
+    sums: &mut [u32],
+) -> Option<(&'l [u8], &'l [u8])> {
+    let length = rest.try_get_u64_le().ok()?;
+    let mut body = rest.split_off(..length as usize)?;
+    *chain = XxHash3_64::oneshot_with_seed(*chain, body);
+    if rest.try_get_u64_le().ok()? != *chain {
+        return None;
+    }
+    let meta = body.split_off(..META_BYTES)?;
+    while !body.is_empty() {
+        let (first, count) = (body.try_get_u64_le().ok()?, body.try_get_u64_le().ok()?);
+        let run = body.split_off(..count.checked_mul(4)? as usize)?;
+        for (n, sum) in sums.iter_mut().skip(first as usize).take(count as usize).enumerate() {
+            *sum = u32_at(run, 4 * n);
         }
     }
+    Some((meta, rest))
 }
 
 /// Writes the log of one database.

@@ -155,6 +155,7 @@ fn the_state_of_the_older_meta_page_is_verified_too() {
             assert_corrupt(try_open(directory(&data, &checksums).path(), &small(false)));
         }
     }
+    let [_, outdated] = files(dir.path());
     // after a reclaim, it has all rows
     engine.reclaim().unwrap();
     let [mut data, checksums] = files(dir.path());
@@ -165,7 +166,7 @@ fn the_state_of_the_older_meta_page_is_verified_too() {
     fs::write(dir.path().join(DATA), &data).unwrap();
     assert_corrupt(scrub(&engine));
     // without checksums for it, or without it, the file is damaged
-    assert_corrupt(try_open(directory(&data, &checksums[..20]).path(), &small(false)));
+    assert_corrupt(try_open(directory(&data, &outdated).path(), &small(false)));
     data[..2 * PAGE_BYTES].fill(0);
     assert_corrupt(try_open(directory(&data, &checksums).path(), &small(false)));
 }
@@ -186,20 +187,13 @@ fn another_file_of_the_same_shape_is_not_damaged() {
 }
 
 #[test]
-fn damaged_checksums_are_rebuilt_between_commits() {
+fn deleted_checksums_are_rebuilt_between_commits() {
     let mut rng = Rng::new(seed());
     for round in 0..40 {
         let sync_freelist = round % 2 == 0;
         let dir = tempdir().unwrap();
         commit(&open_small(dir.path(), sync_freelist), 1..=24);
-        let [data, mut checksums] = files(dir.path());
-        let at = rng.below(checksums.len() as u64) as usize;
-        if rng.one_in(2) {
-            checksums[at] ^= 1 << rng.below(8);
-        } else {
-            checksums.truncate(at);
-        }
-        let dir = directory(&data, &checksums);
+        fs::remove_file(dir.path().join(CHECKSUMS)).unwrap();
         let path = dir.path().join(DATA);
         let engine = open_small(dir.path(), sync_freelist);
         let mut n = 24;
@@ -246,4 +240,58 @@ fn a_scrub_reads_all_pages_in_use_and_lets_commits_and_reclaims_go_on() {
             scrubbed.unwrap();
         }
     }
+}
+
+#[test]
+fn each_flipped_bit_in_the_checksums_is_damage() {
+    let dir = tempdir().unwrap();
+    commit(&open_small(dir.path(), false), 1..=4);
+    let [_, whole] = files(dir.path());
+    let flipped = (0..whole.len()).map(|at| {
+        let mut checksums = whole.clone();
+        checksums[at] ^= 1 << (at % 8);
+        checksums
+    });
+    for checksums in flipped.chain([0, 8, 20].map(|length| whole[..length].to_vec())) {
+        fs::write(dir.path().join(CHECKSUMS), checksums).unwrap();
+        let error = try_open(dir.path(), &small(false)).err().expect("the damage is found");
+        assert!(matches!(&error, EngineError::Corrupt { at, .. } if at.ends_with(CHECKSUMS)));
+        assert!(error.to_string().contains("deleting this file accepts"), "{error}");
+    }
+}
+
+#[test]
+fn a_torn_last_record_is_no_damage_even_if_another_program_has_written_since() {
+    let dir = tempdir().unwrap();
+    let engine = open_small(dir.path(), false);
+    commit(&engine, 1..=2);
+    let [data, synced] = files(dir.path());
+    commit(&engine, [3]);
+    let [_, whole] = files(dir.path());
+    assert!(whole.starts_with(&synced));
+    let (_, ours) = newer_meta(&data);
+    let theirs = Meta { transaction: ours.transaction + 1, ..ours };
+    for at in synced.len()..whole.len() {
+        let mut torn = [whole[..at].to_vec(), whole.clone(), whole.clone()];
+        torn[1][at..].fill(0);
+        torn[2][synced.len()..at].fill(0);
+        for checksums in torn {
+            fs::write(dir.path().join(CHECKSUMS), checksums).unwrap();
+            let load = |meta| super::log::load(&dir.path().join(DATA), meta).unwrap();
+            assert!(load(&ours).is_some() && load(&theirs).is_none(), "byte {at}");
+        }
+    }
+}
+
+#[test]
+fn a_replaced_engine_leaves_the_checksums_of_its_successor_alone() {
+    let [dir, aside] = [(); 2].map(|()| tempdir().unwrap());
+    let old = open_small(dir.path(), false);
+    old.commit(&numbered(1), Durability::Buffered).unwrap();
+    commit(&open_small(aside.path(), false), 1..=3);
+    for name in [DATA, CHECKSUMS] {
+        fs::rename(aside.path().join(name), dir.path().join(name)).unwrap();
+    }
+    drop(old);
+    assert!(verify(&dir.path().join(DATA)).unwrap());
 }

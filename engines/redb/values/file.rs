@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::EngineError;
+use engine_shared::file_id::FileId;
 use engine_shared::files::{exists, failed, parent, private_file, sync_dir, write_parts};
 use engine_shared::replace::own_like;
 use engine_shared::write_back::WriteBack;
@@ -111,6 +112,11 @@ impl ValueFile {
 
     pub(crate) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Verifies that the path still leads to the open file.
+    pub(crate) fn verify_path(&self) -> Result<(), EngineError> {
+        FileId::of(&self.file, &self.path)?.verify(&self.path)
     }
 
     pub(crate) fn length(&self) -> u64 {

@@ -162,13 +162,15 @@ pub fn bbolt_engine(data: &[u8]) {
     assert_eq!(read(&engine), Some(expected));
 }
 
-/// The page checksums beside a sound database. It has to open whatever they hold.
+/// The page checksums beside a sound database. Whatever they hold, the database is not blamed.
 pub fn bbolt_checksums(data: &[u8]) {
     let dir = scratch::directory();
     let options = Options::defaults(&ABOUT);
     drop(Bbolt::open(dir.path(), &options).unwrap());
     fs::write(dir.path().join(format!("{DATA}{CHECKSUMS_SUFFIX}")), data).unwrap();
-    bounded(data, 16, || Bbolt::open(dir.path(), &options)).expect("the database is sound");
+    if let Err(error) = bounded(data, 16, || Bbolt::open(dir.path(), &options)) {
+        assert!(error.to_string().contains(CHECKSUMS_SUFFIX), "{error}");
+    }
 }
 
 fn rows(view: &dyn View, table: Table) -> Option<Rows> {
