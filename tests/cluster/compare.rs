@@ -78,6 +78,27 @@ fn an_outvoted_leader_reports_itself_and_is_replaced_on_request() {
 }
 
 #[test]
+fn an_outvoted_leader_lets_another_member_send_the_snapshot() {
+    on_redb(async {
+        let flags = [OFTEN, "--snapshot-count=20", "--snapshot-catchup-entries=5"];
+        let mut cluster = filled(3, &flags).await;
+        let right = restart_with(&mut cluster, 1, WRONG).await;
+        cluster.wait_logged(1, 0, OUTVOTED).await;
+        cluster.let_lead(1).await;
+        cluster.terminate(2).await;
+        for _ in 0..3 {
+            fill(&cluster.client(1), 50, 10).await;
+            logs_again(&cluster, 1, ROUND, 1).await;
+        }
+        cluster.run(2);
+        cluster.wait_logged(1, 0, "another member has to send the snapshot").await;
+        cluster.wait_logged(0, 0, "sent database snapshot").await;
+        cluster.wait_serving(2).await;
+        assert_eq!(local_value(&cluster.client(2)).await, right);
+    });
+}
+
+#[test]
 fn leases_and_users_are_compared_after_a_start_without_any_flag() {
     on_redb(async {
         let mut cluster = filled(3, &[]).await;

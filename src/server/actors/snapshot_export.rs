@@ -2,8 +2,10 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
+use engine_api::EngineError;
 use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
@@ -23,6 +25,13 @@ pub async fn export(
     applier: &Addr<Applier>,
     dir: &Path,
 ) -> Result<ExportedSnapshot, ExportError> {
+    // With a copy of this member's data, the wrong side could become the majority.
+    if shared.diverged.load(Ordering::Acquire) {
+        shared.snapshot_refused.notify_waiters();
+        let why =
+            "its data differs from the majority's, so another member has to send the snapshot";
+        return Err(EngineError::Unusable(why.to_owned()).into());
+    }
     let (reply, flushed) = oneshot::channel();
     applier.do_send(Flush(reply));
     flushed.await.map_err(|_| ExportError::Stopped)?;

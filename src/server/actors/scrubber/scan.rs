@@ -51,8 +51,7 @@ impl Scrubber {
             let mut pace = |bytes| if is_replaced() { ControlFlow::Break(()) } else { pace(bytes) };
             let Err(error) = engine.scrub(&mut pace) else { return Ok(None) };
             // An installation takes the files away before it publishes the new engine.
-            drop(this.shared.reclaiming.lock());
-            if is_replaced() {
+            if !this.shared.still_uses(&engine) {
                 return Ok(None);
             }
             match error.is_damage() {

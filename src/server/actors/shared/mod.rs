@@ -18,7 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 
 use arc_swap::ArcSwap;
+use engine_api::Engine;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::actors::exit::Exit;
@@ -74,6 +76,8 @@ pub struct Shared {
     pub nospace_raised: AtomicBool,
     /// Whether a majority of the voters has other data than this member, whose own checksums hold.
     pub diverged: AtomicBool,
+    /// Notified when a snapshot is refused because of `diverged`.
+    pub(crate) snapshot_refused: Notify,
     /// The index of the newest snapshot that this member has recorded since its start.
     pub snapshot: AtomicU64,
     /// The index of the newest snapshot that the applier has asked for.
@@ -141,6 +145,7 @@ impl Shared {
             lifted_live: AtomicU64::new(0),
             nospace_raised: AtomicBool::new(false),
             diverged: AtomicBool::new(false),
+            snapshot_refused: Notify::new(),
             snapshot: AtomicU64::new(0),
             snapshot_asked: AtomicU64::new(0),
             lowered: AtomicU64::new(0),
@@ -168,6 +173,12 @@ impl Shared {
         let version = self.published.load().members.cluster_version?;
         let ready = self.snapshot.load(Ordering::Acquire) >= self.lowered.load(Ordering::Acquire);
         Some(if ready { version } else { Version { minor: version.minor + 1, ..version } })
+    }
+
+    /// Whether `engine` is still the member's. It blocks until a running installation or defragmentation has ended.
+    pub fn still_uses(&self, engine: &Arc<dyn Engine>) -> bool {
+        let _settled = self.reclaiming.lock();
+        Arc::ptr_eq(engine, &self.published.load().engine)
     }
 
     /// A request ID that no other request of the cluster has.

@@ -132,3 +132,19 @@ fn history_that_a_compaction_takes_away_under_its_reader_is_an_error() {
     assert_eq!(count(4).unwrap(), 2);
     assert_eq!(history.value_at(b"k", 3).unwrap(), None);
 }
+
+#[test]
+fn an_engine_that_is_being_replaced_is_not_in_use() {
+    let shared = Bench::new().shared;
+    let old = shared.published.load().engine.clone();
+    assert!(shared.still_uses(&old));
+    let installing = shared.reclaiming.lock();
+    let (sender, answers) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(|| sender.send(shared.still_uses(&old)).unwrap());
+        answers.recv_timeout(std::time::Duration::from_millis(50)).unwrap_err();
+        shared.published.store(Bench::new().shared.published.load_full());
+        drop(installing);
+    });
+    assert_eq!(answers.recv(), Ok(false));
+}

@@ -40,6 +40,22 @@ pub struct Comparison {
 impl Comparison {
     /// Compares soon, and then about every `interval`, until the member stops.
     pub async fn run(self, interval: Duration) {
+        tokio::select! {
+            biased;
+            () = self.compare_every(interval) => {}
+            () = self.hand_over_for_snapshots() => {}
+        }
+    }
+
+    /// Only a leader sends snapshots. So if this member refuses one, another has to lead.
+    async fn hand_over_for_snapshots(&self) {
+        loop {
+            self.shared.snapshot_refused.notified().await;
+            self.member.hand_over().await;
+        }
+    }
+
+    async fn compare_every(&self, interval: Duration) {
         let metrics = self.member.metrics();
         // Up to half of the second wait is left out, so that members that start together do not read together.
         let second = interval - interval / 200 * (self.member.id().0 % 100) as u32;
@@ -81,7 +97,7 @@ impl Comparison {
 
     /// Verifies the engine. Damage stops the member for a repair.
     async fn scrub(&self) {
-        let member = self.member.clone();
+        let (member, shared) = (self.member.clone(), self.shared.clone());
         let scrubbing = blocking(move || {
             let engine = member.published().engine.clone();
             // A snapshot may replace the engine, and remove its files.
@@ -93,7 +109,7 @@ impl Comparison {
                 }
                 if is_in_use() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             });
-            scrubbed.err().filter(|_| is_in_use())
+            scrubbed.err().filter(|_| shared.still_uses(&engine) && !member.is_stopping())
         });
         if let Ok(Some(error)) = scrubbing.await
             && !self.exit.report_if_damage(&error)
