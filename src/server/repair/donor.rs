@@ -169,6 +169,10 @@ impl Donor {
     async fn prepare(&self, request: CopyRequest) -> Result<Url, DonorError> {
         let url = self.confirm(request).await?;
         let Health::Sound(offer) = self.health() else { return Err(DonorError::NotSound) };
+        // A barrier that is forwarded to the damaged member would only time out.
+        if request.barrier && self.member.leader() == Some(MemberId(request.member_id)) {
+            return Err(RequestError::NoLeader.into());
+        }
         // A full disk would stop this member too.
         let needed = copy_bytes(offer.live_bytes);
         if engine_shared::files::free_bytes(&self.dir).is_some_and(|free| free < needed) {
