@@ -19,7 +19,7 @@ use quorate_sim::report::Counts;
 use quorate_sim::world::World;
 use tokio::time::sleep;
 
-use super::{asked, log_if_asked, number};
+use super::{log_if_asked, number};
 
 /// Long enough for an election, or for a round of reports to the witnesses.
 const A_WHILE: Duration = Duration::from_secs(4);
@@ -338,10 +338,9 @@ fn a_majority_with_unreadable_wals_stays_out_and_loses_nothing() {
     });
 }
 
-/// Tries every other change of the disk. With `SIM_CRASH_POINTS` it tries all.
+/// No step may be skipped: the new WAL lacks its snapshot for only one of them.
 #[test]
 fn power_may_be_lost_at_every_step_of_a_repair() {
-    let step = if asked("SIM_CRASH_POINTS").is_some() { 1 } else { 2 };
     for damage in [damage_wal, damage_engine] {
         let is_in_repair = |change: &u64| {
             let change = *change;
@@ -357,7 +356,7 @@ fn power_may_be_lost_at_every_step_of_a_repair() {
                 });
             counts.0.contains_key("fault: power lost in a repair")
         };
-        let tried = (0..).step_by(step).take_while(is_in_repair).count();
-        assert!(tried * step > 40, "only {tried} steps");
+        let tried = (0..).take_while(is_in_repair).count();
+        assert!(tried > 40, "only {tried} steps");
     }
 }
