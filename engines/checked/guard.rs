@@ -24,6 +24,11 @@ pub(crate) fn put_version(version: Option<&[u8]>) -> Op {
     Op::Put { table: Table::Meta, key: Bytes::from_static(STORAGE_VERSION), value: value.into() }
 }
 
+/// Whether an older release fails to parse this stored version.
+pub(crate) fn locks_out(stored: &[u8]) -> bool {
+    stored.starts_with(ABSENT)
+}
+
 /// The operation for the inner engine.
 pub(crate) fn encode(op: &Op) -> Op {
     match op {

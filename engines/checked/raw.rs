@@ -81,6 +81,11 @@ impl RawView<'_> {
             )));
         }
         let root = format::decode_root(body).ok_or_else(damaged)?;
+        // The row's checksum covers only what readers get.
+        let stored = self.rows.get(Table::Meta, guard::STORAGE_VERSION)?;
+        if !stored.as_deref().is_some_and(guard::locks_out) {
+            return Err(self.corrupt(Table::Meta, guard::STORAGE_VERSION, MISMATCH));
+        }
         match self.rows.get(Table::Members, GUARD)?.as_deref() {
             Some([]) => Ok(Root { row: Some(row), ..root }),
             Some(_) => Err(self.corrupt(Table::Members, GUARD, MISMATCH)),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use engine_api::Table;
 use quorate::core::meta::CONSISTENT_INDEX;
 use quorate::core::repair::DamageKind;
+use quorate::core::storage_version::STORAGE_VERSION;
 use quorate_proto::etcdserverpb as pb;
 use quorate_sim::client::Client;
 use quorate_sim::damage::inject::{self, Backup, disk};
@@ -166,6 +167,17 @@ fn a_scrub_finds_what_nobody_reads() {
         let rows = limits::checked_rows(&script.world, B).expect("it has an engine");
         let (key, _) = rows.of(Table::Members).pop().expect("the checksums have a row there");
         damage_row(&script.world, B, Table::Members, key, RowFault::Missing);
+    });
+}
+
+#[test]
+fn a_storage_version_from_before_the_checksums_is_stale() {
+    check(With, "engine repaired", async |script: &mut Script| {
+        sleep(A_WHILE).await;
+        let engine = script.world.process(B).expect("it runs").access.member.now().engine.clone();
+        let plain = engine.view().unwrap().get(Table::Meta, STORAGE_VERSION).unwrap();
+        let fault = plain.map_or(RowFault::Missing, RowFault::Value);
+        damage_row(&script.world, B, Table::Meta, STORAGE_VERSION.into(), fault);
     });
 }
 
