@@ -59,6 +59,8 @@ impl DamagedDir {
             (None, raftpb::HardState::default(), false);
         let (mut changes, mut unbroken_until, mut has_founders) = (Vec::new(), 0, false);
         let read = wal::dump(&*self.disk, &self.wal_dir, |record| match record.kind {
+            // No checksum covers the type, so a later one may be a hard state with a flipped bit.
+            RecordKind::Metadata if metadata.is_some() => {}
             RecordKind::Metadata => metadata = walpb::Metadata::decode(record.data).ok(),
             RecordKind::State => {
                 state = raftpb::HardState::decode(record.data).unwrap_or(state);
