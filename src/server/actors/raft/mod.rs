@@ -659,8 +659,16 @@ impl Handler<ConfChanged> for RaftActor {
             return self.exit.fail("raft", &error);
         }
         self.show();
-        if let Some((proposer, result)) = waiting {
-            proposer.answer(result);
+        match waiting {
+            // No peer is left to tell this member of the commit again, so the answer waits until that is on disk.
+            Some((proposer, result))
+                if self.node.conf_state().voters == [self.shared.member_id.0] =>
+            {
+                let synced = self.wal.send(SyncCommit(None)).into_actor(self);
+                ctx.spawn(synced.map(move |_, _, _| proposer.answer(result)));
+            }
+            Some((proposer, result)) => proposer.answer(result),
+            None => {}
         }
         self.drive_soon(ctx);
     }
