@@ -82,6 +82,8 @@ pub struct Installer {
     /// The engine's files; `None` for an engine that has none.
     home: Option<Home>,
     open: OpenEngine,
+    /// Opens an engine that is filled while no WAL is written.
+    open_alone: OpenEngine,
     server: Version,
 }
 
@@ -94,7 +96,13 @@ impl Installer {
         open: OpenEngine,
         server: Version,
     ) -> Self {
-        Installer { disk, snaps, home, open, server }
+        Installer { disk, snaps, home, open_alone: open.clone(), open, server }
+    }
+
+    /// Sets how [`Installer::install_alone`] opens the engine that it fills.
+    #[must_use]
+    pub fn with_open_alone(self, open_alone: OpenEngine) -> Self {
+        Installer { open_alone, ..self }
     }
 
     /// Whether an installed engine outlives the process.
@@ -177,6 +185,25 @@ impl Installer {
     /// # Errors
     /// [`InstallError`].
     pub fn install(&self, snapshot: &raftpb::Snapshot) -> Result<Arc<dyn Engine>, InstallError> {
+        self.install_with(&self.open, snapshot)
+    }
+
+    /// As [`Installer::install`], at the full speed of the disk. For a start, which has no WAL syncs to hold up.
+    ///
+    /// # Errors
+    /// [`InstallError`].
+    pub fn install_alone(
+        &self,
+        snapshot: &raftpb::Snapshot,
+    ) -> Result<Arc<dyn Engine>, InstallError> {
+        self.install_with(&self.open_alone, snapshot)
+    }
+
+    fn install_with(
+        &self,
+        open_new: &OpenEngine,
+        snapshot: &raftpb::Snapshot,
+    ) -> Result<Arc<dyn Engine>, InstallError> {
         let index = index_of(snapshot);
         let Some(path) = self.snaps.received_db(index)? else {
             let path = self.snaps.dir().join(quorate_core::snap::db_name(index));
@@ -189,7 +216,7 @@ impl Installer {
         };
         let aside = home.installing();
         self.clear(home)?;
-        let engine = (self.open)(&aside)?;
+        let engine = open_new(&aside)?;
         self.fill(&*engine, &path, snapshot)?;
         // An engine knows its files by their names, which change now.
         drop(engine);

@@ -162,8 +162,10 @@ pub fn installer(
     let options = engine_api::Options::new(engine.about, &config.storage.engine_options)
         .map_err(|error| DirectoryError::Refused(format!("engine-options: {error}")))?;
     let home = engine.home(&config.member.data_dir);
+    let alone = options.clone().alone();
     let open: OpenEngine = Arc::new(move |dir| engine.open(dir, &options));
-    Ok(Installer::new(disk.clone(), snapshots.clone(), home, open, server_version()))
+    Ok(Installer::new(disk.clone(), snapshots.clone(), home, open, server_version())
+        .with_open_alone(Arc::new(move |dir| engine.open(dir, &alone))))
 }
 
 /// Reads the data directory. `initial_log` makes the log of a member that has none.
@@ -377,7 +379,7 @@ impl State {
         let State { engine, machine, unfinished, has_storage_version, .. } = self;
         // Closes the old engine, so that its files can go.
         drop(engine);
-        let engine = installer.install(snapshot)?;
+        let engine = installer.install_alone(snapshot)?;
         let mut state =
             State { engine, machine, unfinished, has_storage_version, saved_index: None };
         state.reread()?;
