@@ -116,7 +116,8 @@ pub fn copy_bytes(live_bytes: u64) -> u64 {
 /// The disk space for a repair: the copy, the engine that is made of it, and the first segment of a new WAL.
 pub fn repair_bytes(need: Need, live_bytes: u64) -> u64 {
     let wal = if need == Need::Barrier { SEGMENT_BYTES } else { 0 };
-    copy_bytes(live_bytes).saturating_mul(2).saturating_add(wal)
+    // An engine may round each value up to a power of two.
+    copy_bytes(live_bytes).saturating_add(live_bytes.saturating_mul(2)).saturating_add(wal)
 }
 
 #[cfg(test)]
