@@ -399,13 +399,13 @@ quorate:
   # Risk: with false, a damaged member stops until an operator replaces it.
   auto-repair: true
 
-  # Time between background scrubs, which read engine, WAL and snapshots and verify their checksums. 0: never.
+  # Nanoseconds between scrubs (24 h), which read engine, WAL and snapshots and verify their checksums. 0: never.
   # Risk: without scrubs, damage is found only when the data is needed.
-  scrub-interval: 24h
+  scrub-interval: 86400000000000
 
-  # Time between comparisons of keys, leases, users and members with the peers. They raise no alarm. 0: never.
+  # Nanoseconds between comparisons of keys, leases, users and members (1 h). They raise no alarm. 0: never.
   # Risk: each comparison reads all keys.
-  compare-interval: 1h
+  compare-interval: 3600000000000
 
   # As a learner, ask to become a voter once this member has caught up.
   # Risk: do not set it on a member that is meant to stay a learner.
