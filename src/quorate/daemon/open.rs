@@ -89,8 +89,9 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
     let mut node = assembly::restore_node(config, &mut found, shared::random())?;
     node.set_quarantined(initial_member.is_some());
     let (exit, exits) = Exit::new();
-    let shared =
-        share(config, &found, exit, tracer(config)?, founding_revision, initial_log.is_some());
+    // An earlier attempt may have taken the first tracer.
+    let tracer = process.tracer.take().map_or_else(|| tracer(config), |it| Ok(Some(it)))?;
+    let shared = share(config, &found, exit, tracer, founding_revision, initial_log.is_some());
     // Before raft runs: the leases of a leader would run out while their clients cannot reach it.
     if found.saved_index.is_some() {
         let (files, keys) = (found.engine.row_files(), found.machine.store.now().live_keys());
@@ -230,7 +231,7 @@ fn defragment(config: &Config, engine: &dyn Engine) -> Result<(), StartError> {
 }
 
 /// The tracer of calls, if the configuration asks for tracing.
-fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
+pub(super) fn tracer(config: &Config) -> Result<Option<Tracer>, StartError> {
     let tracing = &config.tracing;
     if !tracing.enabled {
         return Ok(None);

@@ -26,6 +26,7 @@ use crate::logging::with_causes;
 use crate::metrics::Metrics;
 use crate::peer::client::Dialer;
 use crate::repair::{self, Repair};
+use crate::spans::Tracer;
 use crate::storage::disk::{OsDisk, SharedDisk};
 use crate::storage::lock::DataDirLock;
 use crate::storage::repair::Marks;
@@ -42,6 +43,7 @@ pub(super) struct Process {
     pub(super) lock: DataDirLock,
     pub(super) sockets: Arc<[Socket]>,
     pub(super) dialer: Dialer,
+    pub(super) tracer: Option<Tracer>,
     pub(super) restart: Arc<Restart>,
     /// From the first repair until the member is ready.
     pub(super) standby: Option<Standby>,
@@ -83,6 +85,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
 impl Process {
     /// Locks and binds. Nothing is judged before that: the files of a running member would look damaged.
     async fn new(mut config: Config, inherited: reexec::Inherited) -> Result<Self, StartError> {
+        let tracer = open::tracer(&config)?;
         let disk: SharedDisk = Arc::new(OsDisk);
         let data_dir = config.member.data_dir.clone();
         let marks = Marks::new(disk.clone(), &data_dir);
@@ -117,6 +120,7 @@ impl Process {
             lock,
             sockets,
             dialer,
+            tracer,
             restart,
             standby: None,
             listener_failures,
