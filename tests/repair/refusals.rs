@@ -161,6 +161,7 @@ fn two_damaged_engines_copy_from_the_third() {
         cluster.heal();
         is_repaired(&mut cluster, B, 1).await;
         is_repaired(&mut cluster, C, 1).await;
+        assert!(metric(&cluster, A, "quorate_repair_copies_sent_total").await > 0.0);
     });
 }
 

@@ -87,6 +87,9 @@ struct Service {
 
 /// The donor's paths on the peer port.
 pub fn router(donor: Donor) -> Router {
+    for result in ["done", "failed"] {
+        donor.member.metrics().repair_copies.with(&[result]).increment(0);
+    }
     let service = Arc::new(Service { donor, sending_to: Mutex::default() });
     Router::new().route(wire::PATH, get(state).post(begin_copy)).with_state(service)
 }

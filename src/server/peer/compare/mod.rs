@@ -57,6 +57,9 @@ impl Comparison {
 
     async fn compare_every(&self, interval: Duration) {
         let metrics = self.member.metrics();
+        for result in ["equal", "partial", "different"] {
+            metrics.comparisons.with(&[result]).increment(0);
+        }
         // Up to half of the second wait is left out, so that members that start together do not read together.
         let second = interval - interval / 200 * (self.member.id().0 % 100) as u32;
         let waits =
