@@ -114,7 +114,8 @@ impl Shelf {
     pub fn open(&self, disk: &SharedDisk, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
         let failed = |source| EngineError::Io { what: format!("open {}", dir.display()), source };
         let name = dir.join(NAME);
-        let known = match disk.exists(&name).map_err(failed)? {
+        // A loss of power may keep the synced file, and lose the name of its directory.
+        let known = match disk.exists(dir).map_err(failed)? && disk.exists(&name).map_err(failed)? {
             true => read_file(&**disk, &name).map_err(failed)?.try_into().ok(),
             false => None,
         };
