@@ -431,6 +431,10 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
             | MdbError::Incompatible
             | MdbError::Problem),
         ) => corrupt(path, error.to_string()),
+        // A read fails its transaction only at a missing or invalid page. LMDB does not always report that first error.
+        heed::Error::Mdb(error @ MdbError::BadTxn) if doing == "read" => {
+            corrupt(path, error.to_string())
+        }
         heed::Error::Mdb(error @ (MdbError::Panic | MdbError::BadTxn)) => {
             EngineError::Poisoned(format!("{doing} {}: {error}", path.display()))
         }

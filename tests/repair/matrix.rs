@@ -350,6 +350,10 @@ impl Row for Case {
         if matches!(self.fault, At(SavedIndex | ValueBehindSavedIndex, _) | RolledBack) {
             return engine == "lmdb" && self.moment == Moment::Stopped;
         }
+        // LMDB rereads this block with each transaction.
+        if matches!(self.fault, At(FirstEngineBlock, Zeros)) && engine == "lmdb" {
+            return self.moment == Moment::RunningFollower;
+        }
         let mut engines = ENGINES.into_iter().filter(|engine| self.applies_to(engine)).cycle();
         // The quotient keeps each harm from always meeting the same moment.
         let moment = MOMENTS[(self.number + self.number / MOMENTS.len()) % MOMENTS.len()];
