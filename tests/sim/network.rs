@@ -296,6 +296,13 @@ impl Network {
         self.refresh();
     }
 
+    /// Ends a run. The dialer of each port holds the network, so neither would be freed otherwise.
+    pub fn unplug_all(&self) {
+        // Dropped outside of the lock, as in `unplug`.
+        let ports = std::mem::take(&mut self.state.lock().ports);
+        drop(ports);
+    }
+
     /// Tells every member whom it can reach.
     fn refresh(&self) {
         let state = self.state.lock();

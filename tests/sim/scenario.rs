@@ -130,6 +130,7 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
             Ok(ended) => ended.and_then(|()| world.history.borrow().check()),
             Err(_) => Err("somebody waits for ever".into()),
         };
+        world.network.unplug_all();
         let after = began.elapsed();
         if let Err(what) = ended {
             return Err(Violation { seed, after, what });
