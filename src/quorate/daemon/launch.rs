@@ -144,7 +144,9 @@ async fn end_quarantine(
 ) {
     let checked = match initial_member.is_alone() {
         true => initial_member.wait_for_dials(&net, heartbeat).await,
-        false => initial_member.wait_for_quorum(&net.dialer).await,
+        false => {
+            initial_member.with_dials(net.founder_dials.clone()).wait_for_quorum(&net.dialer).await
+        }
     };
     match checked {
         Ok(()) => raft.do_send(EndQuarantine),

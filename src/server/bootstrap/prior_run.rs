@@ -22,7 +22,7 @@ use crate::core::types::{ClusterId, MemberId};
 use crate::logging::rate_limit::Seldom;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster};
-use crate::peer::context::PeerContext;
+use crate::peer::context::{FounderDials, PeerContext};
 use crate::storage::initial_log::FOUNDING_TERM;
 use crate::storage::wal::RecoveredWal;
 
@@ -81,6 +81,7 @@ pub struct InitialMember {
     is_restored: bool,
     /// The revision of its store; `None` until the engine is open.
     revision: Option<i64>,
+    dials: FounderDials,
 }
 
 impl InitialMember {
@@ -100,6 +101,7 @@ impl InitialMember {
             // Only a restore writes a vote in this term.
             is_restored: log.hard_state.vote != 0,
             revision: None,
+            dials: FounderDials::default(),
         })
     }
 
@@ -107,6 +109,12 @@ impl InitialMember {
     #[must_use]
     pub fn with_revision(self, revision: i64) -> Self {
         InitialMember { revision: Some(revision), ..self }
+    }
+
+    /// Counts `dials` as answers. Raft also works for a member that can only be dialled.
+    #[must_use]
+    pub fn with_dials(self, dials: FounderDials) -> Self {
+        InitialMember { dials, ..self }
     }
 
     /// Asks the peers once. They need not answer.
@@ -186,6 +194,8 @@ impl InitialMember {
         answers: impl IntoIterator<Item = (u64, RemoteCluster)>,
     ) -> Result<bool, BootstrapError> {
         let mut heard = BTreeSet::from([self.own.0]);
+        let agrees = |(_, revision): &(&MemberId, &i64)| self.revision == Some(**revision);
+        heard.extend(self.dials.lock().iter().filter(agrees).map(|(peer, _)| peer.0));
         for (peer, cluster) in answers {
             if cluster.id != self.cluster_id {
                 continue;
@@ -247,7 +257,17 @@ mod tests {
             members,
             is_restored: false,
             revision: Some(50),
+            dials: FounderDials::default(),
         }
+    }
+
+    #[test]
+    fn a_dial_counts_as_an_answer_if_the_revisions_agree() {
+        let mut member = initial_member().with_revision(7);
+        member.dials.lock().extend([(MemberId(2), 7), (MemberId(3), 8)]);
+        assert!(!member.judge([]).unwrap());
+        member.dials.lock().insert(MemberId(4), 7);
+        assert!(member.judge([]).unwrap());
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The state that all parts of the members' network share: this member's identity, its raft, and the dialler.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -32,6 +33,9 @@ pub const MIN_CLUSTER_VERSION: &str = "3.0.0";
 const STRANGERS_TOLD_EVERY: Duration = Duration::from_secs(60);
 /// The pause before raft's full mailbox is tried again.
 const RETRY_FULL: Duration = Duration::from_millis(1);
+
+/// The founders that have dialled this member as a new one, each with its first revision.
+pub type FounderDials = Arc<parking_lot::Mutex<BTreeMap<MemberId, i64>>>;
 
 /// How the network behaves.
 #[derive(Clone, Copy, Debug)]
@@ -107,6 +111,7 @@ pub struct PeerContext {
     pub held_back: Seldom,
     /// The first member that has dialled this one by its cluster ID and member ID, but was not known here.
     pub unknown_peer: OnceLock<MemberId>,
+    pub founder_dials: FounderDials,
     headers: Vec<(&'static str, HeaderValue)>,
     head_lines: String,
 }
@@ -160,6 +165,7 @@ impl PeerContext {
             strangers: Seldom::every(STRANGERS_TOLD_EVERY),
             held_back: Seldom::every(STRANGERS_TOLD_EVERY),
             unknown_peer: OnceLock::new(),
+            founder_dials: Arc::default(),
             head_lines,
             headers: headers.map(|(name, value)| (name, header(&value))).into(),
         })

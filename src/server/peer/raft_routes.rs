@@ -356,6 +356,9 @@ async fn stream(
         }
         Ok(AttachResult::Yes) => {
             net.liveness.heard_v2(from, applies_v2);
+            if let Some(Ok(revision)) = text_of(&headers, witness::NEW_HEADER).map(str::parse) {
+                net.founder_dials.lock().insert(from, revision);
+            }
             let mut response = Response::new(Body::new(stream_body));
             net.add_witnessed(from, response.headers_mut());
             introduced(with_cluster(net, response))

@@ -303,12 +303,14 @@ impl Reader {
         let dialling = async {
             let connected = self.net.dialer.connect(url).await;
             let mut stream = connected.map_err(StreamError::Connect)?;
+            let is_new = self.net.witness.as_ref().and_then(|it| it.new_header_line(self.remote));
             let head = format!(
-                "GET /raft/stream/{}/{} HTTP/1.1\r\nHost: {}\r\n{}X-Raft-To: {}\r\n\r\n",
+                "GET /raft/stream/{}/{} HTTP/1.1\r\nHost: {}\r\n{}{}X-Raft-To: {}\r\n\r\n",
                 self.kind.path(),
                 self.net.local,
                 super::client::host(url),
                 self.net.head_lines(),
+                is_new.unwrap_or_default(),
                 self.remote
             );
             stream.write_all(head.as_bytes()).await?;

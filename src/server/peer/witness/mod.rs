@@ -27,6 +27,8 @@ use crate::storage::witness_file::WitnessFile;
 
 /// The header with the receiver's last report, as the sender has kept it.
 pub const HEADER: &str = "X-Quorate-Witnessed";
+/// The header of a founder's dial to a member that it has never seen serve, with the founder's first revision.
+pub(super) const NEW_HEADER: &str = "X-Quorate-Receiver-Is-New";
 /// Why a member takes no messages from a witness.
 pub const WHY_REFUSED: &str = "the receiver's WAL lacks an entry that the sender has witnessed";
 
@@ -99,6 +101,13 @@ impl Witness {
             let value = HeaderValue::try_from(report.to_string());
             headers.insert(HEADER, value.expect("numbers are a header value"));
         }
+    }
+
+    /// The line with [`NEW_HEADER`] for member `to`, if it applies.
+    pub(super) fn new_header_line(&self, to: MemberId) -> Option<String> {
+        let revision = self.shared.founding_revision?;
+        let is_new = self.shared.published.load().members.get(to)?.client_urls.is_empty();
+        is_new.then(|| format!("{NEW_HEADER}: {revision}\r\n"))
     }
 
     fn is_quarantined(&self) -> bool {
