@@ -61,6 +61,12 @@ fn above(path: &Path) -> &Path {
     }
 }
 
+/// Makes the name of `path` durable.
+fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
+    let parent = above(path);
+    disk.sync_dir(parent).map_err(FileError::at("sync", parent))
+}
+
 /// Makes `dir` and the missing directories above it, and syncs their names.
 fn create_dir_durably(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
     let parent = above(dir);

@@ -342,7 +342,7 @@ impl Installer {
     }
 
     fn sync_parent(&self, dir: &Path) -> Result<(), InstallError> {
-        self.sync(super::above(dir))
+        Ok(super::sync_parent(&*self.disk, dir)?)
     }
 
     fn sync(&self, dir: &Path) -> Result<(), InstallError> {

@@ -16,10 +16,10 @@ use quorate_core::repair::{DamageKind, Finding};
 pub use self::marks::Marks;
 pub use self::replace::{DAMAGED, ReceivedCopy, ReplaceError};
 pub use self::survey::Survey;
-use crate::FileError;
 use crate::disk::{Disk, OpenMode, SharedDisk, read_file};
 use crate::snap_dir::SnapDir;
 use crate::wal::WalError;
+use crate::{FileError, sync_parent};
 
 /// The files of a member whose engine and WAL are closed. The caller holds the lock of the directory.
 #[derive(Clone, Debug)]
@@ -70,11 +70,6 @@ fn write_durably(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), FileErr
     sync_parent(disk, path)?;
     file.write_at(text.as_bytes(), 0).map_err(FileError::at("write", path))?;
     file.sync_all().map_err(FileError::at("sync", path))
-}
-
-fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
-    let parent = crate::above(path);
-    disk.sync_dir(parent).map_err(FileError::at("sync", parent))
 }
 
 fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, FileError> {
