@@ -15,6 +15,7 @@ use crate::rig::client::Client;
 use crate::rig::cluster::{Cluster, Options};
 use crate::rig::net::Node;
 use crate::rig::process::Program;
+use crate::rig::wait_for;
 use crate::scenario::{fill, metric};
 
 const OFTEN: &str = "--compare-interval=200ms";
@@ -145,6 +146,11 @@ fn sound_members_are_equal_under_writes_and_compactions() {
             load.spawn(busy(cluster.client_within(node, Duration::from_secs(2)), node));
             load.spawn(grant_leases(cluster.client(node)));
         }
+        wait_for("a lease", || async {
+            let granted = metric(&cluster, 0, "etcd_debugging_lease_granted_total").await;
+            (granted > 0.0).then_some(()).ok_or_else(|| "none was granted".to_owned())
+        })
+        .await;
         for node in 0..3 {
             logs_again(&cluster, node, EQUAL, 3).await;
         }

@@ -177,6 +177,11 @@ fn a_repair_survives_kills() {
                 let is_reached =
                     if step.contains(' ') { log.contains(step) } else { dir.join(step).exists() };
                 if is_reached || log.contains("ready to serve") {
+                    // This directory may come and go between two looks. All other signs last.
+                    assert!(
+                        is_reached || step.ends_with(".installing") && log.contains(REPAIRED),
+                        "no repair reached {step}"
+                    );
                     break;
                 }
                 assert!(began.elapsed() < crate::rig::PATIENCE, "waited for {step}");
