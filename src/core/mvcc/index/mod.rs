@@ -15,6 +15,7 @@ pub mod bulk_load;
 mod leaf;
 mod leaf_deltas;
 mod node;
+mod scan;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use self::node::{Bounds, Node};
+pub use self::scan::Scan;
 use super::key_index::{KeyIndex, KeyRevision, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
