@@ -214,6 +214,10 @@ impl ResponseCharge {
     }
 }
 
+/// Marks the extensions of a response whose memory a pool or the watch hub accounts for.
+#[derive(Clone, Copy, Debug)]
+pub struct Reserved;
+
 /// The body of a response.
 pub struct MeteredResponse<B> {
     inner: B,

@@ -20,6 +20,7 @@ pub mod maintenance;
 mod offload;
 mod range_stream;
 mod request_buffer;
+pub mod request_message;
 pub mod request_stream;
 mod response_body;
 mod response_stream;

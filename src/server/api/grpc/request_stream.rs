@@ -14,7 +14,7 @@ use hyper::body::Body;
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::unary::length_of;
+use super::request_message::length_of;
 use crate::admission::metered_body::PREFIX;
 
 /// The longest part in which a body comes: the payload of an HTTP/2 frame.

@@ -10,7 +10,8 @@ use tower::Service as _;
 
 use crate::admission::metered_body;
 use crate::api::grpc;
-use crate::api::grpc::unary::{GrpcBody, UnaryServices, is_plain, receive};
+use crate::api::grpc::request_message::receive;
+use crate::api::grpc::unary::{GrpcBody, UnaryServices, is_plain};
 use crate::api::grpc::{RequestBuffer, RequestContext, deadline};
 use crate::metrics::Method;
 use crate::status;
