@@ -11,7 +11,7 @@ use std::path::Path;
 
 use prost::Message as _;
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "auth.proto",
     "election.proto",
     "health.proto",
@@ -24,6 +24,7 @@ const FILES: [&str; 12] = [
     "rpc.proto",
     "snap.proto",
     "wal.proto",
+    "admin.proto",
 ];
 
 /// Generates code from the .proto files into `out`: a file of types for each package, the JSON mapping, and the

@@ -27,6 +27,7 @@ clients! {
     etcdserverpb::maintenance_client::MaintenanceClient;
     etcdserverpb::watch_client::WatchClient;
     health::health_client::HealthClient;
+    quoratepb::admin_client::AdminClient;
     v3electionpb::election_client::ElectionClient;
     v3lockpb::lock_client::LockClient;
 }

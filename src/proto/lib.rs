@@ -64,6 +64,11 @@ pub mod snappb {
     include!("generated/snappb.rs");
 }
 
+/// Quorate's own service for operators (`quoratepb`).
+pub mod quoratepb {
+    include!("generated/quoratepb.rs");
+}
+
 /// The gRPC health protocol (`grpc.health.v1`).
 pub mod health {
     include!("generated/grpc.health.v1.rs");
