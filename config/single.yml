@@ -428,3 +428,7 @@ quorate:
   max-connection-age: 0
   # Nanoseconds that open calls and watches then have to end. 0: as long as they need.
   max-connection-age-grace: 0
+
+  # Bytes of memory for requests, replies, watch backlogs, proposals and caches; at least 67108864. 0: a quarter of the
+  # cgroup's limit or of RAM, at most 1 GiB. The index comes on top. Risk: with little, lists and large writes wait longer.
+  memory-budget-bytes: 0

@@ -179,6 +179,14 @@ fn flags_have_the_syntax_of_go() {
 }
 
 #[test]
+fn the_memory_budget_has_a_minimum() {
+    assert_eq!(flags(&["--memory-budget-bytes=67108864"]).memory_plan().total, 64 << 20);
+    let error = refused(&["--memory-budget-bytes=256"]);
+    assert!(error.to_string().contains("want at least 67108864 bytes"), "{error}");
+    assert_eq!(error.exit_code(), 2, "as for any invalid value of a flag");
+}
+
+#[test]
 fn help_and_version_are_asked_for_in_order() {
     for args in
         [&["-h"][..], &["--help"], &["--name", "a", "-help", "--nope"], &["--version", "-h"]]
@@ -496,7 +504,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
             "quorate: {engin: redb}",
             "unknown key engin (known are enable-v2, engine, engine-options, quota-physical-bytes, \
              auto-disarm-nospace, max-connection-age, max-connection-age-grace, transport-threads, discovery-service, \
-             wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote)",
+             wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, memory-budget-bytes)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

@@ -42,6 +42,7 @@ mod tmpfs;
 mod tools;
 
 mod abuse;
+mod admission;
 mod auth;
 mod bench;
 mod bench_engines;

@@ -332,6 +332,7 @@ pub const FLAGS: &[Flag] = &[
     flag("scrub-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.given.scrub_interval), "Time between background scrubs, which verify engine, WAL and snapshots; 0 never scrubs."),
     flag("compare-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.given.compare_interval), "Time between comparisons of keys, leases, users and members with the peers, which raise no alarm; 0 never compares."),
     flag("auto-promote", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.auto_promote), "As a learner, ask to become a voter once this member has caught up."),
+    flag("memory-budget-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.given.memory_budget_bytes), "Memory for requests, replies, watch backlogs, proposals and caches, at least 64 MiB; 0 stands for a quarter of the cgroup's limit or of RAM, at most 1 GiB."),
 ];
 
 #[cfg(test)]

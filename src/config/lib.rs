@@ -34,6 +34,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use engine_built_in::{self as engines, BuiltIn};
+use quorate_core::admission::MemoryPlan;
 use quorate_core::lease::CHECKPOINT_INTERVAL_MS;
 use quorate_core::quota::Quota;
 
@@ -91,6 +92,15 @@ impl Config {
     /// Whether damaged or lost data is replaced by a copy from a peer.
     pub fn auto_repair(&self) -> bool {
         self.given.auto_repair
+    }
+
+    /// The shares of the memory budget.
+    #[doc(hidden)]
+    pub fn memory_plan(&self) -> MemoryPlan {
+        match self.given.memory_budget_bytes {
+            0 => MemoryPlan::within(self.given.memory_limit),
+            bytes => MemoryPlan::new(bytes as usize),
+        }
     }
 
     /// The time between scrubs of this member's files; `None` for never.
@@ -498,6 +508,9 @@ pub struct Given {
     pub scrub_interval: Duration,
     pub compare_interval: Duration,
     pub auto_promote: bool,
+    pub memory_budget_bytes: u64,
+    /// The memory of the cgroup or the machine. The daemon sets it.
+    pub memory_limit: u64,
 }
 
 /// Host and port that peers are served on unless set.
@@ -678,6 +691,8 @@ impl Default for Config {
                 scrub_interval: Duration::from_hours(24),
                 compare_interval: Duration::from_hours(1),
                 auto_promote: false,
+                memory_budget_bytes: 0,
+                memory_limit: u64::MAX,
             },
         }
     }

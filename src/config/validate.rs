@@ -9,6 +9,8 @@ use engine_api::Options;
 use quorate_client::Endpoint;
 use quorate_flags::value::{list, or_default};
 
+use quorate_core::admission::MemoryPlan;
+
 use super::duration::GoDuration;
 use super::error::{ConfigError, Unlisted};
 use super::gates::Gate;
@@ -67,6 +69,16 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     }
     if config.listen.transport_threads > super::TRANSPORT_THREADS_MAX {
         return Err(ConfigError::TransportThreads(config.listen.transport_threads));
+    }
+    if (1..MemoryPlan::TOTAL_MIN as u64).contains(&config.given.memory_budget_bytes) {
+        return Err(ConfigError::FlagValue {
+            flag: "memory-budget-bytes",
+            value: config.given.memory_budget_bytes.to_string(),
+            what: format!(
+                "want at least {} bytes, or 0 to let the member choose",
+                MemoryPlan::TOTAL_MIN
+            ),
+        });
     }
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {

@@ -1,6 +1,7 @@
 //! The pure core: no actor, socket, file, clock or randomness. Time and input come in, messages and effects go out. So
 //! the same code runs under the actors and under a simulator.
 
+pub mod admission;
 pub mod alarm;
 pub mod apply;
 pub mod auth;

@@ -6,10 +6,6 @@
 
 use std::time::Duration;
 
-/// So many bytes may wait for the engine without any pause.
-const FREE_BYTES: usize = 16 << 20;
-/// With so many bytes more, the applier goes as fast as the engine.
-const EVEN_BYTES: usize = 16 << 20;
 /// The time of a smaller batch says little about the time for a byte.
 const TIMED_BYTES_MIN: usize = 1 << 20;
 /// The part that the last batch has in the engine's speed.
@@ -33,12 +29,13 @@ impl WriteThrottle {
     }
 
     /// The time from a group of entries that has changed `changed` bytes to the next, while `waiting` bytes wait for the
-    /// engine.
-    pub fn pause(&self, changed: usize, waiting: usize) -> Duration {
-        if waiting <= FREE_BYTES || self.bytes == 0.0 {
+    /// engine. There is no pause up to a quarter of `limit`. At half of it, the applier goes as fast as the engine.
+    pub fn pause(&self, changed: usize, waiting: usize, limit: usize) -> Duration {
+        let quarter = limit / 4;
+        if waiting <= quarter || self.bytes == 0.0 {
             return Duration::ZERO;
         }
-        let behind = (waiting - FREE_BYTES) as f64 / EVEN_BYTES as f64;
+        let behind = (waiting - quarter) as f64 / quarter as f64;
         Duration::from_secs_f64(changed as f64 * self.seconds / self.bytes * behind)
     }
 }
@@ -53,7 +50,11 @@ mod tests {
     fn the_pause_grows_with_the_change_and_with_what_waits() {
         let mut throttle = WriteThrottle::default();
         throttle.committed(MIB - 1, Duration::from_secs(9));
-        assert_eq!(throttle.pause(MIB, 64 * MIB), Duration::ZERO, "the speed is not known");
+        assert_eq!(
+            throttle.pause(MIB, 64 * MIB, 64 * MIB),
+            Duration::ZERO,
+            "the speed is not known"
+        );
         throttle.committed(4 * MIB, Duration::from_secs(1));
         // In MiB, MiB and milliseconds.
         for (changed, waiting, pause) in [
@@ -65,7 +66,7 @@ mod tests {
             (1, 64, 750),
             (0, 64, 0),
         ] {
-            let found = throttle.pause(changed * MIB, waiting * MIB);
+            let found = throttle.pause(changed * MIB, waiting * MIB, 64 * MIB);
             assert_eq!(found, Duration::from_millis(pause), "{changed} MiB, and {waiting} wait");
         }
     }
@@ -84,7 +85,7 @@ mod tests {
                     (waiting, began, commits) = (waiting - GROUP, now, commits + 1);
                 }
                 let since = Duration::from_millis(now - applied_at);
-                if waiting < 64 * MIB && since >= throttle.pause(GROUP, waiting) {
+                if waiting < 64 * MIB && since >= throttle.pause(GROUP, waiting, 64 * MIB) {
                     (waiting, applied_at) = (waiting + GROUP, now);
                 }
                 assert!(waiting > 0, "the engine has nothing to do");

@@ -31,6 +31,6 @@ pub use quorate_ctl as ctl;
 pub use quorate_proxy as proxy;
 pub use quorate_server::{
     access, actors, admission, api, assembly, auth, bootstrap, fatal, logging, member, metrics,
-    peer, repair, socket, spans, status, storage, tls,
+    peer, repair, scheduler, socket, spans, status, storage, tls,
 };
 pub use quorate_utl as utl;

@@ -13,6 +13,7 @@ pub mod bootstrap;
 pub mod member;
 pub mod peer;
 pub mod repair;
+pub mod scheduler;
 pub mod socket;
 pub mod status;
 pub mod tls;

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
-const LAYERS: [&str; 25] = [
+const LAYERS: [&str; 26] = [
     "core",
     "engines",
     "config",
@@ -13,6 +13,7 @@ const LAYERS: [&str; 25] = [
     "metrics",
     "spans",
     "storage",
+    "scheduler",
     "actors",
     "status",
     "tls",

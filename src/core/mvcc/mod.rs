@@ -148,6 +148,13 @@ impl Snapshot {
         self.index.live()
     }
 
+    /// The keys that a request for this key and range end would visit now.
+    pub fn keys_in(&self, key: &[u8], range_end: &[u8]) -> usize {
+        KeyRange::of(key, range_end).map_or(1, |KeyRange { from, to }| {
+            self.count(std::ops::Bound::Included(from), to, self.revision)
+        })
+    }
+
     /// Changes that the engine may not hold yet.
     pub fn uncommitted(&self) -> usize {
         self.pending.len() + self.committing.iter().map(Overlay::len).sum::<usize>()

@@ -52,7 +52,7 @@ impl Snapshot {
     }
 
     /// The number of keys between the bounds that exist at main revision `at`.
-    fn count(&self, from: Bound<&[u8]>, to: Option<&[u8]>, at: i64) -> usize {
+    pub(crate) fn count(&self, from: Bound<&[u8]>, to: Option<&[u8]>, at: i64) -> usize {
         self.index.count(from, to, at, at == self.revision)
     }
 

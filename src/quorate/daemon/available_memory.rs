@@ -1,7 +1,7 @@
-//! Finds out how much more memory this process can use, by the machine's memory and the limits of its cgroups.
+//! Finds out how much memory this process can use, by the machine's memory and the limits of its cgroups.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The memory controller of a version of cgroups.
 struct Controller {
@@ -38,26 +38,41 @@ pub(super) fn bytes() -> u64 {
 /// The available bytes by the files below `root`. `free` stands in for a missing `/proc/meminfo`.
 fn bytes_below(root: &Path, free: u64) -> u64 {
     let machine = field(&root.join("proc/meminfo"), "MemAvailable:").map_or(free, |kib| kib << 10);
-    [V1, V2].iter().filter_map(|controller| controller.available(root)).fold(machine, u64::min)
+    let left = |controller: &Controller| {
+        let used = |cgroup: &Path| field(&cgroup.join("memory.stat"), controller.anonymous);
+        let limits = controller.limits(root).into_iter();
+        limits.map(|(cgroup, limit)| limit.saturating_sub(used(&cgroup).unwrap_or(0))).min()
+    };
+    [V1, V2].iter().filter_map(left).fold(machine, u64::min)
+}
+
+/// The most that this process may ever use.
+pub(super) fn limit() -> u64 {
+    let machine = nix::sys::sysinfo::sysinfo().map_or(u64::MAX, |info| info.ram_total());
+    limit_below(Path::new("/"), machine)
+}
+
+fn limit_below(root: &Path, machine: u64) -> u64 {
+    let limits = [V1, V2].into_iter().flat_map(|controller| controller.limits(root));
+    limits.map(|(_, limit)| limit).fold(machine, u64::min)
 }
 
 impl Controller {
-    /// The least that the cgroup of this process and its ancestors have left. `None` if none has a limit.
-    fn available(&self, root: &Path) -> Option<u64> {
-        let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
+    /// The cgroup of this process and its ancestors, as far as they have a limit.
+    fn limits(&self, root: &Path) -> Vec<(PathBuf, u64)> {
+        let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).unwrap_or_default();
         let own = cgroups.lines().find_map(|line| {
             let (names, path) = line.split_once(':')?.1.split_once(":/")?;
             names.split(',').any(|name| name == self.name).then_some(Path::new(path))
-        })?;
+        });
+        let with_limit = |path: &Path| {
+            let cgroup = root.join(self.mount).join(path);
+            let number = |file| fs::read_to_string(cgroup.join(file)).ok()?.trim().parse().ok();
+            let limit: u64 = self.limits.iter().filter_map(number).min()?;
+            Some((cgroup, limit))
+        };
         // A container may see the host's path while its own cgroup is the mount's root. That is the last ancestor.
-        let mount = root.join(self.mount);
-        own.ancestors().filter_map(|path| self.available_in(&mount.join(path))).min()
-    }
-
-    fn available_in(&self, cgroup: &Path) -> Option<u64> {
-        let number = |file| fs::read_to_string(cgroup.join(file)).ok()?.trim().parse::<u64>().ok();
-        let limit = self.limits.iter().filter_map(number).min()?;
-        Some(limit.saturating_sub(field(&cgroup.join("memory.stat"), self.anonymous).unwrap_or(0)))
+        own.into_iter().flat_map(Path::ancestors).filter_map(with_limit).collect()
     }
 }
 
@@ -74,14 +89,18 @@ mod tests {
     const MEMINFO: (&str, &str) = ("proc/meminfo", "MemFree:   1 kB\nMemAvailable:   8 kB\n");
     const FREE: u64 = 1024;
 
-    fn available(files: &[(&str, &str)]) -> u64 {
+    fn root_with(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {
             let path = root.path().join(path);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        bytes_below(root.path(), FREE)
+        root
+    }
+
+    fn available(files: &[(&str, &str)]) -> u64 {
+        bytes_below(root_with(files).path(), FREE)
     }
 
     #[test]
@@ -124,5 +143,9 @@ mod tests {
             ("sys/fs/cgroup/memory/memory.stat", "rss 10\ntotal_rss 1000\n"),
         ];
         assert_eq!(available(&v1), 4000);
+        for files in [&v1[..], &v2] {
+            assert_eq!(limit_below(root_with(files).path(), 9000), 5000);
+            assert_eq!(limit_below(root_with(files).path(), 3000), 3000);
+        }
     }
 }

@@ -53,7 +53,7 @@ enum ExitReason {
 ///
 /// Ends by the signal that stopped it, as etcd does; exit code 1 if it could not start or go on. That includes
 /// damage in a running member, unless the program has called [`enable_reexec`].
-pub fn run(config: Config, _logging: Logging) -> ExitCode {
+pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
     crash::end_on_panic();
     if let Err(error) = signals::end_first_process() {
         tracing::warn!(%error, "signals do not end this process before it serves");
@@ -63,6 +63,7 @@ pub fn run(config: Config, _logging: Logging) -> ExitCode {
         return ExitCode::FAILURE;
     }
     memory::use_small_pages();
+    config.given.memory_limit = available_memory::limit();
     let ended = run_to_end(async {
         match proxy::is_wanted(&config) {
             Ok(false) => {}

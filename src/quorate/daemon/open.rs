@@ -25,6 +25,7 @@ use crate::core::types::Index;
 use crate::engines;
 use crate::peer::client::Dialer;
 use crate::peer::hashkv::HashClient;
+use crate::scheduler::Scheduler;
 use crate::spans::{self, Tracer};
 use crate::storage::disk::SharedDisk;
 use crate::storage::initial_log::{FOUNDING_TERM, InitialLog};
@@ -266,6 +267,7 @@ fn share(
     let published = PublishedState::of(&found.machine, found.engine.clone(), None);
     let mut shared = Shared::new(found.cluster_id, found.member_id, published);
     shared.exit = exit;
+    shared.scheduler = Scheduler::new(config.memory_plan(), true);
     shared.tracer = tracer;
     shared.founding_revision = founding_revision;
     shared.committed_at_start = Index(found.recovered.hard_state.commit);
@@ -276,6 +278,7 @@ fn share(
         "commit-index" = found.recovered.hard_state.commit,
         "applied-index" = found.machine.applied().0,
         revision = found.machine.store.now().revision(),
+        "memory-budget-bytes" = shared.scheduler.plan().total,
         "{}",
         if is_new { "starting local member" } else { "restarting local member" }
     );

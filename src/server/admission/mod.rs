@@ -1,4 +1,7 @@
 //! The limits that keep clients from exhausting a member.
 
+mod flow;
 pub mod memory_budget;
 pub mod metered_body;
+
+pub use flow::{flow_of, flow_of_user};

@@ -93,6 +93,11 @@ impl Principal {
         Principal { bearer: Some(bearer) }
     }
 
+    /// The user's name. `None` without a credential.
+    pub fn user(&self) -> Option<&str> {
+        self.bearer.as_ref().map(|bearer| &*bearer.user)
+    }
+
     /// Whether there is no credential.
     pub fn is_nobody(&self) -> bool {
         self.bearer.is_none()

@@ -4,6 +4,7 @@
 //! `lease.rs` keeps leases alive, `reconfig.rs` changes the members of the cluster, `watch.rs` opens streams of events,
 //! `defragment.rs` gives space back. Only these files know the actors and their state.
 
+mod admit;
 mod defragment;
 mod digest;
 mod lease;

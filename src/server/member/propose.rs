@@ -436,7 +436,7 @@ impl Member {
     }
 
     /// Why a command that was proposed at `started` got no answer.
-    fn timeout_cause(&self, started: Instant) -> RequestError {
+    pub(super) fn timeout_cause(&self, started: Instant) -> RequestError {
         let shared = &self.shared;
         let since = |id| shared.reachable.since(id).map(|at| shared.uptime_at(at).0);
         let why = reconfig::timeout_cause(

@@ -13,6 +13,7 @@ use crate::core::membership::Version;
 use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::Timestamp;
 use crate::metrics::Metrics;
+use crate::scheduler::Scheduler;
 use crate::spans::Tracer;
 
 /// The member and its settings.
@@ -40,6 +41,11 @@ impl Member {
     /// The metrics that this member's calls are counted in.
     pub fn metrics(&self) -> &'static Metrics {
         self.metrics
+    }
+
+    /// The queues for memory and reader threads.
+    pub fn scheduler(&self) -> &Arc<Scheduler> {
+        &self.shared.scheduler
     }
 
     /// The tracer of calls. `None` unless calls are traced.

@@ -426,6 +426,14 @@ catalogue! {
         "1 if checksums cover all data of the storage engine; 0 while they are added, and for the engine memory.";
     applier_queue: Gauge = "quorate_applier_queue", [], NONE,
         "Committed entries that wait to be applied.";
+    memory_budget: GaugeVec = "quorate_memory_budget_bytes", ["share"], NONE,
+        "The shares of the memory budget.";
+    memory_used: GaugeVec = "quorate_memory_used_bytes", ["share"], NONE,
+        "Bytes in use of each share of the memory budget.";
+    admission_waiting: GaugeVec = "quorate_admission_waiting", ["queue"], NONE,
+        "Requests that wait for memory or for a reader thread.";
+    admission_wait_seconds: HistogramVec = "quorate_admission_wait_seconds", ["queue"], exponential(0.001, 4.0, 9),
+        "Time in the queue, of requests that were queued.";
     connections_closed_for_room: Counter = "quorate_connections_closed_for_room_total", [], NONE,
         "Client connections closed because they held up memory, calls or descriptors that others needed.";
     engine_info: GaugeVec = "quorate_engine_info", ["engine"], NONE,

@@ -12,7 +12,8 @@ use crate::core::write_throttle::WriteThrottle;
 
 /// So many batches of changes may wait for the engine. With more, the applier waits.
 pub(super) const OVERLAY_BATCHES: usize = 10;
-/// Bytes of uncommitted values, in batches and before, at which the applier waits for the engine.
+/// Bytes of uncommitted values, in batches and before, at which the applier waits for the engine, however large
+/// the memory budget is.
 const OVERLAY_BYTES: usize = 64 << 20;
 
 /// So many bytes have come into the overlay, or have left for the engine, at this time.
@@ -70,7 +71,8 @@ impl Applier {
             }
             let (now, before) = (Instant::now(), self.machine.store.overlay_bytes());
             if let Some(last) = self.backlog.applied.as_ref().filter(|_| self.is_committing()) {
-                let end = last.at + self.backlog.throttle.pause(last.bytes, before);
+                let end =
+                    last.at + self.backlog.throttle.pause(last.bytes, before, self.overlay_limit());
                 if now < end {
                     self.backlog.timer = Some(ctx.run_later(end - now, Self::apply_held));
                     return;
@@ -87,6 +89,10 @@ impl Applier {
     fn overlay_is_full(&self) -> bool {
         let store = &self.machine.store;
         store.pending() >= OVERLAY_BATCHES * self.options.batch_limit
-            || store.overlay_bytes() >= OVERLAY_BYTES
+            || store.overlay_bytes() >= self.overlay_limit()
+    }
+
+    fn overlay_limit(&self) -> usize {
+        self.deps.shared.scheduler.plan().overlay.min(OVERLAY_BYTES)
     }
 }

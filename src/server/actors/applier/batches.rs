@@ -121,6 +121,7 @@ impl Applier {
         }
         let (waiting, dirty) = self.machine.waiting();
         self.metrics.overlay_writes.set(self.machine.store.now().uncommitted() as f64);
+        self.overlay_used.set(self.machine.store.overlay_bytes() as f64);
         let due = self.durable_wanted || !self.flushes.is_empty();
         let is_long = self.machine.store.pending_bytes() >= BATCH_BYTES;
         if (self.is_committing() && !is_long) || !(dirty || due) {

@@ -158,6 +158,7 @@ pub struct Applier {
     /// The callers that wait for the state at a later index.
     states_wanted: Vec<StateAt>,
     backlog: Backlog,
+    overlay_used: ::metrics::Gauge,
     /// The compaction whose slices are under way.
     compaction: Option<Compaction>,
     /// A snapshot has replaced the store that compactions below this revision belong to.
@@ -209,6 +210,7 @@ impl Applier {
             waiters: Waiters::default(),
             states_wanted: Vec::new(),
             backlog: Backlog::default(),
+            overlay_used: Metrics::global().memory_used.with(&["overlay"]),
             nospace: false,
             own_nospace: false,
             compaction: None,

@@ -26,7 +26,9 @@ use tokio::time::Instant;
 use crate::actors::exit::Exit;
 use crate::actors::lease::Deadlines;
 use crate::actors::peer_messages::Liveness;
+use crate::actors::spawn::blocks_here;
 use crate::actors::watch::Backlog;
+use crate::core::admission::MemoryPlan;
 use crate::core::membership::Version;
 use crate::core::mvcc::hash::{CompactionHashes, KvHash};
 use crate::core::mvcc::{ReadError, ValueReader};
@@ -35,6 +37,7 @@ use crate::core::repair::witness::{Ledger, Report};
 use crate::core::types::{ClusterId, Index, MemberId, Revision, Term};
 use crate::core::v2::StoreSnapshot;
 use crate::metrics::{InFlight, Metrics};
+use crate::scheduler::Scheduler;
 use crate::spans::Tracer;
 
 pub use clock::system_time;
@@ -90,6 +93,8 @@ pub struct Shared {
     pub founding_revision: Option<i64>,
     /// Where readers of the engine report damage. A start puts the member's own handle here.
     pub exit: Exit,
+    /// The memory budget and the reader threads. A start puts the configured one here.
+    pub scheduler: Arc<Scheduler>,
     /// `None` unless calls are traced.
     pub tracer: Option<Tracer>,
     /// Locked while a defragmentation runs, and while a snapshot replaces the engine. Both work on the same files.
@@ -152,6 +157,7 @@ impl Shared {
             committed_at_start: applied,
             founding_revision: None,
             exit: Exit::new().0,
+            scheduler: Scheduler::new(MemoryPlan::default(), !blocks_here()),
             tracer: None,
             reclaiming: Mutex::new(()),
             hub_backlog: Backlog::default(),

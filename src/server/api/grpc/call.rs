@@ -19,8 +19,9 @@ use super::deadline::{self, within};
 use super::{slow_log, traced};
 use crate::access::{Access, Authorize, AuthorizeAt};
 use crate::admission::memory_budget::Account;
-use crate::admission::metered_body;
+use crate::admission::{flow_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
+use crate::core::admission::Flow;
 use crate::member::Member;
 use crate::metrics::{CallType, GrpcCall, Method};
 use crate::spans::{self, Trace};
@@ -49,6 +50,11 @@ impl<'c> RequestContext<'c> {
     /// The credentials that the call shows.
     pub fn credentials(self) -> Credentials<&'c str> {
         Credentials::of(self.metadata, self.extensions)
+    }
+
+    /// The flow that the call's work is queued under.
+    pub fn flow(self, principal: &Principal) -> Flow {
+        flow_of(principal, self.account().map(Arc::as_ref))
     }
 
     /// The account of the connection, if it has one.

@@ -1,0 +1,90 @@
+//! The cost of a request: keys visited, and bytes read or written.
+
+use std::ops::AddAssign;
+
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+
+use crate::command::Command;
+use crate::mvcc::Snapshot;
+
+/// The work that a request has done, or may do.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Cost {
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+/// Each lane has queues of its own. So small requests never wait behind bulk work, and cannot starve it either.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Lane {
+    Small,
+    Bulk,
+}
+
+impl Cost {
+    /// The most that a request does on a transport thread.
+    pub const SMALL: Cost = Cost { keys: 1000, bytes: 64 << 10 };
+    /// A turn of bulk work: under a millisecond of CPU, and far more than the thread switches around it.
+    pub const SLICE: Cost = Cost { keys: 20_000, bytes: 256 << 10 };
+
+    /// A visit of a key takes about as long as reading and sending so many bytes.
+    const KEY_WEIGHT: u64 = 16;
+    /// The memory of a proposal beside its entry: the call, the decoded request and the reply.
+    const PROPOSAL_OVERHEAD: u64 = 2 << 10;
+    /// The memory of a deleted key: its tombstone and its event.
+    const CHANGE_OVERHEAD: u64 = 128;
+
+    /// Whether the keys or the bytes are above those of `limit`.
+    pub fn exceeds(self, limit: Cost) -> bool {
+        self.keys > limit.keys || self.bytes > limit.bytes
+    }
+
+    pub fn lane(self) -> Lane {
+        if self.exceeds(Cost::SMALL) { Lane::Bulk } else { Lane::Small }
+    }
+
+    /// Keys and bytes as a single number, in bytes.
+    pub fn weight(self) -> u64 {
+        self.keys.saturating_mul(Self::KEY_WEIGHT).saturating_add(self.bytes)
+    }
+
+    /// The memory that a write of this cost takes until it is applied.
+    pub fn proposal_bytes(self) -> usize {
+        (Self::PROPOSAL_OVERHEAD + self.keys * Self::CHANGE_OVERHEAD + self.bytes) as usize
+    }
+}
+
+impl AddAssign for Cost {
+    fn add_assign(&mut self, other: Cost) {
+        self.keys = self.keys.saturating_add(other.keys);
+        self.bytes = self.bytes.saturating_add(other.bytes);
+    }
+}
+
+/// The cost of a put, delete or transaction if it were applied to `store`. A transaction counts by its dearer branch.
+pub fn write_cost(command: &Command, store: &Snapshot) -> Cost {
+    let (keys, bytes) = match command {
+        Command::Put(put) => (1, put.encoded_len()),
+        Command::DeleteRange(delete) => {
+            (store.keys_in(&delete.key, &delete.range_end), delete.encoded_len())
+        }
+        Command::Txn(txn) => (txn_keys(txn, store), txn.encoded_len()),
+        _ => (0, 0),
+    };
+    Cost { keys: keys as u64, bytes: bytes as u64 }
+}
+
+fn txn_keys(txn: &pb::TxnRequest, store: &Snapshot) -> usize {
+    let op_keys = |op: &pb::RequestOp| match &op.request {
+        Some(Op::RequestRange(range)) => store.keys_in(&range.key, &range.range_end),
+        Some(Op::RequestDeleteRange(delete)) => store.keys_in(&delete.key, &delete.range_end),
+        Some(Op::RequestTxn(nested)) => txn_keys(nested, store),
+        Some(Op::RequestPut(_)) | None => 1,
+    };
+    let branch = |ops: &[pb::RequestOp]| ops.iter().map(op_keys).sum::<usize>();
+    let compared =
+        txn.compare.iter().map(|compare| store.keys_in(&compare.key, &compare.range_end));
+    compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
+}

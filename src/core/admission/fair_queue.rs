@@ -1,0 +1,306 @@
+//! Shares a limited resource, such as bytes of memory or reader threads, with max-min fairness.
+//!
+//! The next grant goes to the user who holds least, and there to the connection that holds least. Among equals, whoever
+//! has waited longest since their last grant goes first. The requests of a connection keep their order.
+//!
+//! If the chosen request does not fit, no other is chosen in its place: small requests would starve it. A request above
+//! the capacity is granted when nothing else is held.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustc_hash::FxHashMap;
+
+/// The requests of a user on a connection.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub struct Flow {
+    pub user: u64,
+    pub connection: u64,
+}
+
+/// Names a request that waits.
+#[derive(Clone, Copy, Debug)]
+pub struct Ticket {
+    flow: Flow,
+    number: u64,
+}
+
+/// A request whose turn has come. Its flow holds `amount` until [`FairQueue::release`].
+#[derive(Debug)]
+pub struct Grant<T> {
+    pub flow: Flow,
+    pub amount: usize,
+    pub request: T,
+}
+
+/// The least rank goes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    held: usize,
+    /// When the user or connection arrived or was served last, by [`FairQueue::clock`].
+    since: u64,
+}
+
+struct User {
+    rank: Rank,
+    /// Its connections that wait and may be served.
+    ready: BTreeSet<(Rank, u64)>,
+}
+
+struct Connection<T> {
+    rank: Rank,
+    /// Amounts and requests, by the numbers of their tickets.
+    waiting: BTreeMap<u64, (usize, T)>,
+}
+
+/// Who holds how much, and who waits. A flow that neither holds nor waits takes no memory.
+pub struct FairQueue<T> {
+    capacity: usize,
+    flow_max: usize,
+    held: usize,
+    waiting: usize,
+    /// Counts changes.
+    clock: u64,
+    users: FxHashMap<u64, User>,
+    connections: FxHashMap<Flow, Connection<T>>,
+    /// The users with a connection that is ready.
+    ready: BTreeSet<(Rank, u64)>,
+}
+
+impl<T> FairQueue<T> {
+    /// A flow that holds `flow_max` or more waits. That leaves room for others if it stalls.
+    pub fn new(capacity: usize, flow_max: usize) -> Self {
+        FairQueue {
+            capacity,
+            flow_max: flow_max.max(1),
+            held: 0,
+            waiting: 0,
+            clock: 0,
+            users: FxHashMap::default(),
+            connections: FxHashMap::default(),
+            ready: BTreeSet::new(),
+        }
+    }
+
+    /// The sum that all flows hold.
+    pub fn held(&self) -> usize {
+        self.held
+    }
+
+    /// The number of requests that wait.
+    pub fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// Whether a request waits for the capacity, and not just for its own flow.
+    pub fn is_contended(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes `amount` if it fits and overtakes nobody.
+    pub fn try_take(&mut self, flow: Flow, amount: usize) -> bool {
+        let held = self.connections.get(&flow).map_or(0, |connection| connection.rank.held);
+        let fits = !self.is_contended() && held < self.flow_max && self.has_room(amount);
+        if fits {
+            self.take(flow, amount);
+        }
+        fits
+    }
+
+    /// Takes `amount` whether or not it fits.
+    pub fn take(&mut self, flow: Flow, amount: usize) {
+        self.update(flow, |connection| connection.rank.held += amount);
+    }
+
+    /// Gives back what `flow` has taken or was granted.
+    pub fn release(&mut self, flow: Flow, amount: usize) {
+        self.update(flow, |connection| {
+            let left = connection.rank.held.checked_sub(amount);
+            connection.rank.held = left.expect("a flow releases no more than it holds");
+        });
+    }
+
+    /// Gives back all that is held.
+    pub fn release_all(&mut self) {
+        let held = self.connections.iter().map(|(flow, connection)| (*flow, connection.rank.held));
+        for (flow, amount) in held.collect::<Vec<_>>() {
+            self.release(flow, amount);
+        }
+    }
+
+    /// Queues a request for `amount`.
+    pub fn push(&mut self, flow: Flow, amount: usize, request: T) -> Ticket {
+        let number = self.clock;
+        self.update(flow, |connection| connection.waiting.insert(number, (amount, request)));
+        self.waiting += 1;
+        Ticket { flow, number }
+    }
+
+    /// Removes a request. `None` if it has been granted.
+    pub fn cancel(&mut self, Ticket { flow, number }: Ticket) -> Option<T> {
+        let (_, request) = self.update(flow, |connection| connection.waiting.remove(&number))?;
+        self.waiting -= 1;
+        Some(request)
+    }
+
+    /// Grants the request whose turn it is, if it fits.
+    pub fn pop(&mut self) -> Option<Grant<T>> {
+        let &(_, user) = self.ready.first()?;
+        let &(_, connection) = self.users[&user].ready.first()?;
+        let flow = Flow { user, connection };
+        let (_, &(amount, _)) = self.connections[&flow].waiting.first_key_value()?;
+        if self.held > 0 && !self.has_room(amount) {
+            return None;
+        }
+        let now = self.clock;
+        let (_, (_, request)) = self.update(flow, |connection| {
+            connection.rank = Rank { held: connection.rank.held + amount, since: now };
+            connection.waiting.pop_first()
+        })?;
+        self.waiting -= 1;
+        Some(Grant { flow, amount, request })
+    }
+
+    fn has_room(&self, amount: usize) -> bool {
+        self.held.saturating_add(amount) <= self.capacity
+    }
+
+    /// Changes a connection, and keeps its user, the sum and the ranks in step with it.
+    fn update<R>(&mut self, flow: Flow, change: impl FnOnce(&mut Connection<T>) -> R) -> R {
+        let rank = Rank { held: 0, since: self.clock };
+        self.clock += 1;
+        let user = self.users.entry(flow.user).or_insert(User { rank, ready: BTreeSet::new() });
+        let connection =
+            self.connections.entry(flow).or_insert(Connection { rank, waiting: BTreeMap::new() });
+        self.ready.remove(&(user.rank, flow.user));
+        user.ready.remove(&(connection.rank, flow.connection));
+
+        let before = connection.rank;
+        let result = change(connection);
+        let after = connection.rank;
+        self.held = self.held - before.held + after.held;
+        user.rank.held = user.rank.held - before.held + after.held;
+        if after.since != before.since {
+            user.rank.since = after.since;
+        }
+
+        if !connection.waiting.is_empty() && after.held < self.flow_max {
+            user.ready.insert((after, flow.connection));
+        } else if after.held == 0 {
+            self.connections.remove(&flow);
+        }
+        if !user.ready.is_empty() {
+            self.ready.insert((user.rank, flow.user));
+        } else if user.rank.held == 0 {
+            self.users.remove(&flow.user);
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn flow(user: u64, connection: u64) -> Flow {
+        Flow { user, connection }
+    }
+
+    fn granted(queue: &mut FairQueue<char>) -> String {
+        std::iter::from_fn(|| queue.pop()).map(|grant| grant.request).collect()
+    }
+
+    #[test]
+    fn users_take_turns_and_so_do_the_connections_of_each() {
+        let mut queue = FairQueue::new(1, 1);
+        for (flow, requests) in [(flow(1, 1), "abc"), (flow(1, 2), "ABC"), (flow(2, 3), "123")] {
+            for request in requests.chars() {
+                queue.push(flow, 1, request);
+            }
+        }
+        let mut order = String::new();
+        while let Some(grant) = queue.pop() {
+            assert!(queue.pop().is_none());
+            order.push(grant.request);
+            queue.release(grant.flow, 1);
+        }
+        assert_eq!(order, "a1A2b3BcC");
+    }
+
+    #[test]
+    fn flows_get_equal_amounts_and_not_equal_numbers_of_requests() {
+        let mut queue = FairQueue::new(16, 16);
+        for _ in 0..20 {
+            queue.push(flow(0, 1), 4, 'L');
+            queue.push(flow(0, 2), 1, 's');
+        }
+        assert_eq!(granted(&mut queue), "LssssLssss");
+    }
+
+    #[test]
+    fn a_request_above_the_capacity_is_not_overtaken_and_runs_alone() {
+        let mut queue = FairQueue::new(10, 10);
+        assert!(!queue.try_take(flow(0, 1), 11));
+        assert!(queue.try_take(flow(0, 1), 1));
+        queue.push(flow(0, 2), 99, 'L');
+        assert!(!queue.try_take(flow(0, 3), 1));
+        queue.push(flow(0, 3), 1, 's');
+        assert_eq!(granted(&mut queue), "");
+        queue.release(flow(0, 1), 1);
+        assert_eq!(granted(&mut queue), "L");
+        queue.release(flow(0, 2), 99);
+        assert_eq!(granted(&mut queue), "s");
+    }
+
+    #[test]
+    fn a_flow_at_its_limit_holds_up_only_itself() {
+        let mut queue = FairQueue::new(10, 2);
+        for request in "abc".chars() {
+            queue.push(flow(0, 1), 1, request);
+        }
+        assert_eq!(granted(&mut queue), "ab");
+        assert!(!queue.is_contended() && !queue.try_take(flow(0, 1), 1));
+        assert!(queue.try_take(flow(0, 2), 8));
+        queue.release_all();
+        assert_eq!(granted(&mut queue), "c");
+    }
+
+    #[test]
+    fn every_request_is_granted_in_its_flows_order_and_within_the_capacity() {
+        for seed in 0..200 {
+            let mut random = fastrand::Rng::with_seed(seed);
+            let mut queue = FairQueue::new(100, 25);
+            let mut waiting = BTreeMap::<u32, Ticket>::new();
+            let mut held: Vec<Grant<u32>> = Vec::new();
+            for step in 0..600 {
+                match if step < 300 { random.u8(..6) } else { 5 } {
+                    0..3 => {
+                        let flow = flow(random.u64(..3), random.u64(..3));
+                        let amount = if random.u8(..20) == 0 { 150 } else { random.usize(..40) };
+                        waiting.insert(step, queue.push(flow, amount, step));
+                    }
+                    3 => {
+                        if let Some((request, ticket)) = waiting.remove_entry(&random.u32(..=step))
+                        {
+                            assert_eq!(queue.cancel(ticket), Some(request), "seed {seed}");
+                        }
+                    }
+                    _ if held.is_empty() => {}
+                    _ => {
+                        let grant = held.swap_remove(random.usize(..held.len()));
+                        queue.release(grant.flow, grant.amount);
+                    }
+                }
+                while let Some(grant) = queue.pop() {
+                    let first = waiting.iter().find(|(_, ticket)| ticket.flow == grant.flow);
+                    assert_eq!(first.map(|(request, _)| *request), Some(grant.request));
+                    assert_eq!(queue.cancel(waiting.remove(&grant.request).unwrap()), None);
+                    assert!(queue.held() <= grant.amount.max(100), "seed {seed}");
+                    held.push(grant);
+                }
+                assert_eq!(queue.held(), held.iter().map(|grant| grant.amount).sum::<usize>());
+                assert_eq!(queue.waiting(), waiting.len());
+            }
+            assert!(queue.users.is_empty() && queue.connections.is_empty(), "seed {seed}");
+        }
+    }
+}

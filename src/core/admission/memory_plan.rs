@@ -1,0 +1,86 @@
+//! Divides the memory budget.
+//!
+//! The shares are fixed. So lists cannot take the memory that writes need, and no part waits for another's memory.
+
+/// The shares of the memory budget, in bytes. Each is a limit; a part that gains nothing from more memory takes less.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MemoryPlan {
+    pub total: usize,
+    /// Long replies, from their read until they are sent.
+    pub replies: usize,
+    /// Requests until they are answered, and small replies.
+    pub connections: usize,
+    /// Events on their way to watchers.
+    pub watch: usize,
+    /// Clients' writes that are proposed and not yet applied.
+    pub proposals: usize,
+    /// Writes that are applied and not yet in the engine.
+    pub overlay: usize,
+    /// The end of the raft log, for followers that lag.
+    pub raft_log: usize,
+    pub engine_cache: usize,
+    pub value_cache: usize,
+}
+
+impl MemoryPlan {
+    /// With less, a share would not hold two requests of etcd's default size limit.
+    pub const TOTAL_MIN: usize = 64 << 20;
+    /// Memory beyond this serves the member better as page cache.
+    const DERIVED_MAX: usize = 1 << 30;
+
+    /// Divides `total` bytes.
+    pub fn new(total: usize) -> Self {
+        let sixteenth = total / 16;
+        MemoryPlan {
+            total,
+            replies: 3 * sixteenth,
+            connections: 3 * sixteenth,
+            watch: 3 * sixteenth,
+            proposals: sixteenth,
+            overlay: 2 * sixteenth,
+            raft_log: 2 * sixteenth,
+            engine_cache: sixteenth,
+            value_cache: sixteenth,
+        }
+    }
+
+    /// The default for a process that may use `limit` bytes. Three quarters are left to the index and the page cache.
+    pub fn within(limit: u64) -> Self {
+        let quarter = usize::try_from(limit / 4).unwrap_or(usize::MAX);
+        MemoryPlan::new(quarter.clamp(Self::TOTAL_MIN, Self::DERIVED_MAX))
+    }
+
+    /// Each share with its name in metrics.
+    pub fn shares(&self) -> [(&'static str, usize); 8] {
+        [
+            ("replies", self.replies),
+            ("connections", self.connections),
+            ("watch", self.watch),
+            ("proposals", self.proposals),
+            ("overlay", self.overlay),
+            ("raft_log", self.raft_log),
+            ("engine_cache", self.engine_cache),
+            ("value_cache", self.value_cache),
+        ]
+    }
+}
+
+impl Default for MemoryPlan {
+    fn default() -> Self {
+        MemoryPlan::new(Self::DERIVED_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_shares_add_up_to_a_quarter_of_the_limit_within_bounds() {
+        for (limit, total) in [(0, 64), (128, 64), (1024, 256), (4096, 1024), (1 << 40, 1024)] {
+            let plan = MemoryPlan::within(limit << 20);
+            assert_eq!(plan.total, total << 20);
+            assert_eq!(plan.shares().iter().map(|(_, bytes)| bytes).sum::<usize>(), plan.total);
+        }
+    }
+}

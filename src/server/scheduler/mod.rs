@@ -1,0 +1,105 @@
+//! The queues in which clients' work waits for memory and for reader threads. `core::admission` decides their order.
+//!
+//! Raft and the applier never wait here.
+
+mod pool;
+mod readers;
+
+use std::num::NonZero;
+use std::sync::Arc;
+
+use metrics::{Gauge, Histogram};
+
+pub use self::pool::{Pool, Reservation};
+use self::readers::Readers;
+use crate::core::admission::{Flow, Lane, MemoryPlan};
+use crate::metrics::Metrics;
+
+/// The bytes that a lane may have in raft. A write waits for all that were proposed before it, so the rest waits here,
+/// where the order is fair. Of the smallest writes, this admits fewer than etcd's limit on unapplied entries.
+const PROPOSAL_WINDOW: usize = 8 << 20;
+/// Threads for small reads. They mostly wait for the disk.
+const SMALL_READERS: usize = 8;
+const BULK_READERS_MAX: usize = 8;
+
+/// The pools and reader threads of a member.
+pub struct Scheduler {
+    plan: MemoryPlan,
+    /// Memory for long replies.
+    pub replies: Pool,
+    /// Memory for the responses of watch streams. The rest of their share is for the hub's mailbox.
+    pub watch: Pool,
+    small_writes: Pool,
+    bulk_writes: Pool,
+    small_readers: Readers,
+    bulk_readers: Readers,
+}
+
+impl Scheduler {
+    /// Without `has_threads`, reads run on their caller's thread, as the simulator needs.
+    pub fn new(plan: MemoryPlan, has_threads: bool) -> Arc<Self> {
+        let metrics = Metrics::global();
+        for (share, bytes) in plan.shares() {
+            metrics.memory_budget.with(&[share]).set(bytes as f64);
+            metrics.memory_used.with(&[share]).increment(0.0);
+        }
+        let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let (small, bulk) = match has_threads {
+            true => (SMALL_READERS, (cpus / 2).clamp(1, BULK_READERS_MAX)),
+            false => (0, 0),
+        };
+        let window = (plan.proposals / 2).min(PROPOSAL_WINDOW);
+        Arc::new(Scheduler {
+            plan,
+            replies: Pool::new("replies", "replies", plan.replies),
+            watch: Pool::new("watch", "watch", plan.watch / 4 * 3),
+            small_writes: Pool::new("small_writes", "proposals", window),
+            bulk_writes: Pool::new("bulk_writes", "proposals", window),
+            small_readers: Readers::new("small_reads", small, quorate_sched::prompt),
+            bulk_readers: Readers::new("bulk_reads", bulk, || quorate_sched::lower_priority(5)),
+        })
+    }
+
+    /// The shares of the memory budget.
+    pub fn plan(&self) -> &MemoryPlan {
+        &self.plan
+    }
+
+    /// The memory for proposals.
+    pub fn writes(&self, lane: Lane) -> &Pool {
+        match lane {
+            Lane::Small => &self.small_writes,
+            Lane::Bulk => &self.bulk_writes,
+        }
+    }
+
+    /// Runs `read` on a reader thread when it is the turn of `flow`.
+    ///
+    /// The read needs no polling, so a client that stalls holds no thread. It is skipped if the future is dropped first.
+    pub fn read<T: Send + 'static, R: FnOnce() -> T + Send + 'static>(
+        &self,
+        lane: Lane,
+        flow: Flow,
+        read: R,
+    ) -> impl Future<Output = T> + Send + Unpin + use<T, R> {
+        match lane {
+            Lane::Small => self.small_readers.run(flow, read),
+            Lane::Bulk => self.bulk_readers.run(flow, read),
+        }
+    }
+}
+
+struct QueueMetrics {
+    waiting: Gauge,
+    wait_seconds: Histogram,
+}
+
+impl QueueMetrics {
+    fn of(queue: &str) -> Self {
+        let metrics = Metrics::global();
+        QueueMetrics {
+            waiting: metrics.admission_waiting.with(&[queue]),
+            wait_seconds: metrics.admission_wait_seconds.with(&[queue]),
+        }
+    }
+}

@@ -1,0 +1,1 @@
+//! The memory budget, and fairness between clients.
