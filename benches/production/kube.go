@@ -16,28 +16,49 @@ import (
 const apiServers = 3
 
 type resource struct {
-	prefix      string
-	least, most int // bytes of a value
-	clients     [apiServers]*clientv3.Client
-	revisions   []atomic.Int64
-	turn        atomic.Int64
+	name, prefix string
+	least, most  int // bytes of a value
+	clients      [apiServers]*clientv3.Client
+	revisions    []atomic.Int64
+	turn         atomic.Int64
+	stride       int // from one updated object to the next
 }
 
 type kube struct {
 	*run
 	leases, pods, events *resource
 	eventLease           clientv3.LeaseID
+	pagesMax             int          // if not 0, a list has so many pages, from a random pod on
 	watched              atomic.Int64 // acknowledged writes that each API server has to see
 }
 
-func (r *run) resource(name string, objects, least, most int) *resource {
-	s := &resource{prefix: "/registry/" + name + "/", least: least, most: most, revisions: make([]atomic.Int64, objects)}
-	for i := range s.clients {
-		s.clients[i] = r.client(name, i%len(r.members))
-	}
-	inParallel(objects, 100, func(int) error { return s.update(r.ctx) })
-	return s
+func newResource(name string, objects, least, most int) *resource {
+	return &resource{name: name, prefix: "/registry/" + name + "/", least: least, most: most, revisions: make([]atomic.Int64, objects), stride: 1}
 }
+
+// newKube creates the node leases, and so many pods.
+func (r *run) newKube(pods int) *kube {
+	k := &kube{run: r, leases: newResource("leases", r.settings["nodes"], 400, 600),
+		pods: newResource("pods", pods, 4000, 20000), events: newResource("events", 0, 500, 900)}
+	r.phase("", func() {
+		k.connect()
+		k.eventLease = must(r.admin(0).Grant(r.ctx, 3660)).ID
+		for _, s := range []*resource{k.leases, k.pods} {
+			inParallel(len(s.revisions), 100, func(int) error { return s.update(r.ctx) })
+		}
+	})
+	return k
+}
+
+func (k *kube) connect() {
+	for _, s := range []*resource{k.leases, k.pods, k.events} {
+		for i := range s.clients {
+			s.clients[i] = k.client(s.name, i%len(k.members))
+		}
+	}
+}
+
+func (s *resource) next() int { return int(s.turn.Add(1)) * s.stride % len(s.revisions) }
 
 func (s *resource) client() *clientv3.Client { return s.clients[rand.IntN(apiServers)] }
 
@@ -49,7 +70,7 @@ func (s *resource) object() string {
 
 // update writes the next object by compare-and-swap. One in 50 has a stale revision, reads, and tries again.
 func (s *resource) update(ctx context.Context) error {
-	i := int(s.turn.Add(1)) % len(s.revisions)
+	i := s.next()
 	name, revision := key(s.prefix, i), s.revisions[i].Load()
 	if revision > 0 && rand.IntN(50) == 0 {
 		revision--
@@ -86,13 +107,13 @@ func (k *kube) write(ctx context.Context, _ int) error {
 	return err
 }
 
-func (k *kube) watch(s *resource, revision int64, lag *series) {
+func (k *kube) watch(ctx context.Context, s *resource, revision int64, lag *series) {
 	for _, c := range s.clients {
-		replies := c.Watch(clientv3.WithRequireLeader(k.ctx), s.prefix, clientv3.WithPrefix(),
+		replies := c.Watch(clientv3.WithRequireLeader(ctx), s.prefix, clientv3.WithPrefix(),
 			clientv3.WithRev(revision+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify())
 		go func() {
 			for reply := range replies {
-				if reply.Err() != nil {
+				if reply.Err() != nil && ctx.Err() == nil {
 					k.countError("a watcher failed: %v", reply.Err())
 				}
 				for _, event := range reply.Events {
@@ -106,28 +127,40 @@ func (k *kube) watch(s *resource, revision int64, lag *series) {
 	}
 }
 
-func kubeFixed(r *run) {
-	kubeLoad(r, func(window context.Context, s *series, do call) {
-		r.openLoop(window, s, 8*float64(r.settings["percent"]), do)
-	})
+func (k *kube) list(ctx context.Context, i int) error {
+	var p pager
+	if k.pagesMax > 0 {
+		p.from = key(k.pods.prefix, rand.IntN(len(k.pods.revisions)))
+	}
+	for pages := 1; ; pages++ {
+		if err := p.next(ctx, k.pods.clients[i%apiServers], k.pods.prefix); p.from == "" || pages == k.pagesMax {
+			return err
+		}
+	}
 }
+
+func (r *run) fixedRate(window context.Context, s *series, do call) {
+	r.openLoop(window, s, 8*float64(r.settings["percent"]), do)
+}
+
+func kubeFixed(r *run) { r.newKube(r.settings["pods"]).load(r.fixedRate) }
 
 func kubeMax(r *run) {
-	kubeLoad(r, func(window context.Context, s *series, do call) { r.closedLoop(window, s, r.settings["n"], do) })
+	r.newKube(r.settings["pods"]).load(func(window context.Context, s *series, do call) { r.closedLoop(window, s, r.settings["n"], do) })
 }
 
-func kubeLoad(r *run, drive func(context.Context, *series, call)) {
-	admin := r.admin(0)
-	k := &kube{run: r, eventLease: must(admin.Grant(r.ctx, 3660)).ID,
-		leases: r.resource("leases", r.settings["nodes"], 400, 600),
-		pods:   r.resource("pods", r.settings["pods"], 4000, 20000),
-		events: r.resource("events", 0, 500, 900)}
+func (k *kube) load(drive func(context.Context, *series, call)) {
+	r, admin := k.run, k.admin(0)
+	k.connect()
+	k.watched.Store(0)
+	watching, stop := context.WithCancel(r.ctx)
+	defer stop()
 	named := func(name string) *series { return &series{name: name, timeout: 10 * time.Second} }
-	writes, gets, lists, other, lag := named("write"), named("get"), named("list of all pods"), named("other"), named("write to event")
+	writes, gets, lists, other, lag := named("write"), named("get"), named("list of pods"), named("other"), named("write to event")
 	var compactAt atomic.Int64
 	compactAt.Store(must(admin.Get(r.ctx, "now")).Header.Revision)
-	k.watch(k.leases, compactAt.Load(), lag)
-	k.watch(k.pods, compactAt.Load(), lag)
+	k.watch(watching, k.leases, compactAt.Load(), lag)
+	k.watch(watching, k.pods, compactAt.Load(), lag)
 	missing := func() float64 { return float64(apiServers*k.watched.Load()) - lag.succeeded() }
 	time.Sleep(settleTime)
 
@@ -138,13 +171,7 @@ func kubeLoad(r *run, drive func(context.Context, *series, call)) {
 		every(gets, 100, func(ctx context.Context, _ int) error {
 			return errOf(k.pods.client().Get(ctx, key(k.pods.prefix, rand.IntN(len(k.pods.revisions)))))
 		})
-		every(lists, 0.1, func(ctx context.Context, i int) error {
-			for p := new(pager); ; {
-				if err := p.next(ctx, k.pods.clients[i%apiServers], k.pods.prefix); p.from == "" {
-					return err
-				}
-			}
-		})
+		every(lists, 0.1, k.list)
 		every(other, 3, func(ctx context.Context, i int) error {
 			s := []*resource{k.leases, k.pods, k.events}[i%3]
 			return errOf(count(ctx, s.client(), s.prefix))

@@ -69,6 +69,8 @@ func (r *run) timed(s *series, due time.Time, i int, do call) {
 
 func (r *run) duration() time.Duration { return time.Duration(r.settings["seconds"]) * time.Second }
 
+func (r *run) deadline() time.Duration { return time.Duration(r.settings["deadline"]) * time.Second }
+
 // window ends after the scenario's seconds.
 func (r *run) window() context.Context {
 	ctx, cancel := context.WithTimeout(r.ctx, r.duration())

@@ -54,6 +54,7 @@ func usage() {
 	for _, s := range scenarios {
 		fmt.Fprintf(os.Stderr, "  %-20s %s\n", s.name, s.defaults)
 	}
+	fmt.Fprintf(os.Stderr, "  %-20s %s\n", matrixName, matrixDefaults)
 }
 
 func parseArguments(args []string) (servers []server, workloads []workload, err error) {
@@ -86,6 +87,14 @@ func parseArguments(args []string) (servers []server, workloads []workload, err 
 		asked = []string{"kube"}
 	}
 	for _, text := range asked {
+		if name, given, _ := strings.Cut(text, ","); name == matrixName {
+			matrix, err := parseMatrix(given)
+			if err != nil {
+				return nil, nil, err
+			}
+			workloads = append(workloads, matrix...)
+			continue
+		}
 		w, err := parseWorkload(text)
 		if err != nil {
 			return nil, nil, err
@@ -109,19 +118,28 @@ func compare(servers []server, workloads []workload) error {
 		return err
 	}
 	var failure error
-	for _, w := range workloads {
+	for at, w := range workloads {
+		if w.inMatrix && (at == 0 || !workloads[at-1].inMatrix) {
+			fmt.Println(verdictHeader)
+		}
 		results := make([][]result, len(servers))
 		for turn := 0; turn < *rounds*len(servers) && ctx.Err() == nil; turn++ {
 			round, i := schedule(turn, len(servers))
 			label, began := fmt.Sprintf("%s-%s-round%d", w.title, servers[i].name, round+1), time.Now()
 			outcome := execute(ctx, w, servers[i].binary, dir, filepath.Join(logs, url.QueryEscape(label)))
-			fmt.Fprintf(os.Stderr, "%s: %.0f s, %d errors %s\n", label, time.Since(began).Seconds(), outcome.errorCount(), outcome.Failure)
-			if outcome.Failure != "" || outcome.errorCount() > 0 {
-				failure = errors.New("some runs failed or had errors: see below their tables")
+			if w.inMatrix {
+				printVerdict(os.Stdout, w.title, servers[i].name, outcome)
+			} else {
+				fmt.Fprintf(os.Stderr, "%s: %.0f s, %d errors %s\n", label, time.Since(began).Seconds(), outcome.errorCount(), outcome.Failure)
+			}
+			if outcome.isBad() {
+				failure = errors.New("some runs failed or had errors: see their tables")
 			}
 			results[i] = append(results[i], outcome)
 		}
-		printTable(os.Stdout, w.title, servers, results)
+		if !w.inMatrix {
+			printTable(os.Stdout, w.title, servers, results)
+		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

@@ -21,11 +21,39 @@ func TestArguments(t *testing.T) {
 			t.Errorf("%s: got %v, %v", args, workloads, err)
 		}
 	}
-	for _, args := range []string{"kube", "a=/missing", "a=true a=true", "a=true cube", "a=true put,pods=1", "a=true put,n=0", "a=true -rounds=1"} {
+	for _, args := range []string{"kube", "a=/missing", "a=true a=true", "a=true cube", "a=true put,pods=1", "a=true put,n=0", "a=true -rounds=1",
+		"a=true neighbours,pods=1", "a=true neighbours,keys=x", "a=true large,members=3"} {
 		if _, _, err := parseArguments(strings.Fields(args)); err == nil {
 			t.Errorf("%s is accepted", args)
 		}
 	}
+}
+
+func TestTheMatrixHasFourRunsOfEachNeighbour(t *testing.T) {
+	all := must(parseMatrix("keys=100,deadline=7"))
+	if w := all[3]; len(all) != 40 || w.title != "neighbour-list,keys=50,conns=4" || w.settings["keys"] != 50 || w.settings["deadline"] != 7 {
+		t.Errorf("got %d runs, the fourth is %v", len(all), w)
+	}
+}
+
+func TestOnlyARunWithoutErrorsIsOK(t *testing.T) {
+	for want, r := range map[string]result{"| ok |": {}, "| FAILED ended |": {Failure: "ended"}, "| FAILED; 2 x lost |": {Errors: map[string]int{"lost": 2}}} {
+		var row strings.Builder
+		if printVerdict(&row, "title", "server", r); !strings.Contains(row.String(), want) {
+			t.Errorf("%q lacks %q", row.String(), want)
+		}
+	}
+}
+
+func TestAStoreThatDoesNotFitIsRefused(t *testing.T) {
+	defer func() {
+		if err, _ := recover().(error); err == nil || !strings.Contains(err.Error(), "lower mb") {
+			t.Errorf("got %v", err)
+		}
+	}()
+	r := newRun(t.Context(), t.TempDir(), map[string]int{})
+	r.settings["mb"] = int(r.freeDisk()/1e6) - 5000
+	r.needDisk(1)
 }
 
 func TestAMemberThatEndsFailsTheRun(t *testing.T) {

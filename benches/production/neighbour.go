@@ -33,6 +33,7 @@ func probe(dir, endpoint string) {
 	r.members = []*member{{clientURL: endpoint}}
 	c := r.client("probe", 0)
 	lease := must(c.Grant(r.ctx, 5)).ID
+	must(c.Put(r.ctx, "/leased", "", clientv3.WithLease(lease)))
 	events := c.Watch(r.ctx, "/probe")
 	window, stop := context.WithCancel(r.ctx)
 	var loops sync.WaitGroup
@@ -60,6 +61,10 @@ func probe(dir, endpoint string) {
 	stop()
 	loops.Wait()
 	failed := 0
+	if must(c.TimeToLive(r.ctx, lease)).TTL < 0 || must(c.Get(r.ctx, "/leased")).Count == 0 {
+		r.countError("the probe lost its lease")
+		failed++
+	}
 	for _, s := range append(all, lag) {
 		r.percentiles(s, 50, 99, 100)
 		failed += s.errors
@@ -96,7 +101,7 @@ var errEnough = errors.New("the scenario has done enough")
 // neighbour repeats do on n goroutines. Its first connection also carries ten small gets a second.
 func (r *run) neighbour(do func(ctx context.Context, c *clientv3.Client, worker int) error) {
 	client := r.pool("neighbour")
-	calls := &series{name: "neighbour call", timeout: 25 * time.Second}
+	calls := &series{name: "neighbour call", timeout: r.deadline()}
 	small := &series{name: "small get on its connection", timeout: 10 * time.Second}
 	cpu := r.besideProbe(func() {
 		began := time.Now()
@@ -125,16 +130,21 @@ func (r *run) neighbour(do func(ctx context.Context, c *clientv3.Client, worker 
 func noNeighbour(r *run) { r.besideProbe(func() { <-r.window().Done() }) }
 
 // undecoded drops a response after it has come whole. To decode 20 lists at once would take the client 12 GB.
-type undecoded struct{ encoding.CodecV2 }
+type undecoded struct {
+	encoding.CodecV2
+	bytesMin int
+}
 
-func (undecoded) Unmarshal(mem.BufferSlice, any) error { return nil }
+func (u undecoded) Unmarshal(response mem.BufferSlice, _ any) error {
+	return expect("bytes", min(response.Len(), u.bytesMin), u.bytesMin)
+}
 
 func listUnpaged(r *run) {
 	r.fill(data, r.settings["keys"], r.settings["bytes"])
 	all := &pb.RangeRequest{Key: []byte(data), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(data))}
 	r.neighbour(func(ctx context.Context, c *clientv3.Client, _ int) error {
 		return errOf(clientv3.RetryKVClient(c).Range(ctx, all, grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(1<<31-1),
-			grpc.ForceCodecV2(undecoded{encoding.GetCodecV2("proto")})))
+			grpc.ForceCodecV2(undecoded{encoding.GetCodecV2("proto"), r.settings["keys"] * r.settings["bytes"]})))
 	})
 }
 
@@ -145,10 +155,14 @@ func listStreamed(r *run) {
 		if err != nil {
 			return err
 		}
+		keys := 0
 		for chunk := range chunks {
-			err = chunk.Err()
+			if chunk.Err() != nil {
+				return chunk.Err()
+			}
+			keys += len(chunk.Kvs)
 		}
-		return err
+		return expect("keys", keys, r.settings["keys"])
 	})
 }
 
@@ -203,11 +217,13 @@ func logins(r *run) {
 	})
 }
 
-// watchAll starts n watchers of the data, calls then, and waits until each has had an event for each key.
+// watchAll starts n watchers of the data, at least one on each connection, calls then, and waits until each has had an event for each key.
 func (r *run) watchAll(option clientv3.OpOption, then func()) {
-	client, n, keys := r.pool("watcher"), r.settings["n"], r.settings["keys"]
+	client, n, keys := r.pool("watcher"), max(r.settings["n"], r.settings["conns"]), r.settings["keys"]
 	r.besideProbe(func() {
-		window, began := r.window(), time.Now()
+		began := time.Now()
+		window, stop := context.WithTimeout(r.ctx, r.deadline())
+		defer stop()
 		var events atomic.Int64
 		var started, done sync.WaitGroup
 		started.Add(n)
@@ -242,7 +258,7 @@ func oldWatchers(r *run) {
 
 func deletePrefix(r *run) {
 	r.fill(data, r.settings["keys"], r.settings["bytes"])
-	c, s := r.client("deleter", 0), &series{name: "delete", timeout: r.duration()}
+	c, s := r.client("deleter", 0), &series{name: "delete", timeout: r.deadline()}
 	r.watchAll(clientv3.WithPrevKV(), func() {
 		r.timed(s, time.Now(), 0, func(ctx context.Context, _ int) error { return errOf(c.Delete(ctx, data, clientv3.WithPrefix())) })
 		r.percentiles(s, 100)
@@ -252,8 +268,9 @@ func deletePrefix(r *run) {
 // expiry gives each lease a key, and a TTL with which all end within the same second.
 func expiry(r *run) {
 	const batch = 100
-	c, end := r.admin(0), time.Now().Add(time.Duration(r.settings["ttl"])*time.Second)
+	client, end := r.pool("neighbour"), time.Now().Add(time.Duration(r.settings["ttl"])*time.Second)
 	inParallel(r.settings["leases"]/batch, 250, func(b int) error {
+		c := client(b)
 		var puts []clientv3.Op
 		for i := range batch {
 			if time.Until(end) < 2*time.Second {
@@ -271,7 +288,7 @@ func expiry(r *run) {
 	r.besideProbe(func() {
 		left := int64(1)
 		for window := r.window(); left > 0 && window.Err() == nil; time.Sleep(250 * time.Millisecond) {
-			left = must(count(r.ctx, c, data)).Count
+			left = must(count(r.ctx, client(0), data)).Count
 		}
 		r.report("keys of expired leases left", float64(left))
 		r.report("seconds after their end", time.Since(end).Seconds())

@@ -40,7 +40,7 @@ func history(r *run) {
 			r.fill(data, r.settings["keys"], 256)
 		}
 	})
-	r.readCosts("with history", data)
+	r.readCosts("with history", data, r.settings["keys"])
 }
 
 func listCosts(r *run) {
@@ -48,25 +48,43 @@ func listCosts(r *run) {
 		r.fill("/few/", 100_000, 64)
 		r.fill("/many/", 1_000_000, 64)
 	})
-	r.readCosts("100,000 keys", "/few/")
-	r.readCosts("1 M keys", "/many/")
+	r.readCosts("100,000 keys", "/few/", 100_000)
+	r.readCosts("1 M keys", "/many/", 1_000_000)
 }
 
 // readCosts reports the CPU time of a count and of a first page. Later pages of a list are read at a past revision.
-func (r *run) readCosts(label, prefix string) {
+func (r *run) readCosts(label, prefix string, keys int) {
 	c := r.admin(0)
-	past := must(c.Put(r.ctx, "/other", "")).Header.Revision - 1
-	time.Sleep(2 * time.Second)
 	cost := func(what string, options ...clientv3.OpOption) {
+		read := func() {
+			check(expect("keys", int(must(c.Get(r.ctx, prefix, append(options, clientv3.WithPrefix())...)).Count), keys))
+		}
+		read()
+		r.awaitIdle()
 		before, _ := r.usage()
 		calls := 0.0
 		for began := time.Now(); time.Since(began) < time.Second; calls++ {
-			must(c.Get(r.ctx, prefix, append(options, clientv3.WithPrefix())...))
+			read()
 		}
 		after, _ := r.usage()
-		r.report(fmt.Sprintf("%s: %s, CPU ms", label, what), (after-before)*1000/calls)
+		r.report(fmt.Sprintf("%s: %s, CPU us", label, what), (after-before)*1e6/calls)
+		r.report(fmt.Sprintf("%s: %s, per CPU second", label, what), calls/(after-before))
 	}
 	cost("count", clientv3.WithCountOnly())
 	cost("page", clientv3.WithLimit(500))
-	cost("page at a past revision", clientv3.WithLimit(500), clientv3.WithRev(past))
+
+	// The past is 1,000 writes to these keys ago. One in ten creates or deletes a key.
+	past := clientv3.WithRev(must(c.Get(r.ctx, "now")).Header.Revision)
+	inParallel(1000, 50, func(i int) error {
+		name := key(prefix, rand.IntN(keys))
+		switch i % 20 {
+		case 0:
+			return errOf(c.Delete(r.ctx, name))
+		case 1:
+			name += "-new"
+		}
+		return errOf(c.Put(r.ctx, name, value(64)))
+	})
+	cost("count at a past revision", clientv3.WithCountOnly(), past)
+	cost("page at a past revision", clientv3.WithLimit(500), past)
 }

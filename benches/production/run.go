@@ -29,14 +29,21 @@ func (r result) errorCount() (count int) {
 	return count
 }
 
+func (r result) isBad() bool { return r.Failure != "" || r.errorCount() > 0 }
+
 type run struct {
-	ctx      context.Context // ends when a member does
-	dir      string          // certificates and data directories
-	settings map[string]int
-	members  []*member
-	cleanups []func()
+	binary, logPrefix string
+
+	ctx       context.Context // ends when a member does
+	cancel    context.CancelCauseFunc
+	dir       string // certificates and data directories
+	settings  map[string]int
+	members   []*member
+	processes []*process // also those that have ended
+	cleanups  []func()
 
 	mu     sync.Mutex
+	label  string // of the phase
 	result result
 }
 
@@ -47,7 +54,7 @@ func newRun(ctx context.Context, dir string, settings map[string]int) *run {
 func (r *run) report(name string, value float64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.result.Measurements = append(r.result.Measurements, measurement{name, value})
+	r.result.Measurements = append(r.result.Measurements, measurement{r.label + name, value})
 }
 
 func (r *run) countError(format string, args ...any) { r.countErrors(fmt.Sprintf(format, args...), 1) }
@@ -56,8 +63,30 @@ func (r *run) countErrors(text string, times int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if times > 0 {
-		r.result.Errors[text] += times
+		r.result.Errors[r.label+text] += times
 	}
+}
+
+// phase puts name before the results of work, and then closes the clients that work has opened.
+func (r *run) phase(name string, work func()) {
+	setLabel := func(label string) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.label = label
+	}
+	if name != "" {
+		defer setLabel(r.label)
+		setLabel(name + ": ")
+	}
+	defer r.cleanUp(len(r.cleanups))
+	work()
+}
+
+func (r *run) cleanUp(keep int) {
+	for _, cleanup := range slices.Backward(r.cleanups[keep:]) {
+		cleanup()
+	}
+	r.cleanups = r.cleanups[:keep]
 }
 
 // snapshot is the result so far. Watchers may still be running.
@@ -76,12 +105,11 @@ func execute(ctx context.Context, w workload, binary, dir, logPrefix string) (ou
 		} else if failure != nil {
 			outcome.Failure = fmt.Sprint(failure)
 		}
-		for _, cleanup := range slices.Backward(r.cleanups) {
-			cleanup()
-		}
+		r.cleanUp(0)
 		debug.FreeOSMemory()
 	}()
-	r.startCluster(binary, logPrefix)
+	r.binary, r.logPrefix = binary, logPrefix
+	r.startCluster()
 	w.load(r)
 	return
 }
@@ -96,6 +124,13 @@ func check(err error) {
 func must[T any](value T, err error) T {
 	check(err)
 	return value
+}
+
+func expect(what string, got, want int) error {
+	if got != want {
+		return fmt.Errorf("got %d %s instead of %d", got, what, want)
+	}
+	return nil
 }
 
 func errOf[T any](_ T, err error) error { return err }

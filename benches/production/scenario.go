@@ -12,29 +12,38 @@ import (
 type scenario struct {
 	name, defaults string
 	load           func(*run)
+	size           string // the setting that the matrix of neighbours halves
 }
 
+func (s scenario) has(setting string) bool {
+	return strings.Contains(","+commonDefaults+","+s.defaults, ","+setting+"=")
+}
+
+func isComma(c rune) bool { return c == ',' }
+
 // README.md explains the settings.
-const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0"
+const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
 
 var scenarios = []scenario{
-	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut},
-	{"get", "members=3,keys=100000,n=200,conns=10,seconds=8", plainGet},
-	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100", kubeFixed},
-	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200", kubeMax},
-	{"neighbour-none", "", noNeighbour},
-	{"neighbour-list", "n=20,keys=10000,bytes=20000", listUnpaged},
-	{"neighbour-stream", "n=20,keys=10000,bytes=20000", listStreamed},
-	{"neighbour-pages", "n=50,keys=10000,bytes=20000", listPaged},
-	{"neighbour-count", "n=20,keys=500000,rounds=1", countKeys},
-	{"neighbour-sort", "n=20,keys=500000", newestKey},
-	{"neighbour-flood", "n=50,bytes=1000000,puts=3000", largePuts},
-	{"neighbour-watchers", "n=1000,conns=10,keys=2000,bytes=1000,seconds=25", oldWatchers},
-	{"neighbour-delete", "n=1,keys=500000,bytes=256,seconds=25", deletePrefix},
-	{"neighbour-expiry", "leases=50000,ttl=20", expiry},
-	{"neighbour-login", "n=20", logins},
-	{"history", "keys=100000,rounds=20", history},
-	{"history-lists", "", listCosts},
+	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
+	{"get", "members=3,keys=100000,n=200,conns=10,seconds=8", plainGet, ""},
+	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100", kubeFixed, ""},
+	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200", kubeMax, ""},
+	{"neighbour-none", "", noNeighbour, ""},
+	{"neighbour-list", "n=20,keys=10000,bytes=20000,deadline=25", listUnpaged, "keys"},
+	{"neighbour-stream", "n=20,keys=10000,bytes=20000,deadline=25", listStreamed, "keys"},
+	{"neighbour-pages", "n=50,keys=10000,bytes=20000,deadline=25", listPaged, "keys"},
+	{"neighbour-count", "n=20,keys=500000,rounds=1,deadline=25", countKeys, "keys"},
+	{"neighbour-sort", "n=20,keys=500000,deadline=25", newestKey, "keys"},
+	{"neighbour-flood", "n=50,bytes=1000000,puts=3000,deadline=25", largePuts, "bytes"},
+	{"neighbour-watchers", "n=1000,conns=10,keys=2000,bytes=1000,deadline=25", oldWatchers, "keys"},
+	{"neighbour-delete", "n=1,keys=500000,bytes=256,deadline=25", deletePrefix, "keys"},
+	{"neighbour-expiry", "leases=50000,ttl=20", expiry, "leases"},
+	{"neighbour-login", "n=20,deadline=25", logins, "n"},
+	{"history", "keys=100000,rounds=20", history, ""},
+	{"history-lists", "", listCosts, ""},
+	{"large", "mb=2000,seconds=20,nodes=5000,percent=100", large, ""},
+	{"transfer", "mb=500,nodes=5000,percent=100", transfer, ""},
 }
 
 // A workload is a scenario with its settings.
@@ -42,6 +51,7 @@ type workload struct {
 	title    string
 	settings map[string]int
 	load     func(*run)
+	inMatrix bool
 }
 
 // parseWorkload reads SCENARIO[,setting=number]...
@@ -51,14 +61,14 @@ func parseWorkload(text string) (workload, error) {
 	if at < 0 {
 		return workload{}, fmt.Errorf("there is no scenario %q: -help lists them", name)
 	}
-	settings, defaults := map[string]int{}, ","+commonDefaults+","+scenarios[at].defaults+","
-	for pair := range strings.FieldsFuncSeq(defaults+given, func(c rune) bool { return c == ',' }) {
+	settings := map[string]int{}
+	for pair := range strings.FieldsFuncSeq(commonDefaults+","+scenarios[at].defaults+","+given, isComma) {
 		key, value, _ := strings.Cut(pair, "=")
-		if !strings.Contains(defaults, ","+key+"=") {
+		if !scenarios[at].has(key) {
 			return workload{}, fmt.Errorf("%s has no setting %q: -help lists them", name, key)
 		}
 		least := 1
-		if key == "mbit" || key == "split" {
+		if key == "mbit" || key == "split" || key == "budget" {
 			least = 0
 		}
 		number, err := strconv.Atoi(value)
@@ -70,5 +80,8 @@ func parseWorkload(text string) (workload, error) {
 		}
 		settings[key] = number
 	}
-	return workload{text, settings, scenarios[at].load}, nil
+	if settings["mb"] > 0 && settings["members"] > 1 {
+		return workload{}, fmt.Errorf("%s needs members=1", name)
+	}
+	return workload{title: text, settings: settings, load: scenarios[at].load}, nil
 }

@@ -3,7 +3,6 @@ package main
 // CPU, memory and disk usage of the members, as the kernel counts them.
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -19,19 +18,32 @@ import (
 const (
 	serverMaxKiB   = 8 << 20
 	machineFreeKiB = 2 << 20
+	diskFreeBytes  = 10e9 // what the scenarios with large stores leave
+
+	peakMemory = "peak anonymous MiB, largest member"
 )
 
-// monitorMemory samples memory, and ends the run before the machine suffers.
-func (m *member) monitorMemory(ctx context.Context, cancel func(error)) {
-	for ; ctx.Err() == nil; time.Sleep(25 * time.Millisecond) {
-		now := m.proc("status", "RssAnon:")
-		m.peakKiB.Store(max(m.peakKiB.Load(), now))
-		if now > serverMaxKiB {
-			cancel(errors.New("killed a server that passed 8 GB"))
-		} else if procField("/proc/meminfo", "MemAvailable:") < machineFreeKiB {
-			cancel(errors.New("killed the servers, because the machine is short of memory"))
+// monitor samples the memory of a process, and ends the run before the machine suffers.
+func (r *run) monitor(p *process) {
+	for ; !p.hasEnded(); time.Sleep(25 * time.Millisecond) {
+		now := p.proc("status", "RssAnon:")
+		p.peakKiB.Store(max(p.peakKiB.Load(), now))
+		switch {
+		case now > serverMaxKiB:
+			r.cancel(errors.New("killed a server that passed 8 GB"))
+		case procField("/proc/meminfo", "MemAvailable:") < machineFreeKiB:
+			r.cancel(errors.New("killed the servers, because the machine is short of memory"))
+		case r.settings["mb"] > 0 && r.freeDisk() < diskFreeBytes:
+			r.cancel(errors.New("killed the servers to keep 10 GB of the disk free: lower mb, or set TMPDIR"))
 		}
 	}
+}
+
+// freeDisk is in bytes, and 0 if it is unknown.
+func (r *run) freeDisk() float64 {
+	var disk unix.Statfs_t
+	unix.Statfs(r.dir, &disk)
+	return float64(disk.Bavail) * float64(disk.Bsize)
 }
 
 func procField(path, name string) (value int64) {
@@ -41,8 +53,8 @@ func procField(path, name string) (value int64) {
 	return value
 }
 
-func (m *member) proc(file, name string) int64 {
-	return procField(fmt.Sprintf("/proc/%d/%s", m.pid, file), name)
+func (p *process) proc(file, name string) int64 {
+	return procField(fmt.Sprintf("/proc/%d/%s", p.cmd.Process.Pid, file), name)
 }
 
 func cpuOf(pid int) float64 {
@@ -60,7 +72,7 @@ func machineCPU() float64 {
 // usage is the CPU seconds and the MiB written to disk, of all members so far.
 func (r *run) usage() (cpu, written float64) {
 	for _, m := range r.members {
-		cpu += cpuOf(m.pid)
+		cpu += m.cpu()
 		written += float64(m.proc("io", "write_bytes:")) / (1 << 20)
 	}
 	return cpu, written
@@ -91,7 +103,7 @@ func (r *run) measure(load func()) float64 {
 			return nil
 		})
 	}
-	r.report("peak anonymous MiB, largest member", float64(peak)/1024)
+	r.report(peakMemory, float64(peak)/1024)
 	check(r.ctx.Err())
 	r.report("mapped files MiB, largest member", float64(mapped)/1024)
 	r.report("server CPU s, all members", cpu-cpu0)
@@ -101,6 +113,38 @@ func (r *run) measure(load func()) float64 {
 	r.report("data directories MiB, all members", float64(blocks)/2048)
 	r.report("new raft terms", float64(must(admin.Get(r.ctx, "term")).Header.RaftTerm-term))
 	return cpu - cpu0
+}
+
+// step is a phase that is timed as a whole. Processes may start and end in it.
+func (r *run) step(name string, work func()) {
+	began, cpu, peak := time.Now(), 0.0, int64(0)
+	for _, p := range r.processes {
+		cpu -= p.cpu()
+		p.peakKiB.Store(p.proc("status", "RssAnon:"))
+	}
+	r.phase(name, func() {
+		work()
+		for _, p := range r.processes {
+			cpu, peak = cpu+p.cpu(), max(peak, p.peakKiB.Load())
+		}
+		r.report("s", time.Since(began).Seconds())
+		r.report("server CPU s", cpu)
+		r.report("peak anonymous MiB", float64(peak)/1024)
+	})
+	// The table comes minutes later, and lacks a run that fails.
+	fmt.Fprintf(os.Stderr, "  %s: %.2f s, %.2f CPU s, %d MiB\n", name, time.Since(began).Seconds(), cpu, peak/1024)
+}
+
+// awaitIdle waits until the members use less than 2 % of a CPU, for at most 10 s.
+func (r *run) awaitIdle() {
+	const interval = 250 * time.Millisecond
+	for range 40 {
+		before, _ := r.usage()
+		time.Sleep(interval)
+		if after, _ := r.usage(); after-before < interval.Seconds()/50 {
+			return
+		}
+	}
 }
 
 // reportCost relates the members' CPU seconds to the requests that succeeded.

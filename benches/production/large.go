@@ -1,0 +1,173 @@
+package main
+
+// Large stores: load, restart and compaction; backup, restore and a joining member.
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"golang.org/x/sys/unix"
+)
+
+const podsPerTxn = 40
+
+func large(r *run) {
+	r.needDisk(1.1)
+	m, k := r.members[0], r.newKube(0)
+	k.fillPods()
+	load := func(name string) { r.phase(name, func() { k.load(r.fixedRate) }) }
+	start := func(name string) { r.step(name, func() { r.start(m, "new"); k.checkPods(0) }) }
+	load("kube")
+	r.step("stop", func() { m.stop(syscall.SIGTERM) })
+	start("start")
+	m.stop(syscall.SIGTERM)
+	evict(m.dir)
+	start("cold start")
+	load("cold kube")
+	m.stop(syscall.SIGKILL)
+	start("start after SIGKILL")
+
+	c := r.admin(0)
+	compact := func() {
+		must(c.Compact(r.ctx, must(c.Put(r.ctx, "compact_rev_key", "")).Header.Revision, clientv3.WithCompactPhysical()))
+	}
+	r.step("compaction of the last writes", compact)
+	k.putPods(c, len(k.pods.revisions)/20/podsPerTxn, func(int) int { return k.pods.next() })
+	r.step("compaction of 5 %", compact)
+}
+
+func transfer(r *run) {
+	r.needDisk(4) // the leader's store, the snapshot on both sides, and the new member's store
+	m, k, backup := r.members[0], r.newKube(0), r.file("backup.db")
+	defer os.Remove(backup)
+	k.fillPods()
+	k.stepBesideWrites("backup", func() {
+		from, to := must(r.admin(0).SnapshotWithVersion(r.ctx)).Snapshot, must(os.Create(backup))
+		defer from.Close()
+		defer to.Close()
+		r.report("MB", float64(must(io.Copy(to, from)))/1e6)
+	})
+	m.stop(syscall.SIGKILL)
+	check(os.RemoveAll(m.dir))
+	r.syncDisk()
+	r.step("restore", func() {
+		r.runTool("restore", slices.Concat(r.etcdutl(), []string{"snapshot", "restore", backup}, r.identity(m))...)
+	})
+	check(os.Remove(backup))
+	r.step("first start", func() { r.start(m, "new"); k.checkPods(0) })
+
+	// As a voter, the new member would stop all writes until it has the snapshot.
+	k.stepBesideWrites("join", func() {
+		leader := r.admin(0)
+		r.addMembers(1)
+		must(leader.MemberAddAsLearner(r.ctx, []string{r.members[1].peerURL}))
+		r.start(r.members[1], "existing")
+		for learner := r.admin(1, redial); ; {
+			revision := must(leader.Get(r.ctx, "now")).Header.Revision
+			time.Sleep(100 * time.Millisecond)
+			if reply, err := learner.Get(r.ctx, "now", clientv3.WithSerializable()); err == nil && reply.Header.Revision >= revision {
+				break
+			}
+		}
+		k.checkPods(1, clientv3.WithSerializable())
+	})
+}
+
+// etcdutl is the program of this name beside the server, or else the server's own command.
+func (r *run) etcdutl() []string {
+	if path, err := exec.LookPath(filepath.Join(filepath.Dir(must(exec.LookPath(r.binary))), "etcdutl")); err == nil {
+		return []string{path}
+	}
+	return []string{r.binary, "utl"}
+}
+
+// fillPods creates pods until the store has the scenario's size. Later updates are spread over all of them.
+func (k *kube) fillPods() {
+	k.step("fill", func() {
+		c, wanted, size := k.admin(0), k.settings["mb"]*1e6, 0
+		// The reported size lags behind the writes, so the bytes of the values count too.
+		for mean := (k.pods.least + k.pods.most) / 2; size < wanted; {
+			first, txns := len(k.pods.revisions), 1+(wanted-size)/(3*mean*podsPerTxn)
+			k.pods.revisions = append(k.pods.revisions, make([]atomic.Int64, txns*podsPerTxn)...)
+			k.putPods(c, txns, func(i int) int { return first + i })
+			size = max(len(k.pods.revisions)*mean, int(must(c.Status(k.ctx, k.members[0].clientURL)).DbSize))
+		}
+		k.report("pods", float64(len(k.pods.revisions)))
+		k.report("store MB", float64(size)/1e6)
+	})
+	k.pods.stride, k.pagesMax = 2654435761, 20 // a prime, so that each pod has its turn
+}
+
+// putPods writes so many transactions. pod chooses the pod of each put.
+func (k *kube) putPods(c *clientv3.Client, txns int, pod func(i int) int) {
+	inParallel(txns, 8, func(txn int) error {
+		var pods [podsPerTxn]int
+		var puts [podsPerTxn]clientv3.Op
+		for i := range pods {
+			pods[i] = pod(txn*podsPerTxn + i)
+			puts[i] = clientv3.OpPut(key(k.pods.prefix, pods[i]), k.pods.object())
+		}
+		reply, err := c.Txn(k.ctx).Then(puts[:]...).Commit()
+		if err == nil {
+			for _, i := range pods {
+				k.pods.revisions[i].Store(reply.Header.Revision)
+			}
+		}
+		return err
+	})
+}
+
+// checkPods waits for member i, which has to have all pods.
+func (k *kube) checkPods(i int, options ...clientv3.OpOption) {
+	reply := must(k.admin(i, redial).Get(k.ctx, k.pods.prefix, append(options, clientv3.WithPrefix(), clientv3.WithLimit(1))...))
+	check(expect("pods", int(reply.Count), len(k.pods.revisions)))
+}
+
+// stepBesideWrites is a step during which the writes of the scenario kube go on.
+func (k *kube) stepBesideWrites(name string, work func()) {
+	k.phase("", func() {
+		k.connect()
+		k.step(name, func() {
+			writes := &series{name: "write", timeout: 10 * time.Second}
+			window, stop := context.WithCancel(k.ctx)
+			defer stop()
+			var loop sync.WaitGroup
+			loop.Go(func() { k.fixedRate(window, writes, k.write) })
+			work()
+			stop()
+			loop.Wait()
+			k.percentiles(writes, 99, 100)
+		})
+	})
+}
+
+// needDisk fails the run unless the disk has room for so many copies of the store, and a WAL.
+func (r *run) needDisk(copies float64) {
+	if need, free := copies*float64(r.settings["mb"])*1e6+1e9, r.freeDisk(); free-need < diskFreeBytes {
+		panic(fmt.Errorf("%s has %.1f GB free, but the run needs %.1f GB and leaves 10: lower mb, or set TMPDIR", r.dir, free/1e9, need/1e9))
+	}
+}
+
+// evict drops the files below dir from the page cache.
+func evict(dir string) {
+	check(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		file := must(os.Open(path))
+		defer file.Close()
+		check(file.Sync()) // dirty pages would stay
+		return unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED)
+	}))
+}
