@@ -1,1 +1,3 @@
 //! The memory budget, and fairness between clients.
+
+mod writes;

@@ -154,3 +154,18 @@ fn a_client_that_does_not_read_delays_nobody_and_loses_nothing() {
         assert!(reply(&mut slow).json()["node"]["value"] == value);
     }
 }
+
+#[test]
+fn a_long_directory_comes_in_pieces_from_a_reader_thread() {
+    let dir = tempfile::tempdir().unwrap();
+    let member = Member::start(Program::Quorate, dir.path(), &[]);
+    let value = "x".repeat(50_000);
+    for key in 0..40 {
+        member.set(&format!("/long/{key}"), &value);
+    }
+    let listed = member.get("/v2/keys/long").json();
+    let nodes = listed["node"]["nodes"].as_array().unwrap();
+    assert_eq!(nodes.iter().filter(|node| node["value"] == value).count(), 40);
+    let page = crate::process::http(member.client, "GET", "/metrics", &[]).body;
+    assert!(page.contains("quorate_admission_wait_seconds_count{queue=\"bulk_reads\"} 7\n"));
+}

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::error::{Code, Error};
 use super::event::Event;
+use super::listing::Listing;
 use super::path::Path;
 use super::store::{Compare, Expiry, Store};
 use super::time::{Deadline, Timestamp};
-use super::tree::Listing;
 use super::value::Value;
 use crate::command::V2Request;
 

@@ -8,10 +8,11 @@ use serde::Deserialize;
 
 use super::error::{Code, Error};
 use super::json;
+use super::listing::Listing;
 use super::path::Path;
 use super::store::{Expiry, Store};
 use super::time::Timestamp;
-use super::tree::{Listing, Node};
+use super::tree::Node;
 use super::value::Value;
 use crate::command::V2Attributes;
 use crate::membership::{MemberRecord, Membership};

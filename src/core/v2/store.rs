@@ -8,11 +8,12 @@ use super::error::{Code, Error};
 use super::event::{Action, Event, View};
 use super::history::History;
 use super::json;
+use super::listing::Listing;
 use super::path::Path;
 use super::published::{AuthMode, PublishedTree};
 use super::stats::{Stats, count};
 use super::time::{Deadline, Timestamp};
-use super::tree::{Listing, Node, Tree};
+use super::tree::{Node, Tree};
 use super::value::Value;
 use super::watch::{Delivery, Watch, WatcherId, Watchers};
 

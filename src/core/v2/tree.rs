@@ -3,8 +3,8 @@
 use imbl::OrdMap;
 
 use super::error::{Code, Error};
-use super::event::{self, Fields, Names, View};
-use super::json;
+use super::event::{Fields, Names, View};
+use super::listing::Listing;
 use super::path::{self, Path, end_of, parent};
 use super::time::{Deadline, Timestamp};
 use super::value::Value;
@@ -71,7 +71,7 @@ impl Tree {
     }
 
     /// The same from a path on, which need not have a node.
-    fn nodes_from<'t>(
+    pub(super) fn nodes_from<'t>(
         &'t self,
         first: &Path,
     ) -> impl Iterator<Item = (&'t Path, &'t Node)> + use<'t> {
@@ -206,7 +206,7 @@ impl Tree {
 }
 
 /// The begin of the body of the reply to a get.
-const GET: &[u8] = br#"{"action":"get","node":"#;
+pub(super) const GET: &[u8] = br#"{"action":"get","node":"#;
 
 /// A file that a get has found.
 #[derive(Clone, Copy)]
@@ -225,91 +225,6 @@ impl File<'_> {
         out.extend_from_slice(GET);
         Fields::new(parts, self.node, now).write(out, Names::Client);
         out.extend_from_slice(b"}\n");
-    }
-}
-
-/// The reply to a get. It holds the tree as it was, so that its text can be made later and elsewhere.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Listing {
-    tree: Tree,
-    node: View,
-    recursive: bool,
-    now: Timestamp,
-}
-
-impl Listing {
-    /// The tree's index when the get was done.
-    pub fn index(&self) -> u64 {
-        self.tree.index
-    }
-
-    /// The node that was asked for.
-    pub fn node(&self) -> &View {
-        &self.node
-    }
-
-    /// The nodes in the directory, at every depth if the get was recursive. A directory stands before everything in
-    /// it, and names ascend. Hidden nodes are left out, with everything in them.
-    pub fn nodes(&self) -> impl Iterator<Item = View> {
-        let top = &self.node.path;
-        let end = end_of(top.parts());
-        let mut rest = self.tree.nodes_from(top);
-        // The first is the directory itself.
-        rest.next();
-        let mut left_out: Option<&Path> = None;
-        std::iter::from_fn(move || {
-            loop {
-                let (path, node) = rest.next().filter(|(path, _)| **path < end)?;
-                if let Some(above) = left_out.take().filter(|above| path.is_below(above.parts())) {
-                    rest = self.tree.nodes_from(&end_of(above.parts()));
-                    continue;
-                }
-                let hidden = path.is_hidden();
-                if hidden || !self.recursive && node.is_dir() {
-                    left_out = Some(path);
-                }
-                if !hidden {
-                    return Some(View::new(path, node, self.now));
-                }
-            }
-        })
-    }
-
-    /// The body of the HTTP response.
-    pub fn to_json(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(512);
-        out.extend_from_slice(GET);
-        self.node.open(&mut out, Names::Client);
-        // The directories whose end is not written yet, from the top: depth, indexes, and whether they have nodes.
-        let mut open = vec![(self.node.path.depth(), self.node.modified, self.node.created, false)];
-        let end = |out: &mut Vec<u8>, (_, modified, created, has_nodes)| {
-            if has_nodes {
-                json::close(out, b']');
-                out.push(b',');
-            }
-            event::close(out, modified, created);
-        };
-        for node in self.nodes() {
-            let depth = node.path.depth();
-            while let Some(before) = open.pop_if(|(above, ..)| *above >= depth) {
-                end(&mut out, before);
-                out.push(b',');
-            }
-            if let Some((.., has_nodes)) = open.last_mut()
-                && !std::mem::replace(has_nodes, true)
-            {
-                out.extend_from_slice(b"\"nodes\":[");
-            }
-            node.open(&mut out, Names::Client);
-            open.push((depth, node.modified, node.created, false));
-        }
-        while let Some(before) = open.pop() {
-            end(&mut out, before);
-            out.push(b',');
-        }
-        json::close(&mut out, b'}');
-        out.push(b'\n');
-        out
     }
 }
 

@@ -20,7 +20,7 @@ enum Sender {
 }
 
 impl Access {
-    /// Whether a request for keys may be done.
+    /// Whether a request for keys may be done, and the name of its user if it has proven one.
     ///
     /// # Errors
     /// If too many passwords wait to be compared.
@@ -28,17 +28,17 @@ impl Access {
         &self,
         request: &Parts,
         needs: v2::RequiredPermission<'_>,
-    ) -> Result<bool, Status> {
+    ) -> Result<(bool, Option<String>), Status> {
         let now = self.member.now();
         let accounts = Accounts(now.v2.tree());
         self.member.count_v2_get(accounts.have_directories());
         if !accounts.are_enabled() {
-            return Ok(true);
+            return Ok((true, None));
         }
         Ok(match self.sender(accounts, request).await? {
-            Sender::Guest => accounts.permit(None, needs),
-            Sender::User(user) => accounts.permit(Some(&user), needs),
-            Sender::Unknown => false,
+            Sender::Guest => (accounts.permit(None, needs), None),
+            Sender::User(user) => (accounts.permit(Some(&user), needs), Some(user.name)),
+            Sender::Unknown => (false, None),
         })
     }
 

@@ -22,6 +22,7 @@ use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::{self, Access};
 use crate::api::poll_if_woken::PollIfWoken;
 use crate::auth::identity::{Credentials, Principal};
+use crate::core::admission::Cost;
 use crate::core::auth::AuthError;
 use crate::core::command::Command;
 use crate::core::types::LeaseId;
@@ -42,6 +43,7 @@ impl Lease {
         &self,
         mut request: pb::LeaseGrantRequest,
         principal: Principal,
+        origin: RequestContext<'_>,
     ) -> Result<pb::LeaseGrantResponse, Status> {
         let member = &self.0.member;
         if request.id == 0 {
@@ -49,7 +51,24 @@ impl Lease {
         }
         let command = Command::LeaseGrant(request);
         member.check_quota(&command).await?;
+        let _admitted = member.admit_write(origin.flow(&principal), Cost::default()).await?;
         propose(&self.0, &principal, command).await
+    }
+
+    async fn revoke(
+        &self,
+        request: pb::LeaseRevokeRequest,
+        principal: Principal,
+        origin: RequestContext<'_>,
+    ) -> Result<pb::LeaseRevokeResponse, Status> {
+        let member = &self.0.member;
+        let keys = member.now().leases.get(LeaseId(request.id)).map_or(0, |it| it.key_count());
+        let cost = Cost { keys: keys as u64, bytes: 0 };
+        let _admitted = match member.limits().priority_revoke {
+            true => None,
+            false => Some(member.admit_write(origin.flow(&principal), cost).await?),
+        };
+        propose(&self.0, &principal, Command::LeaseRevoke(request)).await
     }
 
     /// As [`Lease::keep_alive`]. `None` if there is a caller to check, or anything to wait for.
@@ -246,7 +265,7 @@ impl Lease {
         origin: RequestContext<'_>,
         request: pb::LeaseGrantRequest,
     ) -> Result<ChargedResponse<pb::LeaseGrantResponse>, Status> {
-        let run = |r, principal| self.grant(r, principal);
+        let run = |r, principal| self.grant(r, principal, origin);
         run_unary(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await
     }
 
@@ -259,9 +278,7 @@ impl Lease {
         origin: RequestContext<'_>,
         request: pb::LeaseRevokeRequest,
     ) -> Result<ChargedResponse<pb::LeaseRevokeResponse>, Status> {
-        let run = |r, principal| async move {
-            propose(&self.0, &principal, Command::LeaseRevoke(r)).await
-        };
+        let run = |r, principal| self.revoke(r, principal, origin);
         run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
     }
 }

@@ -16,15 +16,17 @@ use http_body_util::BodyExt;
 use metrics::Counter;
 
 use super::form::Form;
+use super::listing;
 use super::metrics::MethodCounters;
 use super::params::{Call, Operation};
 use super::reply::{of_keys, of_request, refused, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
-use crate::actors::spawn::blocking;
 use crate::actors::v2_watchers::Events;
+use crate::admission::flow_of_user;
 use crate::admission::memory_budget::Account;
 use crate::admission::metered_body::PartialCharge;
+use crate::core::admission::{Cost, Flow};
 use crate::core::command::V2Request;
 use crate::core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
 use crate::member::Member;
@@ -32,8 +34,6 @@ use crate::metrics::Metrics;
 
 /// Go's limit on a form.
 const FORM_MAX: usize = 10 << 20;
-/// In a tree with more nodes the text of a directory is made apart from the thread that serves others.
-const LISTED_HERE_MAX: usize = 10_000;
 
 /// Gets, as the metrics of etcd count them.
 static GETS: LazyLock<Counter> = LazyLock::new(|| Metrics::global().store_reads.with(&["get"]));
@@ -70,14 +70,22 @@ async fn respond(
     {
         request.refresh = Some(true);
     }
-    if guard(member) == AuthMode::On {
+    let user = if guard(member) == AuthMode::On {
         let write = matches!(call.operation, Operation::Write(_));
         let needs = v2::RequiredPermission { key, write, recursive: call.recursive };
         let permitted = access.permit_v2(head, needs).await;
-        if !permitted.map_err(|error| Error::of_request(Code::RaftInternal, error.message()))? {
-            return Err(Error::of_request(Code::Unauthorized, "Insufficient credentials"));
+        match permitted.map_err(|error| Error::of_request(Code::RaftInternal, error.message()))? {
+            (true, user) => user,
+            (false, _) => {
+                return Err(Error::of_request(Code::Unauthorized, "Insufficient credentials"));
+            }
         }
-    }
+    } else {
+        None
+    };
+    let flow =
+        flow_of_user(user.as_deref(), head.extensions.get::<Arc<Account>>().map(Arc::as_ref));
+
     if !matches!(call.operation, Operation::Write(_))
         && let Some(account) = head.extensions.get::<Arc<Account>>()
     {
@@ -92,9 +100,9 @@ async fn respond(
             watch(member, Watch { path, recursive, stream: is_stream, since }).await
         }
         Operation::Get { with_quorum } => {
-            handled.count(get(member, &path, recursive, with_quorum)).await
+            handled.count(get(member, flow, &path, recursive, with_quorum)).await
         }
-        Operation::Write(request) => handled.count(write(member, request, is_short)).await,
+        Operation::Write(request) => handled.count(write(member, flow, request, is_short)).await,
     }
 }
 
@@ -110,9 +118,12 @@ fn guard(member: &Member) -> AuthMode {
 /// Proposes a write and waits until this member has applied it. With `is_short`, the reply leaves its nodes out.
 async fn write(
     member: &Arc<Member>,
+    flow: Flow,
     request: V2Request,
     is_short: bool,
 ) -> Result<Response, Error> {
+    let cost = Cost { keys: 1, bytes: (request.path.len() + request.value.len()) as u64 };
+    let _admitted = member.admit_write(flow, cost).await.map_err(of_request)?;
     let event = match member.propose_v2(request).await.map_err(of_request)? {
         Reply::Event(event) => event,
         other => unreachable!("a write is answered by {other:?}"),
@@ -179,6 +190,7 @@ enum GetResult {
 
 async fn get(
     member: &Arc<Member>,
+    flow: Flow,
     path: &Path,
     recursive: bool,
     with_quorum: bool,
@@ -200,20 +212,10 @@ async fn get(
     };
     member.count_v2_get(found.is_ok());
     GETS.increment(found.is_ok().into());
-    let (index, body) = match found? {
-        GetResult::File(index, body) => (index, body),
-        GetResult::Directory(listing) => (listing.index(), list(member, listing).await?),
-    };
-    Ok(of_keys(member, StatusCode::OK, index, body))
-}
-
-/// The text of a directory.
-async fn list(member: &Member, listing: Listing) -> Result<Vec<u8>, Error> {
-    if member.published().v2.tree().size() <= LISTED_HERE_MAX {
-        return Ok(listing.to_json());
-    }
-    let made = blocking(move || listing.to_json()).await;
-    made.map_err(|_| Error::of_request(Code::RaftInternal, "etcdserver: server stopped"))
+    Ok(match found? {
+        GetResult::File(index, body) => of_keys(member, StatusCode::OK, index, body),
+        GetResult::Directory(found) => listing::respond(member, flow, found),
+    })
 }
 
 /// Headers at once, then each event when it comes.

@@ -9,6 +9,7 @@ mod accounts;
 pub mod discovery;
 mod form;
 mod keys;
+mod listing;
 mod members;
 mod metrics;
 mod params;

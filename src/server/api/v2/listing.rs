@@ -1,0 +1,41 @@
+//! Sends a directory. A long one is written on reader threads, as fast as its client reads.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::response::Response;
+use futures_util::stream;
+use http::StatusCode;
+
+use super::reply::of_keys;
+use crate::admission::metered_body::Reserved;
+use crate::core::admission::{Cost, Flow, Lane};
+use crate::core::v2::{Listing, ListingWriter};
+use crate::member::Member;
+
+pub fn respond(member: &Member, flow: Flow, listing: Listing) -> Response {
+    let index = listing.index();
+    let mut attempt = ListingWriter::new(listing.clone());
+    let (whole, _) = attempt.piece(Cost::SMALL);
+    if attempt.is_done() {
+        return of_keys(member, StatusCode::OK, index, whole);
+    }
+    // It begins again, so that it holds no memory while it waits for some.
+    let state = (ListingWriter::new(listing), member.scheduler().clone());
+    let pieces = stream::unfold(state, move |(mut writer, scheduler)| async move {
+        if writer.is_done() {
+            return None;
+        }
+        let mut reservation = scheduler.replies.reserve(flow, Cost::SLICE.bytes as usize).await;
+        let write = move || {
+            let (piece, _) = writer.piece(Cost::SLICE);
+            reservation.resize(piece.capacity());
+            (reservation.attach(piece.into()), writer)
+        };
+        let (piece, writer) = scheduler.read(Lane::Bulk, flow, write).await;
+        Some((Ok::<_, Infallible>(piece), (writer, scheduler)))
+    });
+    let mut response = of_keys(member, StatusCode::OK, index, Body::from_stream(pieces));
+    response.extensions_mut().insert(Reserved);
+    response
+}
