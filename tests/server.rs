@@ -4,6 +4,8 @@
 //! docs/testing.md, "Writing a test that starts a member", says which helper to use.
 
 // What several suites need.
+#[path = "kit/apiserver.rs"]
+mod apiserver;
 #[path = "kit/check/mod.rs"]
 mod check;
 #[path = "kit/ctl.rs"]
@@ -64,6 +66,7 @@ mod formats;
 mod gateway;
 mod http2;
 mod intermediaries;
+mod kubernetes;
 mod limits;
 mod linearizability;
 mod members;

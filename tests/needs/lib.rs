@@ -31,6 +31,8 @@ pub enum Need {
     Openssl,
     /// Python with `venv` and `pip`.
     Python,
+    /// kube-apiserver, in a full run.
+    KubeApiserver,
     /// Any release of a program in `PATH`.
     Program(&'static str),
     /// A limit of so many open files. The soft limit is raised for it.
@@ -85,6 +87,10 @@ impl Need {
                 prints("python3", &["-c", "import ensurepip, venv"], ""),
                 "python3 with venv and pip is not in PATH",
             ),
+            Need::KubeApiserver => {
+                demand(is_set("TEST_FULL"), "kube-apiserver runs only in scripts/test --full")?;
+                Need::Program("kube-apiserver").probe()
+            }
             Need::Program(name) => demand(find(name).is_some(), &format!("{name} is not in PATH")),
             Need::OpenFiles(count) => {
                 (raise_open_files() >= count).then_some(()).ok_or_else(|| {

@@ -1,0 +1,97 @@
+//! A real kube-apiserver on three members with mutual TLS.
+
+use serde_json::{Value, json};
+
+use crate::apiserver::{ApiServer, Watch, version};
+use crate::deck::Deck;
+use crate::rig::cluster::{Cluster, Options};
+use crate::rig::process::Program;
+use crate::scenario::with_own_cluster;
+
+const MAPS: &str = "/api/v1/namespaces/test/configmaps";
+const FIRST: &str = "/api/v1/namespaces/test/configmaps/m000";
+
+/// Changes the first map, and expects exactly this change as the next event.
+async fn update(api: &ApiServer, map: &mut Value, watch: &mut Watch, step: &str) {
+    map["data"]["step"] = step.into();
+    *map = api.ok("PUT", FIRST, Some(map)).await;
+    assert_eq!(watch.event().await, Some(json!({"type": "MODIFIED", "object": map})), "{step}");
+}
+
+async fn assert_listed(api: &ApiServer, maps: &[Value]) {
+    // The items of a list lack `kind` and `apiVersion`.
+    let content = |map: &Value| (map["metadata"].clone(), map["data"].clone());
+    for limit in [30, 500] {
+        let pages = api.pages(MAPS, limit).await;
+        assert_eq!(pages.len(), maps.len().div_ceil(limit));
+        assert!(pages.iter().flatten().map(content).eq(maps.iter().map(content)), "limit {limit}");
+    }
+}
+
+async fn serves_kubernetes(watch_cache: &str) {
+    let deck = Deck::new();
+    let Options { args, secure, .. } = deck.options();
+    let options = Options { args, secure, is_direct: true, ..Options::calm() };
+    let mut cluster = Cluster::start(Program::from_env(), 3, options).await;
+    // A compaction would end the paged lists and the watch at random, so it comes last.
+    let api =
+        ApiServer::start(&cluster, &deck, &[watch_cache, "--etcd-compaction-interval=0"]).await;
+
+    api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": "test"}}))).await;
+    let mut maps = Vec::new();
+    for n in 0..200 {
+        let (name, payload) = (format!("m{n:03}"), format!("{n:04}").repeat(1000));
+        let map = json!({"metadata": {"name": name}, "data": {"payload": payload}});
+        maps.push(api.ok("POST", MAPS, Some(&map)).await);
+    }
+    assert_listed(&api, &maps).await;
+
+    let mut watch = api.watch(MAPS, version(&maps[198])).await;
+    assert_eq!(watch.event().await, Some(json!({"type": "ADDED", "object": maps[199]})));
+    let stale = maps[0].clone();
+    update(&api, &mut maps[0], &mut watch, "healthy").await;
+    let (status, refusal) = api.request("PUT", FIRST, Some(&stale)).await;
+    assert_eq!((status, refusal["reason"].as_str()), (409, Some("Conflict")), "{refusal}");
+
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    cluster.wait_ready().await;
+    api.wait_for_status("/readyz", 200).await;
+    update(&api, &mut maps[0], &mut watch, "without the old leader").await;
+    assert_listed(&api, &maps).await;
+    cluster.run(leader);
+    cluster.wait_serving(leader).await;
+    api.ok("DELETE", &format!("{MAPS}/m199"), None).await;
+    let (event, deleted) = (watch.event().await.unwrap(), maps.pop().unwrap());
+    assert_eq!((&event["type"], &event["object"]["data"]), (&json!("DELETED"), &deleted["data"]));
+
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.heal();
+    cluster.wait_ready().await;
+    api.wait_for_status("/readyz", 200).await;
+    api.wait_for_status(MAPS, 200).await;
+    assert_listed(&api, &maps).await;
+    let revision = cluster.client(0).revision().await.unwrap();
+    cluster.equal_hashes(&[0, 1, 2], revision).await;
+
+    let past = format!("{MAPS}?resourceVersion={}&resourceVersionMatch=Exact", version(&stale));
+    assert_eq!(api.ok("GET", &past, None).await["items"][0]["data"], stale["data"]);
+    drop(api);
+    let api =
+        ApiServer::start(&cluster, &deck, &[watch_cache, "--etcd-compaction-interval=1s"]).await;
+    assert_eq!(api.wait_for_status(&past, 410).await["reason"], "Expired");
+    assert_eq!(api.ok("GET", FIRST, None).await, maps[0]);
+}
+
+#[test]
+fn an_api_server_with_its_watch_cache_outlives_the_leader() {
+    needs::require!(KubeApiserver);
+    with_own_cluster(serves_kubernetes("--watch-cache=true"));
+}
+
+/// Every list and watch reaches the members.
+#[test]
+fn an_api_server_without_a_watch_cache_outlives_the_leader() {
+    needs::require!(KubeApiserver);
+    with_own_cluster(serves_kubernetes("--watch-cache=false"));
+}
