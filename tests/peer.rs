@@ -358,6 +358,7 @@ fn thousands_of_messages_arrive_in_order() {
         let at_a = a.messages(3000).await;
         assert_eq!(at_a, (0..3000).map(|n| heartbeat(2, 1, n)).collect::<Vec<_>>());
         assert!(a.liveness.since(b.id).is_some());
+        assert!(!a.liveness.runs_etcd(b.id));
         assert_eq!(a.metric("etcd_network_active_peers{Local=\"1\",Remote=\"2\"}"), 1.0);
         assert_eq!(a.metric("etcd_network_peer_sent_failures_total{To=\"2\"}"), 0.0);
         assert!(a.metric("etcd_network_peer_sent_bytes_total{To=\"2\"}") > 100_000.0);
@@ -1062,6 +1063,7 @@ fn a_real_etcd_sends_its_log_and_takes_proposals() {
         }
         assert_eq!(sorted(follower.puts()), sorted((0..40).map(put).collect()));
         assert!(node.liveness.since(leader).is_some());
+        until("etcd is known by its stream", async || node.liveness.runs_etcd(leader)).await;
         until("etcd has dialled both of its streams", async || {
             let status = node.network.send(GetPeer(leader)).await.unwrap().unwrap();
             status.attached.message && status.attached.msgapp

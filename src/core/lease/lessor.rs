@@ -29,13 +29,11 @@ pub const CHECKPOINT_INTERVAL_MS: u64 = 5 * 60 * 1000;
 pub const CHECKPOINT_BATCH: usize = 1000;
 /// How often a leader looks for expired leases, in milliseconds.
 pub const EXPIRY_TICK_MS: u64 = 500;
-/// The largest number of expired leases that a tick hands out.
-pub const EXPIRED_PER_TICK: usize = 500;
 
 /// The least number of leases whose expiries a new leader spreads.
 const SPREAD_FROM: usize = 1000;
 /// The largest number of leases, restarted by a new leader, that end within `SPREAD_WINDOW_MS`: 750 a second, which
-/// leaves a quarter of the revoke rate to leases that end in their own time.
+/// leaves a quarter of etcd's revoke rate to leases that end in their own time.
 const SPREAD_PER_WINDOW: usize = 75;
 const SPREAD_WINDOW_MS: u64 = 100;
 
@@ -220,8 +218,7 @@ impl Lessor {
     }
 
     /// The leases that have run out, oldest deadline first, at most `limit`. A lease is handed out again only if its
-    /// revoke is not applied within the retry interval. The caller calls this every [`EXPIRY_TICK_MS`] with
-    /// [`EXPIRED_PER_TICK`], or with less if there is no room for so many proposals.
+    /// revoke is not applied within the retry interval.
     pub fn expired(&mut self, now: Uptime, limit: usize) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         while expired.len() < limit
@@ -233,11 +230,6 @@ impl Lessor {
             self.set_alarm(id, now.plus_ms(self.options.retry_ms));
         }
         expired
-    }
-
-    /// Whether the time of a lease is up and its revoke is not applied yet.
-    pub fn has_expired(&self, id: LeaseId, now: Uptime) -> bool {
-        self.primary && self.leases.get(&id).is_some_and(|lease| lease.expiry <= now)
     }
 
     /// The time at which [`Lessor::expired`] or [`Lessor::checkpoints_due`] has work again; `None` if there is no lease

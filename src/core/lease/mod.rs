@@ -8,12 +8,14 @@
 //! lessor proposes a revoke. The lease ends when this revoke is applied to the table.
 
 mod lessor;
+mod revoke_window;
 mod table;
 #[cfg(test)]
 mod tests;
 
 pub use lessor::{
-    CHECKPOINT_BATCH, CHECKPOINT_INTERVAL_MS, EXPIRED_PER_TICK, EXPIRY_TICK_MS, Lessor,
-    LessorError, LessorOptions, Renewal,
+    CHECKPOINT_BATCH, CHECKPOINT_INTERVAL_MS, EXPIRY_TICK_MS, Lessor, LessorError, LessorOptions,
+    Renewal,
 };
+pub use revoke_window::{EXPIRED_PER_TICK, REVOKES_IN_FLIGHT, RevokeBatch, RevokeWindow};
 pub use table::{Lease, LeaseError, LeaseTable, RecordError, TTL_MAX, min_ttl};

@@ -13,6 +13,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use failpoint::failpoint;
 use futures_util::FutureExt as _;
+use futures_util::future::join_all;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxHashMap;
@@ -27,10 +28,10 @@ use crate::core::apply::LeaseChange;
 use crate::core::auth::access::Caller;
 use crate::core::command::{Command, LoggedCommand};
 use crate::core::lease::{
-    CHECKPOINT_BATCH, EXPIRED_PER_TICK, EXPIRY_TICK_MS, LeaseTable, Lessor, LessorError,
-    LessorOptions, Renewal,
+    CHECKPOINT_BATCH, EXPIRY_TICK_MS, LeaseTable, Lessor, LessorError, LessorOptions, Renewal,
+    RevokeWindow,
 };
-use crate::core::types::{LeaseId, Term};
+use crate::core::types::{LeaseId, MemberId, Term};
 use crate::metrics::{Metrics, RequestKind};
 
 /// Leases that came, went or changed, in the order of the log.
@@ -121,9 +122,6 @@ pub fn renew_now(shared: &Shared, id: LeaseId) -> Option<i64> {
     })
 }
 
-/// Revokes under way at once.
-const REVOKES_IN_FLIGHT: usize = 16;
-
 /// Ends leases whose time is up.
 pub struct LeaseManager {
     options: LessorOptions,
@@ -133,9 +131,7 @@ pub struct LeaseManager {
     /// After this time, the lessor names an expired lease again.
     retry: Duration,
     metrics: &'static Metrics,
-    /// Expired leases whose revoke waits for its turn.
-    expired: std::collections::VecDeque<LeaseId>,
-    revoking: usize,
+    revokes: RevokeWindow,
     /// Keep-alives that wait until a revoke is applied or leadership is lost.
     parked: FxHashMap<LeaseId, Vec<oneshot::Sender<RenewResult>>>,
     ticking: bool,
@@ -157,8 +153,7 @@ impl LeaseManager {
             election,
             retry,
             metrics: Metrics::global(),
-            expired: Default::default(),
-            revoking: 0,
+            revokes: RevokeWindow::default(),
             parked: FxHashMap::default(),
             ticking: false,
         };
@@ -194,9 +189,13 @@ impl LeaseManager {
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let now = self.shared.now();
-        let room = EXPIRED_PER_TICK.saturating_sub(self.expired.len());
-        let expired = self.lessor().expired(now, room);
-        self.expired.extend(expired);
+        let published = self.shared.published.load_full();
+        self.revokes.tick(
+            published
+                .members
+                .members()
+                .any(|member| self.shared.reachable.runs_etcd(MemberId(member.id))),
+        );
         self.revoke_expired(ctx);
         let due = self.lessor().checkpoints_due(now, CHECKPOINT_BATCH);
         if !due.is_empty() && !self.shared.exit.failed() {
@@ -206,41 +205,33 @@ impl LeaseManager {
         }
     }
 
-    /// The next lease to revoke. While a lease waits for its turn, a client may revoke it, and grant a new lease with
-    /// the same ID.
-    fn next_expired(&mut self) -> Option<LeaseId> {
-        let (kept, now) = (self.shared.deadlines.0.lock(), self.shared.now());
-        while let Some(id) = self.expired.pop_front() {
-            if kept.lessor.has_expired(id, now) {
-                return Some(id);
-            }
-        }
-        None
-    }
-
     fn revoke_expired(&mut self, ctx: &mut Context<Self>) {
         // The TTLs of a damaged member may be wrong, and it takes no keep-alives.
-        while self.revoking < REVOKES_IN_FLIGHT && !self.shared.exit.failed() {
-            let Some(id) = self.next_expired() else { return };
-            self.revoking += 1;
+        if self.shared.exit.failed() {
+            return;
+        }
+        let (published, now) = (self.shared.published.load(), self.shared.now());
+        let batch =
+            self.revokes.start(&mut self.shared.deadlines.0.lock().lessor, &published.leases, now);
+        let Some(batch) = batch else { return };
+        let revoke = |id: &LeaseId| {
             tracing::debug!("lease-id" = %id, "lease expired");
             let command = Command::LeaseRevoke(pb::LeaseRevokeRequest { id: id.0 });
             // A user may lack the permission to write all keys of the lease.
-            let caller = Caller::root(&self.shared.published.load().auth);
-            // An entry that was lost with its leader is never answered. After this time, another revoke may take its
-            // place.
-            let done = tokio::time::timeout(self.retry, self.propose(caller, command));
-            let asked = tokio::time::Instant::now();
-            ctx.spawn(done.into_actor(self).map(move |done, this, ctx| {
-                this.revoking -= 1;
-                let ok = matches!(done, Ok(Ok(Ok(_))));
+            self.proposal(Caller::root(&published.auth), command)
+        };
+        let (proposals, results): (Vec<_>, Vec<_>) = batch.leases.iter().map(revoke).unzip();
+        // The window bounds these messages.
+        self.raft.do_send(LeaderProposals(proposals));
+        let asked = tokio::time::Instant::now();
+        ctx.spawn(join_all(results).into_actor(self).map(move |applied, this, ctx| {
+            for &ok in &applied {
                 this.metrics.request_seconds(RequestKind::LeaseRevoke, ok).record(asked.elapsed());
-                if ok {
-                    this.metrics.lease_expired.increment(1);
-                }
-                this.revoke_expired(ctx);
-            }));
-        }
+                this.metrics.lease_expired.increment(u64::from(ok));
+            }
+            this.revokes.finish(batch, applied.contains(&true));
+            this.revoke_expired(ctx);
+        }));
     }
 
     /// Proposes checkpoints. The result is whether they were applied.
@@ -250,8 +241,10 @@ impl LeaseManager {
             .map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id: id.0, remaining_ttl })
             .collect();
         let command = Command::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
-        let done = tokio::time::timeout(self.retry, self.propose(Caller::NOBODY, command));
-        async move { matches!(done.await, Ok(Ok(Ok(_)))) }
+        let (proposal, applied) = self.proposal(Caller::NOBODY, command);
+        // At most one for each tick, and one for each lease with parked keep-alives.
+        self.raft.do_send(LeaderProposals(vec![proposal]));
+        applied
     }
 
     /// Has the log clear the checkpoint of a lease whose keep-alives are parked. If that fails, they are tried again:
@@ -273,15 +266,22 @@ impl LeaseManager {
         }
     }
 
-    fn propose(&self, caller: Caller, command: Command) -> oneshot::Receiver<ProposalResult> {
+    /// A proposal for raft, and whether it was applied.
+    fn proposal(
+        &self,
+        caller: Caller,
+        command: Command,
+    ) -> (Proposal, impl Future<Output = bool> + use<>) {
         let id = self.shared.next_id();
         let Caller { username, revision: auth_revision } = caller;
         let data = LoggedCommand { id, username, auth_revision, command }.encode();
-        let (reply, done) = oneshot::channel();
-        let proposals = vec![Proposal { id, data, reply: reply.into() }];
-        // A tick sends at most REVOKES_IN_FLIGHT revocations and one batch of checkpoints.
-        self.raft.do_send(LeaderProposals(proposals));
-        done
+        let (reply, done) = oneshot::channel::<ProposalResult>();
+        // An entry that was lost with its leader is never answered.
+        let done = tokio::time::timeout(self.retry, done);
+        (
+            Proposal { id, data, reply: reply.into() },
+            async move { matches!(done.await, Ok(Ok(Ok(_)))) },
+        )
     }
 
     fn renew(&mut self, id: LeaseId, reply: oneshot::Sender<RenewResult>, ctx: &mut Context<Self>) {
@@ -360,7 +360,6 @@ impl Handler<LeasesReplaced> for LeaseManager {
     fn handle(&mut self, LeasesReplaced(leases): LeasesReplaced, _: &mut Self::Context) {
         // Only a follower receives a snapshot. It keeps no deadlines until it is promoted.
         self.restore(&leases);
-        self.expired.clear();
         for reply in self.parked.drain().flat_map(|(_, replies)| replies) {
             answer(reply, RenewResult::NotPrimary);
         }
@@ -388,7 +387,6 @@ impl Handler<LeaderChanged> for LeaseManager {
     fn handle(&mut self, change: LeaderChanged, _: &mut Self::Context) {
         if !change.leading {
             self.lessor().demote();
-            self.expired.clear();
             for (_, replies) in self.parked.drain() {
                 for reply in replies {
                     answer(reply, RenewResult::NotPrimary);
@@ -433,7 +431,7 @@ mod tests {
     use crate::actors::shared::tests::Bench;
     use crate::actors::spawn::Mailbox;
     use crate::actors::test_support::{PATIENCE, Rig, checkpoint, grant};
-    use crate::core::types::MemberId;
+    use crate::core::lease::REVOKES_IN_FLIGHT;
 
     /// An applier that is behind comes by the beginnings of older terms.
     #[test]
@@ -513,30 +511,6 @@ mod tests {
                 assert!(started.elapsed() < PATIENCE, "it was not tried again");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-        });
-    }
-
-    /// If many leases expire at once, most of them wait for their turn.
-    #[test]
-    fn a_lease_that_was_granted_again_is_not_revoked_for_the_old_one() {
-        actix::System::new().block_on(async {
-            let shared = Bench::new().shared;
-            let raft = Mailbox::<RaftActor>::new(16).addr();
-            let (options, election) = (LessorOptions::default(), Duration::from_secs(1));
-            let mut manager = LeaseManager::new(shared.clone(), raft, options, election);
-            let (now, ids) = (shared.now(), [1, 2, 3].map(LeaseId));
-            let mut lessor = manager.lessor();
-            lessor.promote(now, 0);
-            ids.iter().for_each(|id| lessor.granted(*id, 0, 0, now));
-            let expired = lessor.expired(now, 10);
-            assert_eq!(expired, ids);
-            lessor.revoked(ids[0]);
-            lessor.revoked(ids[1]);
-            lessor.granted(ids[1], 1_000_000, 0, now);
-            drop(lessor);
-            manager.expired.extend(expired);
-            assert_eq!(manager.next_expired(), Some(ids[2]));
-            assert_eq!(manager.next_expired(), None);
         });
     }
 

@@ -38,6 +38,8 @@ pub struct Liveness {
     reached: Mutex<HashMap<MemberId, Instant>>,
     /// Whether members apply requests of the v2 API, as they said last.
     apply_v2: Mutex<HashMap<MemberId, bool>>,
+    /// Whether members run etcd, by the last stream that they dialled.
+    run_etcd: Mutex<HashMap<MemberId, bool>>,
 }
 
 /// The answers of a cluster's members to the question whether they apply requests of the v2 API.
@@ -74,6 +76,16 @@ impl Liveness {
     /// comes back with another release is known by it.
     pub fn heard_v2(&self, id: MemberId, applies: bool) {
         self.apply_v2.lock().insert(id, applies);
+    }
+
+    /// Notes which server has dialled a stream as member `id`.
+    pub fn heard_server(&self, id: MemberId, is_etcd: bool) {
+        self.run_etcd.lock().insert(id, is_etcd);
+    }
+
+    /// Whether `id` is known to run etcd.
+    pub fn runs_etcd(&self, id: MemberId) -> bool {
+        self.run_etcd.lock().get(&id) == Some(&true)
     }
 
     /// The answers of `members`.

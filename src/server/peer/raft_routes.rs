@@ -356,6 +356,8 @@ async fn stream(
         }
         Ok(AttachResult::Yes) => {
             net.liveness.heard_v2(from, applies_v2);
+            // Only Quorate sends this header, and it always does.
+            net.liveness.heard_server(from, !headers.contains_key(v2_api_support::HEADER));
             if let Some(Ok(revision)) = text_of(&headers, witness::NEW_HEADER).map(str::parse) {
                 net.founder_dials.lock().insert(from, revision);
             }
