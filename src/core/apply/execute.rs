@@ -226,7 +226,7 @@ impl StateMachine {
         let keys = self.leases.revoke(id)?;
         let mut txn = self.begin_txn(values, has_waiter, effects);
         for key in keys {
-            txn.delete(key);
+            txn.delete(&key);
         }
         self.ops.delete(Table::Lease, LeaseTable::record_key(id));
         effects.leases.push(LeaseChange::Revoked(id));

@@ -145,9 +145,26 @@ pub fn peek(mut value: &[u8]) -> Option<KeyValueRef<'_>> {
     Some(stored)
 }
 
-/// The value under a tombstone's revision key: a `KeyValue` with only the key.
-pub fn tombstone_value(key: &[u8]) -> KeyValueBytes {
-    KeyValueRef { key, ..KeyValueRef::default() }.encode()
+/// The bytes of a deletion. Each is a part of the next, so they share their memory.
+pub(super) struct Tombstone {
+    pub key: Bytes,
+    /// The value under the revision key: a `KeyValue` with only the key.
+    pub stored: KeyValueBytes,
+    /// As [`tombstone_event`].
+    pub event: KeyValueBytes,
+}
+
+impl Tombstone {
+    pub fn encode_in(arena: &mut Arena, key: &[u8], main: i64) -> Self {
+        let stored = KeyValueRef { key, ..KeyValueRef::default() };
+        let event = KeyValueRef { mod_revision: main, ..stored }.encode_in(arena);
+        let end = stored.encoded_len();
+        Tombstone {
+            key: event.0.slice(end - key.len()..end),
+            stored: KeyValueBytes(event.0.slice(..end)),
+            event,
+        }
+    }
 }
 
 /// The `KeyValue` in a watcher's event for a tombstone: key and `mod_revision`.
@@ -203,6 +220,17 @@ mod tests {
         assert_eq!(peek(&[]), Some(KeyValueRef::default()));
         assert!(KeyValueRef::default().encode().0.is_empty());
         assert_eq!(peek(&bytes[..bytes.len() - 20]), None);
+    }
+
+    #[test]
+    fn the_parts_of_a_tombstone_are_whole_messages() {
+        for length in [0, 1, 127, 128, 5000] {
+            let kv = KeyValue { key: vec![7; length].into(), ..KeyValue::default() };
+            let tombstone = Tombstone::encode_in(&mut Arena::default(), &kv.key, 300);
+            assert_eq!(tombstone.key, kv.key);
+            assert_eq!(tombstone.stored.0, kv.encode_to_vec());
+            assert_eq!(tombstone.event.0, KeyValue { mod_revision: 300, ..kv }.encode_to_vec());
+        }
     }
 
     #[test]

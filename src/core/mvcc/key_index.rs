@@ -131,8 +131,8 @@ pub struct KeyIndex {
     used: AtomicUsize,
     /// The creation of the oldest change's generation. Later creations are among the changes.
     created: i64,
-    /// The version of the newest change. Only the writer reads it, so that a put need not wait for the place of that
-    /// change, which is mostly not in the CPU cache.
+    /// The version of the newest change. With it, a put need not wait for the place of that change, which is mostly not
+    /// in the CPU cache.
     newest_version: AtomicI64,
 }
 
@@ -284,19 +284,26 @@ impl KeyIndex {
 
     /// Whether the newest change is a put.
     pub fn is_alive(&self) -> bool {
-        self.all().last().is_some_and(|newest| !newest.is_tombstone())
+        self.newest_version() > 0
+    }
+
+    /// The main revision from which on [`KeyIndex::get`] always finds the key, or never does. Only for the writer.
+    pub(super) fn stable_since(&self) -> i64 {
+        let (all, changes) = (self.all(), self.newest_version().max(1) as usize);
+        all.get(all.len().saturating_sub(changes)).map_or(0, RevisionSlot::main)
     }
 
     /// The change that a reader at main revision `at` sees; `None` if the key does not exist then.
+    #[inline]
     pub fn get(&self, at: i64) -> Option<KeyRevision> {
         let newest = newest(self.all(), at)?;
         let KeyVersion { created, version } = self.key_version(newest)?;
         Some(KeyRevision { modified: self.all()[newest].revision(), created, version })
     }
 
-    /// The main revision of the newest change. It may be later than a reader's snapshot.
-    pub(super) fn newest_main(&self) -> i64 {
-        self.all().last().map_or(0, RevisionSlot::main)
+    /// Brings the newest change into the CPU cache. It may lie in two cache lines.
+    pub(super) fn fetch_newest(&self) {
+        std::hint::black_box(self.all().last().map(|newest| newest.main() ^ newest.version()));
     }
 
     /// The number of changes that a compaction at `at` drops, and the change up to `at` that it keeps for readers.

@@ -35,7 +35,7 @@ use self::arena::Arena;
 use self::encoding::{revision_key, revision_key_in};
 use self::index::Index;
 use self::key_index::KeyRevision;
-use self::overlay::{Change, Overlay};
+use self::overlay::Overlay;
 use crate::types::Revision;
 
 /// A user key that is kept: its own memory, never a slice of a request.
@@ -287,12 +287,5 @@ impl Store {
         for key in changed {
             self.now.index.withdraw(&key, self.now.revision);
         }
-    }
-
-    /// Puts a tombstone at `revision` for a key that is alive.
-    fn tombstone(&mut self, key: &Bytes, revision: Revision) {
-        self.now.index.tombstone(key, revision);
-        let value = encoding::tombstone_value(key);
-        self.now.pending.push(Change { revision, tombstone: true, value });
     }
 }

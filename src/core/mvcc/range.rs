@@ -53,7 +53,7 @@ impl Snapshot {
 
     /// The number of keys between the bounds that exist at main revision `at`.
     pub(crate) fn count(&self, from: Bound<&[u8]>, to: Option<&[u8]>, at: i64) -> usize {
-        self.index.count(from, to, at, at == self.revision)
+        self.index.count_live(from, to, at, usize::MAX).live
     }
 
     /// Answers a range request; its `revision` is the caller's to check where it must fail before

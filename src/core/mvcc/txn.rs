@@ -1,5 +1,7 @@
 //! Executes writes: put, delete, transaction (docs/etcd/api.md, "Transactions").
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -7,7 +9,7 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::encoding::{KeyValueRef, peek, tombstone_event};
+use super::encoding::{KeyValueRef, Tombstone, peek};
 use super::overlay::Change;
 use super::{KeyRange, ReadError, Snapshot, Store, ValueReader};
 use crate::event::{Event, EventKind};
@@ -145,36 +147,52 @@ impl<'a, 'e> Txn<'a, 'e> {
         &mut self,
         request: &pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, TxnError> {
-        let mut doomed: Vec<(Bytes, Revision)> = Vec::new();
-        match KeyRange::of(&request.key, &request.range_end) {
-            Some(range) => self.now().visit(range, i64::MAX, |key, found| {
-                doomed.push((Bytes::copy_from_slice(key), found.modified));
-                true
-            }),
-            None => {
-                doomed.extend(self.current(&request.key).map(|f| (request.key.clone(), f.modified)))
-            }
-        }
+        let range = KeyRange::of(&request.key, &request.range_end);
         let mut prev_kvs = Vec::new();
         if request.prev_kv && self.has_waiter {
-            for (_, modified) in &doomed {
-                prev_kvs.push(self.now().value(self.values, *modified)?);
-            }
+            let (key, range_end) = (request.key.clone(), request.range_end.clone());
+            prev_kvs = self.range(&pb::RangeRequest { key, range_end, ..<_>::default() })?.kvs;
         }
-        let deleted = doomed.len() as i64;
-        for (key, _) in doomed {
-            self.delete(key);
+        let before = self.changes;
+        match range {
+            Some(range) => self.delete_all(range),
+            None if self.current(&request.key).is_some() => self.delete(&request.key),
+            None => {}
         }
+        let deleted = self.changes - before;
         Ok(pb::DeleteRangeResponse { header: header(self.revision()), deleted, prev_kvs })
     }
 
+    fn delete_all(&mut self, KeyRange { from, to }: KeyRange<'_>) {
+        let (index, at, mut first) = (self.now().index.clone(), self.revision(), None);
+        self.events.reserve(index.count_live(Bound::Included(from), to, at, usize::MAX).live);
+        index.visit_live(Bound::Included(from), to, at, usize::MAX, |key, _| {
+            let revision = self.record_deletion(key);
+            first.get_or_insert(revision);
+            true
+        });
+        // The edits would copy each node that the clone shares.
+        drop(index);
+        if let Some(first) = first {
+            self.store.now.index.tombstone_range(from, to, first);
+        }
+    }
+
     /// Deletes a key that exists.
-    pub fn delete(&mut self, key: Bytes) {
+    pub fn delete(&mut self, key: &[u8]) {
+        let revision = self.record_deletion(key);
+        self.store.now.index.tombstone(key, revision);
+    }
+
+    /// Deletes a key everywhere but in the index. Answers the revision of its tombstone.
+    fn record_deletion(&mut self, key: &[u8]) -> Revision {
         let revision = self.next_revision();
-        self.store.tombstone(&key, revision);
+        let Tombstone { key, stored, event } =
+            Tombstone::encode_in(&mut self.store.arena, key, revision.main);
+        self.store.now.pending.push(Change { revision, tombstone: true, value: stored });
         self.leases.detach(&key);
-        let kv = tombstone_event(&key, revision.main);
-        self.events.push(Event { key, revision, kind: EventKind::Delete, kv });
+        self.events.push(Event { key, revision, kind: EventKind::Delete, kv: event });
+        revision
     }
 
     /// Reads inside the transaction: earlier operations of it are seen.

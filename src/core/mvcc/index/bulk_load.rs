@@ -134,7 +134,6 @@ pub struct Builder {
     nodes: Vec<(Vec<u8>, Arc<Node>)>,
     last: Option<Vec<u8>>,
     keys: usize,
-    live: usize,
     revisions: usize,
 }
 
@@ -155,9 +154,7 @@ impl Builder {
             Some(last) => first.truncate(block::shared(&last, &first) + 1),
             None => first.clear(),
         }
-        let dead = leaf.histories().iter().filter(|history| !history.is_alive()).count();
         self.keys += keys;
-        self.live += keys - dead;
         let long: usize = saved.histories.iter().map(|history| history.changes.len()).sum();
         self.revisions += keys - saved.histories.len() + long;
         self.nodes.push((first, Arc::new(Node::Leaf(leaf))));
@@ -166,7 +163,7 @@ impl Builder {
 
     /// The index of all leaves.
     pub fn done(self) -> Index {
-        let Builder { mut nodes, keys, live, revisions, .. } = self;
+        let Builder { mut nodes, keys, revisions, .. } = self;
         while nodes.len() > 1 {
             // A little room is left, so that the next writes do not cut every branch.
             let branches = nodes.len().div_ceil(CHILDREN - 2);
@@ -176,13 +173,13 @@ impl Builder {
             while rest.len() > 0 {
                 let (mut firsts, children): (Vec<_>, Vec<_>) = rest.by_ref().take(share).unzip();
                 let first = firsts.remove(0);
-                let branch = Branch { firsts: Block::of_keys(&firsts), children };
+                let branch = Branch::new(Block::of_keys(&firsts), children);
                 above.push((first, Arc::new(Node::Branch(branch))));
             }
             nodes = above;
         }
         let root = nodes.pop().map(|(_, root)| root).unwrap_or_default();
-        Index { root, keys, live, revisions, changes: 0 }
+        Index { root, keys, revisions, changes: 0 }
     }
 }
 

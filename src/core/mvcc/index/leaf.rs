@@ -16,6 +16,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use super::block::{Block, Parts};
 use super::leaf_deltas::{DELTAS_MAX, LeafDeltas};
+use super::summary::Summary;
 use super::{History, NewState, OldState, fetch_counters};
 use crate::mvcc::key_index::{KeyIndex, KeyVersion, SingleRevision};
 use crate::types::Revision;
@@ -27,8 +28,8 @@ const HISTORY_BYTES: usize = 64;
 /// A history with more changes gets no delta, because the leaf would keep the memory of both. It rarely needs more room.
 const DELTA_CHANGES_MAX: usize = 16;
 
-/// A visit fetches so many histories at once.
-const AHEAD: usize = 8;
+/// A visit of so many entries first fetches all histories of the leaf.
+const FETCH_FROM: usize = 8;
 
 /// The memory of a record while it is written.
 type Record = smallvec::SmallVec<[u8; 48]>;
@@ -95,6 +96,7 @@ pub(super) struct Leaf {
     block: Block,
     histories: Vec<Arc<KeyIndex>>,
     deltas: LeafDeltas,
+    summary: Summary,
 }
 
 /// A copy has the deltas in its block and its list, and none beside them.
@@ -118,13 +120,14 @@ impl Clone for Leaf {
         Leaf::new(
             if is_same { self.block.clone() } else { self.block.replaced(&records) },
             histories,
+            self.summary,
         )
     }
 }
 
 impl Leaf {
-    fn new(block: Block, histories: Vec<Arc<KeyIndex>>) -> Self {
-        Leaf { block, histories, deltas: LeafDeltas::default() }
+    fn new(block: Block, histories: Vec<Arc<KeyIndex>>, summary: Summary) -> Self {
+        Leaf { block, histories, deltas: LeafDeltas::default(), summary }
     }
 
     /// Takes a leaf from outside; `None` if it is damaged.
@@ -132,14 +135,23 @@ impl Leaf {
         let block = Block::checked(block)?;
         let parts = block.parts();
         let mut listed = vec![false; histories.len()];
+        let mut summary = Summary::default();
         for at in 0..parts.len() {
-            if let RecordContent::Listed(place) = RecordContent::read(parts.entry(at).1)?
-                && std::mem::replace(listed.get_mut(place)?, true)
-            {
-                return None;
-            }
+            summary.add(Summary::of(match RecordContent::read(parts.entry(at).1)? {
+                RecordContent::Single(only) => History::Single(only),
+                RecordContent::Listed(place) => {
+                    if std::mem::replace(listed.get_mut(place)?, true) {
+                        return None;
+                    }
+                    History::Long(&histories[place])
+                }
+            }));
         }
-        listed.into_iter().all(|listed| listed).then(|| Leaf::new(block, histories))
+        listed.into_iter().all(|listed| listed).then(|| Leaf::new(block, histories, summary))
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        self.summary
     }
 
     /// Whether the block and the list lack something. Those of a copy lack nothing.
@@ -187,27 +199,22 @@ impl Leaf {
         Some(self.history(at, parts.entry(at).1))
     }
 
-    /// Adds a put, or a tombstone, to a key that has an entry, and copies nothing that readers share. Answers where the
-    /// change before it stands in the key's life, if this was a put. `None` if it takes an edit; nothing has changed then.
-    pub(super) fn append(
-        &self,
-        key: &[u8],
-        revision: Revision,
-        tombstone: bool,
-    ) -> Option<Option<KeyVersion>> {
+    /// Adds a put to a live key, and copies nothing that readers share. Answers where the put before it stands in the
+    /// key's life. `None` if it takes an edit; nothing has changed then.
+    pub(super) fn overwrite(&self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
         let parts = self.block.parts();
         let at = parts.search(key).ok()?;
         let add_delta = |history: &dyn Fn() -> KeyIndex| {
             self.deltas.add(at, || {
                 let mut longer = history();
-                longer.push(revision, tombstone);
+                longer.put(revision);
                 longer
             })
         };
         match self.history(at, parts.entry(at).1) {
             History::Long(history) => {
-                let before = history.newest_put();
-                let is_added = history.append(revision, tombstone)
+                let before = history.newest_put()?;
+                let is_added = history.append(revision, false)
                     || history.changes().len() <= DELTA_CHANGES_MAX
                         && add_delta(&|| history.clone());
                 is_added.then_some(before)
@@ -215,90 +222,108 @@ impl Leaf {
             // A history gives a row without a version the version 1, and older readers would see that.
             History::Single(only @ SingleRevision { created, version, .. }) => (version > 0
                 && add_delta(&|| only.into()))
-            .then_some(Some(KeyVersion { created, version })),
+            .then_some(KeyVersion { created, version }),
         }
     }
 
     /// Calls `visit` with the entries of a range of places, until it answers false. `key` is memory for the keys.
     pub(super) fn visit<'s>(
         &'s self,
-        mut range: Range<usize>,
+        range: Range<usize>,
         key: &mut Vec<u8>,
         visit: &mut impl FnMut(&[u8], History<'s>) -> bool,
     ) -> bool {
         let parts = self.block.parts();
         key.clear();
         key.extend_from_slice(parts.prefix());
-        while !range.is_empty() {
-            let next = range.start..range.end.min(range.start + AHEAD);
-            range.start = next.end;
-            self.fetch(parts, next.clone());
-            for at in next {
-                let (rest, record) = parts.entry(at);
-                key.truncate(parts.prefix().len());
-                key.extend_from_slice(rest);
-                if !visit(key, self.history(at, record)) {
-                    return false;
-                }
+        let deltas = self.deltas.newest();
+        if range.len() >= FETCH_FROM {
+            // Histories lie scattered in memory. The CPU waits here for all of them together, and the loop below would
+            // wait for one after the other.
+            self.block.fetch();
+            fetch_counters(&self.histories);
+            let histories = self.histories.iter().chain(deltas.iter().map(|(_, history)| history));
+            histories.for_each(|history| history.fetch_newest());
+        }
+        let before = deltas.partition_point(|(at, _)| *at < range.start);
+        let mut deltas = deltas[before..].iter().copied().peekable();
+        for at in range {
+            let (rest, record) = parts.entry(at);
+            key.truncate(parts.prefix().len());
+            key.extend_from_slice(rest);
+            let history = match deltas.next_if(|(place, _)| *place == at) {
+                Some((_, history)) => History::Long(history),
+                None => self.recorded(record),
+            };
+            if !visit(key, history) {
+                return false;
             }
         }
         true
     }
 
-    /// Brings the newest changes of a few entries into the CPU cache. Histories lie scattered in memory. The
-    /// CPU waits here for all of them together, and a visit would wait for one after the other.
-    fn fetch(&self, parts: Parts<'_>, range: Range<usize>) {
-        if self.histories.is_empty() || range.len() < 2 {
-            return;
+    fn merge_deltas(&mut self) {
+        if self.has_deltas() {
+            *self = self.clone();
         }
-        let newest = |at| {
-            let [0, low, high] = parts.entry(at).1 else { return 0 };
-            let place = u16::from_le_bytes([*low, *high]);
-            self.histories[usize::from(place)].newest_main()
-        };
-        std::hint::black_box(range.map(newest).fold(0, i64::wrapping_add));
     }
 
-    /// The number of keys in a range of places that exist at main revision `at`. `is_newest`: no change came after it.
-    pub(super) fn count(&self, range: Range<usize>, at: i64, is_newest: bool) -> usize {
-        let parts = self.block.parts();
-        if is_newest && range.len() == self.len() {
-            // A key with a single revision exists, so most entries need not be read.
-            let dead = self.histories.iter().filter(|history| history.get(at).is_none());
-            let mut live = self.len() - dead.count();
-            for (place, history) in self.deltas.newest() {
-                live += usize::from(history.get(at).is_some());
-                live -= usize::from(self.recorded(parts.entry(*place).1).get(at).is_some());
+    /// Adds a tombstone to each live key in a range of places. Each takes `next`, and advances its sub revision.
+    pub(super) fn tombstone(&mut self, range: Range<usize>, next: &mut Revision) {
+        self.merge_deltas();
+        let (parts, mut records) = (self.block.parts(), Vec::new());
+        for at in range {
+            match RecordContent::of(parts.entry(at).1) {
+                RecordContent::Listed(place) if !self.histories[place].is_alive() => continue,
+                RecordContent::Listed(place) => {
+                    Arc::make_mut(&mut self.histories[place]).tombstone(*next)
+                }
+                RecordContent::Single(only) => {
+                    let mut history = KeyIndex::from(only);
+                    history.tombstone(*next);
+                    records.push((at, RecordContent::Listed(self.histories.len()).write()));
+                    self.histories.push(Arc::new(history));
+                }
             }
-            return live;
+            self.summary.live -= 1;
+            self.summary.stable_since = self.summary.stable_since.max(next.main);
+            next.sub += 1;
         }
-        range.filter(|place| self.history(*place, parts.entry(*place).1).get(at).is_some()).count()
+        if !records.is_empty() {
+            self.block = self.block.replaced(&records);
+        }
     }
 
     /// Lets `change` decide what becomes of `key`.
     pub(super) fn edit(&mut self, key: &[u8], change: impl FnOnce(OldState<'_>) -> NewState) {
-        if self.has_deltas() {
-            *self = self.clone();
-        }
+        self.merge_deltas();
         let parts = self.block.parts();
         match parts.search(key) {
             Err(at) => {
-                if let Some(record) = self.record(change(OldState::Nothing)) {
+                let becomes = change(OldState::Nothing);
+                self.summary.add(becomes.summary().unwrap_or_default());
+                if let Some(record) = self.record(becomes) {
                     self.block = self.block.with(at, key, &record);
                 }
             }
             Ok(at) => match RecordContent::of(parts.entry(at).1) {
-                RecordContent::Single(only) => match change(OldState::Single(only)) {
-                    NewState::Same => {}
-                    NewState::Nothing => self.block = self.block.without(at),
-                    becomes => {
-                        let record = self.record(becomes).expect("it becomes something");
-                        self.block = self.block.replaced(&[(at, record)]);
-                    }
-                },
+                RecordContent::Single(only) => {
+                    let becomes = change(OldState::Single(only));
+                    let Some(after) = becomes.summary() else { return };
+                    self.summary.replace(Summary::of(History::Single(only)), after);
+                    self.block = match self.record(becomes) {
+                        Some(record) => self.block.replaced(&[(at, record)]),
+                        None => self.block.without(at),
+                    };
+                }
                 RecordContent::Listed(place) => {
                     let history = Arc::make_mut(&mut self.histories[place]);
-                    match change(OldState::Long(history)) {
+                    let before = Summary::of(History::Long(history));
+                    let becomes = change(OldState::Long(history));
+                    let after =
+                        becomes.summary().unwrap_or_else(|| Summary::of(History::Long(history)));
+                    self.summary.replace(before, after);
+                    match becomes {
                         NewState::Same => {}
                         NewState::Nothing => {
                             self.unlist(place);
@@ -346,7 +371,11 @@ impl Leaf {
         assert!(from.iter().all(|(leaf, _)| !leaf.has_deltas()), "amendments would be lost");
         let parts: smallvec::SmallVec<[(Parts<'_>, Range<usize>); 2]> =
             from.iter().map(|(leaf, range)| (leaf.block.parts(), range.clone())).collect();
-        let mut leaf = Leaf::new(Block::joined(&parts), Vec::new());
+        let mut summary = Summary::default();
+        for (leaf, range) in from {
+            summary.add(Summary { live: range.len(), ..leaf.summary });
+        }
+        let mut leaf = Leaf::new(Block::joined(&parts), Vec::new(), summary);
         if from.iter().all(|(leaf, _)| leaf.histories.is_empty()) {
             return leaf;
         }
@@ -355,6 +384,7 @@ impl Leaf {
             if let RecordContent::Listed(place) = RecordContent::of(old.block.parts().entry(at).1) {
                 leaf.block.overwrite(new, &RecordContent::Listed(leaf.histories.len()).write());
                 leaf.histories.push(old.histories[place].clone());
+                leaf.summary.live -= usize::from(!old.histories[place].is_alive());
             }
         }
         leaf

@@ -4,11 +4,14 @@
 //! above it, unless it has copied them already since the last clone. Leaves are packed (`leaf.rs`), because most keys have a
 //! single revision, and there may be millions.
 //!
-//! A change of a key that exists mostly copies nothing. It is added to the key's history in place, or noted beside the leaf
+//! An overwrite of a live key mostly copies nothing. It is added to the key's history in place, or noted beside the leaf
 //! (`leaf_deltas.rs`). Older clones share both. So a clone always gives the same answers, but only about revisions up to its
 //! own.
 //!
 //! **Invariant**: of all clones, only the newest is written.
+//!
+//! **Invariant**: a creation or a deletion changes no node and no history that a clone shares. So each node knows the
+//! number of its live keys (`summary.rs`).
 
 mod block;
 pub mod bulk_load;
@@ -16,14 +19,17 @@ mod leaf;
 mod leaf_deltas;
 mod node;
 mod scan;
+mod summary;
 #[cfg(test)]
 mod tests;
 
 use std::ops::Bound;
 use std::sync::Arc;
 
+use self::leaf::Leaf;
 use self::node::{Bounds, Node};
 pub use self::scan::Scan;
+use self::summary::Summary;
 use super::key_index::{KeyIndex, KeyRevision, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
@@ -51,12 +57,23 @@ enum NewState {
     Long(KeyIndex),
 }
 
+impl NewState {
+    /// `None` for `Same`.
+    fn summary(&self) -> Option<Summary> {
+        match self {
+            NewState::Same => None,
+            NewState::Nothing => Some(Summary::default()),
+            NewState::Single(only) => Some(Summary::of(History::Single(*only))),
+            NewState::Long(history) => Some(Summary::of(History::Long(history))),
+        }
+    }
+}
+
 /// All keys and their histories.
 #[derive(Clone, Default, Debug)]
 pub struct Index {
     root: Arc<Node>,
     keys: usize,
-    live: usize,
     revisions: usize,
     changes: u64,
 }
@@ -67,6 +84,7 @@ pub struct DoubleTombstone;
 
 impl History<'_> {
     /// The change that a reader at main revision `at` sees; `None` if the key does not exist then.
+    #[inline]
     pub fn get(&self, at: i64) -> Option<KeyRevision> {
         match self {
             History::Single(only) => only.get(at),
@@ -138,7 +156,7 @@ impl Index {
 
     /// The number of keys that exist now.
     pub fn live(&self) -> usize {
-        self.live
+        self.root.summary().live
     }
 
     /// The number of revisions in all histories. An engine has a row for each.
@@ -169,35 +187,31 @@ impl Index {
         }
     }
 
-    /// The number of keys from `from` on and below `to` that exist at main revision `at`. `is_newest`: no change came
-    /// after `at`. Then this looks only at keys with a longer history, and not at each key as a visit does.
-    pub fn count(&self, from: Bound<&[u8]>, to: Option<&[u8]>, at: i64, is_newest: bool) -> usize {
-        if is_empty(from, to) { 0 } else { self.root.count(Bounds { from, to }, at, is_newest) }
+    fn edit(&mut self, key: &[u8], change: impl FnOnce(OldState<'_>) -> NewState) {
+        self.edit_leaf(key, |leaf| leaf.edit(key, change));
     }
 
-    fn edit(&mut self, key: &[u8], change: impl FnOnce(OldState<'_>) -> NewState) {
+    fn edit_leaf(&mut self, key: &[u8], change: impl FnOnce(&mut Leaf)) {
         self.root.edit(key, change);
         self.root.grow_or_shrink(key);
     }
 
-    fn count_change(&mut self) {
-        self.revisions += 1;
-        self.changes += 1;
+    fn count_changes(&mut self, changes: usize) {
+        self.revisions += changes;
+        self.changes += changes as u64;
     }
 
-    /// Adds a put without a copy of its leaf, and wraps the answer of [`Index::put`]. `None`: it takes a copy, and nothing has
-    /// changed.
-    fn append_put(&mut self, key: &[u8], revision: Revision) -> Option<Option<KeyVersion>> {
-        let before = self.root.leaf_of(key).append(key, revision, false)?;
-        self.live += usize::from(before.is_none());
-        self.count_change();
+    /// As [`Index::put`] of a live key, without a copy of its leaf. `None`: it takes a copy, and nothing has changed.
+    fn overwrite(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
+        let before = self.root.leaf_of(key).overwrite(key, revision)?;
+        self.count_changes(1);
         Some(before)
     }
 
     /// Adds a put. Answers where the change of the key before it stands in the key's life, if the key existed.
     pub fn put(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
-        if let Some(before) = self.append_put(key, revision) {
-            return before;
+        if let Some(before) = self.overwrite(key, revision) {
+            return Some(before);
         }
         let (mut is_new, mut before) = (false, None);
         self.edit(key, |was| match was {
@@ -218,8 +232,7 @@ impl Index {
             }
         });
         self.keys += usize::from(is_new);
-        self.live += usize::from(before.is_none());
-        self.count_change();
+        self.count_changes(1);
         before
     }
 
@@ -232,22 +245,34 @@ impl Index {
 
     /// Adds a tombstone to a key that is alive.
     pub fn tombstone(&mut self, key: &[u8], revision: Revision) {
-        if self.root.leaf_of(key).append(key, revision, true).is_none() {
-            self.edit(key, |was| match was {
-                OldState::Nothing => unreachable!("only a live key is deleted"),
-                OldState::Single(only) => {
-                    let mut history = KeyIndex::from(only);
-                    history.tombstone(revision);
-                    NewState::Long(history)
-                }
-                OldState::Long(history) => {
-                    history.tombstone(revision);
-                    NewState::Same
-                }
-            });
+        self.edit_leaf(key, |leaf| {
+            let at = leaf.block().parts().search(key).expect("only a live key is deleted");
+            let mut next = revision;
+            leaf.tombstone(at..at + 1, &mut next);
+            assert!(next != revision, "tombstone at {revision} for a dead key");
+        });
+        self.count_changes(1);
+    }
+
+    /// Adds a tombstone to each live key from `from` on and below `to`, with a single edit of each leaf. The first key
+    /// gets the revision `next`, and the others the following sub revisions.
+    pub fn tombstone_range(&mut self, from: &[u8], to: Option<&[u8]>, mut next: Revision) {
+        let (live, mut key) = (self.live(), from.to_vec());
+        while let Some(first) = self.first_live(&key, to) {
+            key = first;
+            let bounds = Bounds { from: Bound::Included(&key[..]), to };
+            self.edit_leaf(&key, |leaf| leaf.tombstone(bounds.entries(leaf), &mut next));
         }
-        self.live -= 1;
-        self.count_change();
+        self.count_changes(live - self.live());
+    }
+
+    fn first_live(&self, from: &[u8], to: Option<&[u8]>) -> Option<Vec<u8>> {
+        let mut first = None;
+        self.visit_live(Bound::Included(from), to, i64::MAX, usize::MAX, |key, _| {
+            first = Some(key.to_vec());
+            false
+        });
+        first
     }
 
     /// Adds the next change that an engine holds of `key`: a put, or a tombstone if `key_version` is `None`. Answers whether the
@@ -267,9 +292,9 @@ impl Index {
         };
         // Version 1 creates its key, which is mostly not in the index. The attempt would be a wasted search.
         if key_version.is_some_and(|key_version| key_version.version > 1)
-            && let Some(before) = self.append_put(key, revision)
+            && let Some(before) = self.overwrite(key, revision)
         {
-            return Ok(key_version == Some(next(before)));
+            return Ok(key_version == Some(next(Some(before))));
         }
         // What a reader of the newest revision sees; `Some(None)` for a dead key.
         let mut newest: Option<Option<KeyRevision>> = None;
@@ -308,7 +333,6 @@ impl Index {
             }
             NewState::Long(history)
         });
-        let is_alive = matches!(newest, Some(Some(_)));
         let follows = match (key_version, newest.flatten()) {
             (None, _) if newest == Some(None) => return Err(DoubleTombstone),
             (None, _) => newest.is_some(),
@@ -321,8 +345,7 @@ impl Index {
             }
         };
         self.keys += usize::from(newest.is_none());
-        self.live = self.live + usize::from(key_version.is_some()) - usize::from(is_alive);
-        self.count_change();
+        self.count_changes(1);
         Ok(follows)
     }
 

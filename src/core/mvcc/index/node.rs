@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use super::block::{self, Block};
 use super::leaf::Leaf;
-use super::{History, NewState, OldState, fetch_counters};
+use super::summary::Summary;
+use super::{History, fetch_counters};
 
 /// A leaf beyond this weight is cut in two. A write copies a leaf, and a read searches it.
 const LEAF_BYTES: usize = 2048;
@@ -27,12 +28,17 @@ pub(super) enum Node {
 pub(super) struct Branch {
     pub(super) firsts: Block,
     pub(super) children: Vec<Arc<Node>>,
+    summary: Summary,
 }
 
 impl Clone for Branch {
     fn clone(&self) -> Self {
         fetch_counters(&self.children);
-        Branch { firsts: self.firsts.clone(), children: self.children.clone() }
+        Branch {
+            firsts: self.firsts.clone(),
+            children: self.children.clone(),
+            summary: self.summary,
+        }
     }
 }
 
@@ -45,8 +51,12 @@ pub(super) struct Bounds<'a> {
 }
 
 impl<'a> Bounds<'a> {
+    pub(super) fn is_unbounded(self) -> bool {
+        matches!(self, Bounds { from: Bound::Unbounded, to: None })
+    }
+
     /// The places of a leaf's entries within the bounds.
-    fn entries(self, leaf: &Leaf) -> Range<usize> {
+    pub(super) fn entries(self, leaf: &Leaf) -> Range<usize> {
         let parts = leaf.block().parts();
         let place = |key: &[u8]| parts.search(key).unwrap_or_else(|at| at);
         let start = match self.from {
@@ -59,7 +69,10 @@ impl<'a> Bounds<'a> {
     }
 
     /// The children of a branch that may have entries within the bounds, each with its own bounds.
-    fn children<'s>(self, branch: &'s Branch) -> impl Iterator<Item = (&'s Node, Bounds<'a>)> {
+    pub(super) fn children<'s>(
+        self,
+        branch: &'s Branch,
+    ) -> impl Iterator<Item = (&'s Node, Bounds<'a>)> {
         let start = match self.from {
             Bound::Unbounded => 0,
             Bound::Included(from) | Bound::Excluded(from) => branch.child_of(from),
@@ -112,28 +125,23 @@ impl Node {
         }
     }
 
-    /// The number of keys within the bounds that exist at main revision `at`. `is_newest`: no change came after it.
-    pub(super) fn count(&self, bounds: Bounds<'_>, at: i64, is_newest: bool) -> usize {
+    pub(super) fn summary(&self) -> Summary {
         match self {
-            Node::Leaf(leaf) => leaf.count(bounds.entries(leaf), at, is_newest),
-            Node::Branch(branch) => {
-                let children = bounds.children(branch);
-                children.map(|(child, bounds)| child.count(bounds, at, is_newest)).sum()
-            }
+            Node::Leaf(leaf) => leaf.summary(),
+            Node::Branch(branch) => branch.summary,
         }
     }
 
-    /// Lets `change` decide what becomes of `key`. Nodes that a reader shares are copied.
-    pub(super) fn edit(
-        self: &mut Arc<Self>,
-        key: &[u8],
-        change: impl FnOnce(OldState<'_>) -> NewState,
-    ) {
+    /// Lets `change` edit the leaf of `key`. Nodes that a reader shares are copied.
+    pub(super) fn edit(self: &mut Arc<Self>, key: &[u8], change: impl FnOnce(&mut Leaf)) {
         match Arc::make_mut(self) {
-            Node::Leaf(leaf) => leaf.edit(key, change),
+            Node::Leaf(leaf) => change(leaf),
             Node::Branch(branch) => {
                 let at = branch.child_of(key);
-                branch.children[at].edit(key, change);
+                let child = &mut branch.children[at];
+                let before = child.summary();
+                child.edit(key, change);
+                branch.summary.replace(before, child.summary());
                 branch.balance(at, key);
             }
         }
@@ -146,7 +154,7 @@ impl Node {
             let (second, right) = Arc::make_mut(&mut left).cut(key);
             let firsts = Block::default().with(0, &second, &[]);
             let children = vec![left, Arc::new(right)];
-            *self = Arc::new(Node::Branch(Branch { firsts, children }));
+            *self = Arc::new(Node::Branch(Branch::new(firsts, children)));
         }
         while let Node::Branch(Branch { children, .. }) = &**self
             && let [only] = &children[..]
@@ -195,8 +203,9 @@ impl Node {
                 let at = place_of_cut(children, branch.child_of(key) + 2 >= children);
                 let first = parts.key(at - 1);
                 let firsts = Block::joined(&[(parts, at..children - 1)]);
-                branch.firsts = Block::joined(&[(parts, 0..at - 1)]);
-                let right = Branch { firsts, children: branch.children.split_off(at) };
+                let right = Branch::new(firsts, branch.children.split_off(at));
+                let firsts = Block::joined(&[(parts, 0..at - 1)]);
+                *branch = Branch::new(firsts, std::mem::take(&mut branch.children));
                 (first, Node::Branch(right))
             }
         }
@@ -215,7 +224,7 @@ impl Node {
                 let all = [left.firsts.parts(), first.parts(), right.firsts.parts()];
                 let firsts = Block::joined(&all.map(|parts| (parts, 0..parts.len())));
                 let children = left.children.iter().chain(&right.children).cloned().collect();
-                Node::Branch(Branch { firsts, children })
+                Node::Branch(Branch::new(firsts, children))
             }
             _ => unreachable!("all leaves are equally deep"),
         }
@@ -230,6 +239,12 @@ fn place_of_cut(entries: usize, at_end: bool) -> usize {
 }
 
 impl Branch {
+    pub(super) fn new(firsts: Block, children: Vec<Arc<Node>>) -> Self {
+        let mut summary = Summary::default();
+        children.iter().for_each(|child| summary.add(child.summary()));
+        Branch { firsts, children, summary }
+    }
+
     /// As [`Block::fetch`], with the list of the children.
     fn fetch(&self) {
         let ends = [self.children.first(), self.children.last()];

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::leaf::Leaf;
-use super::node::CHILDREN;
+use super::node::{Branch, CHILDREN};
 use super::*;
 use crate::lease::LeaseTable;
 use crate::mvcc::Store;
@@ -81,6 +80,37 @@ fn key(rng: &mut fastrand::Rng, keys: usize) -> Vec<u8> {
     }
 }
 
+/// Counts and visits, at once and in slices.
+fn check_scans(
+    index: &Index,
+    from: Bound<&[u8]>,
+    to: Option<&[u8]>,
+    at: i64,
+    expected: &[(Vec<u8>, KeyRevision)],
+) {
+    for max in [0, 7, 100, usize::MAX] {
+        let total = |slice: &mut dyn FnMut(Bound<&[u8]>) -> Scan| {
+            let (mut scan, mut live) = (slice(from), 0);
+            loop {
+                assert!(scan.examined <= max.max(1), "{} examined of {max}", scan.examined);
+                live += scan.live;
+                let Some(resume) = scan.resume else { return live };
+                scan = slice(Bound::Included(&resume[..]));
+                assert!(scan.resume.as_ref().is_none_or(|next| *next > resume), "no progress");
+            }
+        };
+        let counted = total(&mut |from| index.count_live(from, to, at, max));
+        let mut rest = expected.iter().map(|(key, found)| (&key[..], *found));
+        let visited = total(&mut |from| {
+            index.visit_live(from, to, at, max, |key, found| {
+                assert_eq!(Some((key, found)), rest.next(), "at {at} in slices of {max}");
+                true
+            })
+        });
+        assert_eq!([counted, visited], [expected.len(); 2], "at {at} in slices of {max}");
+    }
+}
+
 fn compare(index: &Index, model: &Model, rng: &mut fastrand::Rng, keys: usize, now: i64) {
     check_tree(index);
     let (a, b, at) = (key(rng, keys), key(rng, keys), rng.i64(0..=now));
@@ -98,8 +128,8 @@ fn compare(index: &Index, model: &Model, rng: &mut fastrand::Rng, keys: usize, n
     assert_eq!(seen, model.seen(from, to, at), "{from:?} to {to:?} at {at}");
     for at in [at, now] {
         let seen = model.seen(from, to, at);
-        let exist = seen.iter().filter(|(_, seen)| seen.found.is_some()).count();
-        assert_eq!(index.count(from, to, at, at == now), exist, "{from:?} to {to:?} at {at}");
+        let exist = seen.into_iter().filter_map(|(key, seen)| Some((key, seen.found?)));
+        check_scans(index, from, to, at, &exist.collect::<Vec<_>>());
     }
     let found = index.get(&a).map(|history| Seen::of(history, at));
     assert_eq!(found, model.0.get(&a).map(|history| Seen::of(History::Long(history), at)));
@@ -197,7 +227,7 @@ fn check_node(node: &Node, from: &[u8], to: Option<&[u8]>) -> usize {
             // With the deltas.
             let leaf = &leaf.clone();
             let sound = Leaf::checked(leaf.block().bytes(), leaf.histories().to_vec());
-            assert!(sound.is_some(), "keys are in disorder, or a history has no key");
+            check_summary(node, sound.expect("keys in order, and one for each history").summary());
             let parts = leaf.block().parts();
             let (first, last) = (parts.key(0), parts.key(parts.len() - 1));
             assert!(&first[..] >= from && is_below_end(&last), "a key is in the wrong leaf");
@@ -217,9 +247,18 @@ fn check_node(node: &Node, from: &[u8], to: Option<&[u8]>) -> usize {
             });
             let height = heights.next().expect("there is one child more than keys");
             assert!(heights.all(|other| other == height), "the leaves are not equally deep");
+            check_summary(
+                node,
+                Node::Branch(Branch::new(branch.firsts.clone(), branch.children.clone())).summary(),
+            );
             height + 1
         }
     }
+}
+
+fn check_summary(node: &Node, recomputed: Summary) {
+    assert_eq!(node.summary().live, recomputed.live);
+    assert!(node.summary().stable_since >= recomputed.stable_since, "a change is not noted");
 }
 
 /// Checks the whole tree.
@@ -285,6 +324,23 @@ impl Twins {
         }
     }
 
+    /// Deletes the live keys `from <= n <= last` in a single revision.
+    fn delete_range(&mut self, from: i64, last: i64) {
+        self.now += 1;
+        let mut modified = Revision { main: self.now, sub: 3 };
+        self.index.tombstone_range(&ordered_key(from), Some(&ordered_key(last + 1)), modified);
+        for (n, changes) in self.plain.range_mut(from..=last) {
+            if changes.last().is_some_and(|newest| newest.version > 0) {
+                changes.push(KeyRevision { modified, created: 0, version: 0 });
+                assert_eq!(
+                    self.index.get(&ordered_key(*n)).unwrap().kept(self.now),
+                    Some(modified)
+                );
+                modified.sub += 1;
+            }
+        }
+    }
+
     /// Compacts a key, with so many changes at a time.
     fn compact(&mut self, n: i64, at: i64, limit: usize) {
         let changes = self.plain.get_mut(&n).expect("a key of the map");
@@ -334,6 +390,11 @@ impl Twins {
             Place::Highest => others,
         };
         let run: Vec<i64> = self.plain.keys().copied().skip(start).take(count).collect();
+        if let [from, .., last] = run[..]
+            && rng.bool()
+        {
+            self.delete_range(from, last);
+        }
         let at_once = rng.bool();
         for n in run {
             self.delete(n);
@@ -349,6 +410,7 @@ impl Twins {
         let before = self.clone();
         let run = self.put_run(place, rng);
         run.iter().step_by(2).for_each(|n| self.delete(*n));
+        self.delete_range(run[0], run[0] + 100);
         *self = before;
         run.iter().for_each(|n| self.index.withdraw(&ordered_key(*n), self.now));
     }
@@ -410,6 +472,19 @@ impl Twins {
             true
         });
         assert_eq!(visited, self.plain.range(from..to).count(), "{from} to {to}");
+        for at in [at, self.now - rng.i64(0..50)] {
+            let exist = self.plain.range(from..to).filter_map(|(n, changes)| {
+                let newest = changes.iter().rfind(|change| change.modified.main <= at)?;
+                (newest.version > 0).then(|| (ordered_key(*n), *newest))
+            });
+            check_scans(
+                &self.index,
+                Bound::Included(&first[..]),
+                Some(&end[..]),
+                at,
+                &exist.collect::<Vec<_>>(),
+            );
+        }
     }
 }
 
@@ -456,25 +531,57 @@ fn a_key_that_was_often_deleted_changes_as_fast_as_any_other() {
 }
 
 #[test]
-fn changes_of_keys_that_exist_share_a_copy_of_their_leaf() {
+fn counts_and_pages_examine_few_of_many_keys_with_history() {
+    const KEYS: usize = 100_000;
+    /// Two leaves, and the children beside two paths.
+    const EDGES: usize = 200;
+    let key = |n: usize| format!("/registry/pods/{n:06}").into_bytes();
+    let put_all = |index: &mut Index, main| {
+        for n in 0..KEYS {
+            index.put(&key(n), Revision { main, sub: n as i64 });
+        }
+    };
+    let (from, to) = (key(10), key(KEYS - 10));
+    let (from, to) = (Bound::Included(&from[..]), Some(&to[..]));
+    let check = |index: &Index, at, live, examined_max| {
+        let scan = index.count_live(from, to, at, usize::MAX);
+        assert_eq!(scan.live, live, "at {at}");
+        assert!(scan.examined <= examined_max, "{} examined at {at}", scan.examined);
+    };
+    let mut index = Index::default();
+    (1..=3).for_each(|main| put_all(&mut index, main));
+    // Overwrites cost nothing, however old the revision.
+    (1..=3).for_each(|at| check(&index, at, KEYS - 20, EDGES));
+
+    for n in 1..=10 {
+        index.tombstone(&key(n * 9000), Revision { main: 4, sub: n as i64 });
+    }
+    let mut restarted = Twins { index: index.clone(), now: 4, ..Twins::default() };
+    restarted.restart();
+    (0..KEYS).for_each(|n| index.compact(&key(n), 2, usize::MAX, &mut |_, _| {}));
+    for index in [&index, &restarted.index] {
+        check(index, 4, KEYS - 30, EDGES);
+        check(index, 2, KEYS - 20, EDGES + 10 * EDGES / 2);
+    }
+
+    index.tombstone_range(&key(100), Some(&key(KEYS - 100)), Revision::main(5));
+    check(&index, 5, 180, EDGES);
+    let page = index.visit_live(from, to, 5, usize::MAX, |_, _| true);
+    assert_eq!(page.live, 180);
+    assert!(page.examined <= 180 + EDGES, "{} examined", page.examined);
+}
+
+#[test]
+fn overwrites_share_a_copy_of_their_leaf() {
     let mut index = Index::default();
     for n in 0..20 {
         index.put(&[n], Revision::main(1));
     }
-    let (reader, mut copies) = (index.clone(), 0);
+    let mut copies = 0;
     for n in 0..20 {
         let (before, revision) = (index.clone(), Revision::main(2 + i64::from(n)));
-        // Each second key dies, and is put again.
-        if n % 2 == 0 {
-            index.tombstone(&[n], revision);
-        } else {
-            assert_eq!(index.put(&[n - 1], revision), None);
-        }
+        assert_eq!(index.put(&[n], revision), Some(KeyVersion { created: 1, version: 1 }));
         copies += usize::from(!Arc::ptr_eq(&index.root, &before.root));
-        let live = |index: &Index, at| index.count(Bound::Unbounded, None, at, true);
-        assert_eq!(live(&index, revision.main), 19 + usize::from(n % 2));
-        assert_eq!(live(&before, revision.main - 1), 20 - usize::from(n % 2));
-        assert_eq!(live(&reader, 1), 20);
     }
     assert_eq!(copies, 20 / (leaf_deltas::DELTAS_MAX + 1));
 }
