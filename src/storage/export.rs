@@ -4,22 +4,19 @@
 
 use std::cell::Cell;
 use std::fs::File;
-use std::io::{BufWriter, Seek, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use crc32c::Crc32cWriter;
-use engine_api::{Engine, EngineError};
+use engine_api::{Engine, EngineError, View};
 use quorate_proto::raftpb;
 
+use crate::spool::{SpoolFile, spool};
 use quorate_core::apply::StoredState;
-use quorate_core::bbolt::{ExportTarget, WriteError, write_tables};
+use quorate_core::bbolt::{ExportTarget, WriteError};
 use quorate_core::membership::Membership;
 use quorate_core::types::Index;
 use quorate_core::v2::StoreSnapshot;
 use quorate_telemetry::metrics::{InFlight, Metrics};
 
-/// Bytes gathered before they are written.
-const BUFFER_BYTES: usize = 1 << 20;
 /// How many views are opened to find one whose entry is still known. Each takes microseconds, a batch a millisecond.
 const VIEWS_MAX: usize = 100;
 
@@ -72,18 +69,11 @@ pub enum ExportError {
     Astray,
     #[error("storage engine: {0}")]
     Engine(#[from] EngineError),
-    #[error("{operation} a file in {}: {source}", dir.display())]
-    File {
-        operation: &'static str,
-        dir: PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
     #[error(transparent)]
     Write(#[from] WriteError),
 }
 
-/// Writes a snapshot for another member to a file in `dir`.
+/// Writes a snapshot for another member to a file in `dir`, as long as it `is_wanted`.
 ///
 /// # Errors
 /// [`ExportError`]; no file is left.
@@ -92,37 +82,33 @@ pub fn write_in(
     members: &Membership,
     v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
     dir: &Path,
+    is_wanted: &dyn Fn() -> bool,
 ) -> Result<ExportedSnapshot, ExportError> {
-    let failed =
-        |operation| move |source| ExportError::File { operation, dir: dir.to_path_buf(), source };
-    let mut db = tempfile::tempfile_in(dir).map_err(failed("create"))?;
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, Crc32cWriter::new(&mut db));
     let has_v2_keys = Cell::new(false);
     let noted = |index| {
         let v2 = v2_at(index)?;
         has_v2_keys.set(v2.tree().is_used());
         Some(v2)
     };
-    let (snapshot, size) = write_snapshot(engine, members, &noted, &mut out)?;
-    out.flush().map_err(failed("write"))?;
-    let crc32c = out.get_ref().crc32c();
-    drop(out);
-    db.rewind().map_err(failed("rewind"))?;
+    let (snapshot, SpoolFile { file: db, size, crc32c }) =
+        write_snapshot(engine, members, &noted, |view| {
+            spool(view, ExportTarget::Member, dir, is_wanted)
+        })?;
     Ok(ExportedSnapshot { snapshot, db, size, crc32c, has_v2_keys: has_v2_keys.get() })
 }
 
-/// Writes the content of `engine` as the database of a snapshot for another member. Returns the snapshot, and the
-/// length of the database in bytes. `members` names the cluster. `v2_at` gives the state of the v2 API at the entry
+/// Lets `write` make the database of a snapshot for another member from a view of `engine`. Returns the snapshot, and
+/// the result of `write`. `members` names the cluster. `v2_at` gives the state of the v2 API at the entry
 /// that the engine has applied.
 ///
 /// # Errors
 /// `Empty`, `Engine`, `Write`, `Passed`, `Astray`.
-pub fn write_snapshot(
+pub fn write_snapshot<T>(
     engine: &dyn Engine,
     members: &Membership,
     v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
-    out: &mut dyn Write,
-) -> Result<(raftpb::Snapshot, u64), ExportError> {
+    write: impl FnOnce(&dyn View) -> Result<T, WriteError>,
+) -> Result<(raftpb::Snapshot, T), ExportError> {
     let _reading = InFlight::new(Metrics::global().db_open_read_txns.clone());
     let Membership { cluster_id, local, learners_max, .. } = *members;
     let mut tries = VIEWS_MAX;
@@ -142,7 +128,7 @@ pub fn write_snapshot(
     if v2.is_astray() {
         return Err(ExportError::Astray);
     }
-    let size = write_tables(&*view, ExportTarget::Member, out)?;
+    let written = write(&*view)?;
     let snapshot = raftpb::Snapshot {
         data: v2.to_json().into(),
         metadata: Some(raftpb::SnapshotMetadata {
@@ -151,5 +137,5 @@ pub fn write_snapshot(
             term: stored.term.0,
         }),
     };
-    Ok((snapshot, size))
+    Ok((snapshot, written))
 }

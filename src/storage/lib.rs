@@ -23,6 +23,7 @@ pub mod scrub;
 pub mod sha;
 pub mod snap_dir;
 pub mod snap_fallback;
+pub mod spool;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;
 pub mod wal;

@@ -21,6 +21,7 @@ use quorate::actors::peer_messages::{Members, Send};
 use quorate::actors::raft::{RaftActor, SnapshotDone, Step, Unreachable};
 use quorate::actors::shared::Shared;
 use quorate::config::Url;
+use quorate::core::bbolt::{ExportTarget, write_tables};
 use quorate::core::raft::{MSG_APP, MSG_SNAP};
 use quorate::core::repair::witness::Report;
 use quorate::core::types::MemberId;
@@ -526,7 +527,9 @@ impl Wire {
             let mut database = Vec::new();
             let now = shared.published.load();
             let v2_at = |index| shared.v2_at(index);
-            let written = write_snapshot(&*now.engine, &now.members, &v2_at, &mut database);
+            let written = write_snapshot(&*now.engine, &now.members, &v2_at, |view| {
+                write_tables(view, ExportTarget::Member, &mut database)
+            });
             let (snapshot, _) =
                 written.map_err(|error| shared.exit.report_if_damage(&error)).ok()?;
             Some((snapshot, database))

@@ -15,7 +15,7 @@ mod writer;
 
 pub use engine_bbolt::format::{LONG_KEYS, PAGE_BYTES, PageDamage};
 pub use reader::{BboltError, Bucket, Reader};
-pub use tables::{ExportTarget, write_tables};
+pub use tables::{ExportTarget, HEAD_BYTES, write_tables, write_tables_without_head};
 pub use writer::{BucketSource, Layout, PairVisitor, Pairs, WriteError, write_compact};
 
 /// The source of a reader.
@@ -80,22 +80,15 @@ impl Sha for Sha256 {
 }
 
 /// Passes bytes on and appends their digest at the end: makes a snapshot file of a database.
-pub struct DigestWriter<W, S = Sha256> {
+pub struct DigestWriter<W> {
     out: W,
-    sha: S,
+    sha: Sha256,
 }
 
 impl<W: Write> DigestWriter<W> {
     /// Begins the digest of the bytes that go to `out`.
     pub fn new(out: W) -> Self {
-        DigestWriter::with(out, Sha256::new())
-    }
-}
-
-impl<W: Write, S: Sha> DigestWriter<W, S> {
-    /// As [`DigestWriter::new`], with this SHA-256.
-    pub fn with(out: W, sha: S) -> Self {
-        DigestWriter { out, sha }
+        DigestWriter { out, sha: Sha256::new() }
     }
 
     /// Appends the digest and gives `out` back.
@@ -108,7 +101,7 @@ impl<W: Write, S: Sha> DigestWriter<W, S> {
     }
 }
 
-impl<W: Write, S: Sha> Write for DigestWriter<W, S> {
+impl<W: Write> Write for DigestWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.sha.add(&bytes[..written]);

@@ -6,6 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use engine_api::{EngineError, Table, View};
 
+use super::writer::{FIXED_PAGES, Layout};
 use super::{
     BboltError, BucketSource, LONG_KEYS, PAGE_BYTES, PairVisitor, ReadAt, Reader, WriteError,
     write_compact,
@@ -36,6 +37,25 @@ pub fn write_tables(
     let buckets = Table::ALL.map(|table| Bucket { view, table, whom });
     let sources = buckets.each_ref().map(|bucket| bucket as &dyn BucketSource);
     write_compact(out, &sources, PAGE_BYTES)
+}
+
+/// The length of the pages that begin a file, and depend on all others.
+pub const HEAD_BYTES: u64 = FIXED_PAGES * PAGE_BYTES as u64;
+
+/// As [`write_tables`], but reads each row only once. So it answers the first [`HEAD_BYTES`] instead of writing them.
+///
+/// # Errors
+/// As [`write_compact`].
+pub fn write_tables_without_head(
+    view: &dyn View,
+    whom: ExportTarget,
+    out: &mut dyn Write,
+) -> Result<Vec<u8>, WriteError> {
+    let buckets = Table::ALL.map(|table| Bucket { view, table, whom });
+    let sources = buckets.each_ref().map(|bucket| bucket as &dyn BucketSource);
+    let layout = Layout::pass(Some(&mut *out), &sources, PAGE_BYTES)?;
+    out.flush()?;
+    Ok(layout.head())
 }
 
 /// One table as a bucket of the file.

@@ -2,7 +2,7 @@
 //!
 //! The meta pages come first, and hold the root's number and the page count. So the writer goes through the content
 //! twice: first to count, then to write. Between the two passes it keeps only these numbers. During a pass it keeps a
-//! leaf, and a branch for each level.
+//! leaf, and a branch for each level. A caller that can seek saves the first pass, and writes the meta pages last.
 
 use std::io::{self, Write};
 
@@ -12,7 +12,7 @@ use engine_bbolt::format::{
 };
 
 /// The first pages: two metas and an empty list of free pages.
-const FIXED_PAGES: u64 = 3;
+pub(super) const FIXED_PAGES: u64 = 3;
 
 /// Pages that a leaf goes on over at most, unless a single element takes more.
 const LEAF_PAGES_MAX: usize = 8;
@@ -104,10 +104,19 @@ impl Layout {
     /// # Errors
     /// As [`write_compact`].
     pub fn plan(buckets: &[&dyn BucketSource], page_bytes: usize) -> Result<Self, WriteError> {
+        Layout::pass(None, buckets, page_bytes)
+    }
+
+    /// Goes through `buckets` once, and writes all pages behind [`Layout::head`] if there is an `out`.
+    pub(super) fn pass(
+        out: Option<&mut dyn Write>,
+        buckets: &[&dyn BucketSource],
+        page_bytes: usize,
+    ) -> Result<Self, WriteError> {
         if !page_bytes.is_power_of_two() || !(1024..=65536).contains(&page_bytes) {
             return Err(WriteError::PageSize { bytes: page_bytes });
         }
-        let mut pages = Pages { page_bytes, next: FIXED_PAGES, out: None };
+        let mut pages = Pages { page_bytes, next: FIXED_PAGES, out };
         let root = write_buckets(&mut pages, buckets)?;
         Ok(Layout { page_bytes, root, pages: pages.next })
     }
@@ -127,20 +136,19 @@ impl Layout {
         out: &mut dyn Write,
         buckets: &[&dyn BucketSource],
     ) -> Result<(), WriteError> {
-        for id in 0..2 {
-            out.write_all(&self.meta_page(id))?;
-        }
-        let mut freelist = vec![0; self.page_bytes];
-        put_header(&mut freelist, 2, FREELIST, 0, 0);
-        out.write_all(&freelist)?;
-        let mut pages =
-            Pages { page_bytes: self.page_bytes, next: FIXED_PAGES, out: Some(&mut *out) };
-        let root = write_buckets(&mut pages, buckets)?;
-        if (root, pages.next) != (self.root, self.pages) {
+        out.write_all(&self.head())?;
+        if Layout::pass(Some(&mut *out), buckets, self.page_bytes)? != *self {
             return Err(WriteError::Changed);
         }
         out.flush()?;
         Ok(())
+    }
+
+    /// The fixed pages.
+    pub(super) fn head(&self) -> Vec<u8> {
+        let mut freelist = vec![0; self.page_bytes];
+        put_header(&mut freelist, 2, FREELIST, 0, 0);
+        [self.meta_page(0), self.meta_page(1), freelist].concat()
     }
 
     /// The transaction is the page's own number, as in a file that bbolt has just made.

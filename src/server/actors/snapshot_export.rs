@@ -36,9 +36,14 @@ pub async fn export(
     applier.do_send(Flush(reply));
     flushed.await.map_err(|_| ExportError::Stopped)?;
     let (shared, dir) = (shared.clone(), dir.to_path_buf());
+    // The receiver is dropped with this future, which ends the work.
+    let (wanted, _receiver) = oneshot::channel::<()>();
     let gathered = blocking(move || {
         let now = shared.published.load_full();
-        let written = write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir);
+        let written =
+            write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir, &|| {
+                !wanted.is_closed()
+            });
         match &written {
             Ok(_) if shared.exit.failed() => return Err(ExportError::Stopped),
             Ok(_) => {}
@@ -196,7 +201,8 @@ mod tests {
             rig.found();
             rig.applied().await;
             let refused = export(&rig.shared, &rig.applier, &missing).await.unwrap_err();
-            assert!(refused.to_string().starts_with("create a file in "), "{refused}");
+            let expected = format!("write database: snapshot in {}: ", missing.display());
+            assert!(refused.to_string().starts_with(&expected), "{refused}");
         });
     }
 

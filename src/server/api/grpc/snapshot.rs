@@ -1,14 +1,14 @@
 //! Snapshots of the database for clients: `Maintenance.Snapshot`.
 
 use std::fs::File;
-use std::io::{BufWriter, Read, Seek, Write};
-use std::path::PathBuf;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use crc32c::{Crc32cReader, Crc32cWriter};
+use crc32c::Crc32cReader;
 use engine_api::Table;
 use engine_shared::deferred_delete::DeferredDelete;
 use parking_lot::Mutex;
@@ -20,17 +20,16 @@ use tonic::Status;
 
 use crate::actors::spawn::blocking;
 use crate::config::duration::GoDuration;
-use crate::core::bbolt::{DigestWriter, ExportTarget, WriteError, write_tables};
+use crate::core::bbolt::{ExportTarget, Sha, WriteError};
 use crate::member::Member;
 use crate::metrics::InFlight;
 use crate::status;
 use crate::storage::export::verify_read_back;
 use crate::storage::sha::FastSha;
+use crate::storage::spool::{SpoolFile, spool};
 
 /// Most bytes of a snapshot in a message.
 const CHUNK: usize = 32 * 1024;
-/// Length of the SHA-256 that ends a snapshot.
-const DIGEST: u64 = 32;
 
 /// Snapshots that are gathered or sent at once: each takes a thread, and as much of the disk as the data.
 const SNAPSHOTS_MAX: usize = 8;
@@ -134,24 +133,19 @@ impl Snapshots {
             let io = |error: std::io::Error| {
                 Status::unknown(format!("snapshot in {}: {error}", self.dir.display()))
             };
-            let file = DeferredDelete::new(tempfile::tempfile_in(&self.dir).map_err(io)?);
-            let mut file = &*file;
             // The engine's view is released when the file is written: a slow client keeps only the file.
-            let crc32c = gather(&member, file).map_err(|error| member.engine_error(&error))?;
+            let SpoolFile { file, size, crc32c } =
+                gather(&member, &self.dir, &|| !sink.is_closed())
+                    .map_err(|error| member.engine_error(&error))?;
+            let file = DeferredDelete::new(file);
             if member.is_damaged() {
                 return Err(status::damaged());
             }
-            let total = file.stream_position().map_err(io)?;
-            tracing::info!(
-                "total-bytes" = total - DIGEST,
-                size = total - DIGEST,
-                "sending database snapshot to client"
-            );
-            file.rewind().map_err(io)?;
+            tracing::info!("total-bytes" = size, size, "sending database snapshot to client");
             let version = version.unwrap_or_default();
             // From now on the client has to read.
             *slot.sending.moved.lock() = Some(Instant::now());
-            if !send_chunks(file, total, crc32c, version, &sink, &slot.sending).map_err(io)? {
+            if !send_chunks(&file, size, crc32c, version, &sink, &slot.sending).map_err(io)? {
                 return match slot.sending.ended.load(Ordering::Acquire) {
                     true => Err(status::budget_exceeded()),
                     false => Ok(()),
@@ -160,7 +154,7 @@ impl Snapshots {
             let took = started.elapsed();
             member.metrics().backend_snapshot_seconds.record(took);
             tracing::info!(
-                "total-bytes" = total - DIGEST,
+                "total-bytes" = size,
                 took = %GoDuration::from(took),
                 "successfully sent database snapshot to client"
             );
@@ -200,23 +194,22 @@ impl Drop for Slot {
     }
 }
 
-/// Writes everything that the engine holds as a bbolt file with its digest. Answers the CRC-32C of both.
-fn gather(member: &Member, file: &File) -> Result<u32, WriteError> {
+/// Writes everything that the engine holds as a bbolt file.
+fn gather(
+    member: &Member,
+    dir: &Path,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<SpoolFile, WriteError> {
     let now = member.now();
     let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
     let view = now.engine.view().map_err(|error| WriteError::Source {
         bucket: Table::Key.name().into(),
         source: Box::new(error),
     })?;
-    let mut file = Crc32cWriter::new(file);
-    let mut out =
-        DigestWriter::with(BufWriter::with_capacity(1 << 20, &mut file), FastSha::default());
-    write_tables(&*view, ExportTarget::Client, &mut out)?;
-    out.finish()?.flush()?;
-    Ok(file.crc32c())
+    spool(&*view, ExportTarget::Client, dir, is_wanted)
 }
 
-/// Reads `total` bytes from `file` and sends them, the digest in a message of its own. Answers false if the client is
+/// Reads `total` bytes from `file` and sends them, then their SHA-256 in a message of its own. Answers false if the client is
 /// gone or has to give its place up.
 fn send_chunks(
     file: &File,
@@ -227,24 +220,9 @@ fn send_chunks(
     sending: &Transfer,
 ) -> std::io::Result<bool> {
     let runtime = tokio::runtime::Handle::current();
-    let mut file = Crc32cReader::new(file);
-    let mut left = total;
-    while left > 0 {
-        let len = if left > DIGEST { (left - DIGEST).min(CHUNK as u64) } else { left };
-        let mut blob = BytesMut::zeroed(len as usize);
-        file.read_exact(&mut blob)?;
-        left -= len;
-        if left == 0 {
-            // Clients compare the digest only at a restore, when it is too late for another backup.
-            verify_read_back(crc32c, file.crc32c())?;
-        }
-        let chunk = pb::SnapshotResponse {
-            header: None,
-            // The digest does not count as remaining.
-            remaining_bytes: left.saturating_sub(DIGEST),
-            blob: Bytes::from(blob),
-            version: version.clone(),
-        };
+    let send = |blob, remaining_bytes| {
+        let chunk =
+            pb::SnapshotResponse { header: None, remaining_bytes, blob, version: version.clone() };
         let sent = match chunks.try_send(Ok(chunk)) {
             Ok(()) => true,
             Err(TrySendError::Closed(_)) => false,
@@ -255,16 +233,29 @@ fn send_chunks(
                 }
             }),
         };
-        if !sent {
+        *sending.moved.lock() = Some(Instant::now());
+        sent
+    };
+    let (mut file, mut sha) = (Crc32cReader::new(file), FastSha::default());
+    let mut left = total;
+    while left > 0 {
+        let mut blob = BytesMut::zeroed(left.min(CHUNK as u64) as usize);
+        file.read_exact(&mut blob)?;
+        sha.add(&blob);
+        left -= blob.len() as u64;
+        if !send(blob.freeze(), left) {
             return Ok(false);
         }
-        *sending.moved.lock() = Some(Instant::now());
     }
-    Ok(true)
+    // The digest covers only what was read back.
+    verify_read_back(crc32c, file.crc32c())?;
+    Ok(send(Bytes::copy_from_slice(&sha.end()), 0))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Seek, Write};
+
     use super::*;
 
     #[tokio::test]

@@ -1,0 +1,144 @@
+//! Writes a view of the engine into a temporary bbolt file, so that a slow receiver keeps no view open.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Seek, SeekFrom, Write};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use engine_api::View;
+use engine_shared::deferred_delete::DeferredDelete;
+use engine_shared::files::free_bytes;
+
+use quorate_core::bbolt::{ExportTarget, HEAD_BYTES, WriteError, write_tables_without_head};
+
+/// Bytes gathered before they are written.
+const BUFFER_BYTES: usize = 1 << 20;
+/// The free space is checked after so many bytes.
+const CHECK_BYTES: u64 = 32 << 20;
+/// The space that is left to the WAL and the engine. A member that cannot write them stops.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
+/// A complete database.
+#[derive(Debug)]
+pub struct SpoolFile {
+    /// At its beginning. It has no name.
+    pub file: File,
+    pub size: u64,
+    /// As it was written. Whoever reads the file has to compare it.
+    pub crc32c: u32,
+}
+
+/// Writes `view` to a file in `dir`, as long as it `is_wanted`. Each row is read once.
+///
+/// # Errors
+/// `Io` also if the file is no longer wanted, or would fill the disk. No file is left.
+pub fn spool(
+    view: &dyn View,
+    whom: ExportTarget,
+    dir: &Path,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<SpoolFile, WriteError> {
+    let write = || -> Result<SpoolFile, WriteError> {
+        let mut file = tempfile::tempfile_in(dir)?;
+        file.seek(SeekFrom::Start(HEAD_BYTES))?;
+        let free = || free_bytes(dir);
+        let mut body = Body { out: &file, bytes: 0, crc32c: 0, is_wanted, free: &free };
+        let written = write_tables_without_head(
+            view,
+            whom,
+            &mut BufWriter::with_capacity(BUFFER_BYTES, &mut body),
+        );
+        let Body { bytes, crc32c, .. } = body;
+        let head = match written {
+            Ok(head) => head,
+            Err(error) => {
+                drop(DeferredDelete::new(file));
+                return Err(error);
+            }
+        };
+        file.write_all_at(&head, 0)?;
+        file.rewind()?;
+        let crc32c = crc32c::crc32c_combine(crc32c::crc32c(&head), crc32c, bytes as usize);
+        Ok(SpoolFile { file, size: HEAD_BYTES + bytes, crc32c })
+    };
+    write().map_err(|error| match error {
+        WriteError::Io(error) => {
+            io::Error::new(error.kind(), format!("snapshot in {}: {error}", dir.display())).into()
+        }
+        other => other,
+    })
+}
+
+/// The pages behind the head of the file.
+struct Body<'a, W> {
+    out: W,
+    bytes: u64,
+    crc32c: u32,
+    is_wanted: &'a dyn Fn() -> bool,
+    free: &'a dyn Fn() -> Option<u64>,
+}
+
+impl<W: Write> Write for Body<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !(self.is_wanted)() {
+            return Err(io::Error::other("its receiver is gone"));
+        }
+        if self.bytes % CHECK_BYTES + bytes.len() as u64 >= CHECK_BYTES
+            && (self.free)().is_some_and(|free| free < FREE_BYTES_MIN)
+        {
+            let why = "the disk is nearly full: free as much space as the database has";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        let written = self.out.write(bytes)?;
+        self.bytes += written as u64;
+        self.crc32c = crc32c::crc32c_append(self.crc32c, &bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use engine_api::{Batch, Durability, Engine, Table};
+    use quorate_core::bbolt::write_tables;
+
+    use super::*;
+
+    #[test]
+    fn one_pass_writes_the_file_of_two_unless_the_receiver_is_gone() {
+        let (engine, mut batch) = (engine_memory::Memory::default(), Batch::default());
+        for row in 0..300_usize {
+            batch.put(Table::Key, row.to_be_bytes().to_vec(), vec![row as u8; row * 50]);
+        }
+        engine.commit(&batch, Durability::Durable).unwrap();
+        let (view, dir) = (engine.view().unwrap(), tempfile::tempdir().unwrap());
+        let (mut expected, mut read) = (Vec::new(), Vec::new());
+        let size = write_tables(&*view, ExportTarget::Member, &mut expected).unwrap();
+        let mut spooled = spool(&*view, ExportTarget::Member, dir.path(), &|| true).unwrap();
+        spooled.file.read_to_end(&mut read).unwrap();
+        assert!(read == expected);
+        assert_eq!((spooled.size, spooled.crc32c), (size, crc32c::crc32c(&expected)));
+
+        let error = spool(&*view, ExportTarget::Member, dir.path(), &|| false).unwrap_err();
+        assert!(error.to_string().contains("receiver is gone"), "{error}");
+    }
+
+    #[test]
+    fn a_large_file_leaves_space_for_the_wal() {
+        for (bytes, free, is_written) in [
+            (0, Some(1), true),
+            (CHECK_BYTES - 1, Some(FREE_BYTES_MIN), true),
+            (CHECK_BYTES - 1, None, true),
+            (3 * CHECK_BYTES - 1, Some(FREE_BYTES_MIN - 1), false),
+        ] {
+            let mut body =
+                Body { out: io::sink(), bytes, crc32c: 0, is_wanted: &|| true, free: &|| free };
+            assert_eq!(body.write(b"page").is_ok(), is_written, "at {bytes}, {free:?} free");
+        }
+    }
+}
