@@ -3,9 +3,9 @@
 //! in:  `Compacted`, `StoreReplaced` from actors/applier/mod.rs, `AwaitCompaction` from member/mod.rs
 //! out: `CompactSlice` to actors/applier/mod.rs, `Requests` (a compaction) to actors/raft/mod.rs
 //!
-//! Before the first slice of a compaction, the revisions that it covers are hashed. Compactions run one after the
-//! other, so nothing is dropped meanwhile, and the entries to hash are history. So the hash is computed beside all
-//! writes, slice by slice, on a thread that may block.
+//! Before the first slice of a compaction, the revisions that it covers are hashed, unless the store is large.
+//! Compactions run one after the other, so nothing is dropped meanwhile, and the entries to hash are history.
+//! So the hash is computed beside all writes, slice by slice, on a thread that may block.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -64,7 +64,12 @@ pub struct Options {
     pub sleep: Duration,
     /// How long an automatic compaction may wait for the cluster.
     pub request_timeout: Duration,
+    /// The compactions of a store with more live bytes get no hash.
+    pub hashed_bytes_max: u64,
 }
+
+/// `hashed_bytes_max` unless the members compare these hashes. A hash reads all values, however few are dropped.
+pub const HASHED_BYTES_MAX: u64 = 64 << 20;
 
 /// Entries hashed at a time, in slices of a compaction: hashing only reads. With the usual slices and pauses it
 /// takes a fifth of a CPU.
@@ -142,6 +147,9 @@ impl Compactor {
     /// Hashes the revisions that the first compaction covers, then begins to drop the superseded revisions.
     fn hash(&mut self, ctx: &mut Context<Self>) {
         let Some(&Job { at, previous }) = self.queue.front() else { return };
+        if self.shared.sizes().live > self.options.hashed_bytes_max {
+            return self.slice(true, ctx);
+        }
         let Some(previous) = previous else {
             tracing::warn!(
                 "compact-revision" = at,
@@ -387,5 +395,45 @@ impl Handler<AwaitCompaction> for Compactor {
         }
         self.waiting.push(waiting);
         self.release_waiting(ctx);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_api::Table;
+
+    use super::*;
+    use crate::actors::test_support::{PATIENCE, Rig, compact, put};
+    use crate::core::mvcc::compact::FINISHED;
+
+    async fn checkpoint(rig: &mut Rig) {
+        rig.applied().await;
+        let (reply, durable) = oneshot::channel();
+        rig.applier.do_send(Checkpoint(reply));
+        durable.await.unwrap();
+    }
+
+    #[test]
+    fn a_large_store_is_compacted_without_a_hash() {
+        for (bytes, is_hashed) in [(1, true), (1 << 20, false)] {
+            actix::System::new().block_on(async {
+                let dir = tempfile::tempdir().unwrap();
+                let mut rig = Rig::start(dir.path(), true);
+                rig.found();
+                rig.requests(vec![put("a", "1"), put("a", &"x".repeat(bytes))]);
+                checkpoint(&mut rig).await;
+                rig.requests(vec![compact(3)]);
+                let (engine, started) =
+                    (rig.shared.published.load().engine.clone(), Instant::now());
+                while engine.view().unwrap().get(Table::Meta, FINISHED).unwrap().is_none() {
+                    assert!(started.elapsed() < PATIENCE, "the compaction does not end");
+                    checkpoint(&mut rig).await;
+                }
+                // A comparison tells the two kinds of hashes apart by this.
+                let (hash, ..) = rig.shared.hash_kv(3).unwrap();
+                assert_eq!(hash.compact_revision, if is_hashed { -1 } else { 3 });
+                rig.stop().await;
+            });
+        }
     }
 }

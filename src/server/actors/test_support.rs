@@ -168,6 +168,7 @@ impl Rig {
             LeaseManager::new(shared.clone(), raft.clone(), LessorOptions::default(), election)
                 .start();
         let compaction = compactor::Options {
+            hashed_bytes_max: 1 << 20,
             batch_limit: 1000,
             sleep: Duration::from_millis(1),
             request_timeout: PATIENCE,

@@ -326,6 +326,10 @@ impl ActorFactory<'_> {
         let options = compactor::Options {
             batch_limit: self.config.compaction.batch_limit as usize,
             sleep: self.config.compaction.sleep_interval,
+            hashed_bytes_max: match self.config.gates.enabled(Gate::CompactHashCheck) {
+                true => u64::MAX,
+                false => compactor::HASHED_BYTES_MAX,
+            },
             request_timeout: self.config.raft.request_timeout(),
         };
         let shared = self.shared.clone();
