@@ -17,10 +17,14 @@ pub struct Schedule {
     next_if_few: Uptime,
     /// So many changes since the newest file are much.
     much: u64,
+    /// The size of the engine's rows.
+    live_bytes: u64,
 }
 
 /// The usual `changes_min`: a start reads these in about 50 ms.
 pub const CHANGES_MIN: u64 = 50_000;
+/// Fewer changes are worth a file if they have so many bytes, at the mean size of a revision.
+const BYTES_MIN: u64 = 256 << 20;
 
 /// What the files may take of the disk on average, in bytes a second.
 const BYTES_PER_S: u64 = 1 << 20;
@@ -41,7 +45,19 @@ const PART_FEW: u64 = 16;
 impl Schedule {
     /// Goes on after the file that the start has read, if it has read any.
     pub fn new(changes_min: u64, last: Option<SavePoint>) -> Self {
-        Schedule { changes_min, last, next: Uptime(0), next_if_few: Uptime(0), much: u64::MAX }
+        Schedule {
+            changes_min,
+            last,
+            next: Uptime(0),
+            next_if_few: Uptime(0),
+            much: u64::MAX,
+            live_bytes: 0,
+        }
+    }
+
+    /// Notes the size of the engine's rows. With large values, few changes take long to read.
+    pub fn measured(&mut self, live_bytes: u64) {
+        self.live_bytes = live_bytes;
     }
 
     /// The newest complete file.
@@ -62,14 +78,16 @@ impl Schedule {
 
     /// Whether a start would gain from a new file.
     pub fn is_worth_it(&self, now: &Snapshot) -> bool {
-        self.changes(now).0 >= self.changes_min
+        let (changes, _) = self.changes(now);
+        let mean = self.live_bytes / (now.index.revisions() as u64).max(1);
+        changes >= self.changes_min || changes.saturating_mul(mean) >= BYTES_MIN
     }
 
     /// When a new file is due if the store does not change any more. `None`: a start would gain too little.
     pub fn due(&self, now: &Snapshot) -> Option<Uptime> {
         let (changes, all) = self.changes(now);
         let revisions = now.index.revisions() as u64;
-        if changes < self.changes_min || (!all && changes < revisions / PART_FEW) {
+        if !self.is_worth_it(now) || (!all && changes < revisions / PART_FEW) {
             return None;
         }
         // A compaction may make all changes count again, which the last file has paid for.
@@ -134,6 +152,15 @@ mod tests {
             Compaction::new(at).slice(&mut store, &mut Batch::default(), usize::MAX, usize::MAX);
         }
         store
+    }
+
+    #[test]
+    fn few_changes_are_worth_a_file_if_their_values_are_large() {
+        let (mut schedule, store) = (Schedule::new(CHANGES_MIN, None), store(512, 512, 1, None));
+        for (live_bytes, is_due) in [(BYTES_MIN / 2, false), (BYTES_MIN, true)] {
+            schedule.measured(live_bytes);
+            assert_eq!(schedule.is_due(store.now(), Uptime(0)), is_due);
+        }
     }
 
     #[test]

@@ -79,6 +79,7 @@ impl Applier {
     ) -> Option<Encoder> {
         let IndexSaver { file, schedule, under_way, waiting, .. } = &mut self.saving;
         let store = self.machine.store.now();
+        schedule.measured(self.deps.shared.sizes().live);
         let wanted = match waiting.is_empty() {
             true => schedule.is_due(store, self.deps.shared.now()),
             false => schedule.is_worth_it(store),
@@ -150,6 +151,7 @@ impl Applier {
         if waiting.is_empty() || *under_way {
             return;
         }
+        schedule.measured(self.deps.shared.sizes().live);
         let gains = file.is_some() && schedule.is_worth_it(self.machine.store.now());
         if gains && !std::mem::replace(tried, true) {
             self.durable_wanted = true;
