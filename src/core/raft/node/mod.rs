@@ -46,6 +46,8 @@ pub struct Node {
     /// Messages that were kept back and may leave now.
     released: Vec<raftpb::Message>,
     last_number: u64,
+    /// The last limit of [`Node::compact_to_bytes`]. So many bytes of the log may be applied entries.
+    retained_bytes: usize,
     /// Contexts of local reads not answered yet, oldest first.
     reads: VecDeque<u64>,
     /// The number of read indexes that this member has asked for: see [`Node::question`].
@@ -142,6 +144,7 @@ impl Node {
             disk: DiskStallDetector::new(config.election_ticks),
             released: Vec::new(),
             last_number: 0,
+            retained_bytes: 0,
             reads: VecDeque::new(),
             questions: 0,
             forwarded_reads: Vec::new(),
@@ -415,8 +418,11 @@ impl Node {
 
     /// [`Node::compact`] as far as it takes for the entries in memory to occupy at most `bytes`.
     pub fn compact_to_bytes(&mut self, bytes: usize) {
-        let to = self.raw.store().within(bytes);
-        self.compact(Index(to));
+        self.retained_bytes = bytes;
+        if self.log_bytes() > bytes {
+            let to = self.raw.store().within(bytes);
+            self.compact(Index(to));
+        }
     }
 
     /// Whether a write has waited for this member's disk longer than an election timeout, and no write was finished

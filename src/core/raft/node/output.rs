@@ -15,7 +15,8 @@ use crate::types::MemberId;
 /// takes no entries. A working disk never comes near the limit. Without it, a hanging disk would cost all memory.
 const UNPERSISTED_BYTES_MAX: usize = 512 << 20;
 /// Bytes of the log in memory beyond which the same holds while committed entries wait to be applied. The applier waits
-/// for the engine, whose disk may hang while the log's disk works. Applied entries take at most half of these bytes.
+/// for the engine, whose disk may hang while the log's disk works. The limit is higher if applied entries may take more
+/// than half of it.
 const UNAPPLIED_BYTES_MAX: usize = 1 << 30;
 
 /// An output that is not on disk yet.
@@ -193,8 +194,10 @@ impl Node {
         // A member that has applied what it can has to take entries, however long its log is: it may need them to learn
         // of the next commit.
         let may_apply = log.applied < log.committed.min(log.persisted);
+        let log_bytes_max =
+            UNAPPLIED_BYTES_MAX.max(self.retained_bytes.saturating_add(UNAPPLIED_BYTES_MAX / 2));
         given + log.unstable().entries_size >= UNPERSISTED_BYTES_MAX
-            || (may_apply && self.log_bytes() >= UNAPPLIED_BYTES_MAX)
+            || (may_apply && self.log_bytes() >= log_bytes_max)
     }
 }
 

@@ -130,6 +130,8 @@ pub struct RaftActor {
     sending: HashMap<MemberId, Option<Instant>>,
     /// The members that get or install a copy for their repair.
     repairing: HashMap<MemberId, retention::RepairHold>,
+    /// Whether the log has lost entries since it is held for these members.
+    hold_overflowed: bool,
     /// Whether a follower needs a newer snapshot than the node offers.
     offer_due: bool,
     /// A hard state that no `Append` has carried yet. Only its commit index is new, so it waits for the next entries or
@@ -197,6 +199,7 @@ impl RaftActor {
             persisted: 0,
             sending: HashMap::new(),
             repairing: HashMap::new(),
+            hold_overflowed: false,
             offer_due: false,
             commit_state: None,
             entries_flow: false,

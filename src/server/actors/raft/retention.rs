@@ -17,10 +17,11 @@ const LOG_BYTES: usize = 64 << 20;
 const LOG_BYTES_ALONE: usize = 64 << 10;
 /// The limit while a snapshot is on its way, or has just arrived. The number of entries has no limit then. The receiver
 /// continues from the snapshot's index, and would need another snapshot if the log no longer had the next entry.
+/// A larger store travels longer, so its limit is its size, up to the memory budget.
 const LOG_BYTES_HELD: usize = 512 << 20;
 /// The time for which the higher limit holds, after a follower got a snapshot or was found to need one.
 const HOLD_AFTER_SNAPSHOT: Duration = Duration::from_secs(30);
-/// The longest time for which it holds while a member installs the copy for its repair, and starts.
+/// The longest time for which it holds while a member installs a snapshot or the copy for its repair, and catches up.
 const HOLD_AFTER_COPY: Duration = Duration::from_secs(300);
 /// The same during the transfer, in case its end is never reported.
 const HOLD_DURING_COPY: Duration = Duration::from_secs(3600);
@@ -57,14 +58,17 @@ impl RaftActor {
 
     /// Whether a follower waits for a snapshot or a copy, receives it, or has just received it.
     fn log_is_held(&mut self) -> bool {
-        let shared = &self.shared;
+        let (shared, node) = (&self.shared, &self.node);
+        let needless = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
         self.sending.retain(|to, arrived| {
+            // It may still catch up from the log.
+            let useful = node.first_index().0.saturating_sub(1)..needless;
+            let lags = node.matched(*to).is_some_and(|matched| useful.contains(&matched.0));
+            let hold = if lags { HOLD_AFTER_COPY } else { HOLD_AFTER_SNAPSHOT };
             // The end of a transfer to a removed member is not reported.
-            arrived.is_none_or(|at| at.elapsed() < HOLD_AFTER_SNAPSHOT)
+            arrived.is_none_or(|at| at.elapsed() < hold)
                 && shared.published.load().members.get(*to).is_some()
         });
-        let node = &self.node;
-        let needless = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
         self.repairing.retain(|member, hold| {
             let lags = |matched: Index| matched <= hold.last || matched.0 < needless;
             Instant::now() < hold.until && node.matched(*member).is_some_and(lags)
@@ -96,13 +100,23 @@ impl RaftActor {
             self.node.compact(to.max(self.lowered().min(applied)));
         }
         let bytes_max = match held {
-            true => LOG_BYTES_HELD,
+            true => {
+                let live = usize::try_from(self.shared.sizes().live).unwrap_or(usize::MAX);
+                live.min(self.shared.scheduler.plan().total).max(LOG_BYTES_HELD)
+            }
             false if self.node.has_others() => LOG_BYTES,
             false => LOG_BYTES_ALONE,
         };
-        if self.node.log_bytes() > bytes_max {
-            self.node.compact_to_bytes(bytes_max);
+        self.hold_overflowed &= held;
+        if held && !self.hold_overflowed && self.node.log_bytes() > bytes_max {
+            self.hold_overflowed = true;
+            tracing::warn!(
+                "limit-bytes" = bytes_max,
+                remedy = "if this repeats, raise --memory-budget-bytes above the limit, or write less meanwhile",
+                "the log outgrew its limit during a snapshot, whose receiver may need another"
+            );
         }
+        self.node.compact_to_bytes(bytes_max);
     }
 }
 

@@ -398,8 +398,33 @@ impl Handler<Trim> for RaftActor {
     }
 }
 
+/// Member 3 got a snapshot 40 s ago.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct SnapshotArrivedEarlier;
+
+impl Handler<SnapshotArrivedEarlier> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, _: SnapshotArrivedEarlier, _: &mut Self::Context) {
+        self.options.catch_up_entries = 0;
+        self.sending.insert(MemberId(3), Some(Instant::now() - Duration::from_secs(40)));
+    }
+}
+
 #[test]
 fn the_log_is_held_until_a_repaired_member_has_caught_up() {
+    is_held_until_caught_up(|rig| {
+        rig.raft.do_send(HoldLog { member: MemberId(3), transfer_ended: true })
+    });
+}
+
+#[test]
+fn the_log_is_held_until_the_receiver_of_a_snapshot_has_caught_up() {
+    is_held_until_caught_up(|rig| rig.raft.do_send(SnapshotArrivedEarlier));
+}
+
+fn is_held_until_caught_up(hold: fn(&Rig)) {
     with_member(async |rig| {
         rig.found();
         rig.applied().await;
@@ -412,7 +437,7 @@ fn the_log_is_held_until_a_repaired_member_has_caught_up() {
             added.await.unwrap().is_ok()
         };
         assert!(add_learner(3).await);
-        rig.raft.do_send(HoldLog { member: MemberId(3), transfer_ended: true });
+        hold(rig);
         // A refused change is an entry too.
         assert!(!add_learner(3).await);
         let status = rig.raft.send(GetStatus).await.unwrap();
