@@ -1,8 +1,8 @@
-//! The methods of etcd's v3 API, each with its path and messages.
+//! The methods of etcd's v3 API and of Quorate's own service, each with its path and messages.
 
 use std::marker::PhantomData;
 
-use quorate_proto::{etcdserverpb as pb, health, v3electionpb, v3lockpb};
+use quorate_proto::{etcdserverpb as pb, health, quoratepb, v3electionpb, v3lockpb};
 
 /// A method of a service that takes `Q` and answers `R`, once or as streams.
 pub struct Method<Q, R> {
@@ -102,6 +102,7 @@ methods! {
     HEALTH_CHECK: health::HealthCheckRequest => health::HealthCheckResponse, reading("/grpc.health.v1.Health/Check");
     HEALTH_LIST: health::HealthListRequest => health::HealthListResponse, reading("/grpc.health.v1.Health/List");
     HEALTH_WATCH: health::HealthCheckRequest => health::HealthCheckResponse, reading("/grpc.health.v1.Health/Watch");
+    TOP: quoratepb::TopRequest => quoratepb::TopResponse, reading("/quoratepb.Admin/Top");
 }
 
 #[cfg(test)]

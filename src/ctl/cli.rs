@@ -23,6 +23,7 @@ use crate::lease::LeaseCommand;
 use crate::member::MemberCommand;
 use crate::mirror::MirrorArgs;
 use crate::snapshot::SnapshotCommand;
+use crate::top::TopArgs;
 use crate::watch::WatchArgs;
 
 /// Talks to servers of etcd's v3 API.
@@ -40,7 +41,7 @@ pub const GROUPS: [(&str, &[&str]); 5] = [
     ("Key-value commands", &["compaction", "del", "get", "lease", "put", "txn", "watch"]),
     (
         "Cluster maintenance commands",
-        &["alarm", "defrag", "downgrade", "endpoint", "member", "move-leader", "snapshot"],
+        &["alarm", "defrag", "downgrade", "endpoint", "member", "move-leader", "snapshot", "top"],
     ),
     ("Concurrency commands", &["elect", "lock"]),
     ("Authentication commands", &["auth", "role", "user"]),
@@ -111,6 +112,14 @@ pub enum Command {
     /// Save, inspect and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Show the users, addresses and key prefixes that cost each member the most
+    ///
+    /// The figures cover the last 30 to 60 seconds. Cost weighs requests, visited keys, and bytes in both directions. While
+    /// authentication is off, a user is the name in the client's certificate. A prefix is the first two directories of a key.
+    ///
+    /// Only Quorate has this command. While authentication is on, it needs the role root.
+    #[command(override_usage = "top [flags]")]
+    Top(TopArgs),
 
     /// Take part in an election, or watch it
     #[command(override_usage = "elect [flags] <election> [proposal]")]

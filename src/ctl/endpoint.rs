@@ -120,7 +120,7 @@ pub async fn run(args: EndpointArgs, globals: &Globals) -> Result<(), Failure> {
 }
 
 /// Says that a server has not answered. The others are still asked, but not after a refused login.
-fn missed(what: &str, server: &Server, failure: Failure) -> Result<Option<Failure>, Failure> {
+pub fn missed(what: &str, server: &Server, failure: Failure) -> Result<Option<Failure>, Failure> {
     if failure.code == Exit::Connection as u8 {
         return Err(failure);
     }

@@ -25,6 +25,7 @@ mod password;
 mod session;
 mod signal;
 mod snapshot;
+mod top;
 mod v2;
 mod values;
 mod watch;
@@ -190,6 +191,7 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
         let globals = &globals.clone().discovered().await?;
         let asks_each = match &command {
             Command::Endpoint(args) => !args.cluster,
+            Command::Top(args) => !args.cluster,
             Command::Defrag(args) => !args.cluster,
             _ => false,
         };
@@ -208,6 +210,7 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             Command::Downgrade(command) => cluster::downgrade(command, globals).await,
             Command::MoveLeader(args) => cluster::move_leader(args, globals).await,
             Command::Snapshot(command) => snapshot::run(command, globals).await,
+            Command::Top(args) => top::run(args, globals).await,
             Command::Lock(args) => concurrency::lock::run(args, globals).await,
             Command::Elect(args) => concurrency::elect::run(args, globals).await,
             Command::Auth(command) => auth::switch::run(command, globals).await,

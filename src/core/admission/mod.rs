@@ -5,6 +5,7 @@
 mod cost;
 mod fair_queue;
 mod memory_plan;
+pub mod top;
 
 pub use cost::{Cost, Lane, write_cost};
 pub use fair_queue::{FairQueue, Flow, Grant, Ticket};

@@ -46,6 +46,7 @@ fn is_read(path: &str) -> bool {
         methods::HEALTH_CHECK.path(),
         methods::HEALTH_LIST.path(),
         methods::HEALTH_WATCH.path(),
+        methods::TOP.path(),
     ]
     .contains(&path)
 }

@@ -42,7 +42,7 @@ impl Handler {
 /// All methods, by path.
 pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
     LazyLock::new(|| {
-        let passed: [Route; 31] = [
+        let passed: [Route; 32] = [
             methods::LEASE_GRANT.into(),
             methods::LEASE_LEASES.into(),
             methods::MEMBER_ADD.into(),
@@ -74,6 +74,7 @@ pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
             methods::RESIGN.into(),
             methods::HEALTH_CHECK.into(),
             methods::HEALTH_LIST.into(),
+            methods::TOP.into(),
         ];
         let others: [(Route, Handler); 21] = [
             (methods::SNAPSHOT.into(), Handler::PassStream),

@@ -4,7 +4,7 @@
 //! [`Authorize`], and every case of [`AuthorizeAt`] is a decision. So no method is open by mistake.
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::{health, v3electionpb, v3lockpb};
+use quorate_proto::{health, quoratepb, v3electionpb, v3lockpb};
 use tonic::Status;
 
 use crate::core::auth::access::AccessRequest;
@@ -100,6 +100,7 @@ permissions! {
     pb::SnapshotRequest => |_| AuthorizeAt::Ingress(AccessRequest::Snapshot);
     pb::MoveLeaderRequest => |_| AuthorizeAt::Ingress(AccessRequest::MoveLeader);
     pb::DowngradeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Downgrade);
+    quoratepb::TopRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
     pb::AuthDisableRequest => |_| AuthorizeAt::Apply;
     pb::AuthStatusRequest => |_| AuthorizeAt::Token;

@@ -15,6 +15,7 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeout_waiters;
+mod usage;
 mod v2;
 mod watch;
 
@@ -122,6 +123,7 @@ pub struct Member {
     /// Bytes of proposals that wait for their result.
     proposed_bytes: AtomicUsize,
     defragmentation: defragment::Defragmentation,
+    usage: usage::Sketches,
 }
 
 impl Member {
@@ -130,6 +132,7 @@ impl Member {
         let Dependencies { shared, actors, leader, exit, metrics } = deps;
         Arc::new(Member {
             shared,
+            usage: usage::Sketches::default(),
             limits,
             metrics,
             actors,

@@ -133,13 +133,16 @@ methods! {
         Observe = "Observe" ServerStream,
         Resign = "Resign" Unary,
     }
+    "quoratepb.Admin" {
+        Top = "Top" Unary,
+    }
 }
 
 impl Method {
-    /// Whether the method's series are there from the start. The series of locks and elections appear with their
+    /// Whether the method's series are there from the start. Those of locks, elections and `Admin` appear with their
     /// first call.
     pub fn shown_at_start(self) -> bool {
-        !matches!(self.parts().0, "v3lockpb.Lock" | "v3electionpb.Election")
+        !matches!(self.parts().0, "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Admin")
     }
 
     /// Whether a call may wait for other clients. Then a long call is not a slow call.

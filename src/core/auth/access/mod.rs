@@ -123,6 +123,8 @@ pub enum AccessRequest<'a> {
     Snapshot,
     MoveLeader,
     Downgrade,
+    /// Any method of `quoratepb.Admin`.
+    Admin,
     AuthEnable,
     AuthDisable,
     AuthStatus,
@@ -194,6 +196,7 @@ pub fn need(asked: AccessRequest<'_>) -> RequiredPermission<'_> {
         | AccessRequest::Snapshot
         | AccessRequest::MoveLeader
         | AccessRequest::Downgrade
+        | AccessRequest::Admin
         | AccessRequest::AuthEnable
         | AccessRequest::AuthDisable
         | AccessRequest::UserAdd

@@ -221,6 +221,7 @@ fn each_call_needs_what_the_table_says() {
         (AccessRequest::Snapshot, "R"),
         (AccessRequest::MoveLeader, "R"),
         (AccessRequest::Downgrade, "R"),
+        (AccessRequest::Admin, "R"),
         (AccessRequest::AuthStatus, "nuprwbR"),
         (AccessRequest::Authenticate, "nuprwbR"),
         (AccessRequest::Health, "nuprwbR"),

@@ -163,8 +163,13 @@ mod tests {
     use super::*;
 
     /// The methods that have no JSON path. They have none in etcd either.
-    const GRPC_ONLY: &[Method] =
-        &[Method::RangeStream, Method::HealthCheck, Method::HealthList, Method::HealthWatch];
+    const GRPC_ONLY: &[Method] = &[
+        Method::RangeStream,
+        Method::HealthCheck,
+        Method::HealthList,
+        Method::HealthWatch,
+        Method::Top,
+    ];
 
     #[test]
     fn every_grpc_method_has_a_json_path() {

@@ -5,6 +5,7 @@
 //! `request_stream.rs` and `response_body.rs` do the same for watches and keep-alives. `tonic_routes.rs` has all other calls.
 //! `request_buffer.rs` reads the requests of streams ahead, and `offload.rs` runs long reads on other threads.
 
+pub mod admin;
 mod applied_response;
 pub mod auth;
 mod call;

@@ -17,6 +17,7 @@ use quorate_proto::etcdserverpb::lease_server::Lease;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::etcdserverpb::watch_server::Watch;
 use quorate_proto::health::health_server::Health;
+use quorate_proto::quoratepb::admin_server::Admin;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
 use tonic::body::Body;
@@ -27,7 +28,7 @@ use tower::service_fn;
 
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded};
-use super::{auth, cluster, election, health, kv, lease, lock, maintenance, watch};
+use super::{admin, auth, cluster, election, health, kv, lease, lock, maintenance, watch};
 use crate::access::Access;
 use crate::metrics::Method;
 
@@ -44,6 +45,7 @@ pub struct TonicRoutes {
     pub lock: lock::Lock,
     pub election: election::Election,
     pub health: health::Health,
+    pub admin: admin::Admin,
     /// The length of the longest request.
     pub receive_max: usize,
 }
@@ -70,6 +72,7 @@ impl TonicRoutes {
             lock: lock::Lock(access.clone()),
             election: election::Election(access.clone()),
             health: health::Health { access: access.clone(), stops_on_defrag },
+            admin: admin::Admin(access.clone()),
             receive_max,
         }
     }
@@ -184,6 +187,8 @@ impl TonicRoutes {
             Leader => single election Election::leader;
             Observe => many election Election::observe;
             Resign => single election Election::resign;
+
+            Top => single admin Admin::top;
         }
     }
 }

@@ -1,0 +1,30 @@
+//! Records the work that this member does for clients, for `quorate ctl top`.
+
+use parking_lot::Mutex;
+use thread_local::ThreadLocal;
+
+use super::Member;
+use crate::core::admission::top::{Labels, Report, Top, Usage};
+
+/// A sketch for each thread that records. Only a report takes the lock of another thread.
+#[derive(Default)]
+pub(super) struct Sketches(ThreadLocal<Padded>);
+
+/// Keeps the threads off each other's cache lines.
+#[derive(Default)]
+#[repr(align(128))]
+struct Padded(Mutex<Top>);
+
+impl Member {
+    /// Attributes work to a user, an address and a prefix. Only a thread's first call allocates.
+    pub fn record_usage(&self, labels: &Labels, usage: Usage) {
+        self.usage.0.get_or_default().0.lock().record(self.uptime(), labels, usage);
+    }
+
+    /// The highest recent costs, with at most `limit` rows in each list.
+    pub fn top(&self, limit: usize) -> Report {
+        // Copied, so that no thread waits for the merge.
+        let threads: Vec<Top> = self.usage.0.iter().map(|top| top.0.lock().clone()).collect();
+        Report::of(&threads, self.uptime(), limit)
+    }
+}
