@@ -140,6 +140,15 @@ groups:
       summary: "{{ $labels.instance }} answers slowly."
       description: "1 % of the requests to {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}."
       runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateanswersslowly
+  - alert: QuorateRequestsWait
+    # QuorateWatchBacklog covers watchers.
+    expr: 'histogram_quantile(0.9, rate(quorate_admission_wait_seconds_bucket{queue!="watch"}[5m])) > 1'
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: "Requests wait long for admission on {{ $labels.instance }}."
+      description: "10 % of the requests in the queue {{ $labels.queue }} of {{ $labels.instance }} wait longer than {{ $value | humanizeDuration }}. quorate ctl top shows who causes the load."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoraterequestswait
   - alert: QuorateConnectionsClosed
     expr: increase(quorate_connections_closed_for_room_total[15m]) > 0
     labels: {severity: warning}

@@ -30,6 +30,12 @@ tests:
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="slow", type="Put", le="0.512"}', values: '0+50x60'}
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="slow", type="Put", le="1.024"}', values: '0+100x60'}
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="slow", type="Put", le="+Inf"}', values: '0+100x60'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="queued", queue="replies", le="1.024"}', values: '0+50x60'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="queued", queue="replies", le="4.096"}', values: '0+100x60'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="queued", queue="replies", le="+Inf"}', values: '0+100x60'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="watched", queue="watch", le="1.024"}', values: '0+50x60'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="watched", queue="watch", le="4.096"}', values: '0+100x60'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="watched", queue="watch", le="+Inf"}', values: '0+100x60'}
   - {series: 'quorate_connections_closed_for_room_total{instance="crowded"}', values: '0x50 4x10'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="old certificate", side="peer", use="server"}', values: '500000x70'}
   - {series: 'quorate_tls_files_unusable{instance="bad file", side="client", file="certificate"}', values: '_x50 1x10'}
@@ -60,6 +66,7 @@ tests:
     - {labels: '{alertname="QuorateLogDiskStalls", instance="stalls"}', value: 1}
     - {labels: '{alertname="QuorateWatchBacklog", instance="watched"}', value: 1}
     - {labels: '{alertname="QuorateAnswersSlowly", instance="slow"}', value: 1}
+    - {labels: '{alertname="QuorateRequestsWait", instance="queued"}', value: 1}
     - {labels: '{alertname="QuorateConnectionsClosed", instance="crowded"}', value: 1}
     - {labels: '{alertname="QuorateCertificateExpires", instance="old certificate"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead", instance="bad file"}', value: 1}
@@ -91,6 +98,10 @@ tests:
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="well", type="Put", le="0.256"}', values: '0+1000x1440'}
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="well", type="Put", le="0.512"}', values: '0+1005x1440'}
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="well", type="Put", le="+Inf"}', values: '0+1010x1440'}
+  # A burst of lists waits for seconds.
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="1.024"}', values: '0x1440'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="4.096"}', values: '0x600 200x839'}
+  - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="+Inf"}', values: '0x600 200x839'}
   - {series: 'quorate_connections_closed_for_room_total{instance="well"}', values: '0x1440'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="well", side="peer", use="server"}', values: '5000000x1440'}
   - {series: 'quorate_tls_files_unusable{instance="well", side="client", file="certificate"}', values: '_x250 1x2 0x1186'}
@@ -106,4 +117,5 @@ tests:
     - {labels: '{alertname="QuorateApplyBehind"}', value: 1}
     - {labels: '{alertname="QuorateLogDiskHangs"}', value: 1}
     - {labels: '{alertname="QuorateWatchBacklog"}', value: 1}
+    - {labels: '{alertname="QuorateRequestsWait"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead"}', value: 1}

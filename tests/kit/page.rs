@@ -162,6 +162,10 @@ pub const FAMILIES: &[(&str, &str, &[&str], Option<(f64, f64, i32)>)] = &[
     ("quorate_db_physical_bytes", "gauge", &[], None),
     ("quorate_quota_live_bytes", "gauge", &[], None),
     ("quorate_quota_physical_bytes", "gauge", &[], None),
+    ("quorate_memory_budget_bytes", "gauge", &["share"], None),
+    ("quorate_memory_used_bytes", "gauge", &["share"], None),
+    ("quorate_admission_waiting", "gauge", &["queue"], None),
+    ("quorate_admission_wait_seconds", "histogram", &["queue"], Some((0.001, 4.0, 9))),
     ("quorate_engine_info", "gauge", &["engine"], None),
 ];
 

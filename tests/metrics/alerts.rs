@@ -42,6 +42,7 @@ const FAULTS: &[(&str, &[&str])] = &[
         &[
             "QuorateLogDiskStalls",
             "QuorateAnswersSlowly",
+            "QuorateRequestsWait",
             "etcdHighFsyncDurations",
             "etcdHighCommitDurations",
             "etcdGRPCRequestsSlow",
@@ -181,6 +182,18 @@ async fn write(client: Client) {
     loop {
         let _ = client.put("key", "value").await;
         tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Keeps several times as many bytes of writes under way as the smallest budget admits for a connection.
+fn flood(client: &Client) {
+    for _ in 0..40 {
+        let client = client.clone();
+        tokio::task::spawn_local(async move {
+            loop {
+                let _ = client.put("large", vec![b'l'; 100_000]).await;
+            }
+        });
     }
 }
 
@@ -334,7 +347,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         let full = ["--quota-backend-bytes=4000000"];
         let bounded = ["--quota-physical-bytes=8000000"];
         let quick = Options { heartbeat_ms: 20, election_ms: 200, ..Options::default() };
-        let quick = quick.with(&["--metrics=extensive"]);
+        let quick = quick.with(&["--metrics=extensive", "--memory-budget-bytes=67108864"]);
         let (healthy, mut memory, stuck, quota, files, disk, hangs, mut down, ()) = tokio::join!(
             Cluster::start(Program::Quorate, 3, Options::calm()),
             member(&["--engine=memory"]),
@@ -383,6 +396,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         for cluster in [&disk, &hangs] {
             tokio::task::spawn_local(write(cluster.client(0)));
         }
+        flood(&disk.client(0));
         let (_held, ..) = tokio::join!(
             misbehave(&clients),
             async {

@@ -57,6 +57,10 @@ fn touch_all(m: &Metrics) {
     m.http_failed.with(&["PUT", "412"]).increment(1);
     m.http_seconds.with(&["PUT"]).record(0.002);
     m.engine_info.with(&["redb"]).set(1);
+    m.memory_budget.with(&["replies"]).set(1);
+    m.memory_used.with(&["replies"]).set(1);
+    m.admission_waiting.with(&["replies"]).set(1);
+    m.admission_wait_seconds.with(&["replies"]).record(0.002);
     m.comparisons.with(&["equal"]).increment(1);
     m.scrub_bytes.with(&["wal"]).increment(1);
     m.scrub_damage.with(&["wal"]).increment(1);
