@@ -33,6 +33,7 @@ const SNAP: u32 = 7;
 const HEARTBEAT: u32 = 8;
 const HEARTBEAT_RESP: u32 = 9;
 const READ_INDEX: u32 = 15;
+const READ_INDEX_RESP: u32 = 16;
 
 struct Random(Rng);
 

@@ -42,7 +42,8 @@ fn reads_wait_for_the_first_commit_of_a_term_and_share_a_round() {
             cluster.persist(id, usize::MAX);
             cluster.drain(id);
         }
-        answers += cluster.network.iter().filter(|message| message.r#type == 16).count();
+        answers +=
+            cluster.network.iter().filter(|message| message.r#type == READ_INDEX_RESP).count();
         if !cluster.network.is_empty() {
             cluster.deliver(0);
         }
@@ -108,7 +109,8 @@ fn a_read_follows_the_leader() {
 fn a_late_answer_confirms_no_later_read() {
     // Members of etcd up to 3.6 ask again under the same context.
     for same_context in [false, true] {
-        let mut cluster = Cluster::new(3, 22);
+        // Among three, a follower's read takes no heartbeats.
+        let mut cluster = Cluster::new(5, 22);
         let old = cluster.elect();
         let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != old).collect();
         let read = cluster.read(others[0]);
@@ -133,11 +135,10 @@ fn a_late_answer_confirms_no_later_read() {
             }
         }
         others.iter().for_each(|id| cluster.drain(*id));
-        let late = cluster.network.iter().position(|message| message.from == others[1]);
-        let late = cluster.network.remove(late.expect("an answer to the heartbeat"));
-        assert_eq!(late.r#type, HEARTBEAT_RESP);
+        let late = cluster.network.split_off(2);
+        assert!(late.iter().map(|message| message.r#type).eq([HEARTBEAT_RESP; 2]));
         cluster.quiet();
-        assert!(cluster.answered(others[0], read), "one answer makes a majority");
+        assert!(cluster.answered(others[0], read), "two answers make a majority");
 
         // The leader's process is paused, and the others go on without it.
         cluster.cut.insert(old);
@@ -152,7 +153,9 @@ fn a_late_answer_confirms_no_later_read() {
         assert!(cluster.node(old).is_leader(), "it has heard nothing yet");
         let read = cluster.read(old);
         cluster.node(old).step(again).expect("in order");
-        cluster.node(old).step(late).expect("in order");
+        for answer in late {
+            cluster.node(old).step(answer).expect("in order");
+        }
         // Asserts that no read is answered with an index of before.
         cluster.drain(old);
         assert!(!cluster.answered(old, read), "a leader that was replaced has answered");
@@ -182,4 +185,55 @@ fn a_paused_leader_that_was_replaced_answers_no_read() {
     let read = cluster.read(old);
     cluster.quiet();
     assert!(!cluster.answered(old, read));
+}
+
+/// Begins a read at `asker`. Answers it, and the types of the messages that the leader then sends.
+fn forward_read(cluster: &mut Cluster, asker: u64, leader: u64) -> (u64, BTreeSet<u32>) {
+    let read = cluster.read(asker);
+    cluster.drain(asker);
+    cluster.deliver(0);
+    cluster.drain(leader);
+    (read, cluster.network.iter().map(|message| message.r#type).collect())
+}
+
+#[test]
+fn only_a_voter_that_is_a_quorum_with_the_leader_reads_without_heartbeats() {
+    for voters in 2..=5 {
+        let mut cluster = Cluster::new(voters, 23);
+        let leader = cluster.elect();
+        cluster.add(9, Disk::default());
+        cluster.change(ConfChangeType::AddLearnerNode, 9);
+        cluster.tick(3);
+        let for_voter = if voters <= 3 { READ_INDEX_RESP } else { HEARTBEAT };
+        for (asker, expected) in [(leader % voters + 1, for_voter), (9, HEARTBEAT)] {
+            let (read, sent) = forward_read(&mut cluster, asker, leader);
+            assert_eq!(sent, BTreeSet::from([expected]), "member {asker}, {voters} voters");
+            cluster.quiet();
+            assert!(cluster.answered(asker, read));
+        }
+    }
+}
+
+#[test]
+fn the_read_index_of_a_replaced_leader_confirms_no_read() {
+    let mut cluster = Cluster::new(3, 24);
+    let old = cluster.elect();
+    cluster.cut.insert(old);
+    while cluster.leader().is_none() {
+        (1..=3).filter(|id| *id != old).for_each(|id| cluster.node(id).tick());
+        cluster.quiet();
+    }
+    let new = cluster.elect();
+    cluster.put(new, "a");
+    let follower = 6 - old - new;
+    let (own, forwarded) = (cluster.read(old), cluster.read(follower));
+    cluster.drain(follower);
+    let request = cluster.network.pop().expect("a request for the index");
+    cluster.node(old).step(Message { to: old, ..request }).expect("in order");
+    cluster.drain(old);
+    cluster.network.retain(|message| message.r#type == READ_INDEX_RESP);
+    assert_eq!(cluster.network.len(), 1);
+    cluster.cut.clear();
+    cluster.quiet();
+    assert!(!cluster.answered(old, own) && !cluster.answered(follower, forwarded));
 }

@@ -264,6 +264,10 @@ impl Node {
                 }
                 return Ok(());
             }
+            if self.is_quorum_with(from) {
+                self.send_read_index(message);
+                return Ok(());
+            }
         }
         let raft = &self.raw.raft;
         let quiet = kind == MessageType::MsgAppend

@@ -54,6 +54,30 @@ impl Node {
         [context, &self.questions.to_be_bytes()].concat().into()
     }
 
+    /// Whether this member and the `other` are a quorum, as any two of three voters are.
+    pub(super) fn is_quorum_with(&self, other: u64) -> bool {
+        other != self.id && self.raw.raft.prs().has_quorum(&[self.id, other].into_iter().collect())
+    }
+
+    /// Answers a follower that is a quorum with this leader, without a round of heartbeats.
+    ///
+    /// The round would show that a quorum had no higher term after the read began. This leader has none now. The
+    /// follower checks its own term when the answer arrives: raft, also etcd's, drops an answer of a lower term. That
+    /// proves nothing to this leader, so other reads stay unconfirmed.
+    pub(super) fn send_read_index(&mut self, request: eraftpb::Message) {
+        let raft = &mut self.raw.raft;
+        let mut answer = eraftpb::Message {
+            from: self.id,
+            to: request.from,
+            term: raft.term,
+            index: raft.raft_log.committed,
+            entries: request.entries,
+            ..Default::default()
+        };
+        answer.set_msg_type(MessageType::MsgReadIndexResp);
+        raft.msgs.push(answer);
+    }
+
     pub(super) fn ask_reads(&mut self) {
         for at in 0..self.reads.len() {
             self.ask_read(self.reads[at]);
