@@ -16,13 +16,16 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::SendRequest;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
 
 use super::dial;
 use crate::config::Url;
 use crate::tls;
+
+/// The buffer between a socket and rustls, which would make a system call for every 4 KiB.
+const TLS_READ_BYTES: usize = 64 << 10;
 
 /// A connection to a peer.
 pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -141,7 +144,7 @@ impl Dialer {
                 let why = format!("{name:?} is no name that a certificate can have");
                 io::Error::new(io::ErrorKind::InvalidInput, why)
             })?;
-            match tls.connect(name, stream).await {
+            match tls.connect(name, BufReader::with_capacity(TLS_READ_BYTES, stream)).await {
                 Ok(stream) => Ok(Box::new(ReadableTlsErrors(stream)) as Box<dyn Connection>),
                 // The text of the original error, which the library only wraps.
                 Err(error) => {

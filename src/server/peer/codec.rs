@@ -139,12 +139,13 @@ impl Encoder {
         match self.kind {
             StreamKind::Message => put_message(message, to),
             StreamKind::MsgApp if self.at.begins(message) => {
+                // At once, because a buffer that grows is copied.
+                let entries = message.entries.iter().map(|entry| 8 + entry.encoded_len());
+                to.reserve(1 + 8 + entries.sum::<usize>() + 8);
                 to.put_u8(ENTRIES);
                 to.put_u64(message.entries.len() as u64);
                 for entry in &message.entries {
-                    let bytes = entry.encoded_len();
-                    to.reserve(8 + bytes);
-                    to.put_u64(bytes as u64);
+                    to.put_u64(entry.encoded_len() as u64);
                     entry.encode_raw(to);
                 }
                 to.put_u64(message.commit);
@@ -176,7 +177,8 @@ fn put_message(message: &Message, to: &mut BytesMut) {
     message.encode_raw(to);
 }
 
-/// Reads a stream, cut into chunks of any size. The data of an entry is not copied if a single chunk holds all of it.
+/// Reads a stream, cut into chunks of any size. Each message, or entry of the short form, is copied once into memory
+/// of its own size. A slice of the chunk would keep the whole read buffer for as long as raft keeps the entry.
 #[derive(Debug)]
 pub struct Decoder {
     kind: StreamKind,
@@ -237,18 +239,12 @@ impl Decoder {
     ///
     /// # Errors
     /// [`CodecError`]; the messages before it have been appended.
-    pub fn feed(&mut self, chunk: Bytes, messages: &mut Vec<Message>) -> Result<(), CodecError> {
-        let mut input = if self.rest.is_empty() {
-            chunk
-        } else {
-            self.rest.extend_from_slice(&chunk);
-            if self.rest.len() < self.needed {
-                return Ok(());
-            }
-            std::mem::take(&mut self.rest).freeze()
-        };
-        while input.len() >= self.needed {
-            let part = input.split_to(self.needed);
+    pub fn feed(
+        &mut self,
+        mut chunk: Bytes,
+        messages: &mut Vec<Message>,
+    ) -> Result<(), CodecError> {
+        while let Some(part) = self.next_part(&mut chunk) {
             if let Some(message) = self.take(part)?
                 && !is_link_heartbeat(&message)
             {
@@ -256,12 +252,22 @@ impl Decoder {
             }
             self.needed = self.size();
         }
-        if !input.is_empty() {
-            // The length comes from the network, so only little memory is reserved for it ahead.
-            self.rest.reserve(self.needed.min(1 << 20));
-            self.rest.extend_from_slice(&input);
-        }
         Ok(())
+    }
+
+    /// Takes the next part out of `chunk`. `None` if the chunk ends before the part.
+    fn next_part(&mut self, chunk: &mut Bytes) -> Option<Bytes> {
+        let piece = chunk.split_to(chunk.len().min(self.needed - self.rest.len()));
+        let is_kept = matches!(self.expects, DecodeState::Message(_) | DecodeState::Entry(..));
+        if piece.len() == self.needed && !is_kept {
+            return Some(piece);
+        }
+        if self.rest.is_empty() && !piece.is_empty() {
+            // The length comes from the network, so only little memory is reserved for it ahead.
+            self.rest.reserve(self.needed.min(2 << 20));
+        }
+        self.rest.extend_from_slice(&piece);
+        (self.rest.len() == self.needed).then(|| std::mem::take(&mut self.rest).freeze())
     }
 
     /// The length of the next part.
@@ -527,6 +533,26 @@ mod tests {
                 let whole = decode(kind, &bytes, bytes.len());
                 proptest::prop_assert_eq!(decode(kind, &bytes, step), whole);
             }
+        }
+    }
+
+    #[test]
+    fn an_entry_does_not_keep_the_read_buffer() {
+        let append = |index| {
+            let entry =
+                Entry { term: 1, index: index + 1, data: "data".into(), ..Entry::default() };
+            let head = Message { r#type: MSG_APP, to: 1, from: 2, ..Message::default() };
+            Message { term: 1, log_term: 1, index, entries: vec![entry], ..head }
+        };
+        for kind in StreamKind::ALL {
+            let (mut encoder, mut buffer) = (Encoder::new(kind), BytesMut::new());
+            let sent = [append(1), append(2)];
+            sent.iter().for_each(|message| encoder.encode(message, &mut buffer));
+            let (buffer, mut received) = (buffer.freeze(), Vec::new());
+            let mut decoder = Decoder::new(kind, MemberId(1), MemberId(2));
+            decoder.feed(buffer.clone(), &mut received).unwrap();
+            assert!(buffer.is_unique());
+            assert_eq!(received, sent);
         }
     }
 }

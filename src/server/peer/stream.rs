@@ -36,7 +36,7 @@ const QUEUE_MAX: usize = 4096;
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// The least time between two attempts to dial.
 const REDIAL: Duration = Duration::from_millis(100);
-/// Buffer for a read. Entries share its memory for as long as raft keeps them.
+/// Buffer for a read.
 const READ_BYTES: usize = 64 << 10;
 /// The head of a response.
 const HEAD_MAX: usize = 16 << 10;
@@ -385,9 +385,8 @@ impl Reader {
             if let Err(error) = decoded {
                 return error;
             }
-            if buffer.capacity() - buffer.len() < READ_BYTES / 8 {
-                buffer.reserve(READ_BYTES);
-            }
+            // The decoder keeps no slice of the buffer, so this goes back to its start.
+            buffer.reserve(READ_BYTES);
             // Setting the timer each time costs more than reading does.
             let now = Instant::now();
             if silence.deadline() < now + patience * 9 / 10 {
