@@ -154,6 +154,8 @@ fn what_waits_for_a_disk_is_bounded() {
     assert_eq!(taken, 16);
     assert_eq!(node.propose(Bytes::new()), Err(ProposeError::DiskBehind));
     node.persisted(last.expect("entries are written"));
+    node.output();
+    node.applied(node.committed());
     assert_eq!(node.propose(Bytes::new()), Ok(()));
 }
 
@@ -170,8 +172,25 @@ fn what_waits_for_the_applier_is_bounded() {
         let written = node.output().number;
         node.persisted(written.expect("an entry is written"));
     }
-    assert_eq!(taken, 32);
+    assert_eq!(taken, 16);
     let given_out = node.output().committed.last().map(|entry| Index(entry.index));
     node.applied(given_out.expect("the last entry is committed"));
     assert_eq!(node.propose(Bytes::new()), Ok(()));
+}
+
+/// Followers whose disks hang still answer heartbeats, so their leader stays.
+#[test]
+fn what_waits_for_a_quorum_is_bounded() {
+    let mut cluster = Cluster::new(3, 12);
+    let leader = cluster.elect();
+    (1..=3).for_each(|id| cluster.node(id).limit_backlog(4000));
+    for _ in 0..4 {
+        cluster.node(leader).propose(vec![0; 1000].into()).expect("room");
+        cluster.drain(leader);
+        cluster.persist(leader, usize::MAX);
+    }
+    assert_eq!(cluster.node(leader).propose(Bytes::new()), Err(ProposeError::DiskBehind));
+    cluster.quiet();
+    cluster.put(leader, "a");
+    assert_eq!(cluster.applied_data().len(), 5);
 }

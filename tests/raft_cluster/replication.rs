@@ -243,3 +243,20 @@ fn bench_sole_voter() {
         println!("batch {batch}: {:.0} proposals/s", done as f64 / seconds);
     }
 }
+
+#[test]
+fn a_leader_keeps_the_entries_that_a_member_lacks() {
+    let mut cluster = Cluster::new(3, 12);
+    let leader = cluster.elect();
+    cluster.cut.insert(leader % 3 + 1);
+    cluster.put(leader, "a");
+    cluster.put(leader, "b");
+    cluster.node(leader).compact_replicated(0);
+    assert_eq!(cluster.node(leader).log_len(), 2);
+    cluster.cut.clear();
+    cluster.tick(2);
+    for id in cluster.ids() {
+        cluster.node(id).compact_replicated(0);
+        assert_eq!(cluster.node(id).log_len(), 0);
+    }
+}

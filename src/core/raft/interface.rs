@@ -107,7 +107,7 @@ pub enum ProposeError {
     /// The leader has not applied an earlier conf change yet. The caller may try again later.
     #[error("another conf change is not applied yet")]
     ConfChangePending,
-    /// This member leads, and too many bytes wait for its disk.
+    /// This member leads, and too many bytes wait for its disk, its applier or a quorum.
     #[error("too much waits for this member's disk")]
     DiskBehind,
     /// This member was removed from the cluster.

@@ -23,7 +23,8 @@ pub(super) struct Log {
     /// Index and term of the entry before the first held entry.
     front: (u64, u64),
     entries: VecDeque<Entry>,
-    bytes: usize,
+    /// The running total of the entries' sizes: at `front`, and then at each entry.
+    totals: VecDeque<u64>,
     /// The content of a snapshot message: index, term and members, no data. Index 0 means that there is no snapshot.
     offer: Snapshot,
     /// A member that needs a snapshot newer than `offer`. A cell, because the crate asks through `&self`.
@@ -42,7 +43,7 @@ impl Log {
             initial: RaftState::new(hard_state, conf_state),
             front,
             entries: VecDeque::new(),
-            bytes: 0,
+            totals: VecDeque::from([0]),
             offer: Snapshot::default(),
             wanted: Cell::new(None),
         };
@@ -65,7 +66,17 @@ impl Log {
 
     /// Memory that the entries held occupy, approximately.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes_after(0)
+    }
+
+    /// The same for the entries behind `index`.
+    pub(super) fn bytes_after(&self, index: u64) -> usize {
+        let at = index.clamp(self.front.0, self.last()) - self.front.0;
+        (self.total() - self.totals[at as usize]) as usize
+    }
+
+    fn total(&self) -> u64 {
+        self.totals[self.entries.len()]
     }
 
     /// The term of the entry at `index`; `None` outside `[first - 1, last]`.
@@ -89,12 +100,12 @@ impl Log {
             self.first(),
             self.last(),
         );
-        while self.last() >= from {
-            let cut = self.entries.pop_back().expect("last >= first, so an entry is held");
-            self.bytes -= size(&cut);
+        self.entries.truncate((from - self.first()) as usize);
+        self.totals.truncate(self.entries.len() + 1);
+        for entry in entries {
+            self.totals.push_back(self.total() + size(&entry) as u64);
+            self.entries.push_back(entry);
         }
-        self.bytes += entries.iter().map(size).sum::<usize>();
-        self.entries.extend(entries);
     }
 
     /// Forgets entries up to and including `to`, which must be held or gone already.
@@ -102,31 +113,27 @@ impl Log {
         assert!(to <= self.last(), "compaction to {to} beyond the last entry {}", self.last());
         while self.front.0 < to {
             let entry = self.entries.pop_front().expect("to <= last, so an entry is held");
-            self.bytes -= size(&entry);
+            self.totals.pop_front();
             self.front = (entry.index, entry.term);
         }
         // A burst leaves a large ring behind: give it back once most of it is empty.
         if self.entries.capacity() > 1024 && self.entries.len() < self.entries.capacity() / 4 {
             self.entries.shrink_to(self.entries.len() * 2);
+            self.totals.shrink_to(self.totals.len() * 2);
         }
     }
 
     /// The entry up to which the log has to be compacted, so that the rest occupies at most `bytes`.
     pub(super) fn within(&self, bytes: usize) -> u64 {
-        let mut left = self.bytes;
-        let surplus = self.entries.iter().take_while(|entry| {
-            let over = left > bytes;
-            left -= size(entry);
-            over
-        });
-        self.front.0 + surplus.count() as u64
+        let surplus = self.total().saturating_sub(bytes as u64);
+        self.front.0 + self.totals.partition_point(|total| *total < surplus) as u64
     }
 
     /// Replaces the whole log by a received snapshot. This member offers the same snapshot from now on.
     pub(super) fn install(&mut self, snapshot: &Snapshot) {
         self.front = (snapshot.get_metadata().index, snapshot.get_metadata().term);
         self.entries = VecDeque::new();
-        self.bytes = 0;
+        self.totals = VecDeque::from([0]);
         self.offer(self.front.0, self.front.1, snapshot.get_metadata().get_conf_state().clone());
     }
 
@@ -276,6 +283,10 @@ mod tests {
         assert_eq!(before - log.bytes(), ENTRY_BYTES + 6);
         log.append(vec![entry(8, 4, b"")]);
         assert_eq!(log.len(), 3);
+        assert_eq!(
+            [6, 7, 9].map(|index| log.bytes_after(index)),
+            [2 * ENTRY_BYTES + 2, ENTRY_BYTES, 0]
+        );
     }
 
     #[test]

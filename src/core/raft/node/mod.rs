@@ -25,6 +25,8 @@ use crate::types::{Index, MemberId, Term};
 /// Reads of other members that a new leader keeps until it may answer them. More are dropped: their members ask
 /// again after 500 ms.
 const FORWARDED_READS_MAX: usize = 4096;
+/// The default of [`Node::limit_backlog`].
+const BACKLOG_BYTES_MAX: usize = 512 << 20;
 
 /// A raft member. The module's documentation says how to drive it.
 pub struct Node {
@@ -43,11 +45,10 @@ pub struct Node {
     /// The outputs that are not on disk yet, oldest first.
     pending: VecDeque<PendingOutput>,
     disk: DiskStallDetector,
+    backlog_bytes_max: usize,
     /// Messages that were kept back and may leave now.
     released: Vec<raftpb::Message>,
     last_number: u64,
-    /// The last limit of [`Node::compact_to_bytes`]. So many bytes of the log may be applied entries.
-    retained_bytes: usize,
     /// Contexts of local reads not answered yet, oldest first.
     reads: VecDeque<u64>,
     /// The number of read indexes that this member has asked for: see [`Node::question`].
@@ -142,9 +143,9 @@ impl Node {
             voted,
             pending: VecDeque::new(),
             disk: DiskStallDetector::new(config.election_ticks),
+            backlog_bytes_max: BACKLOG_BYTES_MAX,
             released: Vec::new(),
             last_number: 0,
-            retained_bytes: 0,
             reads: VecDeque::new(),
             questions: 0,
             forwarded_reads: Vec::new(),
@@ -422,11 +423,16 @@ impl Node {
 
     /// [`Node::compact`] as far as it takes for the entries in memory to occupy at most `bytes`.
     pub fn compact_to_bytes(&mut self, bytes: usize) {
-        self.retained_bytes = bytes;
-        if self.log_bytes() > bytes {
-            let to = self.raw.store().within(bytes);
-            self.compact(Index(to));
-        }
+        let to = self.raw.store().within(bytes);
+        self.compact(Index(to));
+    }
+
+    /// As [`Node::compact_to_bytes`], but a leader keeps every entry that a member has not acknowledged.
+    pub fn compact_replicated(&mut self, bytes: usize) {
+        let members = self.raw.raft.prs().iter().filter(|_| self.is_leader());
+        let matched = members.map(|(_, progress)| progress.matched);
+        let to = matched.fold(self.raw.store().within(bytes), u64::min);
+        self.compact(Index(to));
     }
 
     /// Whether a write has waited for this member's disk longer than an election timeout, and no write was finished

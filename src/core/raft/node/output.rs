@@ -11,14 +11,6 @@ use super::Node;
 use super::reads::QUESTION_BYTES;
 use crate::types::MemberId;
 
-/// Bytes of entries that may wait for this member's disk. Beyond this limit, a leader takes no proposals and a follower
-/// takes no entries. A working disk never comes near the limit. Without it, a hanging disk would cost all memory.
-const UNPERSISTED_BYTES_MAX: usize = 512 << 20;
-/// Bytes of the log in memory beyond which the same holds while committed entries wait to be applied. The applier waits
-/// for the engine, whose disk may hang while the log's disk works. The limit is higher if applied entries may take more
-/// than half of it.
-const UNAPPLIED_BYTES_MAX: usize = 1 << 30;
-
 /// An output that is not on disk yet.
 pub(super) struct PendingOutput {
     /// The output's number, which the caller will answer with.
@@ -27,8 +19,6 @@ pub(super) struct PendingOutput {
     covers: u64,
     /// Term or vote are part of the write.
     vote: bool,
-    /// The bytes of its entries.
-    bytes: usize,
     /// The messages to send once the output is on disk.
     messages: Vec<raftpb::Message>,
 }
@@ -81,12 +71,11 @@ impl Node {
             vote = self.voted != (state.term, state.vote);
             self.voted = (state.term, state.vote);
         }
-        let bytes = output.entries.iter().map(|entry| entry.data.len()).sum();
         if needs_disk {
             output.number = Some(number);
             self.last_number = number;
             let messages = Vec::new();
-            self.pending.push_back(PendingOutput { number, covers: number, vote, bytes, messages });
+            self.pending.push_back(PendingOutput { number, covers: number, vote, messages });
         } else if let Some(last) = self.pending.back_mut() {
             // A new commit index alone need not be on disk. But the crate takes `number` for all outputs before it too,
             // and they must be there.
@@ -177,27 +166,28 @@ impl Node {
         }
         let number = self.last_number;
         let messages = Vec::new();
-        self.pending.push_back(PendingOutput {
-            number,
-            covers: number,
-            vote: false,
-            bytes: 0,
-            messages,
-        });
+        self.pending.push_back(PendingOutput { number, covers: number, vote: false, messages });
         Some(number)
     }
 
-    /// Whether too many bytes of entries wait for the disk, or for the applier.
-    pub(super) fn is_overfull(&self) -> bool {
-        let given: usize = self.pending.iter().map(|pending| pending.bytes).sum();
+    /// Sets the [`Node::backlog_bytes`] at which a leader takes no proposals and a follower takes no entries. Without
+    /// a limit, a disk that hangs would cost all memory.
+    pub fn limit_backlog(&mut self, bytes: usize) {
+        self.backlog_bytes_max = bytes;
+    }
+
+    /// The bytes of the entries that wait for the disk or the applier, and on a leader for a quorum.
+    pub fn backlog_bytes(&self) -> usize {
         let log = &self.raw.raft.raft_log;
-        // A member that has applied what it can has to take entries, however long its log is: it may need them to learn
-        // of the next commit.
+        // A follower that has applied what it can has to take entries, however long its log is: it may need them to
+        // learn of the next commit.
         let may_apply = log.applied < log.committed.min(log.persisted);
-        let log_bytes_max =
-            UNAPPLIED_BYTES_MAX.max(self.retained_bytes.saturating_add(UNAPPLIED_BYTES_MAX / 2));
-        given + log.unstable().entries_size >= UNPERSISTED_BYTES_MAX
-            || (may_apply && self.log_bytes() >= log_bytes_max)
+        let done = if may_apply || self.is_leader() { log.applied } else { log.persisted };
+        self.raw.store().bytes_after(done) + log.unstable().entries_size
+    }
+
+    pub(super) fn is_overfull(&self) -> bool {
+        self.backlog_bytes() >= self.backlog_bytes_max
     }
 }
 

@@ -102,6 +102,9 @@ pub struct RaftActor {
     exit: Exit,
     options: Options,
     metrics: &'static Metrics,
+    memory_used: metrics::Gauge,
+    /// A leader with this backlog delays proposals, up to as many bytes again.
+    backlog_bytes_max: usize,
 
     /// The time of the last tick.
     ticked: Instant,
@@ -176,7 +179,10 @@ pub struct Dependencies {
 
 impl RaftActor {
     /// An actor around a restored node.
-    pub fn new(node: Node, deps: Dependencies, options: Options) -> Self {
+    pub fn new(mut node: Node, deps: Dependencies, options: Options) -> Self {
+        let backlog_bytes_max = deps.shared.scheduler.plan().raft_log.saturating_mul(2);
+        // With room for the proposals that were delayed, which are proposed together.
+        node.limit_backlog(backlog_bytes_max.saturating_mul(2));
         RaftActor {
             node,
             shared: deps.shared,
@@ -187,6 +193,8 @@ impl RaftActor {
             exit: deps.exit,
             options,
             metrics: Metrics::global(),
+            memory_used: Metrics::global().memory_used.with(&["raft_log"]),
+            backlog_bytes_max,
             ticked: Instant::now(),
             doubted: None,
             drive_due: false,
@@ -234,7 +242,8 @@ impl RaftActor {
             return;
         }
         self.look_at_applied();
-        if !self.defer_proposals() {
+        let delayed = self.delay_for_backlog();
+        if !delayed && !self.defer_proposals() {
             self.propose_all();
         }
         self.propose_changes();
@@ -251,6 +260,7 @@ impl RaftActor {
         self.hand_out_committed();
         // If something waits for the applier, the applier has to send its progress. Otherwise the next drive reads it.
         let waits = !self.unapplied.is_empty()
+            || delayed
             || self.offer_due
             || self.applies.len() >= APPLIES_IN_FLIGHT
             || self.shared.leader().is_none();
@@ -258,6 +268,10 @@ impl RaftActor {
             self.shared.raft.progress.want();
             self.look_at_applied();
             self.hand_out_committed();
+            if delayed && !self.delay_for_backlog() {
+                // The applier was quicker than the request for its message.
+                return self.drive();
+            }
         }
         // If the log writes what was proposed just now, the next requests need not wake this thread.
         self.defer_proposals();
@@ -532,6 +546,9 @@ impl RaftActor {
         }
         self.forget_proposers();
         self.tend_reads();
+        // The reasons to keep entries also end while nothing is applied.
+        self.compact(self.node.last_applied());
+        self.memory_used.set(self.node.log_bytes() as f64);
         self.drive_soon(ctx);
     }
 }

@@ -26,10 +26,25 @@ impl RaftActor {
         if !self.node.may_gather() && !self.is_append_pipeline_full() {
             return false;
         }
+        self.shared.raft.proposals.defer_proposals(self.waiting_bytes())
+    }
+
+    /// Whether requests wait because this leader has too many entries that are not applied. Each member admits only so
+    /// many writes at a time, so this slows all clients down. If too many wait even so, the node takes or refuses them.
+    pub(super) fn delay_for_backlog(&mut self) -> bool {
+        if !self.node.is_leader() || self.node.backlog_bytes() < self.backlog_bytes_max {
+            return false;
+        }
+        self.shared.raft.proposals.empty_into(&mut self.proposals);
+        self.proposals.retain(|proposal| !proposal.reply.is_closed());
+        self.waiting_bytes() < self.backlog_bytes_max
+    }
+
+    /// The bytes of the requests that this actor has taken and not proposed.
+    fn waiting_bytes(&self) -> usize {
         let own = self.proposals.iter().map(|proposal| proposal.data.len());
         let forwarded = self.forwarded.iter().flat_map(|message| &message.entries);
-        let here = own.chain(forwarded.map(|entry| entry.data.len())).sum::<usize>();
-        self.shared.raft.proposals.defer_proposals(here)
+        own.chain(forwarded.map(|entry| entry.data.len())).sum::<usize>()
     }
 
     /// Whether a leader's log has as many appends as are of use. Nothing that is proposed can leave until it has written

@@ -11,7 +11,12 @@ use crate::core::raft::PeerProgress;
 use crate::core::types::{Index, MemberId};
 
 /// The most bytes of log that are kept in memory for slow followers. `catch_up_entries` limits the entries.
+/// A small memory budget lowers it.
 const LOG_BYTES: usize = 64 << 20;
+/// The limit while no member seems to lag. A follower cannot know how far the others are, and may lead next.
+const LOG_BYTES_REPLICATED: usize = 16 << 20;
+/// A member that has just connected counts as lagging for this long.
+const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 /// The limit of a single-node cluster. The memory of its entries is used again while the CPU caches still hold
 /// it. A member that is added after more than this gets a snapshot.
 const LOG_BYTES_ALONE: usize = 64 << 10;
@@ -90,6 +95,15 @@ impl RaftActor {
         if self.node.status().progress.iter().all(holds) { lowered } else { Index(0) }
     }
 
+    /// Whether all other members have been connected for long enough to catch up.
+    fn all_are_connected(&self) -> bool {
+        let published = self.shared.published.load();
+        let ids = published.members.members().map(|member| MemberId(member.id));
+        ids.filter(|id| *id != self.shared.member_id).all(|id| {
+            self.shared.reachable.since(id).is_some_and(|since| since.elapsed() >= CATCH_UP_TIME)
+        })
+    }
+
     /// Drops entries from memory that no follower should need.
     pub(super) fn compact(&mut self, applied: Index) {
         let held = self.log_is_held();
@@ -98,13 +112,16 @@ impl RaftActor {
             let keep = self.options.catch_up_entries;
             let to = Index(applied.0.saturating_sub(keep));
             self.node.compact(to.max(self.lowered().min(applied)));
+            if self.node.log_bytes() > LOG_BYTES_REPLICATED && self.all_are_connected() {
+                self.node.compact_replicated(LOG_BYTES_REPLICATED);
+            }
         }
         let bytes_max = match held {
             true => {
                 let live = usize::try_from(self.shared.sizes().live).unwrap_or(usize::MAX);
                 live.min(self.shared.scheduler.plan().total).max(LOG_BYTES_HELD)
             }
-            false if self.node.has_others() => LOG_BYTES,
+            false if self.node.has_others() => LOG_BYTES.min(self.shared.scheduler.plan().raft_log),
             false => LOG_BYTES_ALONE,
         };
         self.hold_overflowed &= held;

@@ -450,3 +450,52 @@ fn is_held_until_caught_up(hold: fn(&Rig)) {
         assert!(rig.raft.send(Trim).await.unwrap() <= 1);
     });
 }
+
+/// Sets the backlog at which proposals are delayed.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct LimitBacklog(usize);
+
+impl Handler<LimitBacklog> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, LimitBacklog(bytes): LimitBacklog, _: &mut Self::Context) {
+        self.backlog_bytes_max = bytes;
+    }
+}
+
+#[test]
+fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
+    with_member(async |rig| {
+        lead_a_silent_member(rig).await;
+        let before = last_index(&rig.raft).await;
+        rig.raft.do_send(LimitBacklog(1));
+        let propose_empty = |id| {
+            let (request, answer) = proposal(id);
+            let proposals = vec![Proposal { data: Default::default(), ..request }];
+            rig.raft.do_send(Requests { proposals, reads: Vec::new() });
+            answer
+        };
+        let reach = async |index| {
+            let began = Instant::now();
+            while last_index(&rig.raft).await < index {
+                assert!(began.elapsed() < PATIENCE, "entry {index} is not proposed");
+            }
+        };
+        let _first = propose_empty(200);
+        let index = before + 1;
+        reach(index).await;
+        // So that the next proposal does not merely wait for the WAL.
+        let view = &rig.shared.raft;
+        while view.persisted.load(Ordering::Acquire) < view.appended.load(Ordering::Acquire) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let _second = propose_empty(201);
+        assert_eq!(last_index(&rig.raft).await, index);
+
+        let (r#type, term) = (crate::core::raft::MSG_APP_RESP, view.term.load(Ordering::Acquire));
+        let ack = raftpb::Message { r#type, from: 3, to: LOCAL, term, index, ..Default::default() };
+        rig.raft.do_send(Step(vec![ack]));
+        reach(index + 1).await;
+    });
+}
