@@ -41,14 +41,14 @@ fn rows_of(n: u64) -> Rows {
     let mut rng = Rng::new(n);
     // beyond a small cache also in an engine that keeps large values apart
     let is_heavy = rng.one_in(40);
-    (0..1 + rng.below(60))
+    (0..1 + rng.below(if is_heavy { 480 } else { 60 }))
         .map(|sub| {
             let len = match rng.below(1_000) {
                 // beyond a small cache, so that pages are written before a durable commit asks for it
                 0 => rng.below(800_000),
                 1..20 => 10_000,
                 20..30 => 17_000 + rng.below(20_000),
-                _ if is_heavy => 15_000,
+                _ if is_heavy => 1900,
                 _ => rng.below(300),
             } as usize;
             (revision_key(n, sub), rng.bytes(len).into())

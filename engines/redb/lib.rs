@@ -62,15 +62,15 @@ pub const ABOUT: About = About {
     reclaim: Reclaim::Online,
     key_bytes_max: None,
     value_bytes_max: None,
-    memory: "pages read and not yet written, up to cache-bytes, and up to 32 MiB more during a durable commit; during \
+    memory: "pages read and not yet written, up to cache-bytes, and up to half as much during a durable commit; during \
              reclaim 8 MiB more and up to 64 MiB of changed keys, at its end as much again as cache-bytes",
     files: "a file that grows by doubling, of which only the blocks in use are occupied; a second one for values of \
-            16 KiB or more, which never shrinks but by reclaim",
+            2 KiB or more, which never shrinks but by reclaim",
     options: &[
         OptionSpec {
             name: CACHE_BYTES,
             kind: OptionKind::Number { min: 1 << 20, max: usize::MAX as u64, unit: "bytes" },
-            default: "67108864",
+            default: "33554432",
             help: "memory for pages read and not yet written",
         },
         RECLAIM_RATE,

@@ -17,8 +17,9 @@ const RECLAIMED_SIZE: &str = "reclaimed_size";
 
 /// The format of a file whose rows have always had their whole values. Release 0.2.0 reads only this one.
 const WHOLE_VALUES: u64 = 1;
-/// The format of a file that has had a pointer. Format 2 had values in parts, but no pointers.
-const POINTERS: u64 = 3;
+/// The format of a file that has had a pointer. Format 2 had values in parts, but no pointers. In format 3, no two
+/// values shared a sector.
+const POINTERS: u64 = 4;
 
 pub(crate) struct MetaRecord {
     pub usage: Usage,

@@ -3,14 +3,15 @@
 //! redb's exact figure needs a walk of all pages. So each row counts with the padding that it would have among rows of
 //! its own length, and each reclaim records how far this sum was from the real size.
 
-use crate::values::SECTOR;
-
 /// redb's smallest page. Larger pages are powers of two, and have a single row.
 const PAGE: u64 = 4096;
 const PAGE_HEADER: u64 = 4;
 
 /// Bytes that redb adds to a row in a leaf: the ends of key and value.
 const ROW_OVERHEAD: u64 = 8;
+
+/// Bytes in redb for a value that lies outside: its pointer, and its row in the table of places.
+const POINTER_OVERHEAD: u64 = 64;
 
 /// The space of a row.
 #[derive(Clone, Copy)]
@@ -33,7 +34,7 @@ impl Row {
     /// A row whose value lies in the file of values. The length may be damaged, which its commit notices later.
     pub(crate) fn long(key: &[u8], value_bytes: u64) -> Row {
         let live = (key.len() as u64 + ROW_OVERHEAD).wrapping_add(value_bytes);
-        Row { live, padding: (SECTOR - value_bytes % SECTOR) % SECTOR }
+        Row { live, padding: POINTER_OVERHEAD }
     }
 }
 

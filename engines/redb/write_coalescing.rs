@@ -12,7 +12,7 @@ use engine_shared::files::write_parts;
 use engine_shared::write_back::WriteBack;
 use parking_lot::{RwLock, RwLockUpgradableReadGuard as Turn};
 
-/// Bytes that are written together: as many as redb holds back by default, so that few neighbours are missing.
+/// Bytes that are written together: more than redb holds back by default, so that few neighbours are missing.
 const BUFFERED_MAX: usize = 32 << 20;
 
 /// A page of this length is a long run by itself.

@@ -93,8 +93,9 @@ fn status_and_metrics_count_padding_and_the_quota_does_not() {
     let (runtime, mut daemon) = (runtime(), setup.start());
     runtime.block_on(async {
         let client = daemon.client();
-        for n in 0..400 {
-            client.put(&format!("k{n}"), vec![b'v'; 8300]).await.unwrap();
+        // Only two of them fit into a page.
+        for n in 0..2300 {
+            client.put(&format!("k{n}"), vec![b'v'; 1400]).await.unwrap();
         }
         client.maintenance.clone().defragment(pb::DefragmentRequest {}).await.unwrap();
     });

@@ -92,7 +92,8 @@ impl Row for Case {
             options = options.with(&["--engine-options=cache-bytes=1048576"]);
         }
         let cluster = filled(3, options).await;
-        fill(&cluster.client(A), 400, 7000).await;
+        // More than the cache, in values that are short enough for redb's pages.
+        fill(&cluster.client(A), 1000, 1900).await;
         cluster
     }
 

@@ -42,7 +42,7 @@ fn a_file_of_the_first_format_keeps_it_until_it_gets_a_large_value() {
     // The first fills its page.
     let rows = [(&b"a"[..], vec![vec![1; (32 << 10) - 13]]), (b"b", vec![vec![2; 70_000]])];
     let dir = earlier(1, &rows);
-    for (length, expected) in [(16_383, 1), (16_384, 3), (100, 3)] {
+    for (length, expected) in [(2047, 1), (2048, 4), (100, 4)] {
         let engine = open(dir.path());
         put(&engine, b"c", &vec![3; length], Durability::Durable);
         for (key, parts) in &rows {
@@ -86,6 +86,28 @@ fn values_in_parts_are_read_moved_and_removed_without_a_rest() {
 }
 
 #[test]
+fn values_of_the_third_format_stay_beside_packed_ones() {
+    let dir = tempfile::tempdir().unwrap();
+    // With a commit for each, they lie as in that format.
+    (0..3).for_each(|n| put(&open(dir.path()), &[n], &[n; 17_000], Durability::Durable));
+    let file = undisturbed(|dir: &Path| redb::Database::open(dir.join(DATA)).unwrap())(dir.path());
+    let write = file.begin_write().unwrap();
+    write.open_table(OWN).unwrap().insert("format", 3).unwrap();
+    write.commit().unwrap();
+    drop(file);
+    delete(&open(dir.path()), &[1], Durability::Durable);
+    assert_eq!(format(dir.path()), 3);
+
+    let mut batch = Batch::default();
+    (3..7).for_each(|n| batch.put(Table::Key, vec![n], vec![n; 5000]));
+    open(dir.path()).commit(&batch, Durability::Durable).unwrap();
+    assert_eq!(format(dir.path()), 4);
+    let file = fs::read(dir.path().join("values-0")).unwrap();
+    assert!(file[20_480..40_480] == [3, 4, 5, 6].map(|n| [n; 5000]).concat());
+    assert!([0, 2].iter().all(|&n| get(&open(dir.path()), &[n])[..] == [n; 17_000]));
+}
+
+#[test]
 fn an_earlier_file_does_not_remove_the_values_of_a_later_one() {
     let dir = earlier(1, &[]);
     let later = values::path(dir.path(), 3);
@@ -112,8 +134,8 @@ fn new_files_get_the_owner_of_the_earlier_file() {
 
 #[test]
 fn a_later_format_is_refused() {
-    let error = error_of(earlier(4, &[]).path());
-    assert!(error.to_string().ends_with("has format 4; this version reads 1 to 3"), "{error}");
+    let error = error_of(earlier(5, &[]).path());
+    assert!(error.to_string().ends_with("has format 5; this version reads 1 to 4"), "{error}");
 }
 
 #[test]

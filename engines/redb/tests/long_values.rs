@@ -34,7 +34,7 @@ fn room(engine: &Redb) -> u64 {
 }
 
 /// The files as a killed process leaves them.
-fn killed(dir: &Path) -> tempfile::TempDir {
+pub(super) fn killed(dir: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
         fs::copy(entry.path(), copy.path().join(entry.file_name())).unwrap();
@@ -53,7 +53,7 @@ fn they_match_a_model_in_old_views_too_and_leave_no_space_taken() {
         for _ in 0..=rng.below(6) {
             let (table, key) = (tables[rng.below(2) as usize], vec![rng.below(5) as u8]);
             // Around the ends of sectors, and the least length.
-            let length = ((rng.below(6) << 14) + 2).saturating_sub(rng.below(5));
+            let length = ((rng.below(12) << 10) + 2).saturating_sub(rng.below(5));
             match rng.one_in(5) {
                 true => batch.delete(table, key),
                 false => batch.put(table, key, rng.bytes(length as usize)),
@@ -120,6 +120,38 @@ fn space_is_reused_once_no_view_can_read_it() {
     drop(view);
     put(&engine, b"d", &[3; 2 * LENGTH], Buffered);
     assert_eq!(room(&engine), 5);
+}
+
+#[test]
+fn a_shared_sector_is_reused_only_after_its_last_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut engine, mut rng) = (open(dir.path()), Rng::new(1));
+    let length = |engine: &Redb| engine.store().values().file.length();
+    let mut rows = std::collections::BTreeMap::new();
+    for round in 0..100 {
+        let mut batch = Batch::default();
+        for _ in 0..20 {
+            let (key, bytes) = (rng.below(100) as u8, 2048 + rng.below(12_000) as usize);
+            rows.insert(key, vec![round; bytes]);
+            batch.put(Table::Key, vec![key], rows[&key].clone());
+        }
+        engine.commit(&batch, Durable).unwrap();
+        if round == 0 {
+            let bytes: usize = batch.ops.iter().map(|op| op.len() - 1).sum();
+            assert_eq!(length(&engine), bytes.next_multiple_of(4096) as u64);
+        }
+        if round % 20 == 1 {
+            drop(engine);
+            engine = open(dir.path());
+        }
+        assert!(rows.iter().all(|(key, value)| get(&engine, &[*key]) == *value), "round {round}");
+    }
+    let full = length(&engine);
+    assert!(full < 2 * engine.store().live_bytes(), "{full}");
+    rows.keys().for_each(|key| delete(&engine, &[*key], Buffered));
+    engine.commit(&Batch::default(), Durable).unwrap();
+    put(&engine, b"all", &vec![1; full as usize], Buffered);
+    assert_eq!(length(&engine), full, "a sector has stayed taken");
 }
 
 #[test]

@@ -63,23 +63,21 @@ fn small_caches_change_nothing() {
 /// A killed process leaves the same file as a copy of the open engine's file.
 #[test]
 fn opening_after_a_kill_walks_nothing_and_finds_the_last_durable_commit() {
-    let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
     for n in 1..=50 {
         let durability = if n == 40 { Durability::Durable } else { Durability::Buffered };
         engine.commit(&numbered(n), durability).unwrap();
     }
-    fs::copy(dir.path().join(DATA), copy.path().join(DATA)).unwrap();
+    let copy = long_values::killed(dir.path());
     let copied = open(copy.path());
     assert!(!copied.repaired(), "opening has walked the file");
     assert_eq!(check_numbered(&copied, "the copy"), 40);
 
     // the same after a reclaim and some more commits
     engine.reclaim().unwrap();
-    fs::copy(dir.path().join(DATA), copy.path().join("reclaimed")).unwrap();
     engine.commit(&numbered(51), Durability::Buffered).unwrap();
-    drop(copied);
-    fs::rename(copy.path().join("reclaimed"), copy.path().join(DATA)).unwrap();
+    let copy = long_values::killed(dir.path());
     let copied = open(copy.path());
     assert!(!copied.repaired(), "opening has walked the reclaimed file");
     assert_eq!(check_numbered(&copied, "the reclaimed copy"), 50);
@@ -99,14 +97,16 @@ fn power_loss_keeps_what_was_durable() {
     let store = engine.store();
     let faults = &store.disk().faults;
     faults.record();
+    // No value is overwritten, so the last file of values suits each image. The conformance suite tears that file.
+    let _pin = store.values().hold();
     // (operations recorded when it was acknowledged, number)
     let mut durable = vec![(0, 0)];
     for n in 1..=250 {
         let mut batch = numbered(n);
         if rng.one_in(50) {
             // beyond the cache, so that buffered pages spill into the file
-            for row in 0..60 {
-                batch.put(Table::Lease, vec![n as u8, row], rng.bytes(15_000));
+            for row in 0..480_u16 {
+                batch.put(Table::Lease, format!("{n} {row}"), rng.bytes(1900));
             }
         }
         let durability = if rng.one_in(6) { Durability::Durable } else { Durability::Buffered };
@@ -147,6 +147,7 @@ fn power_loss_keeps_what_was_durable() {
             }
         }
         fs::write(crashed.path().join(DATA), &image).unwrap();
+        fs::copy(store.values().file.path(), values::path(crashed.path(), 0)).unwrap();
         let context = format!("seed {seed}, round {round}, crash at {end} of {}", record.len());
         let survivor = Redb::open(crashed.path(), &Options::defaults(&ABOUT))
             .unwrap_or_else(|error| panic!("{context}: {error}"));
@@ -361,8 +362,8 @@ fn buffered_commits_leave_little_for_the_next_sync() {
     for n in 0..60_u8 {
         let mut batch = Batch::default();
         batch.put(Table::Key, vec![n], vec![7; 1_000_000]);
-        for row in 0..60 {
-            batch.put(Table::Key, vec![n, row], vec![7; 15_000]);
+        for row in 0..480_u16 {
+            batch.put(Table::Key, format!("{n:02} {row:03}"), vec![7; 1900]);
         }
         engine.commit(&batch, Durability::Buffered).unwrap();
         let store = engine.store();

@@ -1,7 +1,8 @@
 //! Keeps large values in a file beside redb's. Their rows have pointers.
 //!
 //! redb would clear a page for each such value, copy the value into it, hold it in its cache, write it alone, and read it
-//! again to delete it. Here, values go to their file in long runs, from the memory of the batch.
+//! again to delete it. Here, values go to their file in long runs, from the memory of the batch. A run fills whole
+//! sectors, and has no padding between its values. A sector is free once its last value is removed.
 //!
 //! redb alone says which bytes of the file count, so its commit is the commit of both files. Two rules make this safe:
 //!
@@ -20,11 +21,13 @@ use std::sync::Arc;
 
 use engine_api::{Durability, EngineError};
 use parking_lot::{Mutex, MutexGuard};
-use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError, WriteTransaction};
+use redb::{
+    ReadTransaction, ReadableTable, StorageError, TableDefinition, TableError, WriteTransaction,
+};
 
 pub(crate) use self::file::{ValueFile, any_filled, path, paths};
-use self::pointer::sectors;
-pub(crate) use self::pointer::{Pointer, SECTOR};
+pub(crate) use self::pointer::Pointer;
+use self::pointer::{SECTOR, sectors};
 use self::space::FreeList;
 use crate::store::DbPath;
 
@@ -98,6 +101,7 @@ impl Values {
             at: 0..0,
             added: Vec::new(),
             removed: Vec::new(),
+            freed: Vec::new(),
         }
     }
 }
@@ -110,13 +114,35 @@ fn read_space(read: &ReadTransaction, place: &DbPath) -> Result<FreeList, Engine
         Err(error) => return Err(place.table("read", error)),
     };
     let failed = |error| place.storage("read", error);
+    let mut end = 0;
     for row in places.iter().map_err(failed)? {
         let (offset, length) =
             row.map(|(key, value)| (key.value(), value.value())).map_err(failed)?;
-        let bytes = sectors(offset, length).filter(|bytes| bytes.start >= space.end());
-        space.take_behind(bytes.ok_or_else(|| misplaced(offset, length, place))?);
+        let bytes = sectors(offset, length).filter(|_| offset >= end);
+        let bytes = bytes.ok_or_else(|| misplaced(offset, length, place))?;
+        space.take_behind(bytes.start.max(space.end())..bytes.end);
+        end = offset + length;
     }
     Ok(space)
+}
+
+/// The sectors of the `removed` bytes, without those at the ends that other values touch.
+fn unused_sectors(
+    places: &impl ReadableTable<u64, u64>,
+    removed: Range<u64>,
+) -> Result<Range<u64>, StorageError> {
+    let mut unused = removed.start - removed.start % SECTOR..removed.end.next_multiple_of(SECTOR);
+    if let Some((offset, length)) = places.range(..removed.start)?.next_back().transpose()?
+        && offset.value().saturating_add(length.value()) > unused.start
+    {
+        unused.start += SECTOR;
+    }
+    if let Some((offset, _)) = places.range(removed.end..)?.next().transpose()?
+        && offset.value() < unused.end
+    {
+        unused.end -= SECTOR;
+    }
+    Ok(unused)
 }
 
 fn misplaced(offset: u64, length: u64, place: &DbPath) -> EngineError {
@@ -127,11 +153,13 @@ fn misplaced(offset: u64, length: u64, place: &DbPath) -> EngineError {
 pub(crate) struct Edit<'e> {
     values: &'e Values,
     allocator: MutexGuard<'e, Allocator>,
-    /// Values and their padding that are still to be written, and where.
+    /// Values that are still to be written, and where.
     run: Vec<&'e [u8]>,
     at: Range<u64>,
     added: Vec<Pointer>,
     removed: Vec<Pointer>,
+    /// The sectors that have lost their last value.
+    freed: Vec<Range<u64>>,
 }
 
 impl<'e> Edit<'e> {
@@ -140,23 +168,28 @@ impl<'e> Edit<'e> {
         if !Pointer::is_needed(value) {
             return Ok(value.into());
         }
-        let padded = (value.len() as u64).next_multiple_of(SECTOR);
-        let offset = self.allocator.space.take(padded);
-        if offset != self.at.end || self.at.end - self.at.start >= RUN {
+        let length = value.len() as u64;
+        let more =
+            self.at.end.next_multiple_of(SECTOR)..(self.at.end + length).next_multiple_of(SECTOR);
+        let is_open = (1..RUN).contains(&(self.at.end - self.at.start));
+        if !(is_open && self.allocator.space.try_extend(more, length)) {
             self.write_run()?;
-            self.at.start = offset;
+            let start = self.allocator.space.take(length.next_multiple_of(SECTOR));
+            self.at = start..start;
         }
-        self.at.end = offset + padded;
+        let pointer = Pointer::to(value, self.at.end);
+        self.at.end += length;
         self.run.push(value);
-        let padding = &[0; SECTOR as usize][..padded as usize - value.len()];
-        self.run.extend(Some(padding).filter(|padding| !padding.is_empty()));
-        let pointer = Pointer::to(value, offset);
         self.added.push(pointer);
         Ok(pointer.encode().into())
     }
 
     fn write_run(&mut self) -> Result<(), EngineError> {
         if !self.run.is_empty() {
+            let padding = (self.at.end.next_multiple_of(SECTOR) - self.at.end) as usize;
+            if padding > 0 {
+                self.run.push(&[0; SECTOR as usize][..padding]);
+            }
             self.values.file.write(self.at.start, &self.run)?;
             self.run.clear();
         }
@@ -187,10 +220,22 @@ impl<'e> Edit<'e> {
         for Pointer { offset, length, .. } in &self.added {
             places.insert(offset, length).map_err(failed)?;
         }
-        for &Pointer { offset, length, .. } in &self.removed {
-            if places.remove(offset).map_err(failed)?.is_none_or(|known| known.value() != length) {
-                return Err(misplaced(offset, length, place));
+        self.removed.sort_unstable_by_key(|gone| gone.offset);
+        let adjoin = |a: &Pointer, b: &Pointer| b.offset - a.offset == a.length;
+        for run in self.removed.chunk_by(adjoin) {
+            let (start, mut end) = (run[0].offset, 0);
+            for &Pointer { offset, length, .. } in run {
+                if places
+                    .remove(offset)
+                    .map_err(failed)?
+                    .is_none_or(|known| known.value() != length)
+                {
+                    return Err(misplaced(offset, length, place));
+                }
+                end = offset + length;
             }
+            let unused = unused_sectors(&places, start..end).map_err(failed)?;
+            self.freed.extend(Some(unused).filter(|unused| !unused.is_empty()));
         }
         Ok(())
     }
@@ -198,9 +243,8 @@ impl<'e> Edit<'e> {
     /// To be called once the transaction is committed.
     pub(crate) fn committed(mut self, durability: Durability) {
         if !self.removed.is_empty() {
-            let bytes = self.removed.iter().filter_map(|gone| sectors(gone.offset, gone.length));
             let hold = std::mem::take(&mut *self.values.hold.lock());
-            self.allocator.removals.push_back((hold, bytes.collect()));
+            self.allocator.removals.push_back((hold, std::mem::take(&mut self.freed)));
         }
         if durability == Durability::Durable {
             self.allocator.durable = self.allocator.removals.len();

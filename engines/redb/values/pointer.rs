@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use twox_hash::XxHash3_64;
 
-/// The shortest value that counts as long. Shorter values are read from redb's cache, without a system call.
-const LONG: usize = 16 << 10;
+/// The shortest value that counts as long. redb would give it a page of its own, rounded up to a power of two.
+const LONG: usize = 2 << 10;
 
-/// No two values share a sector of the disk, so a write that a power failure tears spoils no other value.
-pub(crate) const SECTOR: u64 = 4096;
+/// Only values of the same write share a sector, so a write that a power failure tears spoils no older value.
+pub(super) const SECTOR: u64 = 4096;
 
 /// The first bytes of a pointer. Neither a protobuf message nor a text begins with a zero, so no row of an earlier format
 /// looks like this.
@@ -51,8 +51,8 @@ impl Pointer {
     }
 }
 
-/// The sectors of a value. `None` if no value can lie there.
+/// The sectors that a value touches. `None` if no value can lie there.
 pub(super) fn sectors(offset: u64, length: u64) -> Option<Range<u64>> {
-    let end = offset.checked_add(length.checked_next_multiple_of(SECTOR)?)?;
-    (length > 0 && offset.is_multiple_of(SECTOR)).then_some(offset..end)
+    let end = offset.checked_add(length)?.checked_next_multiple_of(SECTOR)?;
+    (length > 0).then_some(offset - offset % SECTOR..end)
 }

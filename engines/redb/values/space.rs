@@ -37,6 +37,24 @@ impl FreeList {
         start
     }
 
+    /// Takes `more`, into which a value of `length` bytes would reach, if it is free. The end moves only if no gap has
+    /// room for the value.
+    pub(super) fn try_extend(&mut self, more: Range<u64>, length: u64) -> bool {
+        if more.is_empty() {
+            return true;
+        }
+        if more.start == self.end && self.by_length.last().is_none_or(|gap| gap.0 < length) {
+            self.end = more.end;
+            return true;
+        }
+        let fits = self.gaps.get(&more.start).is_some_and(|gap| more.start + gap >= more.end);
+        if fits {
+            let end = self.remove_gap(more.start);
+            self.add_gap(more.end..end);
+        }
+        fits
+    }
+
     /// Frees bytes that were taken.
     pub(super) fn free(&mut self, Range { mut start, mut end }: Range<u64>) {
         assert!(end <= self.end, "these bytes are free");
