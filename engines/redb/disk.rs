@@ -7,13 +7,27 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, ThreadId};
 
 use engine_shared::write_back::WriteBack;
+use parking_lot::Mutex;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
 use crate::block_sums::BlockSums;
 use crate::write_coalescing::WriteBuffer;
+
+/// The threads that may write pages.
+///
+/// When a read misses its full cache, redb tries to write a dirty page, and the reader could wait for the disk. If that
+/// write fails, redb keeps the page and evicts a clean one instead.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Writers {
+    /// While the file is opened or closed.
+    All,
+    Only(ThreadId),
+    Nobody,
+}
 
 /// The state of a file that the engine and redb share.
 #[derive(Debug)]
@@ -21,6 +35,7 @@ pub(crate) struct DiskState {
     /// Sends pages to the disk early. Its handle also tells the size of the file.
     pub(crate) write_back: WriteBack,
     write_buffer: WriteBuffer,
+    writers: Mutex<Writers>,
     pub(crate) sums: BlockSums,
     /// Set once the engine works with this file. A copy has to end in time instead.
     in_use: AtomicBool,
@@ -37,6 +52,7 @@ impl DiskState {
         DiskState {
             write_back,
             write_buffer: WriteBuffer::default(),
+            writers: Mutex::new(Writers::All),
             sums: BlockSums::default(),
             in_use: AtomicBool::new(false),
             retired: AtomicBool::new(false),
@@ -50,6 +66,26 @@ impl DiskState {
     pub(crate) fn hurry(&self) {
         self.write_back.hurry();
         self.write_buffer.begin();
+    }
+
+    pub(crate) fn allow(&self, writers: Writers) {
+        *self.writers.lock() = writers;
+    }
+
+    /// Runs a write transaction on this thread. The caller excludes other transactions.
+    pub(crate) fn as_writer<T>(&self, transaction: impl FnOnce() -> T) -> T {
+        self.allow(Writers::Only(thread::current().id()));
+        let result = transaction();
+        self.allow(Writers::Nobody);
+        result
+    }
+
+    fn check_writer(&self) -> io::Result<()> {
+        match *self.writers.lock() {
+            Writers::All => Ok(()),
+            Writers::Only(writer) if writer == thread::current().id() => Ok(()),
+            _ => Err(io::ErrorKind::WouldBlock.into()),
+        }
     }
 
     /// Does `work`, whose pages are written in long runs. Also answers whether the last of them could be written.
@@ -170,6 +206,7 @@ impl StorageBackend for Disk {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         self.state.check_abandoned()?;
+        self.state.check_writer()?;
         #[cfg(test)]
         self.state.faults.check_write()?;
         let write = || self.state.write_buffer.write(offset, data, &self.state.write_back);

@@ -20,7 +20,7 @@ use redb::{
     ReadableTable, StorageError, TableDefinition, TableError, TransactionError, WriteTransaction,
 };
 
-use crate::disk::{Disk, DiskState};
+use crate::disk::{Disk, DiskState, Writers};
 use crate::meta_table::{self, MetaRecord};
 use crate::parts;
 use crate::usage::{ReclaimStats, Usage};
@@ -121,6 +121,7 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
+        self.disk.allow(Writers::All);
         // redb makes all commits durable when it closes a file. That is wasted work for a replaced file, and must not
         // happen without their values.
         if self.disk.retired() || self.sync_values().is_err() {
@@ -211,6 +212,7 @@ impl Store {
                 place.corrupt(format!("{} live bytes are more than the files hold", usage.live))
             );
         }
+        disk.allow(Writers::Nobody);
         Ok(Store {
             file_id,
             inner: Arc::new(Inner { database, disk, values, place }),
@@ -290,9 +292,11 @@ impl Store {
     /// brings the record to the disk.
     pub(crate) fn record_reclaim(&self, padded: u64) -> Result<(), EngineError> {
         let (place, measured) = (&self.inner.place, ReclaimStats { padded, size: self.size()? });
-        let write = self.begin(Durability::Buffered)?;
-        meta_table::set_reclaimed(&write, measured, place)?;
-        write.commit().map_err(|error| place.commit_error(error))?;
+        self.disk().as_writer(|| {
+            let write = self.begin(Durability::Buffered)?;
+            meta_table::set_reclaimed(&write, measured, place)?;
+            write.commit().map_err(|error| place.commit_error(error))
+        })?;
         self.usage.lock().reclaimed = measured;
         Ok(())
     }
@@ -315,6 +319,10 @@ impl Store {
     /// opening after a crash reads that record instead of the whole file. With two phases, redb also never goes back to
     /// the commit before, whose large values may be overwritten by then.
     pub(crate) fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
+        self.disk().as_writer(|| self.write(batch, durability))
+    }
+
+    fn write(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
         let place = &self.inner.place;
         self.values().file.check()?;
         failpoint!("beforeStartDBTxn");

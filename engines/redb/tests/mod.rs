@@ -442,3 +442,23 @@ fn live_bytes_are_exact_and_kept() {
         assert_eq!(engine.store().live_bytes(), count(&engine));
     }
 }
+
+#[test]
+fn reads_that_miss_a_full_cache_write_no_pages() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Redb::open(dir.path(), &small()).unwrap();
+    let mut batch = Batch::default();
+    (0..3000_u16)
+        .for_each(|n| batch.put(Table::Key, n.to_be_bytes().to_vec(), vec![n as u8; 1000]));
+    engine.commit(&batch, Durability::Buffered).unwrap();
+    let has_all = |engine: &Redb| {
+        (0..3000_u16).all(|n| long_values::get(engine, &n.to_be_bytes())[..] == [n as u8; 1000])
+    };
+    engine.store().disk().faults.record();
+    assert!(has_all(&engine));
+    assert_eq!(engine.store().disk().faults.recorded(), 0);
+    engine.commit(&Batch::default(), Durability::Durable).unwrap();
+    assert!(engine.store().disk().faults.recorded() > 50, "few pages were dirty");
+    drop(engine);
+    assert!(has_all(&open(dir.path())));
+}
