@@ -145,7 +145,11 @@ fn without_cluster(config: &Config, error: DiscoveryError) -> StartError {
 }
 
 pub(super) fn wal_options(config: &Config) -> WalOptions {
-    WalOptions { cached: !config.wal_direct_io(), ..WalOptions::default() }
+    let mut options = WalOptions { cached: !config.wal_direct_io(), ..WalOptions::default() };
+    if !crate::storage::disk::gains_from_zeros(&config.member.wal_dir()) {
+        options.zero_ahead_bytes = 0;
+    }
+    options
 }
 
 fn member_storage(

@@ -10,10 +10,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 mod direct_io;
+mod file_system;
 mod mem;
 mod os;
 
 pub use direct_io::BLOCK;
+pub use file_system::gains_from_zeros;
 pub use mem::{Fault, MemDisk};
 pub use os::{OsDisk, data_from};
 

@@ -5,7 +5,8 @@
 //! may survive in part, never with a hole.
 //!
 //! Segments are allocated whole before they are used. A thread of the log fills them with zeros: a write into such a
-//! file changes no metadata, which halves the time of a sync. The first segment, and a segment that an earlier process
+//! file changes no metadata, which saves the sync a journal commit.
+//! The first segment, and a segment that an earlier process
 //! began, are not filled in advance. The segment after them gets zeros only for what this process writes. Where zeros
 //! are missing, they are written some way ahead of the data. A long sync gets no zeros, because they would take the
 //! disk as long as its data.
@@ -94,8 +95,8 @@ impl WalError {
 pub struct WalOptions {
     /// Bytes after which a segment ends, and that are allocated for each.
     pub segment_bytes: u64,
-    /// How far zeros are written ahead of the data, in a segment that is not filled with zeros. 0 writes no zeros.
-    /// With `prepare_ahead`, a log of small writes goes twice as far.
+    /// How far zeros are written ahead of the data, in a segment that is not filled with zeros. With `prepare_ahead`,
+    /// a log of small writes goes twice as far. 0 writes no zeros, not to the next segment either.
     pub zero_ahead_bytes: u64,
     /// Whether a thread makes the next segment ahead of time. Otherwise the segment is made when it is needed,
     /// without zeros.

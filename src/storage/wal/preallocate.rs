@@ -229,7 +229,8 @@ impl Worker {
 
     fn make(&self, path: &Path, count: u64) -> Result<PreallocatedSegment, FileError> {
         let mut prepared = prepare(&*self.disk, path, self.options.segment_bytes)?;
-        while prepared.zeroed < self.options.segment_bytes
+        while self.options.zero_ahead_bytes > 0
+            && prepared.zeroed < self.options.segment_bytes
             && self.shared.wanted.load(Ordering::Relaxed) <= count
             && !self.shared.stop.load(Ordering::Relaxed)
         {
@@ -256,6 +257,19 @@ impl Worker {
 mod tests {
     use super::*;
     use crate::disk::MemDisk;
+
+    #[test]
+    fn a_log_without_zeros_gets_its_next_segment_without_them() {
+        for (zero_ahead_bytes, zeroed) in [(0, 0), (1024, 4096)] {
+            let disk: SharedDisk = Arc::new(MemDisk::new());
+            let options =
+                WalOptions { segment_bytes: 4096, zero_ahead_bytes, ..WalOptions::default() };
+            let preallocator =
+                Preallocator::start(&disk, Path::new("/"), &options).unwrap().unwrap();
+            let next = preallocator.ready.recv().unwrap().unwrap();
+            assert_eq!((next.file.size().unwrap(), next.zeroed), (4096, zeroed));
+        }
+    }
 
     #[test]
     fn slices_are_long_after_small_writes_of_the_log() {

@@ -1,0 +1,46 @@
+//! What the WAL needs to know about its file system.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use nix::sys::stat::{major, minor};
+
+/// Whether syncs in `dir` are much cheaper in blocks that were filled with zeros before. `dir` need not exist yet.
+///
+/// The first write to a preallocated block changes metadata, so its sync commits the file system's journal. Without a
+/// journal it only writes the inode, which costs fewer bytes than the zeros.
+pub fn gains_from_zeros(dir: &Path) -> bool {
+    let existing = Path::new(".").join(dir).ancestors().find_map(|dir| fs::metadata(dir).ok());
+    !existing.is_some_and(|dir| is_ext4_without_journal(Path::new("/sys"), dir.dev()))
+}
+
+fn is_ext4_without_journal(sysfs: &Path, device: u64) -> bool {
+    let journal_task = || {
+        let link = sysfs.join(format!("dev/block/{}:{}", major(device), minor(device)));
+        let dir = sysfs.join("fs/ext4").join(fs::read_link(link).ok()?.file_name()?);
+        fs::read_to_string(dir.join("journal_task")).ok()
+    };
+    journal_task().is_some_and(|task| task.trim() == "<none>")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_has_a_journal_unless_the_kernel_denies_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let sysfs = dir.path();
+        let lacks_journal = || is_ext4_without_journal(sysfs, nix::sys::stat::makedev(8, 1));
+        assert!(!lacks_journal());
+        fs::create_dir_all(sysfs.join("dev/block")).unwrap();
+        std::os::unix::fs::symlink("../../devices/sda/sda1", sysfs.join("dev/block/8:1")).unwrap();
+        assert!(!lacks_journal());
+        fs::create_dir_all(sysfs.join("fs/ext4/sda1")).unwrap();
+        for (task, expected) in [("312\n", false), ("<none>\n", true)] {
+            fs::write(sysfs.join("fs/ext4/sda1/journal_task"), task).unwrap();
+            assert_eq!(lacks_journal(), expected);
+        }
+    }
+}
