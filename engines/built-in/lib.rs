@@ -1,10 +1,11 @@
 //! The list of storage engines that are built in. It says how each engine is opened, and where its files are.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use engine_api::{About, Engine, EngineError, Options};
+use engine_api::{About, Engine, EngineError, OptionError, Options};
 
 pub use location::Home;
 
@@ -20,6 +21,8 @@ pub struct BuiltIn {
     /// [`SHARED`], which also holds the snapshots, only [`SHARED_FILE`] belongs to the engine.
     dir: Option<&'static str>,
     open: Open,
+    /// The options that size caches and write buffers, each with the memory that it takes in percent of its value.
+    memory: &'static [(&'static str, u64)],
 }
 
 /// The directory where etcd has its database, among the snapshots.
@@ -27,35 +30,43 @@ const SHARED: &str = "snap";
 /// etcd's database.
 const SHARED_FILE: &str = "db";
 
+/// The least size that engines accept for a cache or a write buffer.
+const CACHE_BYTES_MIN: u64 = 1 << 20;
+
 /// The engine of a member whose configuration does not name one.
 pub static DEFAULT: &BuiltIn = &REDB;
 
 static REDB: BuiltIn = BuiltIn {
     about: &engine_redb::ABOUT,
+    memory: &[("cache-bytes", 150)],
     dir: Some("engine-redb"),
     open: |dir, options| checked(engine_redb::Redb::open(dir, options)?, dir),
 };
 
 static MEMORY: BuiltIn = BuiltIn {
     about: &engine_memory::ABOUT,
+    memory: &[],
     dir: None,
     open: |_, _| Ok(Arc::new(engine_memory::Memory::new())),
 };
 
 static LMDB: BuiltIn = BuiltIn {
     about: &engine_lmdb::ABOUT,
+    memory: &[],
     dir: Some("engine-lmdb"),
     open: |dir, options| checked(engine_lmdb::Lmdb::open(dir, options)?, dir),
 };
 
 static FJALL: BuiltIn = BuiltIn {
     about: &engine_fjall::ABOUT,
+    memory: &[("cache-bytes", 100), ("memtable-bytes", 300)],
     dir: Some("engine-fjall"),
     open: |dir, options| checked(engine_fjall::Fjall::open(dir, options)?, dir),
 };
 
 static BBOLT: BuiltIn = BuiltIn {
     about: &engine_bbolt::ABOUT,
+    memory: &[("cache-bytes", 150)],
     dir: Some(SHARED),
     open: |dir, options| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, options)?)),
 };
@@ -123,6 +134,32 @@ impl BuiltIn {
         Some(Home { dir: member_dir.join(dir), file: (dir == SHARED).then_some(SHARED_FILE) })
     }
 
+    /// The `given` options. The defaults of caches and write buffers shrink in proportion until they fit into `bytes`.
+    ///
+    /// # Errors
+    /// As [`Options::new`].
+    pub fn options_within(
+        &self,
+        given: &BTreeMap<String, String>,
+        bytes: u64,
+    ) -> Result<Options, OptionError> {
+        let (defaults, mut all) = (Options::defaults(self.about), given.clone());
+        let wanted = self.memory_bytes(&defaults);
+        for &(name, _) in self.memory {
+            let value = defaults.number(name) * bytes.min(wanted) / wanted;
+            all.entry(name.to_owned()).or_insert_with(|| value.max(CACHE_BYTES_MIN).to_string());
+        }
+        Options::new(self.about, &all)
+    }
+
+    /// The most memory that caches and write buffers take with these options.
+    pub fn memory_bytes(&self, options: &Options) -> u64 {
+        self.memory
+            .iter()
+            .map(|&(name, percent)| options.number(name).saturating_mul(percent) / 100)
+            .sum()
+    }
+
     /// Opens the engine in a directory, which is created if it is missing. An engine without files ignores the
     /// directory.
     ///
@@ -151,6 +188,18 @@ impl fmt::Debug for BuiltIn {
 mod tests {
     use super::*;
     use quorate_core::validate;
+
+    #[test]
+    fn caches_follow_the_budget_unless_they_are_set() {
+        for engine in ALL {
+            let within = |bytes| engine.options_within(&BTreeMap::new(), bytes).unwrap();
+            assert_eq!(within(u64::MAX), Options::defaults(engine.about));
+            assert!(engine.memory_bytes(&within(16 << 20)) <= 16 << 20, "{engine:?}");
+            assert!(engine.memory_bytes(&within(0)) <= 4 << 20, "{engine:?}");
+        }
+        let given = [("cache-bytes".to_owned(), "99000000".to_owned())].into();
+        assert_eq!(REDB.options_within(&given, 0).unwrap().number("cache-bytes"), 99_000_000);
+    }
 
     #[test]
     fn names_are_unique_and_found() {

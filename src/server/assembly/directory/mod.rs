@@ -159,8 +159,12 @@ pub fn installer(
     snapshots: &SnapDir,
 ) -> Result<Installer, DirectoryError> {
     let engine = config.storage.engine;
-    let options = engine_api::Options::new(engine.about, &config.storage.engine_options)
+    let options = engine
+        .options_within(&config.storage.engine_options, config.memory_plan().engine_cache as u64)
         .map_err(|error| DirectoryError::Refused(format!("engine-options: {error}")))?;
+    // Engines do not tell how full their caches are.
+    let used = crate::metrics::Metrics::global().memory_used.with(&["engine_cache"]);
+    used.set(engine.memory_bytes(&options) as f64);
     let home = engine.home(&config.member.data_dir);
     let alone = options.clone().alone();
     let open: OpenEngine = Arc::new(move |dir| engine.open(dir, &options));
