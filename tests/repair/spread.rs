@@ -38,6 +38,8 @@ impl fmt::Display for Case {
 /// Damages a row of the running leader B that is in no cache.
 async fn damage_leader(subject: &mut Subject, fault: fn(&Member)) {
     subject.flush().await;
+    restart_with(&mut subject.cluster, B, |_| ()).await;
+    subject.flush().await;
     subject.defragment().unwrap();
     subject.cluster.let_lead(B).await;
     let ballast = pb::RangeRequest { serializable: true, ..span("!fill/", "!fill0") };
@@ -109,10 +111,8 @@ impl Row for Case {
         match self {
             SnapshotWithSmallValue | SnapshotWithLongValue => {
                 subject.cluster.terminate(C).await;
-                // B forgets the entries that C lacks.
+                // With its restart, B forgets the entries that C lacks.
                 fill(&subject.cluster.client(A), 120, 7000).await;
-                subject.flush().await;
-                restart_with(&mut subject.cluster, B, |_| ()).await;
                 let is_long = *self == SnapshotWithLongValue;
                 damage_leader(
                     subject,

@@ -56,6 +56,7 @@ pub struct BatchCommitter {
 impl BatchCommitter {
     /// A committer that reports to `applier`.
     pub fn new(applier: Recipient<BatchCommitted>, shared: Arc<Shared>, exit: Exit) -> Self {
+        shared.published.load().value_cache.set_budget(shared.scheduler.plan().value_cache);
         BatchCommitter { applier, shared, exit, metrics: Metrics::global(), migration: None }
     }
 
@@ -120,6 +121,8 @@ impl Handler<Commit> for BatchCommitter {
         failpoint!("afterCommit");
         self.metrics.backend_commit_seconds.record(started.elapsed());
         self.shared.measure_at(&*commit.engine, commit.index);
+        let now = self.shared.published.load_full();
+        now.value_cache.keep_written(&commit.batch, &now.store);
         if let Some(bytes) = &mut self.migration {
             *bytes += commit.batch.ops.iter().map(|op| op.len() as u64).sum::<u64>();
         }

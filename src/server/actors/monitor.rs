@@ -135,6 +135,7 @@ impl Monitor {
         self.shared.measure(&*now.engine);
         let sizes = self.shared.sizes();
         self.metrics.applier_queue.set(self.shared.apply_lag() as f64);
+        self.metrics.memory_used.with(&["value_cache"]).set(now.value_cache.used_bytes() as f64);
         self.metrics.show_space(self.alarm.quota, sizes, &*now.engine);
         if self.alarm.quota.lifted(sizes.live).is_none() {
             self.shared.set_lifted(None);

@@ -1,128 +1,292 @@
-//! The values that clients have read last, for all threads of a member.
+//! The values that were written or read lately, for all threads of a member.
 //!
 //! A revision never gets another value, so nothing here becomes wrong: a key that changes gets a new revision, and whoever
 //! reads a compacted revision is refused before. Only a snapshot of the leader replaces the store, and then
-//! [`PublishedState`](super::shared::PublishedState) begins with an empty memory.
+//! [`PublishedState`](super::shared::PublishedState) begins with an empty cache.
 //!
-//! No reader waits for another: if a group is in use, the value is read from the engine.
+//! Eviction is CLOCK. A full cache admits a value that was read only at its second miss within a short time, so a list
+//! evicts nothing.
+//!
+//! Nobody waits for a lock, because its holder may have a low priority. A locked shard counts as a miss.
 
-use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::hash::BuildHasher;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use bytes::Bytes;
+use engine_api::{Batch, Op, Table};
+use parking_lot::{Mutex, RwLock};
 use quorate_proto::KeyValueBytes;
+use rustc_hash::{FxBuildHasher, FxHashMap};
 
-use crate::core::mvcc::ReadCache;
+use crate::core::mvcc::encoding::{parse_revision_key, peek};
+use crate::core::mvcc::{ReadCache, Snapshot};
 use crate::core::types::Revision;
 
-/// Groups of values. A revision belongs to a single group.
-const GROUPS: usize = 4096;
-/// Values for which a group has room. Revisions that are read together often fall into the same group by chance. With a
-/// single place, they would drive each other out.
-const PLACES: usize = 6;
-/// The bytes of a group's values with their keys, and of the longest value that is kept. So all values together take at
-/// most 8 MiB.
-const BYTES_MAX: usize = 2 << 10;
+/// Room for some 100,000 short values. Further memory serves better as page cache.
+const CAPACITY_MAX: usize = 48 << 20;
+const SHARDS: usize = 32;
+/// The memory of an entry beside its value: its slots in map and queue, and a reference count.
+const ENTRY_BYTES: usize = 128;
+/// Values of this length or more get only a part of the capacity. A hit saves about as much for any length.
+const LARGE: usize = 2 << 10;
+const LARGE_PART: usize = 6;
+/// The misses that a shard remembers.
+const MISSES: usize = 64;
 
-/// The values that were read last of some revisions, the newest first.
-#[derive(Default)]
-struct CacheSet {
-    revisions: [Revision; PLACES],
-    values: [Option<KeyValueBytes>; PLACES],
+struct Entry {
+    value: KeyValueBytes,
+    was_read: AtomicBool,
 }
 
-impl CacheSet {
-    fn add(&mut self, revision: Revision, value: &KeyValueBytes) {
-        self.revisions.rotate_right(1);
-        self.values.rotate_right(1);
-        (self.revisions[0], self.values[0]) = (revision, Some(value.clone()));
-        let mut bytes = 0;
-        for place in &mut self.values {
-            bytes += place.as_ref().map_or(0, |value| value.0.len());
-            if bytes > BYTES_MAX {
-                *place = None;
+/// The entries of a size class, oldest first. It may still list removed entries.
+#[derive(Default)]
+struct Queue {
+    revisions: VecDeque<Revision>,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Shard {
+    entries: FxHashMap<Revision, Entry>,
+    small: Queue,
+    large: Queue,
+    /// Hashes of the last revisions that were not admitted.
+    misses: VecDeque<u64>,
+}
+
+impl Shard {
+    fn queue(&mut self, length: usize) -> &mut Queue {
+        if length < LARGE { &mut self.small } else { &mut self.large }
+    }
+
+    fn bytes(&self) -> usize {
+        self.small.bytes + self.large.bytes
+    }
+
+    /// The queue that has to shrink before a value of this length fits.
+    fn full_queue(&mut self, length: usize, capacity: usize) -> Option<&mut Queue> {
+        let bytes = length + ENTRY_BYTES;
+        if length >= LARGE && self.large.bytes + bytes > capacity / LARGE_PART {
+            return Some(&mut self.large);
+        }
+        (self.bytes() + bytes > capacity).then_some(&mut self.small)
+    }
+
+    /// Records a miss, and answers whether the revision had one lately.
+    fn missed_again(&mut self, revision: Revision) -> bool {
+        let hash = FxBuildHasher.hash_one(revision);
+        if self.misses.contains(&hash) {
+            return true;
+        }
+        self.misses.truncate(MISSES - 1);
+        self.misses.push_front(hash);
+        false
+    }
+
+    fn insert(&mut self, revision: Revision, value: &[u8], capacity: usize) {
+        let bytes = value.len() + ENTRY_BYTES;
+        if bytes > capacity / LARGE_PART || self.entries.contains_key(&revision) {
+            return;
+        }
+        while let Some(queue) = self.full_queue(value.len(), capacity) {
+            let Some(oldest) = queue.revisions.pop_front() else { return };
+            let Some(entry) = self.entries.get_mut(&oldest) else { continue };
+            let length = entry.value.0.len();
+            match std::mem::take(entry.was_read.get_mut()) {
+                true => self.queue(length).revisions.push_back(oldest),
+                false => self.remove(oldest),
+            }
+        }
+        let queue = self.queue(value.len());
+        queue.revisions.push_back(revision);
+        queue.bytes += bytes;
+        // A copy, because the value may be a part of a larger buffer.
+        let value = KeyValueBytes(Bytes::copy_from_slice(value));
+        self.entries.insert(revision, Entry { value, was_read: AtomicBool::new(false) });
+    }
+
+    fn remove(&mut self, revision: Revision) {
+        let Some(Entry { value, .. }) = self.entries.remove(&revision) else { return };
+        self.queue(value.0.len()).bytes -= value.0.len() + ENTRY_BYTES;
+        if self.small.revisions.len() + self.large.revisions.len() > 2 * self.entries.len() {
+            for queue in [&mut self.small, &mut self.large] {
+                queue.revisions.retain(|revision| self.entries.contains_key(revision));
             }
         }
     }
 }
 
-/// Remembers the values that were read last.
-pub struct ValueCache(Box<[Mutex<CacheSet>]>);
-
-impl Default for ValueCache {
-    fn default() -> Self {
-        ValueCache((0..GROUPS).map(|_| Mutex::default()).collect())
-    }
+/// Values by their revision. It keeps nothing until it has a budget.
+#[derive(Default)]
+pub struct ValueCache {
+    shards: [RwLock<Shard>; SHARDS],
+    capacity: AtomicUsize,
+    used: AtomicUsize,
+    /// Bytes that writes have added since the last lookup.
+    unread: AtomicUsize,
+    /// The revisions that the last batch has superseded.
+    superseded: Mutex<Vec<Revision>>,
 }
 
 impl ValueCache {
-    fn group(&self, revision: Revision) -> &Mutex<CacheSet> {
-        // Keys that were written one after the other are often read together, and get groups side by side.
-        let number = revision.main as usize + revision.sub as usize * 31;
-        &self.0[number % GROUPS]
+    /// Lets a new cache take up to so many bytes.
+    pub fn set_budget(&self, bytes: usize) {
+        self.capacity.store(bytes.min(CAPACITY_MAX), Relaxed);
+    }
+
+    /// The memory of all entries.
+    pub fn used_bytes(&self) -> usize {
+        self.used.load(Relaxed)
+    }
+
+    /// Takes the values of a batch that is about to leave the overlay of `store`. The revisions that they supersede
+    /// stay until the next batch, because watchers may still need them as `prev_kv`.
+    pub fn keep_written(&self, batch: &Batch, store: &Snapshot) {
+        let mut superseded = self.superseded.lock();
+        for revision in superseded.drain(..) {
+            self.change(revision, |shard, _| shard.remove(revision));
+        }
+        for op in &batch.ops {
+            // A load without reads soon stops paying for the cache.
+            if self.unread.load(Relaxed) >= self.capacity.load(Relaxed) {
+                return;
+            }
+            let Op::Put { table: Table::Key, key, value } = op else { continue };
+            let Some((revision, is_tombstone)) = parse_revision_key(key) else { continue };
+            let changed = peek(value).filter(|stored| stored.version != 1);
+            let previous = changed.and_then(|stored| store.find(stored.key, revision.main - 1));
+            superseded.extend(previous.map(|previous| previous.modified));
+            if !is_tombstone {
+                self.change(revision, |shard, capacity| shard.insert(revision, value, capacity));
+            }
+            self.unread.fetch_add(value.len() + ENTRY_BYTES, Relaxed);
+        }
+    }
+
+    fn shard(&self, revision: Revision) -> &RwLock<Shard> {
+        &self.shards[(revision.main ^ revision.sub) as usize % SHARDS]
+    }
+
+    /// Calls `change` with the revision's shard and its capacity, unless the shard is locked.
+    fn change(&self, revision: Revision, change: impl FnOnce(&mut Shard, usize)) {
+        let Some(mut shard) = self.shard(revision).try_write() else { return };
+        let before = shard.bytes();
+        change(&mut shard, self.capacity.load(Relaxed) / SHARDS);
+        self.used.fetch_add(shard.bytes().wrapping_sub(before), Relaxed);
     }
 }
 
 impl ReadCache for ValueCache {
     fn get(&self, revision: Revision) -> Option<KeyValueBytes> {
-        let group = self.group(revision).try_lock()?;
-        let place = group.revisions.iter().position(|of| *of == revision)?;
-        group.values[place].clone()
+        // A store in each lookup would move the cache line between CPUs.
+        if self.unread.load(Relaxed) > 0 {
+            self.unread.store(0, Relaxed);
+        }
+        let shard = self.shard(revision).try_read()?;
+        let entry = shard.entries.get(&revision)?;
+        entry.was_read.store(true, Relaxed);
+        Some(entry.value.clone())
     }
 
     fn keep(&self, revision: Revision, value: &KeyValueBytes) {
-        if value.0.len() <= BYTES_MAX
-            && let Some(mut group) = self.group(revision).try_lock()
-        {
-            group.add(revision, value);
-        }
+        self.change(revision, |shard, capacity| {
+            if shard.full_queue(value.0.len(), capacity).is_none() || shard.missed_again(revision) {
+                shard.insert(revision, &value.0, capacity);
+            }
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
+    use crate::actors::shared::tests::Bench;
+    use crate::core::mvcc::Store;
+    use crate::core::mvcc::encoding::revision_key;
 
-    fn value(text: &str) -> KeyValueBytes {
-        KeyValueBytes(text.to_owned().into())
+    const BUDGET: usize = 1 << 20;
+    /// The cache has room for 2048 values of this length.
+    const SHORT: usize = 512 - ENTRY_BYTES;
+
+    fn cache() -> ValueCache {
+        let cache = ValueCache::default();
+        cache.set_budget(BUDGET);
+        cache
     }
 
-    /// Revisions of the same group.
-    fn same_group(n: usize) -> Revision {
-        Revision::main((7 + n * GROUPS) as i64)
+    fn write(cache: &ValueCache, mains: Range<i64>, length: usize) {
+        let mut batch = Batch::default();
+        for main in mains {
+            batch.put(Table::Key, revision_key(Revision::main(main), false), vec![0; length]);
+        }
+        cache.keep_written(&batch, Store::default().now());
+        assert!(cache.used_bytes() <= BUDGET);
     }
 
-    #[test]
-    fn a_revision_has_its_own_value_or_none() {
-        let value_cache = ValueCache::default();
-        let (first, second) = (same_group(0), same_group(1));
-        value_cache.keep(first, &value("first"));
-        assert_eq!(value_cache.get(first), Some(value("first")));
-        assert_eq!(
-            (value_cache.get(second), value_cache.get(Revision { main: 7, sub: 1 })),
-            (None, None)
-        );
-        assert_eq!(value_cache.get(Revision::default()), None);
-        value_cache.keep(second, &value("second"));
-        assert_eq!(value_cache.get(first), Some(value("first")));
-        assert_eq!(value_cache.get(second), Some(value("second")));
-        let in_use = value_cache.group(second).lock();
-        assert_eq!(value_cache.get(second), None, "nobody waits");
-        drop(in_use);
-        assert_eq!(value_cache.get(second), Some(value("second")));
+    fn hits(cache: &ValueCache, mains: Range<i64>) -> usize {
+        mains.filter_map(|main| cache.get(Revision::main(main))).count()
     }
 
     #[test]
-    fn the_values_that_were_read_last_stay_while_there_is_room() {
-        let value_cache = ValueCache::default();
-        let kept = |count: usize| {
-            (0..count).filter(|n| value_cache.get(same_group(*n)).is_some()).collect::<Vec<_>>()
+    fn a_revision_has_a_copy_of_its_own_value_or_none() {
+        let (cache, revision) = (cache(), Revision::main(7));
+        let value = KeyValueBytes(vec![1; 10].into());
+        cache.keep(revision, &value);
+        assert!(value.0.is_unique());
+        assert_eq!(cache.get(revision), Some(value));
+        assert_eq!(cache.get(Revision { main: 7, sub: SHARDS as i64 }), None);
+        let _locked = cache.shard(revision).write();
+        assert_eq!(cache.get(revision), None, "nobody waits");
+    }
+
+    #[test]
+    fn lists_evict_nothing_but_repeated_reads_do() {
+        let (cache, value) = (cache(), KeyValueBytes(vec![0; SHORT].into()));
+        let miss_twice = |mains: Range<i64>| {
+            mains.clone().chain(mains).for_each(|main| cache.keep(Revision::main(main), &value));
         };
-        (0..PLACES + 2).for_each(|n| value_cache.keep(same_group(n), &value("short")));
-        assert_eq!(kept(PLACES + 2), (2..PLACES + 2).collect::<Vec<_>>());
-        value_cache.keep(same_group(0), &value(&"x".repeat(BYTES_MAX / 2)));
-        value_cache.keep(same_group(1), &value(&"x".repeat(BYTES_MAX / 2)));
-        assert_eq!(kept(PLACES + 2), [0, 1], "two values fill the group");
-        value_cache.keep(same_group(2), &value(&"x".repeat(BYTES_MAX + 1)));
-        assert_eq!(kept(PLACES + 2), [0, 1], "a longer value takes no place");
-        value_cache.keep(same_group(3), &value(&"x".repeat(BYTES_MAX)));
-        assert_eq!(kept(PLACES + 2), [3]);
+        write(&cache, 0..2048, SHORT);
+        miss_twice(5000..10_000);
+        assert_eq!(hits(&cache, 0..2048), 2048);
+        miss_twice(3000..3100);
+        assert_eq!((hits(&cache, 3000..3100), cache.used_bytes()), (100, BUDGET));
+    }
+
+    #[test]
+    fn writes_evict_unread_values_first_and_nothing_while_nobody_reads() {
+        let cache = cache();
+        write(&cache, 0..5000, SHORT);
+        assert_eq!(hits(&cache, 0..1024), 1024);
+        write(&cache, 5000..6024, SHORT);
+        assert_eq!([0..1024, 1024..5000, 5000..6024].map(|of| hits(&cache, of)), [1024, 0, 1024]);
+    }
+
+    #[test]
+    fn a_superseded_revision_leaves_a_batch_later() {
+        let (cache, mut bench) = (cache(), Bench::new());
+        for _ in 0..500 {
+            let (event, mut batch) = (bench.put("key").remove(0), Batch::default());
+            batch.put(Table::Key, revision_key(event.revision, false), event.kv.0);
+            cache.keep_written(&batch, &bench.shared.published.load().store);
+        }
+        assert_eq!([0..500, 500..502].map(|of| hits(&cache, of)), [0, 2]);
+        assert!(cache.used_bytes() < 3 * ENTRY_BYTES);
+        assert!(cache.shards.iter().all(|shard| shard.read().small.revisions.len() <= 2));
+    }
+
+    #[test]
+    fn large_values_leave_most_small_ones_alone() {
+        let cache = cache();
+        write(&cache, 0..2048, SHORT);
+        for main in 3000..4000 {
+            assert_eq!(hits(&cache, main..main + 1), 0);
+            write(&cache, main..main + 1, 5000);
+            assert_eq!(hits(&cache, main..main + 1), 1);
+        }
+        assert!(hits(&cache, 0..2048) > 2048 * 4 / 5);
     }
 }

@@ -69,7 +69,9 @@ impl Applier {
         shared.note_v2(self.machine.applied(), self.machine.v2.freeze());
         // Before the publication, as the changes of leases in entries.
         self.deps.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
-        shared.published.store(Arc::new(PublishedState::of(&self.machine, engine, None)));
+        let published = PublishedState::of(&self.machine, engine, None);
+        published.value_cache.set_budget(shared.scheduler.plan().value_cache);
+        shared.published.store(Arc::new(published));
         drop(reclaiming);
         // The hub reads the skipped changes from the new store.
         self.deps.watch.do_send(Events {

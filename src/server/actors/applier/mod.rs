@@ -249,7 +249,8 @@ impl Applier {
         self.bytes_since_snapshot += apply.entries.iter().map(|e| e.data.len()).sum::<usize>();
         let Some(last) = last else { return };
         let engine = self.deps.shared.published.load().engine.clone();
-        let values = ValueReader::new(&*engine);
+        let value_cache = self.deps.shared.published.load().value_cache.clone();
+        let values = ValueReader::new(&*engine).with_cache(&*value_cache);
         let shared = self.deps.shared.clone();
         let count = apply.entries.len();
         let mut effects = Effects { events: Vec::with_capacity(count), ..Effects::default() };

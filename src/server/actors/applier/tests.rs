@@ -424,7 +424,11 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         // This engine does not have the value of k.
         let engine: Arc<dyn Engine> = Arc::new(engine_memory::Memory::new());
         let now = PublishedState::clone(&rig.shared.published.load_full());
-        rig.shared.published.store(Arc::new(PublishedState { engine: engine.clone(), ..now }));
+        rig.shared.published.store(Arc::new(PublishedState {
+            engine: engine.clone(),
+            value_cache: Arc::default(),
+            ..now
+        }));
 
         let put = |key: &'static str| {
             let put = pb::PutRequest { key: key.into(), prev_kv: true, ..Default::default() };

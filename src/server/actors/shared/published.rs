@@ -19,7 +19,7 @@ use crate::core::v2;
 #[derive(Clone)]
 pub struct PublishedState {
     pub engine: Arc<dyn Engine>,
-    /// Values of `store` that were read lately.
+    /// Values of `store` that were written or read lately.
     pub value_cache: Arc<ValueCache>,
     pub store: Snapshot,
     pub leases: LeaseTable,
