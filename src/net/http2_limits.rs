@@ -40,7 +40,8 @@ const CONNECTION_WINDOW: u32 = 2 * SHORT_FRAME_COST * STREAMS_MAX;
 /// Bytes of a response that h2 buffers for a client that does not read.
 const SEND_BUFFER: usize = 400 << 10;
 
-/// Sets the HTTP/2 limits of a server. Timer and keepalive are left to the caller.
+/// Sets the HTTP/2 limits of a server. Timer and keepalive are left to the caller. A member sets other windows,
+/// which follow from its admission of requests.
 ///
 /// `max_concurrent_streams` is the value of the flag, where `u32::MAX` stands for [`STREAMS_MAX`].
 pub fn configure<E>(builder: &mut auto::Builder<E>, max_concurrent_streams: u32) {

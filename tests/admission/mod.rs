@@ -1,3 +1,4 @@
 //! The memory budget, and fairness between clients.
 
+mod connections;
 mod writes;

@@ -96,6 +96,14 @@ impl<T> FairQueue<T> {
         !self.ready.is_empty()
     }
 
+    /// Whether `connection` holds anything while another connection waits for the capacity.
+    pub fn is_blocked_by(&self, connection: u64) -> bool {
+        let mut waiting = self.ready.iter().flat_map(|(_, user)| &self.users[user].ready);
+        let mut own =
+            self.users.keys().filter_map(|&user| self.connections.get(&Flow { user, connection }));
+        waiting.any(|(_, other)| *other != connection) && own.any(|own| own.rank.held > 0)
+    }
+
     /// Takes `amount` if it fits and overtakes nobody.
     pub fn try_take(&mut self, flow: Flow, amount: usize) -> bool {
         let held = self.connections.get(&flow).map_or(0, |connection| connection.rank.held);

@@ -2,11 +2,15 @@
 //!
 //! All of it is decided before a request is proposed, so members with different settings still apply the same log.
 
+mod connection_limits;
 mod cost;
 mod fair_queue;
 mod memory_plan;
+mod stall;
 pub mod top;
 
+pub use connection_limits::{ConnectionLimits, HELD_LITTLE, Held};
 pub use cost::{Cost, Lane, write_cost};
 pub use fair_queue::{FairQueue, Flow, Grant, Ticket};
 pub use memory_plan::MemoryPlan;
+pub use stall::{Sample, StallDetector, Wait};

@@ -10,20 +10,25 @@
 //!
 //! hyper reads everything that a connection holds before it hands out a request. It takes a client that sends
 //! thousands of requests at once and resets them for an attacker. So after some requests the guard lets hyper read
-//! nothing more until those requests were handed out.
+//! nothing more until those requests were handed out. It also yields the thread after some bytes in either direction.
 //!
 //! A client that breaks the rules gets GOAWAY between two frames of hyper. Then the connection ends.
 
+mod flow;
+
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashSet;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 
+pub use self::flow::SendState;
+use self::flow::{Pause, WindowUpdates};
 use crate::{http2_authority, http2_limits};
 
 /// The limits for a client.
@@ -60,9 +65,11 @@ const STREAMS_MAX: usize = 1 << 16;
 
 /// Requests after which hyper has to hand requests out before it reads on. Until then no account is charged for
 /// them.
-const REQUESTS_AT_ONCE: u64 = 256;
+const REQUESTS_AT_ONCE: u64 = 64;
 /// DATA frames after which the services get to read, long before h2's budget for short frames is spent.
 const DATA_FRAMES_AT_ONCE: u32 = 256;
+/// Bytes that a connection of a gRPC port reads, or writes, before other sockets are polled: some 0.2 ms with TLS.
+const BYTES_AT_ONCE: usize = 256 << 10;
 
 /// The longest payload that hyper accepts.
 const PAYLOAD_MAX: usize = 1 << 14;
@@ -73,6 +80,7 @@ const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 /// A flag of DATA and HEADERS. The same bit marks the answer to a PING.
 const END_STREAM: u8 = 1;
@@ -96,6 +104,8 @@ struct Frames {
     filled: u8,
     /// Bytes of the current frame's payload still to come.
     payload: u32,
+    /// The sum of the lengths of all DATA frames.
+    data_bytes: u64,
 }
 
 impl Frames {
@@ -128,6 +138,9 @@ impl Frames {
                 self.filled = 0;
                 let [l0, l1, l2, kind, flags, s0, s1, s2, s3] = self.header;
                 self.payload = u32::from_be_bytes([0, l0, l1, l2]);
+                if kind == DATA {
+                    self.data_bytes += u64::from(self.payload);
+                }
                 let stream = u32::from_be_bytes([s0, s1, s2, s3]) & 0x7fff_ffff;
                 return (at, Some(Frame { kind, flags, stream }));
             }
@@ -197,6 +210,7 @@ struct ConnectionState {
     open: FxHashSet<u32>,
     last_stream: u32,
     pings: Pings,
+    window: WindowUpdates,
     held: Option<PartialHeaders>,
     /// The client is between the beginning of a HEADERS frame and the end of the last CONTINUATION.
     in_block: bool,
@@ -229,6 +243,7 @@ impl ConnectionState {
         let (Protocol::Http2, Some(interval)) = (self.protocol, ping_interval) else {
             return false;
         };
+        self.window.resume(bytes);
         let mut broken = false;
         while let (taken, Some(frame)) = self.read.next(bytes) {
             bytes = &mut bytes[taken..];
@@ -255,6 +270,7 @@ impl ConnectionState {
                 RST_STREAM => {
                     self.open.remove(&frame.stream);
                 }
+                WINDOW_UPDATE if frame.stream == 0 => self.window.begin(bytes),
                 DATA if frame.flags & END_STREAM == 0 => self.data_frames += 1,
                 PING if frame.flags & ACK == 0 => {
                     let interval = if self.open.is_empty() { interval.idle } else { interval.open };
@@ -341,8 +357,12 @@ pub struct Guard<IO> {
     timed: u64,
     /// Header blocks that had come when requests were last handed out.
     handed_out: u64,
-    /// Runs after hyper has done all that it can do now, which includes handing out requests.
-    pause: Option<JoinHandle<()>>,
+    read_pause: Pause,
+    write_pause: Pause,
+    /// Bytes since the last pause.
+    bytes_read: usize,
+    bytes_written: usize,
+    sending: Arc<SendState>,
     leaving: GoAwayState,
     /// The time at which the connection is cut. Set while its protocol is unknown, while a header block is not whole,
     /// and while the connection is leaving.
@@ -363,6 +383,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 open: FxHashSet::default(),
                 last_stream: 0,
                 pings: Pings::default(),
+                window: WindowUpdates::default(),
                 held: None,
                 in_block: false,
                 ends_block: false,
@@ -373,10 +394,29 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
             headers: rules.headers,
             timed: 0,
             handed_out: 0,
-            pause: None,
+            read_pause: Pause::default(),
+            write_pause: Pause::default(),
+            bytes_read: 0,
+            bytes_written: 0,
+            sending: Arc::default(),
             leaving: GoAwayState::No,
             deadline: Some(Box::pin(tokio::time::sleep(rules.handshake))),
         }
+    }
+
+    /// Keeps `sending` up to date. Its window is known only on a port for gRPC.
+    pub fn reporting_to(self, sending: Arc<SendState>) -> Self {
+        Guard { sending, ..self }
+    }
+
+    fn report_window(&self) {
+        let is_full = self.observed.written.data_bytes >= self.observed.window.allowed();
+        self.sending.window_is_full.store(is_full, Relaxed);
+    }
+
+    /// Whether `bytes` end the connection's turn on its thread. Peers are not held back.
+    fn ends_turn(&self, bytes: usize) -> bool {
+        bytes >= BYTES_AT_ONCE && self.ping_interval.is_some()
     }
 
     fn watches_frames(&self) -> bool {
@@ -525,10 +565,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<IO> {
         if !matches!(this.leaving, GoAwayState::No) {
             return this.poll_leave(cx).map(Err);
         }
-        if let Some(pause) = &mut this.pause {
-            std::task::ready!(Pin::new(pause).poll(cx)).ok();
-            this.pause = None;
-        }
+        std::task::ready!(this.read_pause.poll(cx));
         if this.observed.held.is_some() {
             return this.poll_held(cx, buf);
         }
@@ -548,13 +585,15 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<IO> {
         if !matches!(this.observed.protocol, Protocol::Unknown(_)) {
             this.time_headers();
         }
+        this.report_window();
+        this.bytes_read += buf.filled().len() - before;
         if this.observed.blocks - this.handed_out >= REQUESTS_AT_ONCE
             || this.observed.data_frames >= DATA_FRAMES_AT_ONCE
+            || this.ends_turn(this.bytes_read)
         {
-            this.observed.data_frames = 0;
+            (this.observed.data_frames, this.bytes_read) = (0, 0);
             this.handed_out = this.observed.blocks;
-            // A new task runs only after this task has yielded the thread.
-            this.pause = Some(tokio::spawn(async {}));
+            this.read_pause.begin();
         }
         if let Some(held) = &this.observed.held {
             buf.set_filled(buf.filled().len() - held.come);
@@ -577,15 +616,27 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Guard<IO> {
         if !matches!(this.leaving, GoAwayState::No) {
             return this.poll_write_leaving(cx, bytes);
         }
+        if this.ends_turn(this.bytes_written) {
+            this.bytes_written = 0;
+            this.write_pause.begin();
+        }
+        this.sending.write_waits.store(true, Relaxed);
+        std::task::ready!(this.write_pause.poll(cx));
         let written = std::task::ready!(Pin::new(&mut this.io).poll_write(cx, bytes))?;
+        this.sending.write_waits.store(false, Relaxed);
+        this.sending.written.store(this.sending.written() + written as u64, Relaxed);
+        this.bytes_written += written;
         if this.watches_frames() {
             this.observed.written(&bytes[..written]);
+            this.report_window();
         }
         Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
+        let flushed = Pin::new(&mut self.io).poll_flush(cx);
+        self.sending.flush_waits.store(flushed.is_pending(), Relaxed);
+        flushed
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

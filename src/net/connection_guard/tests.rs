@@ -117,7 +117,7 @@ fn requests_are_handed_out_before_more_of_them_are_read() {
             // Reads all bytes that a single turn can read.
             let before = read;
             std::future::poll_fn(|cx| {
-                let mut part = [0; 1024];
+                let mut part = [0; 256];
                 let mut buf = ReadBuf::new(&mut part);
                 while Pin::new(&mut guard).poll_read(cx, &mut buf).is_ready() {
                     read += buf.filled().len();
@@ -126,7 +126,7 @@ fn requests_are_handed_out_before_more_of_them_are_read() {
                 Poll::Ready(())
             })
             .await;
-            assert!(read - before <= REQUESTS_AT_ONCE as usize * burst.len() + 1024);
+            assert!(read - before <= REQUESTS_AT_ONCE as usize * burst.len() + 256);
             turns += 1;
             tokio::task::yield_now().await;
         }
@@ -379,5 +379,39 @@ fn a_client_that_has_spoken_may_be_slow() {
             let more = tokio::time::timeout(4 * RULES.handshake, guard.read(&mut buffer)).await;
             assert!(more.is_err(), "nothing came, and nothing ended");
         }
+    });
+}
+
+#[test]
+fn the_connection_window_is_followed_however_its_updates_are_cut() {
+    block_on(async {
+        let update = |stream, bytes: u32| frame(WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
+        let sent =
+            [PREFACE.to_vec(), update(0, 300), update(1, 9), update(0, 0x8000_0001)].concat();
+        for size in 1..sent.len() {
+            let (mut client, server) = tokio::io::duplex(1 << 20);
+            let mut guard = Guard::new(server, &RULES);
+            for part in sent.chunks(size) {
+                client.write_all(part).await.unwrap();
+                guard.read_exact(&mut vec![0; part.len()]).await.unwrap();
+            }
+            guard.write_all(&frame(DATA, 0, 1, &vec![0; 65_535 + 300])).await.unwrap();
+            assert!(!guard.sending.is_blocked(), "in parts of {size}");
+            guard.write_all(&frame(DATA, 0, 1, &[0])).await.unwrap();
+            assert!(guard.sending.is_blocked(), "in parts of {size}");
+        }
+    });
+}
+
+#[test]
+fn a_long_response_yields_the_thread() {
+    block_on(async {
+        let mut guard = Guard::new(tokio::io::empty(), &RULES);
+        let sending = guard.sending.clone();
+        let other = tokio::spawn(async move { sending.written() });
+        for _ in 0..16 {
+            guard.write_all(&vec![0; BYTES_AT_ONCE / 4]).await.unwrap();
+        }
+        assert_eq!(other.await.unwrap(), BYTES_AT_ONCE as u64);
     });
 }

@@ -109,14 +109,12 @@ pub(super) fn launch(
         agreement: config.listen.v2.then(|| Arc::new(agreement)),
     };
     let services = process.sockets.iter().map(|socket| Some(offer.on(socket.port))).collect();
-    let listeners = |threads, connections_max| {
-        let workers = Workers::new(threads, connections_max);
-        Listeners::new(Arbiter::current(), workers, process.listener_failures.clone())
-    };
-    let client_ports =
-        listeners(transport_threads(config, &mut arbiters), ports::connections_max()?);
+    let listeners =
+        |workers| Listeners::new(Arbiter::current(), workers, process.listener_failures.clone());
+    let workers = Workers::new(transport_threads(config, &mut arbiters), ports::connections_max()?);
+    let client_ports = listeners(workers.within(access.member.scheduler()));
     // The peer port is served where raft and the peers are, so that a message between members changes no thread.
-    let peer_ports = listeners(vec![raft_thread], ports::PEER_CONNECTIONS_MAX);
+    let peer_ports = listeners(Workers::new(vec![raft_thread], ports::PEER_CONNECTIONS_MAX));
     let member = access.member.clone();
     Ok(Daemon {
         process,

@@ -3,5 +3,8 @@
 mod flow;
 pub mod memory_budget;
 pub mod metered_body;
+pub mod progress;
+pub mod request_charge;
+pub mod send_turns;
 
 pub use flow::{flow_of, flow_of_user};

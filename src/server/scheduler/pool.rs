@@ -56,6 +56,11 @@ impl Pool {
         self.0.state.lock().queue.is_contended()
     }
 
+    /// Whether another connection waits for bytes that `connection` holds.
+    pub fn is_blocked_by(&self, connection: u64) -> bool {
+        self.0.state.lock().queue.is_blocked_by(connection)
+    }
+
     /// Waits for `bytes`. More than the capacity is granted once the pool is empty.
     pub async fn reserve(&self, flow: Flow, bytes: usize) -> Reservation {
         if let Some(reservation) = self.try_reserve(flow, bytes) {

@@ -19,7 +19,7 @@ use tonic::{Status, Streaming};
 use super::too_large;
 use crate::actors::spawn::task;
 use crate::admission::memory_budget::Account;
-use crate::admission::metered_body::PartialCharge;
+use crate::admission::request_charge::{RequestCharge, length_max};
 use crate::status;
 
 /// Bytes of JSON for each byte of a message. base64 makes four bytes of three, and a large request is mostly a value.
@@ -35,8 +35,10 @@ pub struct JsonValues {
     part: Bytes,
     /// The beginning of a value, from earlier parts.
     begun: BytesMut,
-    /// Charges `begun` to the connection's account.
-    unfinished: Option<PartialCharge>,
+    /// Accounts for the current value.
+    charge: Option<RequestCharge>,
+    /// The bytes that a long value reserves.
+    length_max: usize,
     scanner: Scanner,
     bytes_max: usize,
     ended: bool,
@@ -44,16 +46,20 @@ pub struct JsonValues {
 }
 
 /// Notices a client that leaves before it has sent its request.
-pub struct DisconnectSignal(Option<oneshot::Receiver<()>>);
+pub struct DisconnectSignal {
+    gone: Option<oneshot::Receiver<()>>,
+    /// The memory of a single request, until its call has run.
+    request: Option<RequestCharge>,
+}
 
 impl DisconnectSignal {
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(gone) = &mut self.0 else { return Poll::Pending };
+        let Some(gone) = &mut self.gone else { return Poll::Pending };
         if ready!(Pin::new(gone).poll(cx)).is_ok() {
             return Poll::Ready(());
         }
         // The client has sent its whole request.
-        self.0 = None;
+        self.gone = None;
         Poll::Pending
     }
 
@@ -65,6 +71,7 @@ impl DisconnectSignal {
         &mut self,
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
+        let _request = self.request.take();
         tokio::select! {
             biased;
             done = work => done,
@@ -76,15 +83,24 @@ impl DisconnectSignal {
 impl JsonValues {
     /// `receive_max` is the greatest message, in bytes of its gRPC form.
     pub fn new(body: Body, receive_max: usize, account: Option<Arc<Account>>) -> Self {
+        let bytes_max = receive_max.saturating_mul(BYTES_PER_BYTE);
         JsonValues {
+            length_max: length_max(&body, bytes_max),
             body,
             part: Bytes::new(),
             begun: BytesMut::new(),
-            unfinished: account.map(PartialCharge::new),
+            charge: account.as_ref().map(RequestCharge::new),
             scanner: Scanner::default(),
-            bytes_max: receive_max.saturating_mul(BYTES_PER_BYTE),
+            bytes_max,
             ended: false,
             gone: None,
+        }
+    }
+
+    /// See [`RequestCharge::never_reserve`].
+    pub fn never_reserve(&mut self) {
+        if let Some(charge) = &mut self.charge {
+            charge.never_reserve();
         }
     }
 
@@ -106,26 +122,26 @@ impl JsonValues {
 
     /// Reads and drops the rest of the body, to notice when the client leaves.
     pub fn discard(mut self) -> DisconnectSignal {
-        let gone = self.watch();
-        if gone.0.is_some() {
+        let signal = DisconnectSignal { request: self.charge.take(), ..self.watch() };
+        if signal.gone.is_some() {
             task(self.read_out());
         }
-        gone
+        signal
     }
 
     /// Notices from now on if the client leaves in the middle of its body. After the end of the body, hyper
     /// itself drops the call of a client that leaves.
     pub fn watch(&mut self) -> DisconnectSignal {
         if self.body.is_end_stream() {
-            return DisconnectSignal(None);
+            return DisconnectSignal { gone: None, request: None };
         }
         let (sender, gone) = oneshot::channel();
         self.gone = Some(sender);
-        DisconnectSignal(Some(gone))
+        DisconnectSignal { gone: Some(gone), request: None }
     }
 
     async fn read_out(mut self) {
-        self.take_begun();
+        (self.begun, self.charge) = (BytesMut::new(), None);
         let mut left = DISCARDED_MAX;
         while left > 0 {
             match self.body.frame().await {
@@ -149,6 +165,9 @@ impl JsonValues {
     fn poll_next<T: Json>(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<T>, Status>> {
         let message = ready!(self.poll_text(cx))?.map(|text| decoded(&text)).transpose();
         self.ended |= message.is_err();
+        if let Some(charge) = &mut self.charge {
+            charge.clear();
+        }
         Poll::Ready(message)
     }
 
@@ -156,6 +175,9 @@ impl JsonValues {
         while !self.ended {
             let step = ready!(self.poll_step(cx));
             self.ended |= step.is_err();
+            if let (Ok(Some(text)), Some(charge)) = (&step, &mut self.charge) {
+                charge.finish(text.len())?;
+            }
             if !matches!(step, Ok(None)) {
                 return Poll::Ready(step);
             }
@@ -166,10 +188,11 @@ impl JsonValues {
     /// Reads on in the body; answers the bytes of a value if the value ends in the current part.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         if self.part.is_empty() {
-            if let Some(unfinished) = &mut self.unfinished {
-                ready!(unfinished.poll_capacity(cx));
-            }
-            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            let polled = match &mut self.charge {
+                Some(charge) => charge.poll_frame(cx, &mut self.body),
+                None => Pin::new(&mut self.body).poll_frame(cx),
+            };
+            match ready!(polled) {
                 Some(Ok(frame)) => self.part = frame.into_data().unwrap_or_default(),
                 Some(Err(error)) => {
                     self.lost();
@@ -189,8 +212,8 @@ impl JsonValues {
             // White space before a value does not belong to it.
             if !self.scanner.is_fresh() {
                 self.begun.extend_from_slice(&taken);
-                if let Some(unfinished) = &mut self.unfinished {
-                    unfinished.set(Some(self.begun.len()));
+                if let Some(charge) = &mut self.charge {
+                    charge.grow(self.begun.len(), self.length_max)?;
                 }
             }
             return Poll::Ready(Ok(None));
@@ -214,9 +237,6 @@ impl JsonValues {
 
     /// The received part of a value whose rest is no longer waited for.
     fn take_begun(&mut self) -> Bytes {
-        if let Some(unfinished) = &mut self.unfinished {
-            unfinished.set(None);
-        }
         std::mem::take(&mut self.begun).freeze()
     }
 }
@@ -358,11 +378,11 @@ mod tests {
         });
         let mut values = JsonValues::new(Body::from_stream(texts), 1 << 20, Some(account.clone()));
         let mut next = Box::pin(values.next::<pb::LeaseKeepAliveRequest>());
-        let begin = format!(r#"{{"x":"{}"#, "y".repeat(100_000));
+        let begin = format!(r#"{{"x":"{}"#, "y".repeat(50_000));
         sender.send(begin).await.unwrap();
         let cx = &mut Context::from_waker(Waker::noop());
         assert!(next.as_mut().poll(cx).is_pending());
-        assert!(account.held() > 100_000);
+        assert!(account.held() > 50_000);
         sender.send("\"}".into()).await.unwrap();
         assert_eq!(next.await.unwrap(), Some(pb::LeaseKeepAliveRequest::default()));
         assert_eq!(account.held(), 0);

@@ -66,7 +66,12 @@ impl Gateway {
             Ok(metadata) => {
                 let account = head.extensions.get::<Arc<Account>>();
                 let receive_max = self.services.receive_max;
-                let body = JsonValues::new(body, receive_max, account.cloned());
+                let mut body = JsonValues::new(body, receive_max, account.cloned());
+                if matches!(route, Route::Lock | Route::Campaign | Route::Observe)
+                    || head.extensions.get::<websocket::Admitted>().is_some()
+                {
+                    body.never_reserve();
+                }
                 // Only the account is passed on. The other extensions hold the client's certificate, which gives a
                 // JSON call no permissions.
                 let mut extensions = Extensions::default();

@@ -34,7 +34,8 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use super::Gateway;
 use crate::actors::spawn::task;
 use crate::admission::memory_budget::{Account, CallGuard, Charge};
-use crate::admission::metered_body::PartialCharge;
+use crate::admission::progress::Direction;
+use crate::admission::request_charge::RequestCharge;
 use crate::api::http::response::text_error;
 
 /// Texts of the client that wait until the call reads them.
@@ -46,6 +47,11 @@ const CONTROL_HEADER: usize = 6;
 /// The sub-protocol that a client names before its token, and that the server selects.
 const BEARER: &str = "Bearer";
 const TOKEN_COOKIE: &str = "token";
+
+/// Marks a call whose texts have waited for their memory. If its JSON values waited too, each could hold what the other
+/// waits for.
+#[derive(Clone, Copy)]
+pub(super) struct Admitted;
 
 /// Whether a list in a header contains `wanted`.
 fn names(headers: &HeaderMap, header: HeaderName, wanted: &str) -> bool {
@@ -119,6 +125,7 @@ fn call(handshake: &Request, body: Body) -> Request {
     let mut call = Request::new(body);
     *call.method_mut() = Method::POST;
     *call.uri_mut() = handshake.uri().clone();
+    call.extensions_mut().insert(Admitted);
     if let Some(account) = handshake.extensions().get::<Arc<Account>>() {
         call.extensions_mut().insert(account.clone());
     }
@@ -148,9 +155,9 @@ async fn converse(
             return;
         }
     };
-    let partial = Rc::new(RefCell::new(PartialMessage::new(account.clone())));
-    let io = MeteredIo { io, partial: partial.clone() };
     let bytes_max = gateway.services.receive_max.saturating_mul(2);
+    let partial = Rc::new(RefCell::new(PartialMessage::new(account.as_ref(), bytes_max)));
+    let io = MeteredIo { io, partial: partial.clone() };
     let config = WebSocketConfig::default()
         .max_message_size(Some(bytes_max))
         .max_frame_size(Some(bytes_max));
@@ -158,7 +165,11 @@ async fn converse(
     let (mut sink, mut source) = socket.split();
     let (sender, texts) = mpsc::channel(TEXTS_AHEAD);
     let call = call(&handshake, Body::new(MessageBody(texts)));
-    let hold = |bytes: &Bytes| account.as_ref().map(|account| account.hold(bytes.len()));
+    let hold = |bytes: &Bytes| {
+        account.as_ref().map(|account| {
+            (account.hold(bytes.len()), account.progress.await_client(Direction::Response))
+        })
+    };
     let listen = async {
         while let Some(Ok(message)) = source.next().await {
             let text = match message {
@@ -172,7 +183,7 @@ async fn converse(
                 }
                 Message::Frame(_) => continue,
             };
-            let charge = hold(&text);
+            let charge = account.as_ref().map(|account| account.hold_request(text.len()));
             partial.borrow_mut().whole();
             drop(sender.send((text, charge)).await);
         }
@@ -226,37 +237,40 @@ async fn converse(
 
 /// The received part of an unfinished text of the client.
 struct PartialMessage {
-    unfinished: Option<PartialCharge>,
+    charge: Option<RequestCharge>,
     come: usize,
+    bytes_max: usize,
 }
 
 impl PartialMessage {
-    fn new(account: Option<Arc<Account>>) -> Self {
-        PartialMessage { unfinished: account.map(PartialCharge::new), come: 0 }
+    fn new(account: Option<&Arc<Account>>, bytes_max: usize) -> Self {
+        PartialMessage { charge: account.map(RequestCharge::new), come: 0, bytes_max }
     }
 
-    fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.unfinished.as_mut().map_or(Poll::Ready(()), |unfinished| unfinished.poll_capacity(cx))
-    }
-
-    fn add(&mut self, bytes: usize) {
-        self.set(self.come + bytes);
+    /// Polls `read`, which answers a number of bytes, once the text has its memory.
+    fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: impl FnOnce(&mut Context<'_>) -> Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<()>> {
+        let Some(charge) = &mut self.charge else { return read(cx).map_ok(drop) };
+        if self.come > 0 {
+            charge.grow(self.come, self.bytes_max).map_err(io::Error::other)?;
+        }
+        self.come += ready!(charge.poll_read(cx, read, |read| *read.as_ref().unwrap_or(&0)))?;
+        Poll::Ready(Ok(()))
     }
 
     fn sub(&mut self, bytes: usize) {
-        self.set(self.come.saturating_sub(bytes));
+        self.come = self.come.saturating_sub(bytes);
+        if let (0, Some(charge)) = (self.come, &mut self.charge) {
+            charge.clear();
+        }
     }
 
     /// A text is complete. Of the next text, at most the bytes that were read with it have come.
     fn whole(&mut self) {
-        self.set(0);
-    }
-
-    fn set(&mut self, come: usize) {
-        self.come = come;
-        if let Some(unfinished) = &mut self.unfinished {
-            unfinished.set((come > 0).then_some(come));
-        }
+        self.sub(self.come);
     }
 }
 
@@ -272,11 +286,11 @@ impl<IO: AsyncRead + Unpin> AsyncRead for MeteredIo<IO> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.partial.borrow_mut().poll_capacity(cx));
+        let MeteredIo { io, partial } = &mut *self;
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
-        self.partial.borrow_mut().add(buf.filled().len() - before);
-        Poll::Ready(Ok(()))
+        partial.borrow_mut().poll_read(cx, |cx| {
+            Pin::new(io).poll_read(cx, buf).map_ok(|()| buf.filled().len() - before)
+        })
     }
 }
 
@@ -315,6 +329,7 @@ impl HttpBody for MessageBody {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use tokio::io::AsyncReadExt;
 
     use super::*;
@@ -375,16 +390,16 @@ mod tests {
     async fn what_has_come_of_a_text_is_on_the_account() {
         let budget = Budget::new(1 << 30, 10, &Metrics::new());
         let account = budget.open(None, 1 << 20);
-        let partial = Rc::new(RefCell::new(PartialMessage::new(Some(account.clone()))));
+        let partial = Rc::new(RefCell::new(PartialMessage::new(Some(&account), 1 << 20)));
         let (mut client, io) = tokio::io::duplex(1 << 20);
         let mut io = MeteredIo { io, partial: partial.clone() };
-        client.write_all(&[0; 100_000]).await.unwrap();
-        io.read_exact(&mut [0; 100_000]).await.unwrap();
-        let all = account.held();
-        assert!(all >= 100_000);
+        client.write_all(&[0; 50_000]).await.unwrap();
+        assert!(io.read_exact(&mut [0; 60_000]).now_or_never().is_none());
+        assert_eq!(account.held(), 50_000);
         // A ping in the middle of a text does not count as a part of the text, and does not complete it.
         partial.borrow_mut().sub(CONTROL_HEADER + 4);
-        assert_eq!(account.held(), all - 10);
+        assert!(io.read_u8().now_or_never().is_none());
+        assert_eq!(account.held(), 50_000 - 10);
         partial.borrow_mut().whole();
         assert_eq!(account.held(), 0);
     }

@@ -261,7 +261,10 @@ impl Kv {
 /// until the connection's account holds the result.
 async fn wait_for_capacity(origin: RequestContext<'_>) -> Result<(), Status> {
     match origin.account() {
-        Some(account) => account.wait_for_capacity().await.map_err(|_| status::budget_exceeded()),
+        Some(account) => {
+            account.wait_for_capacity().await;
+            Ok(())
+        }
         None => Ok(()),
     }
 }

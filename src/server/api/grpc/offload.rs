@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::actors::spawn::{blocking, task};
-use crate::admission::memory_budget::{Account, CAPACITY_TIMEOUT};
+use crate::admission::memory_budget::Account;
 use crate::status;
 
 /// Does `read` on another thread, as soon as one of `permits` is free and `account` has room.
@@ -42,16 +42,13 @@ async fn permit(
     permits: Arc<Semaphore>,
     account: Option<&Account>,
 ) -> Result<OwnedSemaphorePermit, Status> {
-    let mut patience = CAPACITY_TIMEOUT;
     loop {
         let permit = permits.clone().acquire_owned().await.expect("nobody closes the semaphore");
         let Some(account) = account.filter(|account| !account.has_capacity()) else {
             return Ok(permit);
         };
         drop(permit);
-        let began = Instant::now();
-        account.capacity_within(patience).await.map_err(|_| status::budget_exceeded())?;
-        patience = patience.saturating_sub(began.elapsed());
+        account.wait_for_capacity().await;
     }
 }
 
@@ -91,7 +88,9 @@ mod tests {
             let _unread = account.hold(2 << 20);
             let mut budget_exceeded = Box::pin(apart(permits.clone(), Some(account), || Ok(())));
             assert!(
-                tokio::time::timeout(CAPACITY_TIMEOUT / 2, &mut budget_exceeded).await.is_err()
+                tokio::time::timeout(std::time::Duration::from_secs(2), &mut budget_exceeded)
+                    .await
+                    .is_err()
             );
             assert_eq!(permits.available_permits(), 1);
             assert_eq!(

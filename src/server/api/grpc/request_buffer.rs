@@ -13,11 +13,13 @@ use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
+use tonic::Status;
 
 use super::request_stream::PART_MAX;
 use crate::actors::spawn::task;
 use crate::admission::memory_budget::{Account, Charge};
 use crate::admission::metered_body;
+use crate::admission::request_charge::STREAM_WINDOW;
 
 /// Bytes that are read ahead on a stream: some 70,000 lease renewals.
 const BUFFER_MAX: usize = 1 << 20;
@@ -33,7 +35,7 @@ struct Buffer {
     charge: Charge,
     /// Nothing follows `bytes` but `error`.
     has_ended: bool,
-    error: Option<hyper::Error>,
+    error: Option<Status>,
     /// The service while `bytes` is empty, or the reader while it is full.
     waiting: Option<Waker>,
 }
@@ -54,8 +56,11 @@ impl Buffer {
         cx: &mut Context<'_>,
     ) -> Poll<()> {
         while !self.has_ended {
-            if self.bytes.len() >= BUFFER_MAX || !(self.bytes.is_empty() || account.has_capacity())
+            if self.bytes.len() >= BUFFER_MAX
+                || !(self.bytes.is_empty() || account.may_read_ahead())
             {
+                // The client goes on until its window is full.
+                self.charge.set(self.bytes.len() + STREAM_WINDOW);
                 self.waiting = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -78,7 +83,7 @@ impl RequestBuffer {
         let account = body.account().clone();
         let buffer = Arc::new(Mutex::new(Buffer {
             bytes: BytesMut::new(),
-            charge: account.hold(0),
+            charge: account.hold_request(0),
             has_ended: false,
             error: None,
             waiting: None,
@@ -91,12 +96,12 @@ impl RequestBuffer {
 
 impl Body for RequestBuffer {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = Status;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut buffer = self.buffer.lock();
         let part = match buffer.bytes.len() {
             0 if buffer.has_ended => return Poll::Ready(buffer.error.take().map(Err)),

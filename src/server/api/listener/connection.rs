@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use super::dispatch::Dispatcher;
 use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
 use crate::admission::memory_budget::{Account, Charge, CloseMode};
+use crate::admission::request_charge::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::api::poll_if_woken::PollIfWoken;
 use crate::socket::{AcceptedConnection, ConnectionScoped, Stream};
 use quorate_net::connection_guard::{
@@ -49,7 +50,7 @@ impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
 }
 
 /// Polls hyper's connection until it ends. All that a poll has written leaves in one system call. `unsent` is the charge
-/// for the bytes that the socket has not taken.
+/// for the bytes that the socket has not taken. If the connection would take more, a long response gets its turn.
 async fn drive<C: Future>(
     mut connection: Pin<&mut C>,
     flush_handle: &FlushHandle<Stream>,
@@ -58,6 +59,13 @@ async fn drive<C: Future>(
     poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
         unsent.set(flush_handle.send(cx));
+        let account = unsent.account();
+        if account.progress.sending.is_blocked() {
+            account.progress.start_sampling();
+        } else {
+            account.progress.note_room();
+            account.send_turns.offer(cx.waker());
+        }
         ended
     })
     .await
@@ -85,6 +93,8 @@ fn http_builder(
     builder
         .http2()
         .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW as u32)
+        .initial_connection_window_size(CONNECTION_WINDOW as u32)
         .keep_alive_interval(interval)
         .keep_alive_timeout(options.keepalive_timeout)
         .auto_date_header(dated);
@@ -156,7 +166,8 @@ pub async fn serve(
     let dispatcher = Dispatcher::new(served, &opened, account.clone(), kept);
     let service = service_fn(move |request| dispatcher.clone().dispatch(request));
     let (stream, flush_handle) = coalesce_writes(opened.stream);
-    let stream = TokioIo::new(Guard::new(stream, &rules));
+    let stream =
+        TokioIo::new(Guard::new(stream, &rules).reporting_to(account.progress.sending.clone()));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let mut unsent = account.hold(0);
     let ending = pin!(end_is_due(&options, &account, &mut stop));

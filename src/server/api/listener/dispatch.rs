@@ -63,23 +63,27 @@ impl Dispatcher {
     pub fn dispatch(self: Rc<Self>, mut request: Request<Incoming>) -> ResponseFuture {
         let account = self.account.clone();
         let for_grpc = self.is_for_grpc(&request);
-        let Some(call) = account.call() else {
-            return self.refuse(match for_grpc {
-                true => status::budget_exceeded().into_http(),
-                false => StatusCode::SERVICE_UNAVAILABLE.into_response(),
-            });
+        let version = request.version();
+        let headers = metered_body::header_bytes(request.headers());
+        let has_room = headers.is_none() || !account.is_overdrawn();
+        let Some(call) = account.call().filter(|_| has_room) else {
+            return self.refuse(
+                version,
+                match for_grpc {
+                    true => status::budget_exceeded().into_http(),
+                    false => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+                },
+            );
         };
-        let headers =
-            metered_body::header_bytes(request.headers()).map(|bytes| account.hold(bytes));
+        let headers = headers.map(|bytes| account.hold_request(bytes));
         match (&self.served.grpc, &self.served.http) {
             (Some(services), _) if for_grpc && has_grpc_content_type(&request) => {
                 let services = services.clone();
-                let request =
-                    request.map(|body| metered_body::MeteredRequest::new(body, account.clone()));
+                let request = request.map(|body| metered_body::MeteredRequest::new(body, &account));
                 Box::pin(async move {
                     let response = services.call(request, &self.extensions).await;
                     drop(headers);
-                    Ok(metered_body::MeteredResponse::of(response, account, Some(call))
+                    Ok(metered_body::MeteredResponse::of(response, version, account, Some(call))
                         .map(Either::Left))
                 })
             }
@@ -94,11 +98,11 @@ impl Dispatcher {
                 Box::pin(async move {
                     let response = router.call(request).await?;
                     drop(headers);
-                    Ok(metered_body::MeteredResponse::of(response, account, Some(call))
+                    Ok(metered_body::MeteredResponse::of(response, version, account, Some(call))
                         .map(Either::Right))
                 })
             }
-            _ => self.refuse(not_grpc()),
+            _ => self.refuse(version, not_grpc()),
         }
     }
 
@@ -110,8 +114,9 @@ impl Dispatcher {
         self.served.grpc.is_some() && request.version() == Version::HTTP_2 && !for_http
     }
 
-    fn refuse(&self, response: Response<axum::body::Body>) -> ResponseFuture {
-        let response = metered_body::MeteredResponse::of(response, self.account.clone(), None);
+    fn refuse(&self, version: Version, response: Response<axum::body::Body>) -> ResponseFuture {
+        let response =
+            metered_body::MeteredResponse::of(response, version, self.account.clone(), None);
         Box::pin(ready(Ok(response.map(Either::Right))))
     }
 }

@@ -28,7 +28,9 @@ pub use self::bind::{BindError, BoundSocket, bind};
 pub use self::services::Services;
 use crate::actors::spawn::task;
 use crate::admission::memory_budget::{self, Account, Budget};
+use crate::core::admission::MemoryPlan;
 use crate::metrics::Metrics;
+use crate::scheduler::Scheduler;
 use crate::socket::{ConnectionScoped, DetachedSocket, Security};
 
 /// How a listener treats its connections.
@@ -58,6 +60,8 @@ pub struct Options {
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(120);
 /// TCP keep-alive on accepted connections.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(30);
+/// Bytes that the socket of a gRPC client takes beyond those in flight. A small reply cannot overtake them.
+const UNSENT_MAX: u32 = 128 << 10;
 
 /// The services of a listener.
 #[derive(Clone)]
@@ -87,12 +91,18 @@ impl Workers {
             connections: Arc::default(),
             connections_max,
             budget: Budget::new(
-                memory_budget::HELD_MAX,
-                memory_budget::CALLS_MAX
-                    .max(connections_max.saturating_mul(memory_budget::CALLS_PER_CONNECTION)),
+                MemoryPlan::default().connections,
+                calls_max(connections_max),
                 Metrics::global(),
             ),
         }
+    }
+
+    /// Holds the connections to the memory budget of a member.
+    pub fn within(self, scheduler: &Scheduler) -> Self {
+        let pools = vec![scheduler.replies.clone(), scheduler.watch.clone()];
+        let (bytes, calls) = (scheduler.plan().connections, calls_max(self.connections_max));
+        Workers { budget: Budget::with_pools(bytes, calls, pools, Metrics::global()), ..self }
     }
 
     /// Connections being served.
@@ -110,7 +120,7 @@ impl Workers {
         stop: watch::Receiver<bool>,
     ) {
         let held = Arc::new(ConnectionSlot::new(&self.connections));
-        // The share exceeds the largest request, so that no client is stopped in the middle of a request.
+        // A single request is never refused, also as JSON.
         let account = self.budget.open(socket.addresses(), options.receive_max.saturating_mul(2));
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
         self.threads[thread].spawn(async move {
@@ -132,6 +142,11 @@ impl Workers {
             });
         });
     }
+}
+
+fn calls_max(connections_max: usize) -> usize {
+    memory_budget::CALLS_MAX
+        .max(connections_max.saturating_mul(memory_budget::CALLS_PER_CONNECTION))
 }
 
 /// Counts a connection for as long as it lives.
@@ -195,7 +210,8 @@ pub async fn accept(
                     let (stream, remote) = listener.accept().await?;
                     // A client that came over IPv4 is known by its IPv4 address.
                     let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-                    if let Err(error) = tune(&stream, options.write_timeout) {
+                    if let Err(error) = tune(&stream, options.write_timeout, served.grpc.is_some())
+                    {
                         // The client has left already. Serving the connection notices that.
                         tracing::debug!(%error, "cannot set the options of a connection");
                     }
@@ -232,7 +248,11 @@ pub async fn accept(
     Ok(())
 }
 
-fn tune(stream: &tokio::net::TcpStream, write_timeout: Option<Duration>) -> io::Result<()> {
+fn tune(
+    stream: &tokio::net::TcpStream,
+    write_timeout: Option<Duration>,
+    serves_grpc: bool,
+) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive =
         socket2::TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
@@ -240,7 +260,11 @@ fn tune(stream: &tokio::net::TcpStream, write_timeout: Option<Duration>) -> io::
     if write_timeout.is_some() {
         socket.set_tcp_user_timeout(write_timeout)?;
     }
-    socket.set_tcp_keepalive(&keepalive)
+    socket.set_tcp_keepalive(&keepalive)?;
+    if serves_grpc {
+        socket.set_tcp_notsent_lowat(UNSENT_MAX)?;
+    }
+    Ok(())
 }
 
 /// Whether the listener still works after `error`: the client left, its network failed (accept(2) reports such errors of

@@ -68,10 +68,13 @@ impl Services {
         request: Request<metered_body::MeteredRequest>,
         connection: &Extensions,
     ) -> Result<Response<GrpcBody>, Status> {
-        let (head, body) = request.into_parts();
-        let message = receive(body, is_plain(&head.headers), self.all.receive_max);
+        let (head, mut body) = request.into_parts();
+        body.expect_single(self.all.receive_max, !method.waits());
+        let message = receive(&mut body, is_plain(&head.headers), self.all.receive_max);
         let mut metadata = MetadataMap::from_headers(head.headers);
         let message = deadline::await_message(&mut metadata, message).await?;
+        let mut charge = body.into_charge();
+        charge.finish(message.len())?;
         if UnaryServices::handles(method, metadata.as_ref()) {
             let origin = RequestContext { metadata: &metadata, extensions: connection };
             return Ok(self.direct.call(method, origin, message).await?.map(GrpcBody::Unary));

@@ -25,7 +25,7 @@ use crate::actors::request::RequestError;
 use crate::actors::v2_watchers::Events;
 use crate::admission::flow_of_user;
 use crate::admission::memory_budget::Account;
-use crate::admission::metered_body::PartialCharge;
+use crate::admission::request_charge::{RequestCharge, length_max};
 use crate::core::admission::{Cost, Flow};
 use crate::core::command::V2Request;
 use crate::core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
@@ -56,9 +56,10 @@ async fn respond(
     key: &[u8],
 ) -> Result<Response, Error> {
     let member = &access.member;
+    let mut charge = head.extensions.get::<Arc<Account>>().map(RequestCharge::new);
     let posted = tokio::select! {
         biased;
-        posted = posted(head, body) => posted?,
+        posted = posted(head, body, &mut charge) => posted?,
         // A shutdown does not wait for the rest of a request that would be refused.
         () = member.stopped() => return Err(of_request(RequestError::Stopped)),
     };
@@ -89,9 +90,7 @@ async fn respond(
     if !matches!(call.operation, Operation::Write(_))
         && let Some(account) = head.extensions.get::<Arc<Account>>()
     {
-        let budget_exceeded =
-            |_| Error::of_request(Code::RaftInternal, "etcdserver: too many requests");
-        account.wait_for_capacity().await.map_err(budget_exceeded)?;
+        account.wait_for_capacity().await;
     }
     let Call { operation, path, recursive, is_short } = call;
     let handled = MethodCounters::of(&head.method, &operation);
@@ -138,7 +137,11 @@ async fn write(
 }
 
 /// The form in the body.
-async fn posted(head: &Parts, mut body: Body) -> Result<Vec<u8>, Error> {
+async fn posted(
+    head: &Parts,
+    mut body: Body,
+    charge: &mut Option<RequestCharge>,
+) -> Result<Vec<u8>, Error> {
     let refuse = |cause: String| Error::of_request(Code::InvalidForm, cause);
     let mut bytes = Vec::new();
     let content_type = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -146,18 +149,24 @@ async fn posted(head: &Parts, mut body: Body) -> Result<Vec<u8>, Error> {
     if matches!(head.method, Method::PUT | Method::POST)
         && media_type.trim().eq_ignore_ascii_case("application/x-www-form-urlencoded")
     {
-        let account = head.extensions.get::<Arc<Account>>();
-        let mut held = account.map(|account| PartialCharge::new(account.clone()));
-        while let Some(frame) = body.frame().await {
+        let no_room =
+            |status: tonic::Status| Error::of_request(Code::RaftInternal, status.message());
+        let length_max = length_max(&body, FORM_MAX);
+        while let Some(frame) = match charge {
+            Some(charge) => poll_fn(|cx| charge.poll_frame(cx, &mut body)).await,
+            None => body.frame().await,
+        } {
             let frame = frame.map_err(|error| refuse(error.to_string()))?;
             bytes.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
             if bytes.len() > FORM_MAX {
                 return Err(refuse("http: POST too large".to_owned()));
             }
-            if let Some(held) = &mut held {
-                held.set(Some(bytes.len()));
-                poll_fn(|cx| held.poll_capacity(cx)).await;
+            if let Some(charge) = charge {
+                charge.grow(bytes.len(), length_max).map_err(no_room)?;
             }
+        }
+        if let Some(charge) = charge {
+            charge.finish(bytes.len()).map_err(no_room)?;
         }
     }
     Ok(bytes)

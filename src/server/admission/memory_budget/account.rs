@@ -1,0 +1,286 @@
+//! The memory and the calls of one connection.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, Notify};
+
+use super::counter::BatchedCounter;
+use super::{BYTES_GRAIN, Budget, CALLS_GRAIN};
+use crate::admission::progress::Progress;
+use crate::admission::send_turns::SendTurns;
+use crate::core::admission::{ConnectionLimits, Flow, HELD_LITTLE, Held};
+use crate::scheduler::Reservation;
+use crate::socket::Addresses;
+
+/// How a connection is to end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CloseMode {
+    /// The connection ends at once, because its memory is needed.
+    Now,
+    /// The connection ends after the client got GOAWAY and the open calls have ended.
+    Gracefully,
+}
+
+pub(super) const STAYS: u8 = 0;
+pub(super) const ENDS_GRACEFULLY: u8 = 1;
+pub(super) const ENDS_NOW: u8 = 2;
+
+/// The memory that a connection ties up.
+pub struct Account {
+    budget: Arc<Budget>,
+    id: u64,
+    addresses: Option<Addresses>,
+    /// Bytes of requests with which the connection is never refused.
+    assured: usize,
+    requests: BatchedCounter<BYTES_GRAIN>,
+    replies: BatchedCounter<BYTES_GRAIN>,
+    /// Keeps the calls in [`Account::wait_for_capacity`] in order.
+    capacity_queue: Mutex<()>,
+    pub(crate) progress: Arc<Progress>,
+    pub(crate) send_turns: SendTurns,
+    pub(super) calls: BatchedCounter<CALLS_GRAIN>,
+    /// When the connection was opened or its last call ended, in milliseconds of the budget's clock.
+    pub(super) used_at: AtomicU64,
+    pub(super) has_called: AtomicBool,
+    pub(super) end: AtomicU8,
+    ending: Notify,
+}
+
+impl Account {
+    pub(super) fn new(
+        budget: Arc<Budget>,
+        id: u64,
+        addresses: Option<Addresses>,
+        assured: usize,
+    ) -> Self {
+        Account {
+            used_at: AtomicU64::new(budget.now()),
+            budget,
+            id,
+            addresses,
+            assured,
+            requests: BatchedCounter::default(),
+            replies: BatchedCounter::default(),
+            capacity_queue: Mutex::default(),
+            progress: Arc::default(),
+            send_turns: SendTurns::default(),
+            calls: BatchedCounter::default(),
+            has_called: AtomicBool::new(false),
+            end: AtomicU8::new(STAYS),
+            ending: Notify::new(),
+        }
+    }
+
+    /// The number of this connection.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// The address of the other end, if it has any.
+    pub fn remote(&self) -> Option<SocketAddr> {
+        self.addresses.map(|addresses| addresses.remote)
+    }
+
+    /// The address of this end, if it has any.
+    pub fn local(&self) -> Option<SocketAddr> {
+        self.addresses.map(|addresses| addresses.local)
+    }
+
+    /// Bytes that the connection holds outside the pools.
+    pub fn held(&self) -> usize {
+        self.requests.get() + self.replies.get()
+    }
+
+    fn own(&self) -> Held {
+        Held { requests: self.requests.get(), replies: self.replies.get() }
+    }
+
+    /// Whether there is room for a small reply.
+    pub fn has_capacity(&self) -> bool {
+        self.budget.limits.may_reply(self.own(), self.budget.held())
+    }
+
+    /// Whether there is room for requests that their service does not ask for yet.
+    pub fn may_read_ahead(&self) -> bool {
+        self.budget.limits.may_read_ahead(self.own(), self.budget.held())
+    }
+
+    /// Whether so many requests wait that further ones are refused, unless they are tiny.
+    pub fn is_overdrawn(&self) -> bool {
+        ConnectionLimits::refuses(self.own(), self.budget.held(), self.assured)
+    }
+
+    /// Waits in order until there is room for a small reply. This reserves nothing, so build the reply at once.
+    pub async fn wait_for_capacity(&self) {
+        if self.replies.get() > HELD_LITTLE {
+            // Boxed, because every call would have room for it.
+            Box::pin(self.queue_for_capacity()).await;
+        }
+    }
+
+    async fn queue_for_capacity(&self) {
+        let _first = self.capacity_queue.lock().await;
+        loop {
+            let freed = self.budget.replies_freed.notified();
+            if self.has_capacity() {
+                return;
+            }
+            freed.await;
+        }
+    }
+
+    /// Holds `bytes` of a reply until the charge is dropped.
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> Charge {
+        Charge::new(self.clone(), Account::add_replies, bytes)
+    }
+
+    /// Holds `bytes` of a request until the charge is dropped.
+    pub fn hold_request(self: &Arc<Self>, bytes: usize) -> Charge {
+        Charge::new(self.clone(), Account::add_requests, bytes)
+    }
+
+    /// Waits for the memory of a long request. Its user is not known yet, so connections share the pool.
+    pub async fn reserve_request(self: Arc<Self>, bytes: usize) -> Reservation {
+        self.budget.long_requests.reserve(Flow { user: 0, connection: self.id }, bytes).await
+    }
+
+    fn add_requests(&self, bytes: isize) {
+        let (_, reported) = self.requests.add(bytes, &self.budget.requests);
+        self.budget.count_used(reported);
+    }
+
+    fn add_replies(&self, bytes: isize) {
+        let budget = &self.budget;
+        let (now, reported) = self.replies.add(bytes, &budget.replies);
+        budget.count_used(reported);
+        let became_little = now <= HELD_LITTLE && now.saturating_add_signed(-bytes) > HELD_LITTLE;
+        if became_little || (reported < 0 && budget.replies.get() <= budget.limits.replies) {
+            budget.replies_freed.notify_waiters();
+        }
+    }
+
+    /// Opens a call. `None` if there are too many calls.
+    pub fn call(self: &Arc<Self>) -> Option<CallGuard> {
+        let budget = &self.budget;
+        if budget.calls.get() >= budget.calls_max && !budget.shed_calls() {
+            return None;
+        }
+        self.calls.add(1, &budget.calls);
+        self.has_called.store(true, Ordering::Relaxed);
+        Some(CallGuard(self.clone()))
+    }
+
+    /// Waits until this connection is to end. The connection's own task has to poll this, because it detects stalls.
+    pub async fn ended(&self) -> CloseMode {
+        while self.stays() {
+            self.end_changed().await;
+        }
+        match self.end.load(Ordering::Acquire) {
+            ENDS_NOW => CloseMode::Now,
+            _ => CloseMode::Gracefully,
+        }
+    }
+
+    /// Waits until this connection has to end at once, even if it was asked to end gracefully before.
+    pub async fn ended_now(&self) {
+        while self.end.load(Ordering::Acquire) != ENDS_NOW {
+            self.end_changed().await;
+        }
+    }
+
+    async fn end_changed(&self) {
+        let is_needed = || self.budget.needs_memory_of(self.id, self.own());
+        let stopped = tokio::select! {
+            biased;
+            () = self.ending.notified() => return,
+            direction = self.progress.stalled(is_needed) => direction,
+        };
+        self.budget.closed.increment(1);
+        tracing::warn!(
+            remote = self.remote().map_or_else(String::new, |remote| remote.to_string()),
+            "stalled-in" = stopped.name(),
+            "closed a connection whose client has stalled, because others need its memory"
+        );
+        self.ask_to_end(CloseMode::Now);
+    }
+
+    /// About `time`, a tenth more or less, so that connections which began together do not end together.
+    pub fn spread(&self, time: Duration) -> Duration {
+        // Fibonacci hashing: consecutive numbers come out far apart.
+        let part = (self.id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as f64 / f64::from(u32::MAX);
+        time.mul_f64(0.9 + part / 5.0)
+    }
+
+    pub(super) fn ask_to_end(&self, end: CloseMode) {
+        let end = match end {
+            CloseMode::Now => ENDS_NOW,
+            CloseMode::Gracefully => ENDS_GRACEFULLY,
+        };
+        if self.end.fetch_max(end, Ordering::AcqRel) < end {
+            self.ending.notify_one();
+        }
+    }
+
+    pub(super) fn stays(&self) -> bool {
+        self.end.load(Ordering::Acquire) == STAYS
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let budget = &self.budget;
+        budget.count_used(self.requests.report(&budget.requests));
+        budget.count_used(self.replies.report(&budget.replies));
+        self.calls.report(&budget.calls);
+        budget.accounts.lock().remove(&self.id);
+    }
+}
+
+/// Bytes held on an account.
+pub struct Charge {
+    account: Arc<Account>,
+    add: fn(&Account, isize),
+    bytes: usize,
+}
+
+impl Charge {
+    fn new(account: Arc<Account>, add: fn(&Account, isize), bytes: usize) -> Self {
+        let mut charge = Charge { account, add, bytes: 0 };
+        charge.set(bytes);
+        charge
+    }
+
+    pub fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// Changes the charge to `bytes`.
+    pub fn set(&mut self, bytes: usize) {
+        if bytes != self.bytes {
+            (self.add)(&self.account, bytes as isize - self.bytes as isize);
+            self.bytes = bytes;
+        }
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+/// A call that is open.
+pub struct CallGuard(Arc<Account>);
+
+impl Drop for CallGuard {
+    fn drop(&mut self) {
+        let Account { calls, budget, used_at, .. } = &*self.0;
+        calls.add(-1, &budget.calls);
+        if calls.get() == 0 {
+            used_at.store(budget.now(), Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Charges the chunks of a response, and cuts long ones into slices.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use futures_util::future::BoxFuture;
+use http::Version;
+use hyper::body::{Body, Frame, SizeHint};
+
+use crate::admission::memory_budget::{Account, CallGuard, Charge};
+use crate::admission::progress::{ClientWait, Direction};
+use crate::core::admission::Cost;
+
+/// Responses up to this size are not charged: every call has as much in flight.
+const TINY: usize = 1 << 10;
+/// Longer chunks take turns on their connection.
+const SMALL: usize = Cost::SMALL.bytes as usize;
+/// The bytes of a turn. With their frame headers, they fill the connection's write buffer twice.
+const SLICE: usize = 127 << 10;
+
+/// A part of a response. Its memory is freed as a whole, so its charge does not shrink while it is sent.
+pub struct ChargedChunk {
+    bytes: Bytes,
+    _charge: Option<Charge>,
+    _unread: Option<ClientWait>,
+}
+
+impl Buf for ChargedChunk {
+    fn remaining(&self) -> usize {
+        self.bytes.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.bytes.advance(count);
+    }
+}
+
+/// The charge for a response that is not encoded yet. It travels in the response's extensions to its [`MeteredResponse`].
+#[derive(Clone)]
+pub struct ResponseCharge(#[allow(dead_code, reason = "held, not read")] Arc<Charge>);
+
+impl ResponseCharge {
+    pub fn new(account: &Arc<Account>, bytes: usize) -> Self {
+        ResponseCharge(Arc::new(account.hold(bytes)))
+    }
+}
+
+/// Marks the extensions of a response whose memory a pool or the watch hub accounts for.
+#[derive(Clone, Copy, Debug)]
+pub struct Reserved;
+
+/// The body of a response.
+pub struct MeteredResponse<B> {
+    inner: B,
+    account: Arc<Account>,
+    /// The charge for the response, until its first part is there.
+    reply: Option<ResponseCharge>,
+    is_reserved: bool,
+    shares_connection: bool,
+    /// What hyper has not got of the current chunk. In HTTP/1 it would copy a whole chunk.
+    rest: Bytes,
+    /// The charge for the current chunk. It leaves with the last slice.
+    charge: Option<Charge>,
+    turn: Option<BoxFuture<'static, ()>>,
+    /// Ends with the body.
+    _call: Option<CallGuard>,
+}
+
+impl<B> MeteredResponse<B> {
+    /// Takes over the charge that a service put into the response. `version` is that of the request.
+    pub fn of(
+        response: http::Response<B>,
+        version: Version,
+        account: Arc<Account>,
+        call: Option<CallGuard>,
+    ) -> http::Response<Self> {
+        let (mut head, inner) = response.into_parts();
+        let body = MeteredResponse {
+            inner,
+            account,
+            reply: head.extensions.remove(),
+            is_reserved: head.extensions.get::<Reserved>().is_some(),
+            shares_connection: version == Version::HTTP_2,
+            rest: Bytes::new(),
+            charge: None,
+            turn: None,
+            _call: call,
+        };
+        http::Response::from_parts(head, body)
+    }
+
+    fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let turn = self.turn.get_or_insert_with(|| {
+            let account = self.account.clone();
+            Box::pin(async move { account.send_turns.take().await })
+        });
+        ready!(turn.as_mut().poll(cx));
+        self.turn = None;
+        Poll::Ready(())
+    }
+
+    fn next_slice(&mut self) -> ChargedChunk {
+        let is_counted = self.is_reserved || self.charge.is_some();
+        let unread = is_counted.then(|| self.account.progress.await_client(Direction::Response));
+        // A short rest would not wait for a turn of its own, and pile up in h2.
+        let (bytes, charge) = match self.rest.len() > SLICE + SMALL {
+            true => (self.rest.split_to(SLICE), None),
+            false => (std::mem::take(&mut self.rest), self.charge.take()),
+        };
+        ChargedChunk { bytes, _charge: charge, _unread: unread }
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for MeteredResponse<B> {
+    type Data = ChargedChunk;
+    type Error = B::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<ChargedChunk>, B::Error>>> {
+        let this = self.get_mut();
+        if this.rest.is_empty() {
+            let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx)?);
+            this.reply = None;
+            this.rest = match frame.map(Frame::into_data) {
+                Some(Ok(bytes)) => bytes,
+                Some(Err(other)) => {
+                    return Poll::Ready(other.into_trailers().ok().map(Frame::trailers).map(Ok));
+                }
+                None => return Poll::Ready(None),
+            };
+            if !this.is_reserved && this.rest.len() > TINY {
+                this.charge = Some(this.account.hold(this.rest.len()));
+            }
+        }
+        if this.shares_connection && this.rest.len() > SMALL {
+            ready!(this.poll_turn(cx));
+        }
+        Poll::Ready(Some(Ok(Frame::data(this.next_slice()))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let length = self.inner.size_hint().exact().map(|inner| inner + self.rest.len() as u64);
+        length.map(SizeHint::with_exact).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use futures_util::FutureExt;
+    use http_body_util::{BodyExt, Full};
+
+    use super::*;
+    use crate::admission::memory_budget::Budget;
+    use crate::metrics::Metrics;
+
+    type Response = MeteredResponse<Full<Bytes>>;
+
+    fn response(account: &Arc<Account>, bytes: usize, is_reserved: bool) -> Response {
+        let mut response = http::Response::new(Full::from(vec![7; bytes]));
+        if is_reserved {
+            response.extensions_mut().insert(Reserved);
+        }
+        MeteredResponse::of(response, Version::HTTP_2, account.clone(), None).into_body()
+    }
+
+    fn next(response: &mut Response) -> Option<ChargedChunk> {
+        response.frame().now_or_never()??.ok()?.into_data().ok()
+    }
+
+    #[test]
+    fn long_responses_take_turns_and_small_ones_pass() {
+        let account = Budget::new(1 << 30, 10, &Metrics::new()).open(None, 1);
+        let mut long = [0; 2].map(|_| response(&account, 2 * SLICE, true));
+        assert!(long.iter_mut().all(|long| next(long).is_none()));
+        assert!(next(&mut response(&account, SMALL, false)).is_some());
+        assert_eq!(account.held(), 0);
+        for turn in [0, 1, 0, 1] {
+            account.send_turns.offer(Waker::noop());
+            assert!(next(&mut long[1 - turn]).is_none() && !long[turn].is_end_stream());
+            assert_eq!(next(&mut long[turn]).unwrap().remaining(), SLICE);
+        }
+        assert!(long.iter().all(Body::is_end_stream));
+    }
+
+    #[test]
+    fn a_charge_lasts_as_long_as_its_memory() {
+        let account = Budget::new(1 << 30, 10, &Metrics::new()).open(None, 1);
+        let mut response = response(&account, 3 * SLICE, false);
+        for _ in 0..3 {
+            account.send_turns.offer(Waker::noop());
+            let mut slice = next(&mut response).unwrap();
+            slice.advance(SLICE - 1);
+            assert_eq!(account.held(), 3 * SLICE);
+        }
+        assert_eq!(account.held(), 0);
+    }
+}

@@ -1,0 +1,216 @@
+//! The memory of a request, from its first bytes to its answer.
+//!
+//! A client may send [`STREAM_WINDOW`] bytes on each stream unasked, so these are only charged. A longer request is not
+//! read further until all of its memory is reserved. Reserving as the bytes come would deadlock: a client that interleaves
+//! its streams would fill the pool with halves of requests.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hyper::body::{Body, Frame};
+use tonic::Status;
+
+use super::memory_budget::{Account, Charge};
+use super::progress::{ClientWait, Direction};
+use crate::core::admission::ConnectionLimits;
+use crate::scheduler::Reservation;
+use crate::status;
+
+/// The HTTP/2 window of a request. A smaller one would cost Kubernetes' objects a second round trip.
+pub const STREAM_WINDOW: usize = 64 << 10;
+/// The HTTP/2 window of a connection. Requests that wait must not fill it, or those that are admitted could not arrive.
+pub const CONNECTION_WINDOW: usize = ConnectionLimits::REQUESTS_MAX + (16 << 20);
+/// The memory of a long request that waits: the frame with its length, and a window.
+const WAITING_BYTES: usize = (16 << 10) + STREAM_WINDOW;
+/// Shorter requests are neither charged nor refused. The limit on open calls bounds them.
+const TINY: usize = 1 << 10;
+
+enum Admission {
+    Charged,
+    Waiting(BoxFuture<'static, Reservation>),
+    Reserved(Reservation),
+}
+
+/// Accounts for one request message at a time.
+pub struct RequestCharge {
+    charge: Charge,
+    admission: Admission,
+    may_reserve: bool,
+    is_unfinished: bool,
+    client_wait: Option<ClientWait>,
+}
+
+impl RequestCharge {
+    pub fn new(account: &Arc<Account>) -> Self {
+        RequestCharge {
+            charge: account.hold_request(0),
+            admission: Admission::Charged,
+            may_reserve: true,
+            is_unfinished: false,
+            client_wait: None,
+        }
+    }
+
+    /// Keeps the request out of the pool. This is for calls that may wait for other clients without end, such as locks.
+    pub fn never_reserve(&mut self) {
+        self.may_reserve = false;
+    }
+
+    pub fn account(&self) -> &Arc<Account> {
+        self.charge.account()
+    }
+
+    /// The client owes a message, of which nothing has come.
+    pub fn expect_message(&mut self) {
+        self.is_unfinished = true;
+    }
+
+    /// An unfinished message is known to need `bytes`, and will need at most `bytes_max`.
+    ///
+    /// # Errors
+    /// If too many requests wait already.
+    pub fn grow(&mut self, bytes: usize, bytes_max: usize) -> Result<(), Status> {
+        self.is_unfinished = true;
+        if !matches!(self.admission, Admission::Charged) {
+            return Ok(());
+        }
+        if bytes <= STREAM_WINDOW || !self.may_reserve {
+            return self.set_charge(bytes);
+        }
+        self.set_charge(WAITING_BYTES)?;
+        let reserving = self.account().clone().reserve_request(bytes_max);
+        self.admission = Admission::Waiting(Box::pin(reserving));
+        Ok(())
+    }
+
+    /// The message is whole. Its `bytes` count until this is cleared or dropped.
+    ///
+    /// # Errors
+    /// If too many requests wait already.
+    pub fn finish(&mut self, bytes: usize) -> Result<(), Status> {
+        self.is_unfinished = false;
+        if let Admission::Reserved(reservation) = &mut self.admission {
+            reservation.resize(bytes);
+            return Ok(());
+        }
+        self.admission = Admission::Charged;
+        self.set_charge(bytes)
+    }
+
+    /// The message is gone.
+    pub fn clear(&mut self) {
+        (self.admission, self.is_unfinished, self.client_wait) = (Admission::Charged, false, None);
+        self.charge.set(0);
+    }
+
+    fn set_charge(&mut self, bytes: usize) -> Result<(), Status> {
+        if bytes > TINY && self.account().is_overdrawn() {
+            return Err(status::budget_exceeded());
+        }
+        self.charge.set(if bytes > TINY { bytes } else { 0 });
+        Ok(())
+    }
+
+    /// Polls `read` once the message has its memory. `length` tells how many bytes were read.
+    pub fn poll_read<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+        length: impl FnOnce(&T) -> usize,
+    ) -> Poll<T> {
+        self.client_wait = None;
+        if let Admission::Waiting(reserving) = &mut self.admission {
+            self.admission = Admission::Reserved(ready!(reserving.as_mut().poll(cx)));
+            self.charge.set(0);
+        }
+        let polled = read(cx);
+        if self.is_unfinished {
+            let progress = &self.charge.account().progress;
+            match &polled {
+                Poll::Ready(read) => progress.note_received(length(read)),
+                Poll::Pending => self.client_wait = Some(progress.await_client(Direction::Request)),
+            }
+        }
+        polled
+    }
+
+    /// As [`RequestCharge::poll_read`], for the next frame of `body`.
+    pub fn poll_frame<B: Body<Data = Bytes> + Unpin>(
+        &mut self,
+        cx: &mut Context<'_>,
+        body: &mut B,
+    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        self.poll_read(
+            cx,
+            |cx| Pin::new(body).poll_frame(cx),
+            |frame| match frame {
+                Some(Ok(frame)) => frame.data_ref().map_or(0, Bytes::len),
+                _ => 0,
+            },
+        )
+    }
+}
+
+/// The most bytes that are read of an unread `body`: its announced length, if that is below `limit`.
+pub fn length_max(body: &impl Body, limit: usize) -> usize {
+    body.size_hint().upper().map_or(limit, |length| length.min(limit as u64) as usize)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::admission::memory_budget::Budget;
+    use crate::metrics::Metrics;
+
+    const LONG: usize = 1 << 20;
+
+    fn begin(account: &Arc<Account>, bytes: usize) -> Result<RequestCharge, Status> {
+        let mut request = RequestCharge::new(account);
+        request.grow(bytes, bytes).map(|()| request)
+    }
+
+    /// Whether the request is read. Its client sends nothing.
+    fn is_read(request: &mut RequestCharge) -> bool {
+        let mut is_read = false;
+        let read = |_: &mut Context<'_>| {
+            is_read = true;
+            Poll::<()>::Pending
+        };
+        assert!(
+            request.poll_read(&mut Context::from_waker(Waker::noop()), read, |()| 0).is_pending()
+        );
+        is_read
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_waits_for_memory_has_not_stalled() {
+        let budget = Budget::new(2 * LONG, 10, &Metrics::new());
+        let [stalled, waiting] = [0; 2].map(|_| budget.open(None, LONG));
+        let mut admitted = begin(&stalled, LONG).unwrap();
+        assert!(is_read(&mut admitted));
+        let mut queued = [0; 20].map(|_| begin(&waiting, LONG).unwrap());
+        assert!(!queued.iter_mut().any(is_read));
+        assert!(is_read(&mut begin(&waiting, STREAM_WINDOW).unwrap()));
+        assert!(timeout(Duration::from_secs(60), waiting.ended()).await.is_err());
+        assert!(timeout(Duration::from_secs(60), stalled.ended()).await.is_ok());
+        drop(admitted);
+        assert!(!is_read(&mut queued[1]) && is_read(&mut queued[0]));
+    }
+
+    #[test]
+    fn requests_are_refused_before_they_fill_the_connection_window() {
+        let budget = Budget::new(2 * LONG, 10, &Metrics::new());
+        let [flood, other] = [0; 2].map(|_| budget.open(None, LONG));
+        let waiting: Vec<_> = (0..10_000).map_while(|_| begin(&flood, LONG).ok()).collect();
+        assert!((3000..CONNECTION_WINDOW / STREAM_WINDOW).contains(&waiting.len()));
+        assert!(begin(&flood, TINY).is_ok() && begin(&other, LONG).is_ok());
+    }
+}
