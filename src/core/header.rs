@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 use crate::types::{ClusterId, MemberId, Term};
 
 /// The header of a response that is alike on all members.
-pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
+pub fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..Default::default() })
 }
 

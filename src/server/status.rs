@@ -93,6 +93,8 @@ statuses! {
     stopped = Unavailable "etcdserver: server stopped";
     /// Ours: etcd does not repair itself.
     damaged = Unavailable "etcdserver: member is damaged and under repair; use another endpoint";
+    revision_lost = Unavailable
+        "etcdserver: a compaction or a snapshot removed the revision during a long read; read again";
     timeout = Unavailable "etcdserver: request timed out";
     timeout_due_to_leader_fail = Unavailable
         "etcdserver: request timed out, possibly due to previous leader failure";
@@ -134,6 +136,13 @@ pub fn damaged_before(method: Method) -> Status {
 /// The answer to a call that finds no room, since clients tie up too much of this member already.
 pub fn budget_exceeded() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
+}
+
+/// The refusal of a response of at least `bytes`, with the text of grpc-go.
+pub fn response_too_large(bytes: usize, max: usize) -> Status {
+    Status::resource_exhausted(format!(
+        "grpc: trying to send message larger than max ({bytes} vs. {max})"
+    ))
 }
 
 /// The engine promises no more than to use free space again.

@@ -1,4 +1,5 @@
 //! The memory budget, and fairness between clients.
 
 mod connections;
+mod lists;
 mod writes;

@@ -8,14 +8,19 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use engine_api::Engine;
-use quorate::core::apply::Kind;
+use quorate::core::admission::Cost;
+use quorate::core::apply::{Kind, Reply};
 use quorate::core::command::Command;
 use quorate::core::event::EventKind;
+use quorate::core::header::header;
 use quorate::core::mvcc::encoding::parse_revision_key;
 use quorate::core::mvcc::history::event;
+use quorate::core::mvcc::query::{Query, QueryScan};
+use quorate::core::mvcc::range::Cutoff;
 use quorate::core::mvcc::{ReadError, Snapshot, ValueReader};
 use quorate::core::types::{LeaseId, Revision};
 use quorate::core::validate;
+use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -206,6 +211,14 @@ struct Held {
     compacted: i64,
 }
 
+/// A query that takes a step after each event, each in the newest snapshot.
+struct Sliced {
+    query: Query,
+    scan: QueryScan,
+    rows: Vec<KeyValueBytes>,
+    expected: Result<Reply, Refusal>,
+}
+
 struct Run {
     rng: Rng,
     rig: Rig,
@@ -213,6 +226,7 @@ struct Run {
     /// The twin's revision after each log entry.
     revisions: Vec<i64>,
     held: Vec<Held>,
+    sliced: Vec<Sliced>,
     /// Reads that found their value compacted away, and crashes: how much the history has met.
     superseded: i64,
     restarts: i64,
@@ -228,6 +242,7 @@ impl Run {
             twin: Twin::new(),
             revisions: vec![1],
             held: Vec::new(),
+            sliced: Vec::new(),
             superseded: 0,
             restarts: 0,
         }
@@ -333,10 +348,6 @@ impl Run {
             let (revision, compacted) = (twin.revision(), twin.compacted);
             let request = Maker { rng: &mut self.rng, revision, compacted }.range();
             let expected = twin.range(&request).map(|r| (r.kvs, r.more, r.count));
-            if let (Ok(page), Ok((kvs, more, count))) = (now.page(&values, &request), &expected) {
-                assert_eq!((&page.kvs, page.more), (kvs, *more), "{request:?}");
-                assert!(page.more || page.count == *count, "{request:?}: {page:?}");
-            }
             match (now.range(&values, &request), expected) {
                 (Ok(ranged), expected) => {
                     assert_eq!(Ok((ranged.kvs, ranged.more, ranged.count)), expected, "{request:?}")
@@ -347,6 +358,8 @@ impl Run {
             }
         }
         drop(values);
+        self.begin_sliced(&now);
+        self.step_sliced(&now);
         self.compare_held();
         let from = self.rng.within(self.twin.compacted.max(0), now.revision());
         let to = self.rng.within(from, now.revision());
@@ -354,6 +367,51 @@ impl Run {
         if self.rng.one_in(4) {
             self.compare_hash(&now);
         }
+    }
+
+    fn begin_sliced(&mut self, now: &Snapshot) {
+        let (revision, compacted) = (self.twin.revision(), self.twin.compacted);
+        let mut maker = Maker { rng: &mut self.rng, revision, compacted };
+        let (range, mut txn) = (maker.range(), maker.txn(0));
+        for branch in [&mut txn.success, &mut txn.failure] {
+            branch.retain(|op| matches!(op.request, Some(Op::RequestRange(_))));
+        }
+        for (expected, query) in [
+            (self.twin.range(&range).map(Reply::Range), Query::Range(range, Cutoff::NONE)),
+            (self.twin.apply(&Command::Txn(txn.clone())).0, Query::Txn(txn)),
+        ] {
+            let scan = QueryScan::new(now, header(revision));
+            self.sliced.push(Sliced { query, scan, rows: Vec::new(), expected });
+        }
+    }
+
+    fn step_sliced(&mut self, now: &Snapshot) {
+        let values = ValueReader::new(&*self.rig.engine);
+        self.sliced.retain_mut(|Sliced { query, scan, rows, expected }| {
+            // Nothing pins a revision here.
+            if scan.oldest_revision(query) < now.compact_revision() {
+                return false;
+            }
+            let limit = Cost { keys: 1 + self.rng.below(4), bytes: self.rng.below(300) };
+            let before = scan.cost;
+            let stepped = scan.step(query, now, &values, limit, rows);
+            assert!(scan.cost.keys - before.keys <= limit.keys, "{query:?}");
+            assert!(scan.cost.bytes - before.bytes <= limit.bytes + 140, "one row more at most");
+            let got = match (stepped, &*query) {
+                (Ok(false), _) => return true,
+                (Ok(true), Query::Range(..)) => {
+                    Ok(Reply::Range(scan.summary.range_response(rows.clone())))
+                }
+                (Ok(true), Query::Txn(_)) => {
+                    Ok(Reply::Txn(scan.summary.txn_response(rows.clone())))
+                }
+                (Err(ReadError::Compacted { .. }), _) => Err(Refusal::Compacted),
+                (Err(ReadError::Future { .. }), _) => Err(Refusal::Future),
+                (Err(error), _) => panic!("{query:?}: {error}"),
+            };
+            assert_eq!(got, *expected, "{query:?}");
+            false
+        });
     }
 
     /// A reader with an old snapshot gets the old data, or an error if the data is gone.

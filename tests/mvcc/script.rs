@@ -12,12 +12,14 @@ use std::path::Path;
 use bytes::Bytes;
 use engine_api::{Engine, Table};
 use prost::Message;
+use quorate::core::admission::Cost;
 use quorate::core::apply::{Kind, LeaseChange, Reply};
 use quorate::core::command::Command;
 use quorate::core::event::EventKind;
+use quorate::core::header::header;
 use quorate::core::membership::Version;
 use quorate::core::mvcc::history::event;
-use quorate::core::mvcc::txn::{TxnError, read_only};
+use quorate::core::mvcc::query::{Query, QueryScan};
 use quorate::core::mvcc::{ReadError, ValueReader};
 use quorate::core::quota::Quota;
 use quorate::core::validate::{self, CheckError};
@@ -378,8 +380,15 @@ impl Script {
                 }))
             }
             Command::Txn(request) if validate::is_read_only(request) => {
-                let refused = |error: TxnError| error.to_string();
-                Some(read_only(now, &values, request).map(Reply::Txn).map_err(refused))
+                let (query, mut rows) = (Query::Txn(request.clone()), Vec::new());
+                let mut scan = QueryScan::new(now, header(now.revision()));
+                loop {
+                    match scan.step(&query, now, &values, Cost::default(), &mut rows) {
+                        Ok(false) => {}
+                        Ok(true) => return Some(Ok(Reply::Txn(scan.summary.txn_response(rows)))),
+                        Err(error) => return Some(Err(error.to_string())),
+                    }
+                }
             }
             _ => None,
         }

@@ -2,13 +2,6 @@
 
 use std::ops::AddAssign;
 
-use prost::Message as _;
-use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::request_op::Request as Op;
-
-use crate::command::Command;
-use crate::mvcc::Snapshot;
-
 /// The work that a request has done, or may do.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Cost {
@@ -61,30 +54,4 @@ impl AddAssign for Cost {
         self.keys = self.keys.saturating_add(other.keys);
         self.bytes = self.bytes.saturating_add(other.bytes);
     }
-}
-
-/// The cost of a put, delete or transaction if it were applied to `store`. A transaction counts by its dearer branch.
-pub fn write_cost(command: &Command, store: &Snapshot) -> Cost {
-    let (keys, bytes) = match command {
-        Command::Put(put) => (1, put.encoded_len()),
-        Command::DeleteRange(delete) => {
-            (store.keys_in(&delete.key, &delete.range_end), delete.encoded_len())
-        }
-        Command::Txn(txn) => (txn_keys(txn, store), txn.encoded_len()),
-        _ => (0, 0),
-    };
-    Cost { keys: keys as u64, bytes: bytes as u64 }
-}
-
-fn txn_keys(txn: &pb::TxnRequest, store: &Snapshot) -> usize {
-    let op_keys = |op: &pb::RequestOp| match &op.request {
-        Some(Op::RequestRange(range)) => store.keys_in(&range.key, &range.range_end),
-        Some(Op::RequestDeleteRange(delete)) => store.keys_in(&delete.key, &delete.range_end),
-        Some(Op::RequestTxn(nested)) => txn_keys(nested, store),
-        Some(Op::RequestPut(_)) | None => 1,
-    };
-    let branch = |ops: &[pb::RequestOp]| ops.iter().map(op_keys).sum::<usize>();
-    let compared =
-        txn.compare.iter().map(|compare| store.keys_in(&compare.key, &compare.range_end));
-    compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
 }

@@ -10,7 +10,7 @@ mod stall;
 pub mod top;
 
 pub use connection_limits::{ConnectionLimits, HELD_LITTLE, Held};
-pub use cost::{Cost, Lane, write_cost};
+pub use cost::{Cost, Lane};
 pub use fair_queue::{FairQueue, Flow, Grant, Ticket};
 pub use memory_plan::MemoryPlan;
 pub use stall::{Sample, StallDetector, Wait};

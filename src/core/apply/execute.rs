@@ -447,6 +447,8 @@ fn sort_read(error: ReadError) -> Result<ApplyError, Fatal> {
         ReadError::Future { asked, current } => Ok(ApplyError::FutureRevision { asked, current }),
         ReadError::Storage(error) => Err(Fatal::Storage(error)),
         // The applier reads its own newest state, from which no compaction removes anything.
-        ReadError::Superseded(_) | ReadError::Damaged(_) => Err(Fatal::Read(error)),
+        ReadError::Superseded(_) | ReadError::Damaged(_) | ReadError::NotInMemory => {
+            Err(Fatal::Read(error))
+        }
     }
 }

@@ -12,17 +12,22 @@
 
 mod arena;
 pub mod compact;
+mod compare;
+mod cursor;
 pub mod encoding;
 pub mod hash;
 pub mod history;
 pub mod index;
 pub mod key_index;
 mod overlay;
+pub mod query;
 pub mod range;
 pub mod restore;
 pub mod save_schedule;
 pub mod saved_index;
+mod sort;
 pub mod txn;
+pub mod write_cost;
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -85,6 +90,9 @@ pub enum ReadError {
     Superseded(Revision),
     #[error("the value stored at revision {0} does not decode")]
     Damaged(Revision),
+    /// Only with [`ReadMode::MemoryOnly`].
+    #[error("a value is only in the engine")]
+    NotInMemory,
     #[error(transparent)]
     Storage(#[from] EngineError),
 }
@@ -96,6 +104,18 @@ pub struct ValueReader<'a> {
     engine: &'a dyn Engine,
     view: OnceCell<Box<dyn View + 'a>>,
     read_cache: Option<&'a dyn ReadCache>,
+    mode: ReadMode,
+}
+
+/// What happens to a value that is neither in the snapshot nor in the cache.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ReadMode {
+    /// It is read from the engine, and offered to the cache.
+    FillCache,
+    /// It is only read, so that a scan evicts nothing.
+    KeepCache,
+    /// The read fails, for a thread that must not wait for the disk.
+    MemoryOnly,
 }
 
 /// Remembers values that were read from an engine.
@@ -110,13 +130,19 @@ pub trait ReadCache: Sync {
 impl<'a> ValueReader<'a> {
     /// Values of `engine`, opened lazily.
     pub fn new(engine: &'a dyn Engine) -> Self {
-        ValueReader { engine, view: OnceCell::new(), read_cache: None }
+        ValueReader { engine, view: OnceCell::new(), read_cache: None, mode: ReadMode::FillCache }
     }
 
     /// Asks `read_cache` before the engine. It remembers values of the same store.
     #[must_use]
     pub fn with_cache(self, read_cache: &'a dyn ReadCache) -> Self {
         ValueReader { read_cache: Some(read_cache), ..self }
+    }
+
+    /// A reader of the same engine and cache, with a view of its own.
+    #[must_use]
+    pub fn in_mode(&self, mode: ReadMode) -> Self {
+        ValueReader { view: OnceCell::new(), mode, ..*self }
     }
 
     /// The view, opened on first use.
@@ -183,9 +209,12 @@ impl Snapshot {
         if let Some(value) = values.read_cache.and_then(|read_cache| read_cache.get(revision)) {
             return Ok(value);
         }
+        if values.mode == ReadMode::MemoryOnly {
+            return Err(ReadError::NotInMemory);
+        }
         let value = values.view()?.get(Table::Key, &revision_key(revision, false))?;
         let value = KeyValueBytes(value.ok_or(ReadError::Superseded(revision))?);
-        if let Some(read_cache) = values.read_cache {
+        if let (Some(read_cache), ReadMode::FillCache) = (values.read_cache, values.mode) {
             read_cache.keep(revision, &value);
         }
         Ok(value)
@@ -196,13 +225,17 @@ impl Snapshot {
     /// # Errors
     /// `Compacted` or `Future`.
     pub fn check_readable(&self, at: i64) -> Result<(), ReadError> {
-        if at > self.revision {
-            Err(ReadError::Future { asked: at, current: self.revision })
-        } else if at < self.compact_revision {
-            Err(ReadError::Compacted { asked: at, compacted: self.compact_revision })
-        } else {
-            Ok(())
-        }
+        check_readable(at, self.compact_revision, self.revision)
+    }
+}
+
+fn check_readable(asked: i64, compacted: i64, current: i64) -> Result<(), ReadError> {
+    if asked > current {
+        Err(ReadError::Future { asked, current })
+    } else if asked < compacted {
+        Err(ReadError::Compacted { asked, compacted })
+    } else {
+        Ok(())
     }
 }
 

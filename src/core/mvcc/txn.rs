@@ -2,13 +2,11 @@
 
 use std::ops::Bound;
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
-use quorate_proto::mvccpb::KeyValue;
 
+use super::compare::holds;
 use super::encoding::{KeyValueRef, Tombstone, peek};
 use super::overlay::Change;
 use super::{KeyRange, ReadError, Snapshot, Store, ValueReader};
@@ -212,7 +210,7 @@ impl<'a, 'e> Txn<'a, 'e> {
     /// The reason why a chosen operation was refused. The transaction then changes nothing.
     pub fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, TxnError> {
         let chosen = choose(self.now(), self.values, request)?;
-        check(self.now(), Some(self.leases), &chosen)?;
+        check(self.now(), self.leases, &chosen)?;
         // A put that keeps a value passed the check, but an earlier operation may delete its key.
         let undo = chosen.keeps().then(|| (self.now().clone(), self.leases.clone()));
         let put_bytes = self.store.put_bytes;
@@ -255,35 +253,6 @@ impl<'a, 'e> Txn<'a, 'e> {
             responses,
         })
     }
-}
-
-/// Answers a transaction that only reads.
-///
-/// # Errors
-/// As [`Txn::txn`].
-pub fn read_only(
-    now: &Snapshot,
-    values: &ValueReader<'_>,
-    request: &pb::TxnRequest,
-) -> Result<pb::TxnResponse, TxnError> {
-    let chosen = choose(now, values, request)?;
-    check(now, None, &chosen)?;
-    let mut responses = Vec::with_capacity(chosen.ops.len());
-    for op in &chosen.ops {
-        let BranchOp::Range(request) = op else {
-            unreachable!("a transaction with a write goes through the log");
-        };
-        let ranged = now.range(values, request)?;
-        responses.push(pb::ResponseOp {
-            response: Some(OpResponse::ResponseRange(pb::RangeResponse {
-                header: header(now.revision),
-                kvs: ranged.kvs,
-                more: ranged.more,
-                count: ranged.count,
-            })),
-        });
-    }
-    Ok(pb::TxnResponse { header: header(now.revision), succeeded: chosen.succeeded, responses })
 }
 
 /// The operations that a transaction's compares chose, with nested transactions resolved.
@@ -335,93 +304,14 @@ fn choose<'r>(
     Ok(TxnBranch { succeeded, ops })
 }
 
-/// Whether the comparison holds for its key, or for every key of its range.
-fn holds(
-    now: &Snapshot,
-    values: &ValueReader<'_>,
-    compare: &pb::Compare,
-) -> Result<bool, ReadError> {
-    let mut rows = Vec::new();
-    match KeyRange::of(&compare.key, &compare.range_end) {
-        Some(range) => now.visit(range, i64::MAX, |_, found| {
-            rows.push(found);
-            true
-        }),
-        None => rows.extend(now.find(&compare.key, i64::MAX)),
-    }
-    let target = CompareTarget::try_from(compare.target);
-    if rows.is_empty() {
-        // A missing key has no value that could be compared, and zeros otherwise.
-        return Ok(target != Ok(CompareTarget::Value) && satisfied(compare, &KeyValue::default()));
-    }
-    for found in rows {
-        let kv = match target {
-            Ok(CompareTarget::Value | CompareTarget::Lease) => now
-                .value(values, found.modified)?
-                .parse()
-                .map_err(|_| ReadError::Damaged(found.modified))?,
-            _ => KeyValue {
-                create_revision: found.created,
-                mod_revision: found.modified.main,
-                version: found.version,
-                ..Default::default()
-            },
-        };
-        if !satisfied(compare, &kv) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn satisfied(compare: &pb::Compare, kv: &KeyValue) -> bool {
-    let number = |mine: i64, pick: fn(&TargetUnion) -> Option<i64>| {
-        mine.cmp(&compare.target_union.as_ref().and_then(pick).unwrap_or(0))
-    };
-    let order = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Version) => number(kv.version, |u| match u {
-            TargetUnion::Version(n) => Some(*n),
-            _ => None,
-        }),
-        Ok(CompareTarget::Create) => number(kv.create_revision, |u| match u {
-            TargetUnion::CreateRevision(n) => Some(*n),
-            _ => None,
-        }),
-        Ok(CompareTarget::Mod) => number(kv.mod_revision, |u| match u {
-            TargetUnion::ModRevision(n) => Some(*n),
-            _ => None,
-        }),
-        Ok(CompareTarget::Lease) => number(kv.lease, |u| match u {
-            TargetUnion::Lease(n) => Some(*n),
-            _ => None,
-        }),
-        Ok(CompareTarget::Value) => match &compare.target_union {
-            Some(TargetUnion::Value(value)) => kv.value.cmp(value),
-            _ => kv.value.cmp(&Bytes::new()),
-        },
-        Err(_) => std::cmp::Ordering::Equal,
-    };
-    match CompareResult::try_from(compare.result) {
-        Ok(CompareResult::Equal) => order.is_eq(),
-        Ok(CompareResult::NotEqual) => order.is_ne(),
-        Ok(CompareResult::Greater) => order.is_gt(),
-        Ok(CompareResult::Less) => order.is_lt(),
-        Err(_) => true,
-    }
-}
-
 /// Checks the chosen operations before anything changes, in their order and with nested transactions in their place. So
 /// the client learns the first fault, as from etcd since 3.7.
-fn check(
-    now: &Snapshot,
-    leases: Option<&LeaseTable>,
-    chosen: &TxnBranch<'_>,
-) -> Result<(), TxnError> {
+fn check(now: &Snapshot, leases: &LeaseTable, chosen: &TxnBranch<'_>) -> Result<(), TxnError> {
     for op in &chosen.ops {
         match op {
             BranchOp::Put(request) => {
                 let lease = LeaseId(request.lease);
-                if lease.0 != 0 && !leases.is_some_and(|leases| leases.contains(lease)) {
+                if lease.0 != 0 && !leases.contains(lease) {
                     return Err(TxnError::LeaseNotFound(lease));
                 }
                 if (request.ignore_value || request.ignore_lease)

@@ -15,7 +15,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
-use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use self::denial_log::{Denial, DenialLog};
@@ -30,10 +29,6 @@ use crate::core::mvcc::{ReadError, ValueReader};
 use crate::member::Member;
 use crate::metrics::Method;
 use crate::status;
-
-/// The most long reads at a time, however many CPUs there are. Their results count as memory of a connection only
-/// when they are whole.
-const LONG_READS_MAX: usize = 8;
 
 /// Whether `principal` has the permissions of `need` in the state `now`.
 ///
@@ -95,10 +90,6 @@ fn unknown_token() -> Status {
 /// Access control for a member: it identifies callers and checks their permissions.
 pub struct Access {
     pub member: Arc<Member>,
-    /// A permit for each long read that may run beside the transport threads.
-    pub long_reads: Arc<Semaphore>,
-    /// The same for long chunks of a range. Otherwise a stream would wait for a whole range with each of its chunks.
-    pub long_chunks: Arc<Semaphore>,
     tokens: Arc<Tokens>,
     passwords: Passwords,
     /// Refusals that the log names.
@@ -109,10 +100,7 @@ impl Access {
     /// Access control for `member`. `bcrypt_cost` is the cost of the hashes that this member makes.
     pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
         let (passwords, denial_log) = (Passwords::new(bcrypt_cost), DenialLog::default());
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        let permits = || Arc::new(Semaphore::new(cpus.min(LONG_READS_MAX)));
-        let (long_reads, long_chunks) = (permits(), permits());
-        Arc::new(Access { member, long_reads, long_chunks, tokens, passwords, denial_log })
+        Arc::new(Access { member, tokens, passwords, denial_log })
     }
 
     /// Lets a request in and answers who makes it, or refuses it.

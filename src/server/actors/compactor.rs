@@ -90,6 +90,13 @@ struct Job {
     /// The compact revision before this compaction. `None` for a compaction that a restart has cut short: some of its
     /// revisions are gone, so no hash can be taken.
     previous: Option<i64>,
+    queued: Instant,
+}
+
+impl Job {
+    fn new(at: i64, previous: Option<i64>) -> Self {
+        Job { at, previous, queued: Instant::now() }
+    }
 }
 
 /// Owns the progress of compactions.
@@ -127,7 +134,7 @@ impl Compactor {
             options,
             auto,
             metrics: Metrics::global(),
-            queue: unfinished.map(|at| Job { at, previous: None }).into_iter().collect(),
+            queue: unfinished.map(|at| Job::new(at, None)).into_iter().collect(),
             running: false,
             store: 0,
             started: Instant::now(),
@@ -146,16 +153,16 @@ impl Compactor {
 
     /// Hashes the revisions that the first compaction covers, then begins to drop the superseded revisions.
     fn hash(&mut self, ctx: &mut Context<Self>) {
-        let Some(&Job { at, previous }) = self.queue.front() else { return };
+        let Some(&Job { at, previous, .. }) = self.queue.front() else { return };
         if self.shared.sizes().live > self.options.hashed_bytes_max {
-            return self.slice(true, ctx);
+            return self.await_readers(ctx);
         }
         let Some(previous) = previous else {
             tracing::warn!(
                 "compact-revision" = at,
                 "previous compaction was interrupted, skip storing compaction hash value"
             );
-            return self.slice(true, ctx);
+            return self.await_readers(ctx);
         };
         let scheduled = ScheduledCompaction { at, previous };
         let store = self.store;
@@ -182,7 +189,19 @@ impl Compactor {
                     tracing::warn!(revision = at, %error, "failed to hash for compaction")
                 }
             }
-            this.slice(true, ctx);
+            this.await_readers(ctx);
+        }));
+    }
+
+    /// Begins to drop revisions when the long reads that need them are done, or have had their time.
+    fn await_readers(&mut self, ctx: &mut Context<Self>) {
+        let Some(&Job { at, queued, .. }) = self.queue.front() else { return };
+        let (pins, store) = (self.shared.pins.clone(), self.store);
+        let released = async move { pins.release_below(at, queued).await };
+        ctx.spawn(released.into_actor(self).map(move |(), this, ctx| {
+            if store == this.store {
+                this.slice(true, ctx);
+            }
         }));
     }
 
@@ -357,7 +376,7 @@ impl Handler<Compacted> for Compactor {
     fn handle(&mut self, Compacted(scheduled): Compacted, ctx: &mut Self::Context) {
         failpoint!("compactAfterCommitScheduledCompact");
         let ScheduledCompaction { at, previous } = scheduled;
-        self.queue.push_back(Job { at, previous: Some(previous) });
+        self.queue.push_back(Job::new(at, Some(previous)));
         self.start(ctx);
     }
 }
@@ -369,7 +388,7 @@ impl Handler<StoreReplaced> for Compactor {
         self.store += 1;
         self.running = false;
         self.queue.clear();
-        self.queue.extend(replaced.unfinished.map(|at| Job { at, previous: None }));
+        self.queue.extend(replaced.unfinished.map(|at| Job::new(at, None)));
         // The hashes were taken on the old store.
         self.shared.compaction_hashes.store(Arc::default());
         if self.queue.is_empty() {

@@ -42,7 +42,9 @@ impl EngineFailure for ReadError {
         match self {
             ReadError::Damaged(_) | ReadError::Superseded(_) => true,
             ReadError::Storage(error) => error.is_damage(),
-            ReadError::Compacted { .. } | ReadError::Future { .. } => false,
+            ReadError::Compacted { .. } | ReadError::Future { .. } | ReadError::NotInMemory => {
+                false
+            }
         }
     }
 }

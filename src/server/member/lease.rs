@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use failpoint::failpoint;
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
@@ -10,6 +11,8 @@ use tonic::Status;
 use super::{Member, RETRY};
 use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, renew_now};
 use crate::actors::request::RequestError;
+use crate::actors::shared::PublishedState;
+use crate::core::admission::{Cost, Flow, Lane};
 use crate::core::lease::LessorError;
 use crate::core::types::LeaseId;
 use crate::status;
@@ -139,15 +142,34 @@ impl Member {
             Err(LessorError::Unknown(_)) => return Ok(Ok(None)),
             Err(LessorError::NotPrimary) => return Ok(Err(NotPrimary)),
         };
-        let now = self.shared.published.load();
+        let now = self.now();
         // A lease that was revoked since then is unknown.
-        Ok(Ok(now.leases.get(id).map(|lease| pb::LeaseTimeToLiveResponse {
-            header: None,
-            id: request.id,
-            ttl,
-            granted_ttl: lease.ttl,
-            keys: if request.keys { lease.keys().cloned().collect() } else { Vec::new() },
-        })))
+        let Some(granted_ttl) = now.leases.get(id).map(|lease| lease.ttl) else {
+            return Ok(Ok(None));
+        };
+        let mut keys = Vec::new();
+        if request.keys {
+            // The client may be another member's. So all such requests share a flow.
+            let flow = Flow { user: 0, connection: 0 };
+            keys = self.read_attached(now, id, flow, |keys| keys.cloned().collect()).await;
+        }
+        Ok(Ok(Some(pb::LeaseTimeToLiveResponse { header: None, id: id.0, ttl, granted_ttl, keys })))
+    }
+
+    /// Passes the keys of a lease to `read`, on the bulk lane if they are many.
+    pub async fn read_attached<T: Send + 'static>(
+        &self,
+        now: Arc<PublishedState>,
+        id: LeaseId,
+        flow: Flow,
+        read: fn(&mut dyn Iterator<Item = &Bytes>) -> T,
+    ) -> T {
+        let keys = now.leases.get(id).map_or(0, |lease| lease.key_count() as u64);
+        let read = move || read(&mut now.leases.keys(id));
+        match (Cost { keys, bytes: 0 }).lane() {
+            Lane::Small => read(),
+            Lane::Bulk => self.scheduler().read(Lane::Bulk, flow, read).await,
+        }
     }
 
     /// All leases, in the order in which they end.

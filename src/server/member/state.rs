@@ -8,7 +8,7 @@ use arc_swap::Guard;
 
 use super::{Member, RequestLimits};
 use crate::actors::peer_messages::V2Support;
-use crate::actors::shared::PublishedState;
+use crate::actors::shared::{PublishedState, RevisionPin};
 use crate::core::membership::Version;
 use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::Timestamp;
@@ -64,6 +64,11 @@ impl Member {
     /// The state after the last applied batch.
     pub fn now(&self) -> Arc<PublishedState> {
         self.shared.published.load_full()
+    }
+
+    /// Delays the removal of all revisions that a state loaded after this call can read.
+    pub fn pin_revisions(&self) -> RevisionPin {
+        self.shared.pins.pin()
     }
 
     /// The oldest release whose servers can take over this member's data.

@@ -128,7 +128,7 @@ async fn answer(member: Arc<Member>, own: &HeaderValue, request: Request<Body>) 
     match error {
         ReadError::Compacted { .. } | ReadError::Superseded(_) => bad(COMPACTED),
         ReadError::Future { .. } => bad(FUTURE),
-        ReadError::Damaged(_) | ReadError::Storage(_) => {
+        ReadError::Damaged(_) | ReadError::Storage(_) | ReadError::NotInMemory => {
             text_error(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
         }
     }

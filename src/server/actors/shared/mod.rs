@@ -6,6 +6,7 @@
 
 mod clock;
 mod history;
+mod pins;
 mod published;
 mod raft_state;
 mod space;
@@ -42,6 +43,7 @@ use crate::spans::Tracer;
 
 pub use clock::system_time;
 pub use history::SharedHistory;
+pub use pins::{RevisionPin, RevisionPins};
 pub use published::PublishedState;
 pub use raft_state::{ApplyProgress, RaftView, TICKS_MISSED_MAX};
 pub use v2::V2Gets;
@@ -59,6 +61,8 @@ pub struct Shared {
     /// The replicated state after the last applied batch of entries.
     pub published: ArcSwap<PublishedState>,
     pub raft: RaftView,
+    /// The revisions that long reads still need.
+    pub pins: Arc<RevisionPins>,
     /// The deadlines of leases. The lease manager sets them, and every thread may put them off.
     pub deadlines: Deadlines,
     /// The members that the peer network can reach.
@@ -141,6 +145,7 @@ impl Shared {
             member_id,
             published: ArcSwap::from_pointee(published),
             raft: RaftView::default(),
+            pins: Arc::default(),
             deadlines: Deadlines::default(),
             reachable: Arc::default(),
             witnessed: Mutex::default(),

@@ -32,6 +32,7 @@ use self::body::{DisconnectSignal, FramedBody, JsonValues};
 use self::routes::Route;
 use crate::admission::memory_budget::Account;
 use crate::api::grpc;
+use crate::api::grpc::read::Encoding;
 
 /// The services behind the paths below `/v3/`.
 pub struct Gateway {
@@ -78,7 +79,9 @@ impl Gateway {
                 if let Some(account) = account {
                     extensions.insert(account.clone());
                 }
-                route.run(&self.services, Call { metadata, extensions, body, receive_max }).await
+                let encoding = head.extensions.get().copied().unwrap_or(Encoding::Json);
+                let call = Call { metadata, extensions, body, receive_max, encoding };
+                route.run(&self.services, call).await
             }
             Err(status) => reply::refused(&status),
         }
@@ -108,13 +111,14 @@ struct Call {
     metadata: MetadataMap,
     extensions: Extensions,
     body: JsonValues,
+    encoding: Encoding,
     receive_max: usize,
 }
 
 impl Call {
     /// The request of a method with a single request, and the body that it was in.
     async fn single(self) -> Result<(JsonRequest, JsonValues), Status> {
-        let Call { metadata, extensions, mut body, receive_max } = self;
+        let Call { metadata, extensions, mut body, receive_max, .. } = self;
         let text = body.next_text().await?;
         Ok((JsonRequest { metadata, extensions, text, receive_max }, body))
     }

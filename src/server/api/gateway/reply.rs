@@ -17,7 +17,10 @@ use quorate_proto::json::{self, Json, Object};
 use tonic::{Code, Status};
 
 use super::body::DisconnectSignal;
-use crate::api::grpc::Responses;
+use crate::admission::metered_body::Reserved;
+use crate::api::grpc::read::{Answer, Encoded, Encoding};
+use crate::api::grpc::{ChargedResponse, RequestContext, Responses, TonicRoutes};
+use crate::auth::identity::Principal;
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// The only header of a gRPC response that etcd's gateway passes on.
@@ -119,8 +122,26 @@ pub fn text<'s, T: Json + Message + 'static>(
     })
 }
 
+/// The response with a reply that may be long. After an error in its middle, the body is aborted.
+pub async fn long<T: Json + Message + 'static>(
+    services: &TonicRoutes,
+    origin: RequestContext<'_>,
+    encoding: Encoding,
+    call: impl Future<Output = Result<ChargedResponse<Answer<T>>, Status>>,
+) -> Result<Response, Status> {
+    let (answer, _charge) = call.await?;
+    let (scheduler, flow) = (services.access.member.scheduler(), origin.flow(&Principal::NOBODY));
+    let mut response = match answer.encode(encoding, scheduler, flow).await? {
+        Encoded::Small(text) => return Ok(single(text)),
+        Encoded::Reserved(text) => single(text),
+        Encoded::Pieces(pieces) => single(Body::from_stream(pieces)),
+    };
+    response.extensions_mut().insert(Reserved);
+    Ok(response)
+}
+
 /// The response with this reply.
-pub fn single(text: Vec<u8>) -> Response {
+pub fn single(text: impl Into<Body>) -> Response {
     let mut response = response(StatusCode::OK, text.into());
     response.headers_mut().insert(GRPC_CONTENT_TYPE, GRPC);
     response

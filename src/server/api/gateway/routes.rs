@@ -27,7 +27,7 @@ enum Handler {
             JsonRequest,
         ) -> Result<BoxFuture<'_, Result<Vec<u8>, Status>>, Status>,
     ),
-    /// Runs a call with a stream of replies.
+    /// Runs a call with a stream of replies, or of the pieces of a reply.
     Stream(fn(&grpc::TonicRoutes, Call) -> BoxFuture<'_, Result<Response, Status>>),
 }
 
@@ -44,10 +44,23 @@ impl Handler {
     }
 }
 
-/// `single`: a request and a reply. `replies`: a request and many replies. `both`: many requests and many replies.
+/// `single`: a request and a reply. `long`: the same, where the reply may be long.
+/// `replies`: a request and many replies. `both`: many requests and many replies.
 macro_rules! calling {
     (single $service:ident $method:path) => {
         Handler::Single(|all, request| Ok(reply::text($method(&all.$service, request.read()?))))
+    };
+    (long $service:ident $method:path) => {
+        Handler::Stream(|all, call| {
+            Box::pin(async move {
+                let encoding = call.encoding;
+                let (request, body) = call.single().await?;
+                let (metadata, extensions, request) = request.read()?.into_parts();
+                let origin = grpc::RequestContext { metadata: &metadata, extensions: &extensions };
+                let serving = $method(&all.$service, origin, request);
+                body.discard().unless(reply::long(all, origin, encoding, serving)).await
+            })
+        })
     };
     (replies $service:ident $method:path) => {
         Handler::Stream(|all, call| {
@@ -100,10 +113,10 @@ macro_rules! routes {
 }
 
 routes! {
-    Range: "kv/range" => single kv Kv::range;
+    Range: "kv/range" => long kv grpc::kv::Kv::serve_range;
     Put: "kv/put" => single kv Kv::put;
-    DeleteRange: "kv/deleterange" => single kv Kv::delete_range;
-    Txn: "kv/txn" => single kv Kv::txn;
+    DeleteRange: "kv/deleterange" => long kv grpc::kv::Kv::serve_delete;
+    Txn: "kv/txn" => long kv grpc::kv::Kv::serve_txn;
     Compact: "kv/compaction" => single kv Kv::compact;
 
     Watch: "watch" => both watch Watch::watch;
@@ -112,8 +125,8 @@ routes! {
     LeaseRevoke: "lease/revoke" | "kv/lease/revoke" => single lease Lease::lease_revoke;
     LeaseKeepAlive: "lease/keepalive" => both lease Lease::lease_keep_alive;
     LeaseTimeToLive: "lease/timetolive" | "kv/lease/timetolive"
-        => single lease Lease::lease_time_to_live;
-    LeaseLeases: "lease/leases" | "kv/lease/leases" => single lease Lease::lease_leases;
+        => long lease grpc::lease::Lease::serve_time_to_live;
+    LeaseLeases: "lease/leases" | "kv/lease/leases" => long lease grpc::lease::Lease::serve_leases;
 
     MemberAdd: "cluster/member/add" => single cluster Cluster::member_add;
     MemberRemove: "cluster/member/remove" => single cluster Cluster::member_remove;

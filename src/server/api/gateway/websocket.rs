@@ -126,6 +126,7 @@ fn call(handshake: &Request, body: Body) -> Request {
     *call.method_mut() = Method::POST;
     *call.uri_mut() = handshake.uri().clone();
     call.extensions_mut().insert(Admitted);
+    call.extensions_mut().insert(super::Encoding::JsonWhole);
     if let Some(account) = handshake.extensions().get::<Arc<Account>>() {
         call.extensions_mut().insert(account.clone());
     }

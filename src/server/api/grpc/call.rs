@@ -16,12 +16,13 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use super::deadline::{self, within};
+use super::read::Answer;
 use super::{slow_log, traced};
 use crate::access::{Access, Authorize, AuthorizeAt};
 use crate::admission::memory_budget::Account;
 use crate::admission::{flow_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
-use crate::core::admission::Flow;
+use crate::core::admission::{Cost, Flow};
 use crate::member::Member;
 use crate::metrics::{CallType, GrpcCall, Method};
 use crate::spans::{self, Trace};
@@ -73,6 +74,13 @@ pub fn response<R>((reply, charge): ChargedResponse<R>) -> Response<R> {
         response.extensions_mut().insert(charge);
     }
     response
+}
+
+/// As [`response`], with all rows of a long reply.
+pub async fn whole_response<R: Message>(
+    (answer, charge): ChargedResponse<Answer<R>>,
+) -> Result<Response<R>, Status> {
+    Ok(response((answer.into_whole().await?.0, charge)))
 }
 
 /// Marks the extensions of a request that a service of this member makes as a step of a client's call. The client's
@@ -157,6 +165,16 @@ pub trait AnyMessage: Any + Send + Sync {
 
     /// The message, for the steps that know some types.
     fn message(&self) -> &dyn Any;
+
+    /// Of a reply: the keys that were visited for it, and the bytes that were read or are sent.
+    fn cost(&self) -> Cost {
+        Cost { keys: 0, bytes: self.length() as u64 }
+    }
+
+    /// Of a reply: whether the pool of replies accounts for it, and not its connection.
+    fn is_reserved(&self) -> bool {
+        false
+    }
 }
 
 impl<M: Message + 'static> AnyMessage for M {
@@ -295,7 +313,8 @@ where
             let bytes = reply.length();
             call.sent(bytes);
             call.finish(Code::Ok);
-            let account = origin.account().filter(|_| bytes >= REPLY_HELD_MIN);
+            let account =
+                origin.account().filter(|_| bytes >= REPLY_HELD_MIN && !reply.is_reserved());
             Ok((reply, account.map(|account| metered_body::ResponseCharge::new(account, bytes))))
         }
         Err(status) => {

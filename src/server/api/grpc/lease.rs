@@ -13,8 +13,11 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::applied_response::propose;
-use super::call::{ChargedResponse, RequestContext, open_session, response, run_unary, unary};
+use super::call::{
+    ChargedResponse, RequestContext, open_session, response, run_unary, whole_response,
+};
 use super::deadline::Deadline;
+use super::read::{Answer, reserve_whole};
 use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
@@ -22,7 +25,7 @@ use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::{self, Access};
 use crate::api::poll_if_woken::PollIfWoken;
 use crate::auth::identity::{Credentials, Principal};
-use crate::core::admission::Cost;
+use crate::core::admission::{Cost, Lane};
 use crate::core::auth::AuthError;
 use crate::core::command::Command;
 use crate::core::types::LeaseId;
@@ -37,6 +40,9 @@ pub struct Lease(pub Arc<Access>);
 /// Renewals of a stream that run at the same time. A client renews all its leases over the same stream, and each
 /// renewal may take a round trip to the leader.
 const RENEWALS_IN_FLIGHT: usize = 64;
+
+/// The memory of a lease in a list of leases, and of a key in a list of its keys beside the key's bytes.
+const LISTED_BYTES: usize = 32;
 
 impl Lease {
     async fn grant(
@@ -104,17 +110,33 @@ impl Lease {
         self,
         request: pb::LeaseTimeToLiveRequest,
         principal: Principal,
-    ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
-        let (member, id) = (&self.0.member, request.id);
+        origin: RequestContext<'_>,
+    ) -> Result<Answer<pb::LeaseTimeToLiveResponse>, Status> {
+        let (member, id, flow) = (self.0.member.clone(), request.id, origin.flow(&principal));
         let before = member.now().auth.revision();
-        let left = member.time_to_live(request).await?;
-        if let Some(left) = left.as_ref().filter(|_| request.keys) {
-            self.check_told(&principal, before, &left.keys)?;
+        let mut reserved = None;
+        if request.keys {
+            let size = |keys: &mut dyn Iterator<Item = &Bytes>| {
+                keys.map(|key| LISTED_BYTES + key.len()).sum::<usize>()
+            };
+            let bytes = member.read_attached(member.now(), LeaseId(id), flow, size).await;
+            reserved = reserve_whole(&self.0, origin, flow, bytes).await;
         }
-        // An unknown lease is no error.
-        let unknown = || pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
-        let left = left.unwrap_or_else(unknown);
-        Ok(pb::LeaseTimeToLiveResponse { header: member.current_header(), ..left })
+        let left = member.time_to_live(request).await?;
+        let cost = Cost { keys: left.as_ref().map_or(0, |left| left.keys.len() as u64), bytes: 0 };
+        let answer = move || {
+            if let Some(left) = left.as_ref().filter(|_| request.keys) {
+                self.check_told(&principal, before, &left.keys)?;
+            }
+            // An unknown lease is no error.
+            let unknown = || pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
+            let (left, header) = (left.unwrap_or_else(unknown), self.0.member.current_header());
+            Ok(Answer::new(pb::LeaseTimeToLiveResponse { header, ..left }, cost, reserved))
+        };
+        match cost.lane() {
+            Lane::Small => answer(),
+            Lane::Bulk => member.scheduler().read(Lane::Bulk, flow, answer).await,
+        }
     }
 
     /// Checks the permission for the keys in a reply: the leader may know of more keys than this member did at ingress,
@@ -130,12 +152,20 @@ impl Lease {
         access::check_attached(&now, principal, keys).map_err(status::of)
     }
 
-    async fn leases(self) -> Result<pb::LeaseLeasesResponse, Status> {
-        let ids = self.0.member.leases().await?;
-        Ok(pb::LeaseLeasesResponse {
-            header: self.0.member.current_header(),
+    async fn leases(
+        &self,
+        principal: Principal,
+        origin: RequestContext<'_>,
+    ) -> Result<Answer<pb::LeaseLeasesResponse>, Status> {
+        let member = &self.0.member;
+        let (count, flow) = (member.now().leases.len(), origin.flow(&principal));
+        let reserved = reserve_whole(&self.0, origin, flow, count * LISTED_BYTES).await;
+        let ids = member.leases().await?;
+        let reply = pb::LeaseLeasesResponse {
+            header: member.current_header(),
             leases: ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect(),
-        })
+        };
+        Ok(Answer::new(reply, Cost { keys: count as u64, bytes: 0 }, reserved))
     }
 }
 
@@ -281,6 +311,32 @@ impl Lease {
         let run = |r, principal| self.revoke(r, principal, origin);
         run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
     }
+
+    /// Answers a call of `LeaseTimeToLive`.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn serve_time_to_live(
+        &self,
+        origin: RequestContext<'_>,
+        request: pb::LeaseTimeToLiveRequest,
+    ) -> Result<ChargedResponse<Answer<pb::LeaseTimeToLiveResponse>>, Status> {
+        let run = |r, principal| self.clone().time_to_live(r, principal, origin);
+        run_unary(&self.0, Method::LeaseTimeToLive, |_| false, origin, request, run).await
+    }
+
+    /// Answers a call of `LeaseLeases`.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn serve_leases(
+        &self,
+        origin: RequestContext<'_>,
+        request: pb::LeaseLeasesRequest,
+    ) -> Result<ChargedResponse<Answer<pb::LeaseLeasesResponse>>, Status> {
+        let run = |_, principal| self.leases(principal, origin);
+        run_unary(&self.0, Method::LeaseLeases, |_| false, origin, request, run).await
+    }
 }
 
 #[async_trait::async_trait]
@@ -316,14 +372,15 @@ impl pb::lease_server::Lease for Lease {
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let run = |r, principal| self.clone().time_to_live(r, principal);
-        unary(&self.0, Method::LeaseTimeToLive, |_| false, request, run).await
+        let origin = RequestContext::of(&request);
+        whole_response(self.serve_time_to_live(origin, *request.get_ref()).await?).await
     }
 
     async fn lease_leases(
         &self,
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        unary(&self.0, Method::LeaseLeases, |_| false, request, |_, _| self.clone().leases()).await
+        let origin = RequestContext::of(&request);
+        whole_response(self.serve_leases(origin, *request.get_ref()).await?).await
     }
 }

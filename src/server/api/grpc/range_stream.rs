@@ -1,23 +1,28 @@
 //! `RangeStream`: a range that is sent in chunks.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use futures_util::{Stream, stream};
+use futures_util::stream;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use tonic::Status;
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Status};
 
-use super::kv::{Kv, RangeWithHeader};
-use super::offload::apart;
+use super::call::{self, AnyMessage, RequestContext, open_stream};
+use super::deadline::{self, Deadline, within};
+use super::kv::Kv;
+use super::read::{Answer, Reader};
+use super::response_stream::{AbortableStream, MeteredStream, Responses, StreamItem, leaderless};
+use super::slow_log;
 use crate::access::{Authorize, AuthorizeAt};
-use crate::admission::memory_budget::Account;
-use crate::auth::identity::{Credentials, Principal};
+use crate::auth::identity::Principal;
+use crate::core::mvcc::query::Query;
+use crate::core::mvcc::range::Cutoff;
+use crate::metrics::Method;
 use crate::status;
 
 /// A range whose answer is to come in chunks.
-pub(super) struct ChunkedRange(pub pb::RangeRequest);
+struct ChunkedRange(pb::RangeRequest);
 
 impl Authorize for ChunkedRange {
     fn checked_at(&self) -> AuthorizeAt<'_> {
@@ -46,61 +51,73 @@ impl Authorize for ChunkedRange {
 
 /// Keys in the first chunk of a range stream.
 const FIRST_CHUNK_KEYS: i64 = 10;
+/// A chunk ends after so many bytes, whatever its limit on keys is.
+const CHUNK_BYTES: usize = 512 << 10;
 
-/// Reads chunks in the name of a caller.
-pub(super) struct Reader {
-    pub kv: Kv,
-    pub principal: Principal,
-    pub credentials: Credentials<String>,
-    /// The account of the caller's connection, if it has one.
-    pub account: Option<Arc<Account>>,
-}
+/// A whole message with its reservation.
+pub(super) type Chunk = Answer<pb::RangeStreamResponse>;
 
-impl Reader {
-    /// `counted`: the count is wanted even if there are more keys than the limit.
-    async fn read(
-        self: &Arc<Self>,
-        request: pb::RangeRequest,
-        counted: bool,
-    ) -> Result<RangeWithHeader, Status> {
-        let is_offloaded = self.kv.should_offload(&request, &self.principal);
-        let read = move |Reader { kv, principal, credentials, .. }: &Reader| {
-            kv.read_range(&request, principal, || credentials.borrowed(), counted)
-        };
-        if !is_offloaded {
-            return read(self);
-        }
-        let reader = self.clone();
-        // The client may stop reading meanwhile. Then nobody takes the chunk.
-        let charged = move || {
-            let seen = read(&reader)?;
-            let bytes = seen.range.kvs.iter().map(|kv| kv.0.len()).sum();
-            Ok((seen, reader.account.as_ref().map(|account| account.hold(bytes))))
-        };
-        // It waits for no room: the chunk before may still take that, and a slow client must not lose its stream.
-        let (seen, _charge) = apart(self.kv.0.long_chunks.clone(), None, charged).await?;
-        Ok(seen)
+impl StreamItem for Chunk {
+    fn count(&self) -> usize {
+        1
+    }
+
+    fn length(&self) -> usize {
+        AnyMessage::length(self)
+    }
+
+    fn put_framed(&self, out: &mut Vec<u8>) {
+        self.outline().put_framed(out);
     }
 }
 
 /// Checks the request, and waits until this member may answer it. A chunk is read when the stream is asked for it.
-pub(super) async fn start(
-    reader: Reader,
-    request: ChunkedRange,
-) -> Result<impl Stream<Item = Result<pb::RangeStreamResponse, Status>>, Status> {
-    reader.kv.check(&request)?;
-    let ChunkedRange(request) = request;
-    if !request.serializable {
-        reader.kv.0.member.read_index().await?;
+pub(super) async fn open(
+    kv: &Kv,
+    request: Request<pb::RangeRequest>,
+) -> Result<Responses<Chunk>, Status> {
+    let request = request.map(ChunkedRange);
+    let (call, principal) = open_stream(&kv.0, Method::RangeStream, &request, false).await?;
+    let (metadata, extensions, request) = request.into_parts();
+    let (leaderless, deadline) = (leaderless(&kv.0.member, &metadata), Deadline::of(&metadata));
+    call.received(request.0.encoded_len());
+    let ready = async {
+        kv.check(&request)?;
+        if !request.0.serializable {
+            kv.0.member.read_index().await?;
+        }
+        Ok(())
+    };
+    if let Err(status) = within(deadline::timeout(&metadata), ready).await {
+        call.finish(status.code());
+        return Err(status);
     }
-    Ok(stream::try_unfold(Chunks::new(reader, request), |mut chunks| async move {
+    let ChunkedRange(request) = request;
+    let chunks = Chunks {
+        kv: kv.clone(),
+        principal,
+        metadata,
+        extensions,
+        left: (request.limit > 0).then_some(request.limit),
+        request,
+        chunk_keys: FIRST_CHUNK_KEYS,
+        sent: 0,
+        header: None,
+        done: false,
+    };
+    let chunks = stream::try_unfold(chunks, |mut chunks| async move {
         Ok(chunks.next().await?.map(|chunk| (chunk, chunks)))
-    }))
+    });
+    let chunks = AbortableStream::new(Box::pin(chunks), leaderless);
+    Ok(Box::pin(MeteredStream::new(chunks, deadline, call)))
 }
 
 /// A range that is sent in chunks. All chunks show the same revision.
 struct Chunks {
-    reader: Arc<Reader>,
+    kv: Kv,
+    principal: Principal,
+    metadata: MetadataMap,
+    extensions: Extensions,
     request: pb::RangeRequest,
     /// The number of keys that are still wanted. `None` for all keys.
     left: Option<i64>,
@@ -112,19 +129,19 @@ struct Chunks {
 }
 
 impl Chunks {
-    fn new(reader: Reader, request: pb::RangeRequest) -> Self {
-        Chunks {
-            reader: Arc::new(reader),
-            left: (request.limit > 0).then_some(request.limit),
-            request,
-            chunk_keys: FIRST_CHUNK_KEYS,
-            sent: 0,
-            header: None,
-            done: false,
-        }
+    async fn read(&self, query: Query) -> Result<Answer<pb::RangeResponse>, Status> {
+        let origin = RequestContext { metadata: &self.metadata, extensions: &self.extensions };
+        let mut reader = Reader::new(&self.kv.0, &self.principal, origin);
+        let answer = reader.read_bulk(&query, usize::MAX).await;
+        self.kv.record_range(&query, reader.took, &answer);
+        answer.inspect_err(|status| {
+            let asked = || slow_log::Excerpt::of(&self.request).content();
+            let (credentials, remote) = (origin.credentials(), call::remote(&self.extensions));
+            self.kv.0.log_if_denied(status, credentials, Method::RangeStream, asked, remote);
+        })
     }
 
-    async fn next(&mut self) -> Result<Option<pb::RangeStreamResponse>, Status> {
+    async fn next(&mut self) -> Result<Option<Chunk>, Status> {
         if self.done {
             return Ok(None);
         }
@@ -134,39 +151,46 @@ impl Chunks {
         }
         // Only the last chunk needs a count. A chunk that the limit cannot end is the last only if it has seen every key,
         // and then it knows the count.
-        let counted = self.left.is_some_and(|left| left <= self.chunk_keys);
-        let seen = self.reader.read(request, counted).await?;
+        let counts_rest = self.left.is_some_and(|left| left <= self.chunk_keys);
+        let cutoff = Cutoff { bytes: CHUNK_BYTES, counts_rest };
+        let answer = self.read(Query::Range(request, cutoff)).await?;
+        let cost = answer.cost();
+        let (seen, reserved) = answer.into_whole().await?;
         if self.header.is_none() {
             self.header = seen.header;
             if self.request.revision <= 0 {
                 self.request.revision = seen.header.map_or(0, |header| header.revision);
             }
         }
-        let mut reply = pb::RangeResponse { kvs: seen.range.kvs, ..Default::default() };
+        let mut reply = pb::RangeResponse { kvs: seen.kvs, ..Default::default() };
         let keys = reply.kvs.len() as i64;
         let exhausted = self.left.is_some_and(|left| left <= keys);
         if let Some(left) = &mut self.left {
             *left -= keys;
         }
-        if self.request.count_only || !seen.range.more || exhausted {
+        if self.request.count_only || !seen.more || exhausted {
             self.done = true;
             reply.header = self.header;
-            reply.more = seen.range.more;
-            reply.count = self.sent + seen.range.count;
+            reply.more = seen.more;
+            reply.count = self.sent + seen.count;
         } else {
             self.sent += keys;
             let last = reply.kvs.last().ok_or_else(status::compacted)?;
             let last = last.parse().map_err(|error| Status::internal(error.to_string()))?;
             self.request.key = successor(&last.key);
             let bytes = reply.encoded_len();
-            let max = self.reader.kv.0.member.limits().request_bytes_max;
-            if bytes < max / 2 {
+            let max = self.kv.0.member.limits().request_bytes_max;
+            if bytes < max / 2 && keys == self.chunk_keys {
                 self.chunk_keys = self.chunk_keys.saturating_mul(2);
             } else if bytes > 2 * max {
                 self.chunk_keys = (self.chunk_keys / 2).max(1);
             }
         }
-        Ok(Some(pb::RangeStreamResponse { range_response: Some(reply) }))
+        Ok(Some(Answer::new(
+            pb::RangeStreamResponse { range_response: Some(reply) },
+            cost,
+            reserved,
+        )))
     }
 }
 
@@ -177,58 +201,7 @@ fn successor(key: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use futures_util::FutureExt;
-
     use super::*;
-    use crate::access::tests::test_access;
-    use crate::admission::memory_budget::Budget;
-    use crate::api::grpc::kv::tests::with_keys;
-    use crate::core::mvcc::range::SHORT_KEYS_MAX;
-    use crate::member::tests::silent_over;
-    use crate::metrics::Metrics;
-
-    #[test]
-    fn a_long_chunk_is_read_on_another_thread_and_charged_until_it_is_taken() {
-        actix::System::new().block_on(async {
-            const KEYS: usize = 2 * SHORT_KEYS_MAX;
-            let kv = Kv(test_access(silent_over(&with_keys(KEYS), Duration::from_secs(60)).member));
-            let account = Budget::new(1 << 30, 100, &Metrics::new()).open(None, 1 << 30);
-            let (key, range_end) = (Bytes::from("0"), Bytes::from("9"));
-            let all = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
-            let (principal, credentials) = (Principal::NOBODY, Credentials::default());
-            let reader =
-                Reader { kv: kv.clone(), principal, credentials, account: Some(account.clone()) };
-            let chunk_keys = SHORT_KEYS_MAX as i64 + 1;
-            let mut chunks = Chunks { chunk_keys, ..Chunks::new(reader, all) };
-            let permits = kv.0.long_chunks.available_permits() as u32;
-            let _ranges = kv.0.long_reads.try_acquire_many(permits).unwrap();
-
-            let taken = kv.0.long_chunks.try_acquire_many(permits).unwrap();
-            let mut long = Box::pin(chunks.next());
-            assert!(long.as_mut().now_or_never().is_none());
-            drop(taken);
-            // Nobody takes the chunk, as if the client had stopped reading. It holds no permit then.
-            let is_read = async {
-                while account.held() == 0 {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-                kv.0.long_chunks.acquire_many(permits).await
-            };
-            let _taken = tokio::time::timeout(Duration::from_secs(60), is_read).await.unwrap();
-            let mut replies = Vec::from_iter(long.await.unwrap().unwrap().range_response);
-            assert_eq!(account.held(), 0);
-
-            while let Some(chunk) = chunks.next().now_or_never().expect("it is short").unwrap() {
-                replies.extend(chunk.range_response);
-            }
-            assert_eq!(replies.last().unwrap().count, KEYS as i64);
-            let keys =
-                replies.iter().flat_map(|reply| &reply.kvs).map(|kv| kv.parse().unwrap().key);
-            assert!(keys.eq((0..KEYS).map(|n| format!("{n:04}"))));
-        });
-    }
 
     /// A refused caller gets the error of the request's check before the error of its credentials.
     #[test]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
+use http_body_util::Full;
 use prost::Message;
 use quorate_proto::etcdserverpb::auth_server::Auth;
 use quorate_proto::etcdserverpb::cluster_server::Cluster;
@@ -27,9 +28,10 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
 use super::response_stream::Responses;
-use super::unary::{RESPONSE_MAX, decoded};
+use super::unary::{RESPONSE_MAX, decoded, put_prefix};
 use super::{admin, auth, cluster, election, health, kv, lease, lock, maintenance, watch};
 use crate::access::Access;
+use crate::admission::metered_body::PREFIX;
 use crate::metrics::Method;
 
 /// The services of a member. Clones share their limits.
@@ -220,6 +222,17 @@ fn many<R: Message + 'static>(
 ) -> HandlerFuture<'_, Responses<Bytes>> {
     let each = |replies: Responses<R>| replies.map(|reply| Ok(encoded(&reply?))).boxed();
     Box::pin(async move { Ok(running.await?.map(each)) })
+}
+
+/// A request message with its prefix, as it would have come without compression.
+pub(super) async fn decompressed(message: Bytes, length_max: usize) -> Result<Bytes, Status> {
+    let (body, gzip) = (Full::new(message), Some(CompressionEncoding::Gzip));
+    let mut messages = Streaming::new_request(BytesCodec, body, gzip, Some(length_max));
+    let plain = messages.message().await?.unwrap_or_default();
+    let mut message = Vec::with_capacity(PREFIX + plain.len());
+    put_prefix(plain.len(), &mut message);
+    message.extend_from_slice(&plain);
+    Ok(message.into())
 }
 
 /// Passes messages as bytes.

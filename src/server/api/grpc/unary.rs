@@ -1,25 +1,34 @@
-//! Answers frequent unary calls without the streams of tonic.
+//! Answers frequent calls, and calls whose replies may be long, without the streams of tonic.
 //!
 //! tonic reads every request as a stream of messages, and sends every response as another stream. A unary call has a
 //! single message on each side, which mostly travels in one piece. Here the request is read from this piece, without a
 //! copy, and the response is encoded into its own memory.
 //!
-//! Calls that may be compressed go through tonic. So do all methods that [`UnaryServices::handles`] does not name.
+//! All calls that [`UnaryServices::handles`] does not name go through tonic.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http_body_util::StreamBody;
 use hyper::body::{Body, Frame, SizeHint};
 use prost::Message;
+use quorate_proto::json::Json;
 use tonic::Status;
 
 use super::call::{ChargedResponse, RequestContext};
 use super::kv::Kv;
 use super::lease::Lease;
 use super::lock::Lock;
+use super::read::{Answer, Encoded, Encoding};
+use super::request_message::length_of;
+use super::tonic_routes::decompressed;
+use super::{Responses, range_stream};
 use crate::admission::metered_body::{self, PREFIX};
+use crate::auth::identity::Principal;
 use crate::metrics::Method;
 
 /// The length of the longest response, as for all other calls.
@@ -38,6 +47,8 @@ pub struct UnaryServices {
     pub kv: Kv,
     pub lease: Lease,
     pub lock: Lock,
+    /// The length of the longest request.
+    pub receive_max: usize,
 }
 
 /// Whether the messages of a call with these headers are not compressed.
@@ -46,20 +57,28 @@ pub fn is_plain(headers: &HeaderMap) -> bool {
 }
 
 impl UnaryServices {
-    /// Whether [`UnaryServices::call`] answers a call of this method with these headers.
-    pub fn handles(method: Method, headers: &HeaderMap) -> bool {
-        let is_frequent = matches!(
+    /// The encoding of the reply, if [`UnaryServices::call`] answers a call of this method with these headers.
+    pub fn handles(method: Method, headers: &HeaderMap) -> Option<Encoding> {
+        let is_handled = matches!(
             method,
             Method::Range
+                | Method::RangeStream
                 | Method::Put
                 | Method::DeleteRange
                 | Method::Txn
                 | Method::LeaseGrant
                 | Method::LeaseRevoke
+                | Method::LeaseTimeToLive
+                | Method::LeaseLeases
                 | Method::Lock
                 | Method::Unlock
         );
-        is_frequent && is_plain(headers)
+        match headers.get(&ENCODING).map(HeaderValue::as_bytes) {
+            _ if !is_handled => None,
+            None | Some(b"identity") => Some(Encoding::Grpc),
+            Some(b"gzip") => Some(Encoding::GrpcGzip),
+            Some(_) => None,
+        }
     }
 
     /// Answers a call with this message, which has its prefix.
@@ -73,72 +92,127 @@ impl UnaryServices {
         &self,
         method: Method,
         origin: RequestContext<'_>,
-        message: Bytes,
-    ) -> Result<http::Response<Reply>, Status> {
-        let UnaryServices { kv, lease, lock } = self;
-        let answered = match method {
-            Method::Range => {
-                decode_and_serve(message, |request| kv.serve_range(origin, request)).await
-            }
-            Method::Put => {
-                let memory = if message.len() > LONG { message.clone() } else { Bytes::new() };
-                decode_and_serve(message, |request| kv.serve_put(origin, request, memory)).await
-            }
-            Method::DeleteRange => {
-                decode_and_serve(message, |request| kv.serve_delete(origin, request)).await
-            }
-            Method::Txn => decode_and_serve(message, |request| kv.serve_txn(origin, request)).await,
+        mut message: Bytes,
+        encoding: Encoding,
+    ) -> Result<http::Response<GrpcBody>, Status> {
+        let UnaryServices { kv, lease, lock, receive_max } = self;
+        // Rare steps are boxed, because all calls have as much room as the largest of them needs.
+        if encoding == Encoding::GrpcGzip {
+            message = Box::pin(decompressed(message, *receive_max)).await?;
+        }
+        // Refuses a compressed message of a call without compression.
+        length_of(&message, *receive_max)?;
+        let is_long_put = method == Method::Put && message.len() > LONG;
+        let memory = if is_long_put { message.clone() } else { Bytes::new() };
+        message.advance(PREFIX);
+        macro_rules! respond {
+            ($serving:expr) => {{
+                let served = $serving.await?;
+                self.respond(served, origin, encoding).await?
+            }};
+        }
+        let mut response = match method {
+            Method::Range => respond!(kv.serve_range(origin, decoded(message)?)),
+            Method::RangeStream => Box::pin(self.range_stream(origin, message, encoding)).await?,
+            Method::Put => respond!(kv.serve_put(origin, decoded(message)?, memory).map_ok(whole)),
+            Method::DeleteRange => respond!(kv.serve_delete(origin, decoded(message)?)),
+            Method::Txn => respond!(kv.serve_txn(origin, decoded(message)?)),
             Method::LeaseGrant => {
-                decode_and_serve(message, |request| lease.serve_grant(origin, request)).await
+                respond!(lease.serve_grant(origin, decoded(message)?).map_ok(whole))
             }
             Method::LeaseRevoke => {
-                decode_and_serve(message, |request| lease.serve_revoke(origin, request)).await
+                respond!(lease.serve_revoke(origin, decoded(message)?).map_ok(whole))
             }
-            // Boxed, because all calls have as much room as the largest of them needs.
+            Method::LeaseTimeToLive => {
+                respond!(Box::pin(lease.serve_time_to_live(origin, decoded(message)?)))
+            }
+            Method::LeaseLeases => {
+                respond!(Box::pin(lease.serve_leases(origin, decoded(message)?)))
+            }
             Method::Lock => {
-                decode_and_serve(message, |request| Box::pin(lock.serve_lock(origin, request)))
-                    .await
+                respond!(Box::pin(lock.serve_lock(origin, decoded(message)?)).map_ok(whole))
             }
-            Method::Unlock => {
-                decode_and_serve(message, |request| lock.serve_unlock(origin, request)).await
-            }
+            Method::Unlock => respond!(lock.serve_unlock(origin, decoded(message)?).map_ok(whole)),
             _ => unreachable!("the caller has asked whether this method is answered here"),
         };
-        answered.map(|(message, charge)| Reply::response(message, charge))
+        if encoding == Encoding::GrpcGzip {
+            response.headers_mut().insert(&ENCODING, HeaderValue::from_static("gzip"));
+        }
+        Ok(response)
+    }
+
+    async fn respond<R: Message + Json + 'static>(
+        &self,
+        (answer, charge): ChargedResponse<Answer<R>>,
+        origin: RequestContext<'_>,
+        encoding: Encoding,
+    ) -> Result<http::Response<GrpcBody>, Status> {
+        let (scheduler, flow) = (self.kv.0.member.scheduler(), origin.flow(&Principal::NOBODY));
+        Ok(match answer.encode(encoding, scheduler, flow).await? {
+            Encoded::Small(message) => Reply::response(message, charge).map(GrpcBody::Unary),
+            Encoded::Reserved(message) => {
+                reserved(Reply::response(message, None).map(GrpcBody::Unary))
+            }
+            Encoded::Pieces(pieces) => streamed(pieces, reset),
+        })
+    }
+
+    async fn range_stream(
+        &self,
+        origin: RequestContext<'_>,
+        message: Bytes,
+        encoding: Encoding,
+    ) -> Result<http::Response<GrpcBody>, Status> {
+        let (metadata, extensions) = (origin.metadata.clone(), origin.extensions.clone());
+        let request = tonic::Request::from_parts(metadata, extensions, decoded(message)?);
+        let (member, flow) = (self.kv.0.member.clone(), origin.flow(&Principal::NOBODY));
+        let messages = range_stream::open(&self.kv, request).await?.and_then(move |chunk| {
+            let member = member.clone();
+            async move {
+                match chunk.encode(encoding, member.scheduler(), flow).await? {
+                    Encoded::Small(message) | Encoded::Reserved(message) => Ok(message),
+                    Encoded::Pieces(_) => unreachable!("a chunk is a whole message"),
+                }
+            }
+        });
+        Ok(streamed(Box::pin(messages), |status| Ok(Frame::trailers(trailers(&status)))))
     }
 }
 
-/// Answers a call whose message has come, with its prefix.
-async fn decode_and_serve<Q, R, F>(
-    mut message: Bytes,
-    serve: impl FnOnce(Q) -> F,
-) -> Result<ChargedResponse<Bytes>, Status>
-where
-    Q: Message + Default,
-    R: Message,
-    F: Future<Output = Result<ChargedResponse<R>, Status>>,
-{
-    message.advance(PREFIX);
-    let (response, charge) = serve(decoded(message)?).await?;
-    Ok((framed(&response)?, charge))
+fn whole<R: Message>((reply, charge): ChargedResponse<R>) -> ChargedResponse<Answer<R>> {
+    (reply.into(), charge)
+}
+
+fn reserved<B>(mut response: http::Response<B>) -> http::Response<B> {
+    response.extensions_mut().insert(metered_body::Reserved);
+    response
+}
+
+/// A response of reserved pieces. `failed` makes its end after an error.
+fn streamed(
+    pieces: Responses<Bytes>,
+    failed: fn(Status) -> Result<Frame<Bytes>, Status>,
+) -> http::Response<GrpcBody> {
+    let frames = stream::unfold(Some(pieces), move |pieces| async move {
+        let mut pieces = pieces?;
+        Some(match pieces.next().await {
+            Some(Ok(piece)) => (Ok(Frame::data(piece)), Some(pieces)),
+            Some(Err(status)) => (failed(status), None),
+            None => (Ok(Frame::trailers(trailers(&Status::ok("")))), None),
+        })
+    });
+    reserved(response(GrpcBody::Stream(Box::pin(StreamBody::new(frames.fuse())))))
+}
+
+/// Ends a read in the middle of its message, where clients would ignore trailers. They retry after `REFUSED_STREAM`.
+fn reset(mut status: Status) -> Result<Frame<Bytes>, Status> {
+    status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
+    Err(status)
 }
 
 /// The request in a message without its prefix.
 pub(super) fn decoded<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
     Q::decode(message).map_err(|error| Status::internal(error.to_string()))
-}
-
-/// A response's message with its prefix.
-fn framed(message: &impl Message) -> Result<Bytes, Status> {
-    let length = message.encoded_len();
-    if length > RESPONSE_MAX {
-        return Err(Status::out_of_range(format!(
-            "Error, encoded message length too large: found {length} bytes, the limit is: {RESPONSE_MAX} bytes"
-        )));
-    }
-    let mut bytes = BytesMut::with_capacity(PREFIX + length);
-    put_framed(message, length, &mut bytes);
-    Ok(bytes.freeze())
 }
 
 /// Appends a response's message with its prefix. `length` is the encoded length.
@@ -256,8 +330,7 @@ impl Body for Reply {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::stream;
-    use http_body_util::{BodyExt, StreamBody};
+    use http_body_util::BodyExt;
     use quorate_proto::etcdserverpb as pb;
 
     use super::*;
@@ -266,19 +339,22 @@ mod tests {
 
     /// Answers a call whose body comes in these parts with the request itself.
     async fn answer(parts: &[&[u8]], length_max: usize) -> Result<Bytes, Status> {
-        let echo = |put: pb::PutRequest| async {
-            if put.key.is_empty() { Err(Status::not_found("no key")) } else { Ok((put, None)) }
-        };
         let parts = parts.iter().map(|part| Ok(Frame::data(Bytes::copy_from_slice(part))));
         let body = StreamBody::new(stream::iter(parts.collect::<Vec<Result<_, std::io::Error>>>()));
         let message = receive(body, true, length_max).await?;
-        Ok(super::decode_and_serve(message, echo).await?.0)
+        Ok(framed(&decoded::<pb::PutRequest>(message.slice(PREFIX..))?))
+    }
+
+    fn framed(message: &impl Message) -> Bytes {
+        let mut bytes = Vec::new();
+        put_framed(message, message.encoded_len(), &mut bytes);
+        bytes.into()
     }
 
     #[tokio::test]
     async fn a_message_is_answered_however_it_comes() {
         let put = pb::PutRequest { key: "k".into(), value: vec![7; 300].into(), ..<_>::default() };
-        let bytes = framed(&put).unwrap();
+        let bytes = framed(&put);
         for size in [1, 3, 5, 6, 100, bytes.len()] {
             let parts: Vec<&[u8]> = bytes.chunks(size).collect();
             assert_eq!(answer(&parts, 400).await.unwrap(), bytes, "in parts of {size}");
@@ -310,7 +386,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_no_message_is_refused_in_the_words_of_tonic() {
         let put = pb::PutRequest { key: "k".into(), ..<_>::default() };
-        let put = framed(&put).unwrap();
+        let put = framed(&put);
         let cases: [(&[&[u8]], &str); 7] = [
             (&[], "Missing request message."),
             (&[&put[..3]], "Unexpected EOF decoding stream."),
@@ -324,15 +400,13 @@ mod tests {
             let refused = answer(parts, 100).await.unwrap_err();
             assert!(refused.message().starts_with(text), "{text}: {}", refused.message());
         }
-        let refused = answer(&[&[0; PREFIX]], 100).await.unwrap_err();
-        assert_eq!((refused.code(), refused.message()), (tonic::Code::NotFound, "no key"));
+        assert_eq!(answer(&[&[0; PREFIX]], 100).await.unwrap(), [0; PREFIX][..]);
     }
 
     #[tokio::test]
     async fn a_large_put_is_received_with_room_for_its_log_entry() {
         let value = vec![7; 4 * LONG].into();
-        let sent =
-            framed(&quorate_proto::etcdserverpb::PutRequest { value, ..<_>::default() }).unwrap();
+        let sent = framed(&quorate_proto::etcdserverpb::PutRequest { value, ..<_>::default() });
         let frame = |part| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let body = http_body_util::StreamBody::new(futures_util::stream::iter(
             sent.chunks(16 << 10).map(frame),

@@ -27,8 +27,12 @@ pub struct Services {
 impl Services {
     /// The services in `all`, and reflection.
     pub fn new(all: grpc::TonicRoutes) -> Self {
-        let grpc::TonicRoutes { kv, lease, lock, .. } = all.clone();
-        Services { direct: UnaryServices { kv, lease, lock }, all, reflection: reflection() }
+        let grpc::TonicRoutes { kv, lease, lock, receive_max, .. } = all.clone();
+        Services {
+            direct: UnaryServices { kv, lease, lock, receive_max },
+            all,
+            reflection: reflection(),
+        }
     }
 
     /// The same services for calls that come as JSON, so that their limits hold for both ways together.
@@ -75,9 +79,9 @@ impl Services {
         let message = deadline::await_message(&mut metadata, message).await?;
         let mut charge = body.into_charge();
         charge.finish(message.len())?;
-        if UnaryServices::handles(method, metadata.as_ref()) {
+        if let Some(encoding) = UnaryServices::handles(method, metadata.as_ref()) {
             let origin = RequestContext { metadata: &metadata, extensions: connection };
-            return Ok(self.direct.call(method, origin, message).await?.map(GrpcBody::Unary));
+            return self.direct.call(method, origin, message, encoding).await;
         }
         let mut request = Request::new(Body::new(Full::new(message)));
         *request.headers_mut() = metadata.into_headers();

@@ -91,7 +91,8 @@ impl Caller {
     pub fn txn(&self, body: pb::TxnRequest) -> BoxFuture<'_, Result<pb::TxnResponse, Status>> {
         Box::pin(async move {
             let kv = kv::Kv(self.access.clone());
-            kv.serve_txn(self.origin(), body).await.map(|(reply, _)| reply)
+            let (answer, _) = kv.serve_txn(self.origin(), body).await?;
+            Ok(answer.into_whole().await?.0)
         })
     }
 
@@ -111,7 +112,8 @@ impl Caller {
     ) -> BoxFuture<'_, Result<pb::DeleteRangeResponse, Status>> {
         Box::pin(async move {
             let kv = kv::Kv(self.access.clone());
-            kv.serve_delete(self.origin(), body).await.map(|(reply, _)| reply)
+            let (answer, _) = kv.serve_delete(self.origin(), body).await?;
+            Ok(answer.into_whole().await?.0)
         })
     }
 

@@ -1,0 +1,93 @@
+//! Sorts the rows of a range, and keeps only those within its limit.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::BinaryHeap;
+
+use super::key_index::KeyRevision;
+
+/// What a row is sorted by. The least comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    Number(i64),
+    Ascending(Box<[u8]>),
+    Descending(Reverse<Box<[u8]>>),
+}
+
+pub(super) struct Row {
+    pub rank: Rank,
+    /// The row's place in key order. Ties stay in this order in both directions.
+    pub position: usize,
+    pub found: KeyRevision,
+    /// Empty unless the reply is made from the index alone.
+    pub key: Box<[u8]>,
+}
+
+impl Row {
+    fn allocated(&self) -> usize {
+        match &self.rank {
+            Rank::Number(_) => self.key.len(),
+            Rank::Ascending(value) | Rank::Descending(Reverse(value)) => value.len(),
+        }
+    }
+}
+
+impl Ord for Row {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (&self.rank, self.position).cmp(&(&other.rank, other.position))
+    }
+}
+
+impl PartialOrd for Row {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Row {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Row {}
+
+/// A top-k sort: all rows are offered, then the best are taken in order.
+#[derive(Default)]
+pub(super) struct TopRows {
+    /// The worst row is on top.
+    offered: BinaryHeap<Row>,
+    /// The best row is last.
+    sorted: Vec<Row>,
+    allocated: usize,
+}
+
+impl TopRows {
+    pub fn offer(&mut self, row: Row, limit: usize) {
+        if self.offered.len() < limit {
+            self.allocated += row.allocated();
+            self.offered.push(row);
+        } else if let Some(mut worst) = self.offered.peek_mut()
+            && row < *worst
+        {
+            self.allocated = self.allocated + row.allocated() - worst.allocated();
+            *worst = row;
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.offered.is_empty() && self.sorted.is_empty()
+    }
+
+    pub fn pop_best(&mut self) -> Option<Row> {
+        if !self.offered.is_empty() {
+            self.sorted = std::mem::take(&mut self.offered).into_vec();
+            self.sorted.sort_unstable_by(|a, b| b.cmp(a));
+        }
+        self.sorted.pop().inspect(|row| self.allocated -= row.allocated())
+    }
+
+    /// The memory of all rows.
+    pub fn bytes(&self) -> usize {
+        (self.offered.capacity() + self.sorted.capacity()) * size_of::<Row>() + self.allocated
+    }
+}

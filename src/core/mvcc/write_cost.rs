@@ -1,0 +1,90 @@
+//! Estimates the work and the reply of a write before it is proposed.
+
+use bytes::Bytes;
+use prost::Message as _;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+
+use super::Snapshot;
+use super::query::Query;
+use crate::admission::Cost;
+use crate::command::Command;
+
+/// A write that can return no more rows is not measured. That covers compare-and-swap and locks.
+const UNMEASURED_ROWS_MAX: usize = 4;
+
+/// The cost of a put, delete or transaction if it were applied to `store`. A transaction counts by its dearer branch.
+pub fn write_cost(command: &Command, store: &Snapshot) -> Cost {
+    let (keys, bytes) = match command {
+        Command::Put(put) => (1, put.encoded_len()),
+        Command::DeleteRange(delete) => {
+            (store.keys_in(&delete.key, &delete.range_end), delete.encoded_len())
+        }
+        Command::Txn(txn) => (txn_keys(txn, store), txn.encoded_len()),
+        _ => (0, 0),
+    };
+    Cost { keys: keys as u64, bytes: bytes as u64 }
+}
+
+fn txn_keys(txn: &pb::TxnRequest, store: &Snapshot) -> usize {
+    let op_keys = |op: &pb::RequestOp| match &op.request {
+        Some(Op::RequestRange(range)) => store.keys_in(&range.key, &range.range_end),
+        Some(Op::RequestDeleteRange(delete)) => store.keys_in(&delete.key, &delete.range_end),
+        Some(Op::RequestTxn(nested)) => txn_keys(nested, store),
+        Some(Op::RequestPut(_)) | None => 1,
+    };
+    let branch = |ops: &[pb::RequestOp]| ops.iter().map(op_keys).sum::<usize>();
+    let compared =
+        txn.compare.iter().map(|compare| store.keys_in(&compare.key, &compare.range_end));
+    compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
+}
+
+/// A read of all rows that the reply to a write may have, in either branch. `None` if they are few.
+pub fn reply_query(command: &Command, store: &Snapshot) -> Option<Query> {
+    let mut rows = 0;
+    returned_ranges(command, &mut |range| {
+        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
+        let most = limit.unwrap_or_else(|| match range.revision {
+            1.. if !range.range_end.is_empty() => usize::MAX,
+            _ => store.keys_in(&range.key, &range.range_end),
+        });
+        rows += most.min(UNMEASURED_ROWS_MAX + 1);
+    });
+    if rows <= UNMEASURED_ROWS_MAX {
+        return None;
+    }
+    let mut success = Vec::new();
+    returned_ranges(command, &mut |range| {
+        let revision = store.check_readable(range.revision).map_or(0, |()| range.revision);
+        let range = pb::RangeRequest { revision, ..range.clone() };
+        success.push(pb::RequestOp { request: Some(Op::RequestRange(range)) });
+    });
+    Some(Query::Txn(pb::TxnRequest { success, ..Default::default() }))
+}
+
+/// Calls `visit` with each range whose rows the reply to `command` may have.
+fn returned_ranges(command: &Command, visit: &mut dyn FnMut(&pb::RangeRequest)) {
+    fn previous(key: &Bytes, range_end: &Bytes) -> pb::RangeRequest {
+        pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() }
+    }
+    fn of_txn(txn: &pb::TxnRequest, visit: &mut dyn FnMut(&pb::RangeRequest)) {
+        for op in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
+            match op {
+                Op::RequestRange(range) if !range.count_only => visit(range),
+                Op::RequestPut(put) if put.prev_kv => visit(&previous(&put.key, &Bytes::new())),
+                Op::RequestDeleteRange(delete) if delete.prev_kv => {
+                    visit(&previous(&delete.key, &delete.range_end));
+                }
+                Op::RequestTxn(nested) => of_txn(nested, visit),
+                _ => {}
+            }
+        }
+    }
+    match command {
+        Command::DeleteRange(delete) if delete.prev_kv => {
+            visit(&previous(&delete.key, &delete.range_end));
+        }
+        Command::Txn(txn) => of_txn(txn, visit),
+        _ => {}
+    }
+}

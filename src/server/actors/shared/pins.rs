@@ -1,0 +1,142 @@
+//! Revisions that long reads still need. A compaction takes effect at once, but waits a while before it drops them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// The longest wait of a compaction. Kubernetes gives up a list after this time.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// A compaction does not wait for a client that has taken no piece of its reply for so long.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// The time between two looks at these limits.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pins of a member.
+#[derive(Default)]
+pub struct RevisionPins {
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    pins: BTreeMap<u64, Pinned>,
+    next_id: u64,
+    /// Revisions below it may have been dropped.
+    floor: i64,
+}
+
+#[derive(Default)]
+struct Pinned {
+    /// `None` stands for all revisions.
+    revision: Option<i64>,
+    idle_since: Option<Instant>,
+}
+
+impl RevisionPins {
+    /// Pins all revisions. The caller loads the published state *afterwards*, so no compaction can pass in between, and
+    /// then calls [`RevisionPin::narrow`].
+    pub fn pin(self: &Arc<Self>) -> RevisionPin {
+        let mut state = self.state.lock();
+        let id = state.next_id;
+        state.next_id += 1;
+        state.pins.insert(id, Pinned::default());
+        RevisionPin { pins: self.clone(), id }
+    }
+
+    /// Waits until a compaction at `at`, which was published at `since`, may drop revisions. The pins that are still
+    /// below it are lost.
+    pub async fn release_below(&self, at: i64, since: Instant) {
+        while !self.try_release_below(at, since.elapsed() >= WAIT_MAX) {
+            timeout(CHECK_INTERVAL, self.changed.notified()).await.ok();
+        }
+    }
+
+    fn try_release_below(&self, at: i64, is_overdue: bool) -> bool {
+        let mut state = self.state.lock();
+        let dropped = state.floor..at;
+        let blocks = |pin: &Pinned| {
+            pin.revision.is_none_or(|revision| dropped.contains(&revision))
+                && pin.idle_since.is_none_or(|since| since.elapsed() < IDLE_MAX)
+        };
+        let may_drop = is_overdue || !state.pins.values().any(blocks);
+        if may_drop {
+            state.floor = state.floor.max(at);
+        }
+        may_drop
+    }
+}
+
+/// Keeps a revision readable until it is dropped or lost.
+pub struct RevisionPin {
+    pins: Arc<RevisionPins>,
+    id: u64,
+}
+
+impl RevisionPin {
+    /// Lets go of the revisions below `revision`.
+    pub fn narrow(&self, revision: i64) {
+        self.pins.state.lock().pins.entry(self.id).or_default().revision = Some(revision);
+        self.pins.changed.notify_one();
+    }
+
+    /// Notes whether the read waits for its client.
+    pub fn set_idle(&self, is_idle: bool) {
+        let since = is_idle.then(Instant::now);
+        self.pins.state.lock().pins.entry(self.id).or_default().idle_since = since;
+    }
+
+    /// Whether nothing of the revision has been dropped. If so, all that was read *before* this call is right.
+    pub fn holds(&self) -> bool {
+        let state = self.pins.state.lock();
+        state.pins[&self.id].revision >= Some(state.floor)
+    }
+}
+
+impl Drop for RevisionPin {
+    fn drop(&mut self) {
+        self.pins.state.lock().pins.remove(&self.id);
+        self.pins.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn wait_of(pins: &RevisionPins, at: i64) -> Duration {
+        let since = Instant::now();
+        pins.release_below(at, since).await;
+        since.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_compaction_waits_once_and_for_a_bounded_time() {
+        for (is_idle, wait) in [(false, WAIT_MAX), (true, IDLE_MAX)] {
+            let pins = Arc::new(RevisionPins::default());
+            let pin = pins.pin();
+            pin.narrow(5);
+            pin.set_idle(is_idle);
+            assert_eq!((wait_of(&pins, 5).await, pin.holds()), (Duration::ZERO, true));
+            assert_eq!((wait_of(&pins, 6).await, pin.holds()), (wait, false));
+            assert_eq!(wait_of(&pins, 7).await, Duration::ZERO);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_has_only_begun_holds_a_compaction_until_its_end() {
+        let pins = Arc::new(RevisionPins::default());
+        let (pin, step) = (pins.pin(), Duration::from_millis(10));
+        let read = async move {
+            tokio::time::sleep(step).await;
+            pin.narrow(5);
+            tokio::time::sleep(step).await;
+            assert!(pin.holds());
+        };
+        assert_eq!(tokio::join!(wait_of(&pins, 6), read).0, 2 * step);
+    }
+}

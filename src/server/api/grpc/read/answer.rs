@@ -1,0 +1,311 @@
+//! A reply that may be long, and its encoding. Only a small one is encoded on the transport thread.
+
+use std::any::Any;
+use std::io::Write as _;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use futures_util::stream;
+use prost::Message;
+use quorate_proto::json::Json;
+use tonic::Status;
+
+use super::bulk::{BulkRead, Rows, memory_of};
+use super::layout::{Layout, QueryResponse, put_json};
+use crate::admission::metered_body::PREFIX;
+use crate::api::grpc::Responses;
+use crate::api::grpc::call::AnyMessage;
+use crate::api::grpc::unary::{RESPONSE_MAX, put_framed, put_prefix};
+use crate::core::admission::{Cost, Flow, Lane};
+use crate::core::mvcc::query::QuerySummary;
+use crate::scheduler::{Reservation, Scheduler};
+use crate::status;
+
+/// gzip takes about as long for so many bytes as any other small request does.
+const INLINE_GZIP_MAX: usize = 4 << 10;
+
+/// The form in which a client gets a reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Encoding {
+    Grpc,
+    /// Indivisible, because the compressed length comes first.
+    GrpcGzip,
+    Json,
+    /// JSON in a single piece, for a WebSocket.
+    JsonWhole,
+}
+
+impl Encoding {
+    fn is_json(self) -> bool {
+        matches!(self, Encoding::Json | Encoding::JsonWhole)
+    }
+
+    /// Encoded rows take at most so many times their memory.
+    fn expansion(self) -> usize {
+        if self.is_json() { 2 } else { 1 }
+    }
+
+    fn encode(self, message: &(impl Message + Json), length: usize) -> Result<Bytes, Status> {
+        check_length(length)?;
+        if self == Encoding::GrpcGzip {
+            let mut gzip = Gzip::new();
+            gzip.write(&message.encode_to_vec());
+            return Ok(gzip.finish());
+        }
+        let room = if self.is_json() { 128 + 2 * length } else { PREFIX + length };
+        let mut out = Vec::with_capacity(room);
+        match self.is_json() {
+            true => put_json(message, &mut out)?,
+            false => put_framed(message, length, &mut out),
+        }
+        Ok(out.into())
+    }
+}
+
+fn check_length(length: usize) -> Result<(), Status> {
+    match length {
+        ..=RESPONSE_MAX => Ok(()),
+        _ => Err(status::response_too_large(length, RESPONSE_MAX)),
+    }
+}
+
+/// A compressed gRPC message.
+struct Gzip(GzEncoder<Vec<u8>>);
+
+impl Gzip {
+    fn new() -> Self {
+        Gzip(GzEncoder::new(vec![1; PREFIX], Compression::default()))
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.write_all(bytes).expect("a vector takes all bytes");
+    }
+
+    fn finish(self) -> Bytes {
+        let mut message = self.0.finish().expect("a vector takes all bytes");
+        let length = (message.len() - PREFIX) as u32;
+        message[1..PREFIX].copy_from_slice(&length.to_be_bytes());
+        message.into()
+    }
+}
+
+/// The bytes of a reply.
+pub enum Encoded {
+    /// To be charged to its connection.
+    Small(Bytes),
+    /// The pool of replies accounts for it.
+    Reserved(Bytes),
+    /// Reserved pieces, each made when it is asked for. After an error, the reply is incomplete.
+    Pieces(Responses<Bytes>),
+}
+
+fn attached(mut memory: Reservation, bytes: Bytes) -> Bytes {
+    memory.resize(bytes.len());
+    memory.attach(bytes)
+}
+
+/// A reply that is not encoded yet.
+pub struct Answer<R> {
+    /// It lacks its rows if `bulk` has them.
+    message: R,
+    length: usize,
+    cost: Cost,
+    bulk: Option<Bulk<R>>,
+}
+
+enum Bulk<R> {
+    Reserved(Reservation, Flow),
+    Rows(Box<PendingRows<R>>),
+}
+
+/// The rows of a reply after its size pass.
+struct PendingRows<R> {
+    read: Box<BulkRead>,
+    summary: QuerySummary,
+    layout: Layout,
+    response: fn(&QuerySummary, Rows) -> R,
+}
+
+impl<R: Message> From<R> for Answer<R> {
+    fn from(message: R) -> Self {
+        Answer::new(message, Cost::default(), None)
+    }
+}
+
+impl<R: Message> Answer<R> {
+    /// A whole message. `reserved` covers it and its encoding.
+    pub fn new(message: R, cost: Cost, reserved: Option<(Reservation, Flow)>) -> Self {
+        let bulk = reserved.map(|(memory, flow)| Bulk::Reserved(memory, flow));
+        Answer { length: message.encoded_len(), message, cost, bulk }
+    }
+
+    pub(super) fn of_bulk(mut read: Box<BulkRead>, whole_max: usize) -> Result<Self, Status>
+    where
+        R: QueryResponse,
+    {
+        let (summary, cost) = (read.scan.summary.clone(), read.scan.cost);
+        if let Some(rows) = read.take_kept(whole_max) {
+            return Ok(Answer::new(R::of(&summary, rows), cost, Some(read.into_memory())));
+        }
+        let layout = R::protobuf_layout(&summary);
+        let length = layout.overhead() + read.scan.row_bytes();
+        check_length(length)?;
+        read.scan.rewind();
+        let message = R::of(&summary, Vec::new());
+        let rows = PendingRows { read, summary, layout, response: R::of };
+        Ok(Answer { message, length, cost, bulk: Some(Bulk::Rows(Box::new(rows))) })
+    }
+
+    /// The message, which may lack its rows.
+    pub fn outline(&self) -> &R {
+        &self.message
+    }
+
+    /// The number of rows that [`Answer::outline`] lacks.
+    pub fn pending_rows(&self) -> usize {
+        match &self.bulk {
+            Some(Bulk::Rows(rows)) => rows.summary.ranges.iter().map(|range| range.rows).sum(),
+            _ => 0,
+        }
+    }
+
+    /// The whole message, and its reservation.
+    ///
+    /// # Errors
+    /// If its rows can no longer be read.
+    pub async fn into_whole(self) -> Result<(R, Option<(Reservation, Flow)>), Status> {
+        match self.bulk {
+            None => Ok((self.message, None)),
+            Some(Bulk::Reserved(memory, flow)) => Ok((self.message, Some((memory, flow)))),
+            Some(Bulk::Rows(pending)) => {
+                let PendingRows { read, summary, response, .. } = *pending;
+                let add = |all: &mut Rows, rows: Rows| {
+                    all.extend(rows);
+                    Ok(())
+                };
+                let (rows, memory, flow) = Box::pin(read.gather(1, Vec::new(), add)).await?;
+                Ok((response(&summary, rows), Some((memory, flow))))
+            }
+        }
+    }
+}
+
+impl<R: Message + Json + 'static> Answer<R> {
+    /// Encodes the reply, or begins to. `flow` is that of the connection.
+    ///
+    /// # Errors
+    /// If it is too long, or its rows can no longer be read.
+    pub async fn encode(
+        self,
+        encoding: Encoding,
+        scheduler: &Scheduler,
+        flow: Flow,
+    ) -> Result<Encoded, Status> {
+        let Answer { message, length, bulk, .. } = self;
+        let (memory, flow) = match bulk {
+            None => (None, flow),
+            Some(Bulk::Reserved(memory, flow)) => (Some(memory), flow),
+            Some(Bulk::Rows(rows)) => {
+                let PendingRows { read, summary, mut layout, response } = *rows;
+                if encoding.is_json() {
+                    layout = Layout::json(&summary, response)?;
+                }
+                return Box::pin(encode_rows(read, layout, length, encoding)).await;
+            }
+        };
+        let (inline_max, lane) = match (encoding, &memory) {
+            (Encoding::GrpcGzip, _) => (INLINE_GZIP_MAX, Lane::Bulk),
+            (_, Some(_)) => (Cost::SMALL.bytes as usize, Lane::Bulk),
+            (_, None) => (Cost::SMALL.bytes as usize, Lane::Small),
+        };
+        let encode = move || {
+            encoding.encode(&message, length).map(|bytes| match memory {
+                Some(memory) => Encoded::Reserved(attached(memory, bytes)),
+                None => Encoded::Small(bytes),
+            })
+        };
+        if length <= inline_max { encode() } else { scheduler.read(lane, flow, encode).await }
+    }
+}
+
+/// `length` is that of the protobuf message.
+async fn encode_rows(
+    read: Box<BulkRead>,
+    layout: Layout,
+    length: usize,
+    encoding: Encoding,
+) -> Result<Encoded, Status> {
+    let (expansion, mut head) = (encoding.expansion(), Vec::new());
+    Ok(match encoding {
+        Encoding::Grpc => {
+            put_prefix(length, &mut head);
+            Encoded::Pieces(pieces(read, layout, head, expansion))
+        }
+        Encoding::Json => Encoded::Pieces(pieces(read, layout, head, expansion)),
+        Encoding::GrpcGzip => {
+            // The compressor is made late, so that a reply which waits for memory holds none.
+            let add = |(layout, gzip): &mut (Layout, Option<Gzip>), rows: Rows| {
+                let mut piece = Vec::with_capacity(memory_of(&rows));
+                layout.write(rows, &mut piece)?;
+                gzip.get_or_insert_with(Gzip::new).write(&piece);
+                Ok(())
+            };
+            let ((_, gzip), memory, _) = read.gather(expansion, (layout, None), add).await?;
+            Encoded::Reserved(attached(memory, gzip.expect("the reply has rows").finish()))
+        }
+        Encoding::JsonWhole => {
+            let add = |(layout, text): &mut (Layout, Vec<u8>), rows| layout.write(rows, text);
+            let ((_, text), memory, _) = read.gather(expansion, (layout, head), add).await?;
+            Encoded::Reserved(attached(memory, text.into()))
+        }
+    })
+}
+
+/// The first piece begins with `head`.
+fn pieces(
+    read: Box<BulkRead>,
+    layout: Layout,
+    head: Vec<u8>,
+    expansion: usize,
+) -> Responses<Bytes> {
+    Box::pin(stream::try_unfold(Some((read, layout, head)), move |state| async move {
+        let Some((mut read, mut layout, mut head)) = state else { return Ok(None) };
+        loop {
+            let mut out = std::mem::take(&mut head);
+            let encode = move |rows: Rows, mut memory: Reservation| {
+                out.reserve_exact(layout.overhead() + expansion * memory_of(&rows));
+                layout.write(rows, &mut out)?;
+                memory.resize(out.capacity());
+                Ok((layout, memory.attach(out.into())))
+            };
+            let piece;
+            (read, (layout, piece)) =
+                read.next_piece(expansion, encode).await.inspect_err(|status| {
+                    // The client learns no reason in the middle of a message.
+                    tracing::warn!(error = status.message(), "aborted a long reply");
+                })?;
+            if !piece.is_empty() {
+                return Ok(Some((piece, read.has_rows().then_some((read, layout, head)))));
+            }
+        }
+    }))
+}
+
+impl<R: Message + 'static> AnyMessage for Answer<R> {
+    fn length(&self) -> usize {
+        self.length
+    }
+
+    fn message(&self) -> &dyn Any {
+        &self.message
+    }
+
+    fn cost(&self) -> Cost {
+        Cost { keys: self.cost.keys, bytes: self.cost.bytes.max(self.length as u64) }
+    }
+
+    fn is_reserved(&self) -> bool {
+        self.bulk.is_some()
+    }
+}

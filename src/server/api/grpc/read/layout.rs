@@ -1,0 +1,140 @@
+//! The bytes around the rows of a response, so that it can be written a few rows at a time.
+
+use std::collections::VecDeque;
+
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, message};
+use quorate_proto::KeyValueBytes;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::json::{self, Json};
+use tonic::Status;
+
+use super::bulk::Rows;
+use crate::core::header::header;
+use crate::core::mvcc::query::QuerySummary;
+use crate::core::mvcc::range::RangeSummary;
+
+/// The numbers of `RangeResponse.kvs`, `TxnResponse.responses` and `ResponseOp.response_range`.
+const KVS: u32 = 2;
+const RESPONSES: u32 = 3;
+const RESPONSE_RANGE: u32 = 1;
+
+/// The response to a query.
+pub trait QueryResponse: Message + Json + 'static {
+    fn of(summary: &QuerySummary, rows: Rows) -> Self;
+
+    fn protobuf_layout(summary: &QuerySummary) -> Layout;
+}
+
+impl QueryResponse for pb::RangeResponse {
+    fn of(summary: &QuerySummary, rows: Rows) -> Self {
+        summary.range_response(rows)
+    }
+
+    fn protobuf_layout(summary: &QuerySummary) -> Layout {
+        let mut layout = Layout::default();
+        layout.add_range(summary.header, &summary.ranges[0]);
+        layout
+    }
+}
+
+impl QueryResponse for pb::TxnResponse {
+    fn of(summary: &QuerySummary, rows: Rows) -> Self {
+        summary.txn_response(rows)
+    }
+
+    fn protobuf_layout(summary: &QuerySummary) -> Layout {
+        let (succeeded, inner_header) = (summary.succeeded, header(summary.revision));
+        let head = pb::TxnResponse { header: summary.header, succeeded, responses: Vec::new() };
+        let mut layout = Layout { tail: head.encode_to_vec(), ..Layout::default() };
+        for range in &summary.ranges {
+            let inner = without_rows(inner_header, range).encoded_len() + range.bytes;
+            let outer = 1 + prost::length_delimiter_len(inner) + inner;
+            for (field, length) in [(RESPONSES, outer), (RESPONSE_RANGE, inner)] {
+                encode_key(field, WireType::LengthDelimited, &mut layout.tail);
+                encode_varint(length as u64, &mut layout.tail);
+            }
+            layout.add_range(inner_header, range);
+        }
+        layout
+    }
+}
+
+fn without_rows(header: Option<pb::ResponseHeader>, range: &RangeSummary) -> pb::RangeResponse {
+    pb::RangeResponse { header, kvs: Vec::new(), more: range.more, count: range.count as i64 }
+}
+
+/// Appends a message as JSON.
+pub fn put_json(message: &impl Json, out: &mut Vec<u8>) -> Result<(), Status> {
+    json::encode(message, out).map_err(|error| {
+        Status::internal(format!("a stored key and value cannot be read: {error}"))
+    })
+}
+
+/// What is left to write of a response that has rows.
+#[derive(Default)]
+pub struct Layout {
+    is_json: bool,
+    /// For each further range that has rows: the bytes before them, and their number.
+    ranges: VecDeque<(Vec<u8>, usize)>,
+    /// The bytes behind the last row.
+    tail: Vec<u8>,
+    /// Rows left in the current range.
+    rows_left: usize,
+}
+
+impl Layout {
+    /// Encodes the response with one empty row for each list of rows, and cuts the text there.
+    pub fn json<R: Json>(
+        summary: &QuerySummary,
+        response: fn(&QuerySummary, Rows) -> R,
+    ) -> Result<Self, Status> {
+        let mut sample = summary.clone();
+        sample.ranges.iter_mut().for_each(|range| range.rows = range.rows.min(1));
+        let counts = summary.ranges.iter().map(|range| range.rows).filter(|rows| *rows > 0);
+        let rows = counts.clone().map(|_| KeyValueBytes::default()).collect();
+        let mut text = Vec::new();
+        put_json(&response(&sample, rows), &mut text)?;
+        let (mut ranges, mut start) = (VecDeque::new(), 0);
+        for (list, rows) in memchr::memmem::find_iter(&text, "[{}]").zip(counts) {
+            ranges.push_back((text[start..=list].to_vec(), rows));
+            start = list + "[{}".len();
+        }
+        Ok(Layout { is_json: true, ranges, tail: text.split_off(start), rows_left: 0 })
+    }
+
+    fn add_range(&mut self, header: Option<pb::ResponseHeader>, range: &RangeSummary) {
+        pb::RangeResponse { header, ..Default::default() }.encode_raw(&mut self.tail);
+        if range.rows > 0 {
+            self.ranges.push_back((std::mem::take(&mut self.tail), range.rows));
+        }
+        without_rows(None, range).encode_raw(&mut self.tail);
+    }
+
+    /// The length of all that is left beside rows.
+    pub fn overhead(&self) -> usize {
+        self.ranges.iter().map(|(before, _)| before.len()).sum::<usize>() + self.tail.len()
+    }
+
+    /// Appends the next rows, and all that stands around them.
+    pub fn write(&mut self, rows: Rows, out: &mut Vec<u8>) -> Result<(), Status> {
+        for row in rows {
+            if self.rows_left == 0 {
+                let (before, rows) = self.ranges.pop_front().expect("the size pass saw each row");
+                out.extend(before);
+                self.rows_left = rows;
+            } else if self.is_json {
+                out.push(b',');
+            }
+            self.rows_left -= 1;
+            match self.is_json {
+                true => put_json(&row, out)?,
+                false => message::encode(KVS, &row, out),
+            }
+        }
+        if self.rows_left == 0 && self.ranges.is_empty() {
+            out.append(&mut self.tail);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,183 @@
+//! Runs a client's read where its cost allows: on the transport thread, on a thread for small reads, or in bulk slices.
+//!
+//! `bulk.rs` reads in slices, `answer.rs` encodes replies, and `layout.rs` has the bytes around the rows of a long one.
+
+mod answer;
+mod bulk;
+mod layout;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_proto::KeyValueBytes;
+use tonic::Status;
+
+pub use self::answer::{Answer, Encoded, Encoding};
+use self::bulk::{BulkRead, KEPT_MAX};
+use self::layout::QueryResponse;
+use super::RequestContext;
+use crate::access::Access;
+use crate::admission::flow_of;
+use crate::admission::memory_budget::Account;
+use crate::auth::identity::{Credentials, Principal};
+use crate::core::admission::{Cost, Flow, Lane};
+use crate::core::auth::access::AccessRequest;
+use crate::core::mvcc::query::{Query, QueryScan};
+use crate::core::mvcc::{ReadError, ReadMode};
+use crate::scheduler::Reservation;
+
+/// Reads in the name of a caller.
+pub(super) struct Reader<'c> {
+    pub access: &'c Arc<Access>,
+    pub principal: &'c Principal,
+    pub credentials: Credentials<&'c str>,
+    pub account: Option<&'c Arc<Account>>,
+    /// The time of its reads, without their waits.
+    pub took: Duration,
+}
+
+/// The result of a read within [`Cost::SMALL`].
+#[expect(clippy::large_enum_variant, reason = "a box would cost every get an allocation")]
+enum Attempt {
+    Complete(QueryScan, Vec<KeyValueBytes>),
+    NeedsEngine,
+    TooLong,
+}
+
+fn permission_for(query: &Query) -> AccessRequest<'_> {
+    match query {
+        Query::Range(range, _) => AccessRequest::Range(range),
+        Query::Txn(txn) => AccessRequest::Txn(txn),
+    }
+}
+
+/// Waits until a connection has room for a small reply. The reply has to be charged before the next await.
+async fn wait_for_capacity(account: Option<&Arc<Account>>) {
+    if let Some(account) = account {
+        account.wait_for_capacity().await;
+    }
+}
+
+/// Reserves the memory for an indivisible reply of about `bytes`, and for its encoding. A small one only passes the gate.
+pub(super) async fn reserve_whole(
+    access: &Access,
+    origin: RequestContext<'_>,
+    flow: Flow,
+    bytes: usize,
+) -> Option<(Reservation, Flow)> {
+    if bytes as u64 <= Cost::SMALL.bytes {
+        wait_for_capacity(origin.account()).await;
+        return None;
+    }
+    Some((Box::pin(access.member.scheduler().replies.reserve(flow, 2 * bytes)).await, flow))
+}
+
+impl<'c> Reader<'c> {
+    pub fn new(
+        access: &'c Arc<Access>,
+        principal: &'c Principal,
+        origin: RequestContext<'c>,
+    ) -> Self {
+        let (credentials, account) = (origin.credentials(), origin.account());
+        Reader { access, principal, credentials, account, took: Duration::ZERO }
+    }
+
+    pub fn flow(&self) -> Flow {
+        flow_of(self.principal, self.account.map(Arc::as_ref))
+    }
+
+    /// Checks the permission for `query`, and answers it.
+    pub async fn read<R: QueryResponse>(&mut self, query: &Query) -> Result<Answer<R>, Status> {
+        match self.read_small(query).await? {
+            Attempt::Complete(scan, rows) => {
+                Ok(Answer::new(R::of(&scan.summary, rows), scan.cost, None))
+            }
+            // Boxed, because all calls have as much room as the largest of them needs.
+            _ => Box::pin(self.read_bulk(query, Cost::SMALL.bytes as usize)).await,
+        }
+    }
+
+    /// As [`Reader::read`], in the bulk lane whatever it costs. Kept rows up to `whole_max` bytes become a whole
+    /// message at once.
+    pub async fn read_bulk<R: QueryResponse>(
+        &mut self,
+        query: &Query,
+        whole_max: usize,
+    ) -> Result<Answer<R>, Status> {
+        let read = BulkRead::begin(self, query)?.size_pass(KEPT_MAX).await?;
+        self.took += read.took;
+        Answer::of_bulk(read, whole_max)
+    }
+
+    /// The memory of the rows that `query` returns.
+    pub async fn measure(&mut self, query: &Query) -> Result<usize, Status> {
+        match self.read_small(query).await? {
+            Attempt::Complete(_, rows) => Ok(bulk::memory_of(&rows)),
+            _ => Ok(BulkRead::begin(self, query)?.size_pass(0).await?.rows_bytes),
+        }
+    }
+
+    async fn read_small(&mut self, query: &Query) -> Result<Attempt, Status> {
+        wait_for_capacity(self.account).await;
+        match self.attempt(query, ReadMode::MemoryOnly)? {
+            Attempt::NeedsEngine => {}
+            attempt => return Ok(attempt),
+        }
+        Box::pin(self.read_from_engine(query)).await
+    }
+
+    /// Many reads pass the gate together before the first has a result. So a result that finds no room is dropped, and
+    /// is read again once its bytes are charged.
+    async fn read_from_engine(&mut self, query: &Query) -> Result<Attempt, Status> {
+        let mut charge = None;
+        loop {
+            let (access, principal) = (self.access.clone(), self.principal.clone());
+            let (credentials, account) = (self.credentials.to_owned(), self.account.cloned());
+            let (query, took) = (query.clone(), self.took);
+            let read = move || {
+                let (credentials, account) = (credentials.borrowed(), account.as_ref());
+                let mut reader =
+                    Reader { access: &access, principal: &principal, credentials, account, took };
+                let attempt = reader.attempt(&query, ReadMode::FillCache);
+                if let (Ok(Attempt::Complete(scan, _)), Some(account), None) =
+                    (&attempt, account, &charge)
+                {
+                    if !account.has_capacity() {
+                        return Err(scan.row_bytes());
+                    }
+                    charge = Some(account.hold(scan.row_bytes()));
+                }
+                Ok((attempt, reader.took, charge))
+            };
+            match self.access.member.scheduler().read(Lane::Small, self.flow(), read).await {
+                Ok((attempt, took, _charge)) => {
+                    self.took = took;
+                    return attempt;
+                }
+                Err(bytes) => {
+                    wait_for_capacity(self.account).await;
+                    charge = self.account.map(|account| account.hold(bytes));
+                }
+            }
+        }
+    }
+
+    fn attempt(&mut self, query: &Query, mode: ReadMode) -> Result<Attempt, Status> {
+        let Reader { access, principal, credentials, .. } = *self;
+        let (started, credentials) = (Instant::now(), || credentials);
+        let attempt = access.read(principal, credentials, permission_for(query), |now, values| {
+            let mut scan = QueryScan::new(&now.store, access.member.header_of(now));
+            let mut rows = Vec::new();
+            match scan.step(query, &now.store, &values.in_mode(mode), Cost::SMALL, &mut rows) {
+                Ok(true) => Ok(Attempt::Complete(scan, rows)),
+                Ok(false) => Ok(Attempt::TooLong),
+                Err(ReadError::NotInMemory) => Ok(Attempt::NeedsEngine),
+                Err(error) => Err(error),
+            }
+        });
+        self.took += started.elapsed();
+        attempt
+    }
+}
