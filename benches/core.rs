@@ -7,12 +7,12 @@ use engine_memory::Memory;
 use prost::Message as _;
 use quorate_core::apply::{Effects, StateMachine};
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::event::{Event, EventKind, History, HistoryError};
+use quorate_core::event::{Event, EventBatch, EventKind, History, HistoryError};
 use quorate_core::membership::{Membership, Version};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Revision, Uptime};
-use quorate_core::watch::{Hub, HubOptions, StreamId};
+use quorate_core::watch::{Hub, HubOptions, Payload, Response, StreamId};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::{KeyValueBytes, etcdserverpb as pb, raftpb};
@@ -192,8 +192,10 @@ fn tell_watchers_of_an_event(bencher: Bencher<'_, '_>, watchers: u64) {
             kind: EventKind::Put { creation: revision == 2 },
             kv: KeyValueBytes::from(&pair),
         };
-        hub.events(revision, &[event], &NoHistory(revision)).expect("no history is read");
-        told.extend(hub.drain().map(|(stream, response)| {
+        hub.events(revision, &EventBatch::new(vec![event]), &NoHistory(revision));
+        told.extend(hub.drain().map(|(stream, Response { head, events, others })| {
+            let Payload::Encoded(events) = events else { panic!("a short event is encoded") };
+            let response = Response { head, events, others };
             bytes.clear();
             response.encode(&mut bytes, |_, _| {});
             (stream, response.watchers() as u64)

@@ -1,5 +1,7 @@
 //! A change of the store, as its followers see it.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_proto::KeyValueBytes;
 
@@ -15,6 +17,35 @@ pub struct Event {
     /// The encoded `mvccpb.KeyValue` that a watcher is sent: the stored bytes of a put; for a
     /// tombstone a message with only `key` and `mod_revision`.
     pub kv: KeyValueBytes,
+}
+
+impl Event {
+    /// The bytes that the event keeps in memory, about.
+    pub fn size(&self) -> usize {
+        size_of::<Event>() + self.key.len() + self.kv.0.len()
+    }
+}
+
+/// Changes in the order of their revisions.
+#[derive(Default, Debug)]
+pub struct EventBatch {
+    events: Vec<Event>,
+    bytes: usize,
+}
+
+impl EventBatch {
+    pub fn new(events: Vec<Event>) -> Arc<Self> {
+        Arc::new(EventBatch { bytes: events.iter().map(Event::size).sum(), events })
+    }
+
+    pub fn events(&self) -> &[Event] {
+        &self.events
+    }
+
+    /// The sum of the events' sizes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
 }
 
 /// The kind of change that an [`Event`] reports.
@@ -48,11 +79,24 @@ pub trait History {
         visit: &mut dyn FnMut(Event) -> bool,
     ) -> Result<(), HistoryError>;
 
+    /// As [`History::changes`], but it may begin within a main revision.
+    ///
+    /// # Errors
+    /// As [`History::changes`].
+    fn changes_from(
+        &self,
+        from: Revision,
+        to: i64,
+        visit: &mut dyn FnMut(Event) -> bool,
+    ) -> Result<(), HistoryError> {
+        self.changes(from.main, to, &mut |event| event.revision < from || visit(event))
+    }
+
     /// The encoded value that `key` had at main revision `at`; `None` if the key did not exist then, or if that
     /// revision is compacted.
     ///
     /// # Errors
-    /// [`HistoryError::Storage`].
+    /// [`HistoryError::Storage`], or [`HistoryError::NotInMemory`] from a view that does not read the disk.
     fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValueBytes>, HistoryError>;
 }
 
@@ -61,6 +105,8 @@ pub trait History {
 pub enum HistoryError {
     #[error("revision {asked} is compacted, history begins at {compacted}")]
     Compacted { asked: i64, compacted: i64 },
+    #[error("the value is not in memory")]
+    NotInMemory,
     #[error(transparent)]
     Storage(#[from] engine_api::EngineError),
 }

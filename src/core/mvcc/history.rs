@@ -24,7 +24,21 @@ impl Snapshot {
         to: i64,
         visit: &mut dyn FnMut(Revision, bool, &[u8]) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
-        let low = revision_key(Revision::main(from.max(0)), false);
+        self.changes_from(view, Revision::main(from.max(0)), to, visit)
+    }
+
+    /// As [`Snapshot::changes`], but it may begin within a main revision.
+    ///
+    /// # Errors
+    /// As [`Snapshot::changes`].
+    pub fn changes_from(
+        &self,
+        view: &dyn View,
+        from: Revision,
+        to: i64,
+        visit: &mut dyn FnMut(Revision, bool, &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        let low = revision_key(from.max(Revision::default()), false);
         let high = revision_key(Revision::main(to.saturating_add(1)), false);
         let mut last = None;
         let mut damaged = None;
@@ -48,7 +62,7 @@ impl Snapshot {
         // The view may be newer than the snapshot and hold some of these already.
         let start = match last {
             Some(last) => Revision { sub: last.sub.saturating_add(1), ..last },
-            None => Revision::main(from),
+            None => from,
         };
         for overlay in self.committing.iter().chain([&self.pending]) {
             for change in overlay.since(start).take_while(|change| change.revision.main <= to) {

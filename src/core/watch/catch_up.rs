@@ -1,250 +1,213 @@
-//! Catching up: unsynced watchers read history, many in a single scan.
+//! Catching up: unsynced watchers read history, many in a single [`Scan`].
+//!
+//! The store moves on during a scan. So the hub keeps the newest changes meanwhile, and replays them to the watchers
+//! that come back. Otherwise no watcher would get synced under steady writes.
 
-use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
+use std::sync::Arc;
 
+use rustc_hash::{FxHashMap, FxHashSet};
+
+use super::encoder::{Payloads, Positions};
 use super::index::{Index, Slot};
-use super::response::Changes;
+use super::scan::{Reader, Scan};
 use super::{Hub, State, StreamId};
-use crate::event::{Event, History, HistoryError};
+use crate::event::{EventBatch, History};
 
-/// Distinct revisions in one response of a watcher that catches up.
-const CATCH_UP_REVISIONS: usize = 1000;
 /// Watchers that share one scan of history.
-const CATCH_UP_WATCHERS: usize = 512;
-/// So many bytes of a change cost as much budget as another change. With values of a MiB, a pass would otherwise read
-/// gigabytes while live events wait, and keep them if many watchers want them.
-const CHANGE_BYTES: usize = 4 << 10;
+const SCAN_WATCHERS: usize = 512;
 
-impl Hub {
-    /// Whether [`Hub::catch_up`] has work now.
-    pub fn has_backlog(&self) -> bool {
-        !self.ready.is_empty()
+/// The newest changes that the hub has got.
+#[derive(Debug)]
+pub(super) struct Tail {
+    /// No change from this revision on is missing.
+    from: i64,
+    /// Each batch with the store's revision after it.
+    batches: VecDeque<(i64, Arc<EventBatch>)>,
+    pub(super) bytes: usize,
+}
+
+impl Tail {
+    pub(super) fn after(revision: i64) -> Self {
+        Tail { from: revision + 1, batches: VecDeque::new(), bytes: 0 }
     }
 
-    /// Moves unsynced watchers forward through the history, until about `budget` changes were read. A large change
-    /// counts as several. Answers whether more work is possible at once. Watchers whose stream has no room wait for
-    /// [`Hub::delivered`] instead.
+    pub(super) fn push(&mut self, revision: i64, batch: &Arc<EventBatch>, bytes_max: usize) {
+        self.bytes += batch.bytes();
+        self.batches.push_back((revision, batch.clone()));
+        while self.bytes >= bytes_max
+            && let Some((revision, oldest)) = self.batches.pop_front()
+        {
+            self.from = revision + 1;
+            self.bytes -= oldest.bytes();
+        }
+    }
+}
+
+impl Hub {
+    /// Whether [`Hub::begin_scan`] has work now. Watchers whose stream has no room wait for [`Hub::delivered`] instead.
+    pub fn has_backlog(&self) -> bool {
+        !self.ready.is_empty() && self.scanning.is_none()
+    }
+
+    /// The memory for the first step of a scan.
+    pub fn scan_bytes(&self) -> usize {
+        self.window().min(self.response_bytes())
+    }
+
+    /// A scan of about `budget` changes for the next unsynced watchers. A large change counts as several. There is no
+    /// other scan until this one was given to [`Hub::end_scan`] or [`Hub::set_aside`].
     ///
-    /// # Errors
-    /// The errors of the history, other than a compaction. The hub is unusable afterwards, and the member stops.
     /// # Panics
     /// If the view of the history is older than the hub's revision.
-    pub fn catch_up(&mut self, history: &dyn History, budget: usize) -> Result<bool, HistoryError> {
+    pub fn begin_scan(&mut self, history: &dyn History, budget: usize) -> Option<Scan> {
         let current = history.revision();
         assert!(current >= self.revision, "history is at least as new as the changes told of");
         self.compacted(history.compact_revision());
-        let mut left = budget;
-        while !self.ready.is_empty() && left > 0 {
-            let round = self.choose(current);
-            if round.is_empty() {
-                self.cursor = i64::MIN;
-                continue;
+        while self.has_backlog() {
+            self.turns += 1;
+            let id = self.turns;
+            let (readers, index) = self.choose(id, current);
+            if !readers.is_empty() {
+                self.scanning = Some(id);
+                return Some(Scan::new(id, readers, index, current, budget));
             }
-            self.round(round, current, history, &mut left)?;
-            // A round that finds no changes costs budget too.
-            left = left.saturating_sub(1);
+            self.cursor = i64::MIN;
         }
-        Ok(!self.ready.is_empty())
+        None
     }
 
-    /// Takes up to 512 watchers at and above the cursor out of `ready`, by ascending revision. On the way, it marks
-    /// watchers that miss nothing as synced, and watchers without room as blocked.
-    fn choose(&mut self, current: i64) -> Vec<Slot> {
-        let mut chosen = Vec::new();
+    /// Takes watchers at and above the cursor out of `ready`, by ascending revision. On the way, it marks watchers that
+    /// miss nothing as synced, and watchers without room as blocked.
+    fn choose(&mut self, id: u64, current: i64) -> (Vec<Reader>, Index) {
+        let (mut readers, mut index) = (Vec::new(), Index::new(&mut self.random));
         let mut taken: FxHashMap<StreamId, usize> = FxHashMap::default();
-        while chosen.len() < CATCH_UP_WATCHERS
+        while readers.len() < SCAN_WATCHERS
             && let Some(&(next, slot)) = self.ready.range((self.cursor, 0)..).next()
         {
             self.ready.remove(&(next, slot));
+            let stream = self.watcher(slot).stream;
+            let (taken, room) = (taken.entry(stream).or_default(), self.room_for_scan(stream));
             let watcher = self.watchers[slot as usize].as_mut().expect("a ready slot is in use");
             if next > current {
                 watcher.state = State::Synced;
-                self.synced.insert(&watcher.keys, (watcher.stream, slot));
-                continue;
-            }
-            // Each watcher may need a response. So no watcher is read for whose response could not be sent.
-            let taken = taken.entry(watcher.stream).or_default();
-            let stream = &self.streams[&watcher.stream];
-            if *taken < stream.room(&self.options) {
+                self.synced.insert(&watcher.keys, (stream, slot));
+                self.unblock(stream);
+            } else if *taken < room {
+                // Each watcher may need a response.
                 *taken += 1;
-                chosen.push(slot);
+                watcher.state = State::Reading(id);
+                self.reading += 1;
+                index.insert(&watcher.keys, (stream, readers.len() as Slot));
+                let (filter, matched) = (watcher.filter, Positions::default());
+                readers.push(Reader { slot, stream, next, filter, matched });
             } else {
                 self.block(slot);
             }
         }
-        chosen
+        (readers, index)
     }
 
-    /// A scan of history for the chosen watchers.
-    fn round(
-        &mut self,
-        chosen: Vec<Slot>,
-        current: i64,
-        history: &dyn History,
-        budget: &mut usize,
-    ) -> Result<(), HistoryError> {
-        let mut scan = Scan::new(self, &chosen);
-        let from = scan.start(self);
-        let read = history.changes(from, current, &mut |event| scan.visit(self, event, budget));
-        let (events, ends, scanned) = scan.finish(current);
-        match read {
-            Ok(()) => {}
-            Err(HistoryError::Compacted { compacted, .. }) if from < compacted => {
-                // The compaction happened during the scan. Nothing was sent, so the watchers that can still be served
-                // try again.
-                for &slot in &chosen {
-                    let watcher = self.watchers[slot as usize].as_mut().expect("chosen, in use");
-                    watcher.matched.clear();
-                    self.ready.insert((watcher.next, slot));
+    /// The first step of `scan` has found a large revision. The watchers that do not need it go on in other scans.
+    /// Answers the streams of the others. The scan may be dropped once these are closed.
+    pub fn set_aside(&mut self, scan: &Scan) -> Vec<StreamId> {
+        self.allow_next_scan(scan);
+        let mut streams = Vec::new();
+        for reader in &scan.readers {
+            if reader.next > scan.last {
+                if self.take_back(scan.id, reader.slot) {
+                    self.ready.insert((reader.next, reader.slot));
                 }
-                self.compacted(compacted);
-                return Ok(());
+            } else if let Some(stream) = self.streams.get_mut(&reader.stream) {
+                stream.large_scan = Some(scan.id);
+                streams.push(reader.stream);
             }
-            Err(error) => return Err(error),
         }
+        streams
+    }
 
-        let mut changes = Changes::new(&events);
-        for (&slot, end) in chosen.iter().zip(ends) {
-            let watcher = self.watchers[slot as usize].as_mut().expect("chosen, in use");
-            let next = end.unwrap_or(scanned).saturating_add(1).max(watcher.next);
-            watcher.next = next;
-            let stream = watcher.stream;
-            if next > current {
-                watcher.state = State::Synced;
-                self.synced.insert(&watcher.keys, (watcher.stream, slot));
-            } else {
-                self.ready.insert((next, slot));
+    fn allow_next_scan(&mut self, scan: &Scan) {
+        self.scanning.take_if(|id| *id == scan.id);
+        // The watchers that were served now need `last + 1`. Those ahead of them come first.
+        self.cursor = if scan.last < scan.current { scan.last + 2 } else { i64::MIN };
+    }
+
+    /// Answers whether the watcher was still in the scan. The caller then has to put it into a table.
+    fn take_back(&mut self, scan: u64, slot: Slot) -> bool {
+        match &mut self.watchers[slot as usize] {
+            Some(watcher) if watcher.state == State::Reading(scan) => {
+                watcher.state = State::Ready;
+                self.reading -= 1;
+                true
             }
-            if !watcher.matched.is_empty() {
-                let events = changes.encoded(&mut watcher.matched, watcher.prev_kv, history)?;
-                self.send(slot, current, events);
+            _ => false,
+        }
+    }
+
+    /// Sends what a finished scan has read.
+    pub fn end_scan(&mut self, scan: Scan, history: &dyn History) {
+        self.allow_next_scan(&scan);
+        let mut payloads = Payloads::new(&scan.batch, true);
+        let (mut served, mut caught_up) = (FxHashSet::default(), Vec::new());
+        for Reader { slot, stream, next, matched, .. } in scan.readers {
+            if let Some(open) = self.streams.get_mut(&stream) {
+                open.large_scan.take_if(|id| *id == scan.id);
+            }
+            if !self.take_back(scan.id, slot) {
+                self.unblock(stream);
+                continue;
+            }
+            let is_sent = matched.is_empty() || {
+                // The stream had room when the scan began. Its synced watchers must not take that each time.
+                let has_room = served.insert(stream) || self.has_capacity(stream);
+                let room = if has_room { usize::MAX } else { 0 };
+                self.tell(slot, scan.current, matched, &mut payloads, room, history)
+            };
+            if is_sent {
+                let next = next.max(scan.last + 1);
+                self.watcher_mut(slot).next = next;
+                if next > scan.current && next >= self.tail.from {
+                    caught_up.push(slot);
+                } else {
+                    self.ready.insert((next, slot));
+                }
+            } else {
+                self.block(slot);
             }
             self.unblock(stream);
         }
-        self.cursor = scanned.saturating_add(1);
-        Ok(())
-    }
-}
-
-/// The result of a round's reading. The watchers' matches count into `events`.
-struct Scan {
-    /// Watchers by ascending revision, and the position of each slot among them.
-    chosen: Vec<Slot>,
-    positions: FxHashMap<Slot, usize>,
-    index: Index,
-    /// Changes that some watcher matched.
-    events: Vec<Event>,
-    progress: Vec<Progress>,
-    /// The revision being read, its first event in `events`, and the watchers it touched.
-    main: i64,
-    touched: Vec<usize>,
-    /// The number of watchers in `chosen` that need the revision being read, or had it.
-    entered: usize,
-    /// The number of those watchers that are not full.
-    active: usize,
-    bytes_max: usize,
-    /// The revision at which the scan stopped by itself: everything below it was read whole.
-    stopped: Option<i64>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Progress {
-    revisions: usize,
-    bytes: usize,
-    /// The last revision that went into a full response.
-    end: Option<i64>,
-    touched: bool,
-}
-
-impl Scan {
-    fn new(hub: &mut Hub, chosen: &[Slot]) -> Self {
-        let mut index = Index::new(&mut hub.random);
-        for &slot in chosen {
-            let watcher = hub.watchers[slot as usize].as_ref().expect("chosen, in use");
-            index.insert(&watcher.keys, (watcher.stream, slot));
+        self.replay_tail(&caught_up, scan.current, history);
+        if let Some(revision) = scan.compacted {
+            self.compacted(revision);
         }
-        Scan {
-            positions: chosen.iter().enumerate().map(|(at, slot)| (*slot, at)).collect(),
-            progress: vec![Progress::default(); chosen.len()],
-            chosen: chosen.to_vec(),
-            index,
-            events: Vec::new(),
-            main: i64::MIN,
-            touched: Vec::new(),
-            entered: 0,
-            active: 0,
-            bytes_max: hub.response_bytes(),
-            stopped: None,
+        if self.reading == 0 {
+            self.tail = Tail::after(self.revision);
         }
     }
 
-    /// The revision that the first watcher needs.
-    fn start(&self, hub: &Hub) -> i64 {
-        self.next_of(hub, 0).expect("a round has watchers")
-    }
-
-    fn next_of(&self, hub: &Hub, position: usize) -> Option<i64> {
-        let slot = *self.chosen.get(position)?;
-        Some(hub.watchers[slot as usize].as_ref().expect("chosen, in use").next)
-    }
-
-    fn visit(&mut self, hub: &mut Hub, event: Event, budget: &mut usize) -> bool {
-        let main = event.revision.main;
-        if main != self.main {
-            self.end_revision();
-            while self.next_of(hub, self.entered).is_some_and(|next| next <= main) {
-                self.entered += 1;
-                self.active += 1;
-            }
-            // At least one revision is read, so that every round gets on.
-            if self.active == 0 || (*budget == 0 && self.main != i64::MIN) {
-                self.stopped = Some(main - 1);
-                return false;
-            }
-            self.main = main;
+    /// Makes watchers synced that miss only changes of the tail above revision `after`.
+    fn replay_tail(&mut self, slots: &[Slot], after: i64, history: &dyn History) {
+        if slots.is_empty() {
+            return;
         }
-        *budget = budget.saturating_sub(1 + event.kv.0.len() / CHANGE_BYTES);
-        let at = self.events.len() as u32;
-        let Scan { index, positions, progress, touched, .. } = self;
-        let mut wanted = false;
-        index.matching(&event.key, &mut |slot| {
-            let watcher = hub.watchers[slot as usize].as_mut().expect("chosen, in use");
-            let position = positions[&slot];
-            let progress = &mut progress[position];
-            if progress.end.is_none() && watcher.wants(&event) {
-                wanted = true;
-                watcher.matched.push(at);
-                progress.bytes += event.kv.0.len();
-                if !std::mem::replace(&mut progress.touched, true) {
-                    touched.push(position);
-                }
-            }
-        });
-        if wanted {
-            self.events.push(event);
+        // The other synced watchers have had these changes.
+        let others = std::mem::replace(&mut self.synced, Index::new(&mut self.random));
+        slots.iter().for_each(|slot| self.watcher_mut(*slot).state = State::Synced);
+        self.index_synced(slots);
+        let batches = std::mem::take(&mut self.tail.batches);
+        for (_, batch) in batches.iter().filter(|(revision, _)| *revision > after) {
+            self.publish(batch, history);
         }
-        true
+        (self.tail.batches, self.synced) = (batches, others);
+        self.index_synced(slots);
     }
 
-    /// The revision being read is complete: counts it, and closes the responses that it filled.
-    fn end_revision(&mut self) {
-        for position in self.touched.drain(..) {
-            let progress = &mut self.progress[position];
-            progress.touched = false;
-            progress.revisions += 1;
-            if progress.revisions == CATCH_UP_REVISIONS || progress.bytes >= self.bytes_max {
-                progress.end = Some(self.main);
-                self.active -= 1;
+    fn index_synced(&mut self, slots: &[Slot]) {
+        for &slot in slots {
+            let watcher = self.watchers[slot as usize].as_ref().expect("taken back just now");
+            if watcher.state == State::Synced {
+                self.synced.insert(&watcher.keys, (watcher.stream, slot));
             }
         }
-    }
-
-    /// The events that were read, the end of each full response, and the revision up to which all other watchers have
-    /// read.
-    fn finish(mut self, current: i64) -> (Vec<Event>, Vec<Option<i64>>, i64) {
-        self.end_revision();
-        let scanned = self.stopped.unwrap_or(current);
-        let ends = self.progress.iter().map(|progress| progress.end).collect();
-        (self.events, ends, scanned)
     }
 }

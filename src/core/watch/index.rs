@@ -3,12 +3,14 @@
 use std::collections::HashMap;
 use std::collections::hash_map::{DefaultHasher, Entry};
 use std::hash::{BuildHasher, Hasher};
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use fastrand::Rng;
 
 use super::watcher_group::{WatcherGroup, WatcherRef};
+use crate::event::Event;
 
 /// A watcher's place in the hub's table.
 pub(super) type Slot = u32;
@@ -91,17 +93,41 @@ impl Index {
         assert!(known, "a watcher is removed from the index that has it");
     }
 
-    /// Calls `visit` with every watcher that follows `key`, once.
-    pub(super) fn matching(&self, key: &[u8], visit: &mut dyn FnMut(Slot)) {
-        self.watcher_groups(key, &mut |watcher_group| watcher_group.slots().for_each(&mut *visit));
+    /// Calls `visit` with every watcher that follows the key of `event`, once.
+    pub(super) fn matching(&self, event: &Event, visit: &mut dyn FnMut(Slot)) {
+        let run = std::slice::from_ref(event);
+        self.watcher_groups(run, &mut |watchers, _| watchers.slots().for_each(&mut *visit));
     }
 
-    /// The same, with all watchers of a key or a range at once.
-    pub(super) fn watcher_groups(&self, key: &[u8], visit: &mut dyn FnMut(&WatcherGroup)) {
-        if let Some(watchers) = self.keys.get(key) {
-            visit(watchers);
+    /// Calls `visit` with the watchers of each key or range, and with the part of `run` that they follow, if any.
+    /// `run` has ascending keys. So the deletion of a large range costs a binary search for each key or range that is
+    /// watched.
+    pub(super) fn watcher_groups(
+        &self,
+        run: &[Event],
+        visit: &mut dyn FnMut(&WatcherGroup, Range<usize>),
+    ) {
+        if self.keys.capacity() * (1 + run.len().ilog2() as usize) < run.len() {
+            for (key, watchers) in &self.keys {
+                if let Ok(at) = run.binary_search_by(|event| event.key.cmp(key)) {
+                    visit(watchers, at..at + 1);
+                }
+            }
+        } else {
+            for (at, event) in run.iter().enumerate() {
+                if let Some(watchers) = self.keys.get(&event.key) {
+                    visit(watchers, at..at + 1);
+                }
+            }
         }
-        self.ranges.matching(self.ranges.root, key, visit);
+        let (first, last) = (&run[0].key, &run[run.len() - 1].key);
+        self.ranges.overlapping(self.ranges.root, first, last, &mut |node| {
+            let start = run.partition_point(|event| event.key < node.from);
+            let end = run.partition_point(|event| node.end.is_above(&event.key));
+            if start < end {
+                visit(&node.watchers, start..end);
+            }
+        });
     }
 
     pub(super) fn clear(&mut self) {
@@ -284,17 +310,18 @@ impl Ranges {
         self.node_mut(at).furthest = furthest;
     }
 
-    fn matching(&self, at: u32, key: &[u8], visit: &mut dyn FnMut(&WatcherGroup)) {
-        if at == NIL || !self.node(self.node(at).furthest).end.is_above(key) {
+    /// Visits the ranges of a subtree that overlap `first..=last`.
+    fn overlapping(&self, at: u32, first: &[u8], last: &[u8], visit: &mut dyn FnMut(&Node)) {
+        if at == NIL || !self.node(self.node(at).furthest).end.is_above(first) {
             return;
         }
         let node = self.node(at);
-        self.matching(node.left, key, visit);
-        if &node.from[..] <= key {
-            if node.end.is_above(key) {
-                visit(&node.watchers);
+        self.overlapping(node.left, first, last, visit);
+        if &node.from[..] <= last {
+            if node.end.is_above(first) {
+                visit(node);
             }
-            self.matching(node.right, key, visit);
+            self.overlapping(node.right, first, last, visit);
         }
     }
 }
@@ -302,10 +329,15 @@ impl Ranges {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::event::EventKind;
     use crate::watch::StreamId;
 
     fn bytes(n: u64) -> Bytes {
         Bytes::from(format!("{n:02}"))
+    }
+
+    fn deletion(key: Bytes) -> Event {
+        Event { key, revision: Default::default(), kind: EventKind::Delete, kv: Default::default() }
     }
 
     fn listed(slot: Slot) -> WatcherRef {
@@ -343,7 +375,15 @@ mod tests {
                 }
                 let key = bytes(random.u64(..60));
                 let mut found = Vec::new();
-                index.matching(&key, &mut |slot| found.push(slot));
+                let keys =
+                    (0..60).map(bytes).filter(|other| *other == key || random.u64(..20) == 0);
+                let run: Vec<Event> = keys.map(deletion).collect();
+                index.watcher_groups(&run, &mut |watchers, part| {
+                    assert!(!part.is_empty());
+                    if run[part].iter().any(|event| event.key == key) {
+                        found.extend(watchers.slots());
+                    }
+                });
                 found.sort_unstable();
                 let mut expect: Vec<Slot> = all
                     .iter()
@@ -369,7 +409,8 @@ mod tests {
         }
         assert!(depth(&ranges, ranges.root) < 60);
         let mut found = Vec::new();
-        ranges.matching(ranges.root, b"/registry/000700/x", &mut |all| found.extend(all.slots()));
+        let key = b"/registry/000700/x";
+        ranges.overlapping(ranges.root, key, key, &mut |node| found.extend(node.watchers.slots()));
         assert_eq!(found, [700]);
     }
 }

@@ -20,34 +20,44 @@
 //!      └───────────► synced         blocked ─────┘ ◄───────────────┘
 //! ```
 //!
-//! A stream has room for a fixed number of responses, and of bytes, in flight. A change that finds no room is not kept.
-//! Its watcher remembers the revision from which it must read history. So a slow client costs no more memory than its
-//! responses in flight.
+//! A stream has a window of bytes in flight (`window.rs`). A change that finds no room is not kept. Its watcher
+//! remembers the revision from which it must read history. So a slow client costs no more memory than its window.
+//!
+//! The hub never reads the disk, and does no long work. It hands such work out as a [`Job`]: a [`Scan`] of history, or
+//! the [`Encoder`] of a response, which keeps its place in its stream.
 //!
 //! **Invariant.** An unsynced watcher was sent everything below its `next`, a synced watcher everything up to the hub's
 //! revision. Responses of a stream leave in the order in which they were decided, whatever their kind.
 
 mod catch_up;
+mod encoder;
 mod index;
 mod progress;
+mod publish;
 mod requests;
 mod response;
+mod scan;
 #[cfg(test)]
 mod tests;
 mod watcher_group;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use fastrand::Rng;
-use quorate_proto::etcdserverpb::WatchResponse;
 use rustc_hash::FxHashMap;
 
+use self::catch_up::Tail;
+use self::encoder::Positions;
+pub use self::encoder::{Encoder, Selection};
 use self::index::{Index, Keys, Slot};
-use self::response::{Changes, compacted_response, fragments};
-pub use self::response::{EncodedEvents, Response};
+use self::response::compacted_response;
+pub use self::response::{EncodedEvents, Payload, Response};
+pub use self::scan::Scan;
 use self::watcher_group::StreamGroup;
+use self::window::{InFlight, WINDOW_MAX};
+pub use self::window::{WINDOW_MIN, window};
 use super::event::{Event, EventKind, History, HistoryError};
-use super::header::header;
 use super::types::Uptime;
 
 /// The id in a refusal and in the answer to a progress request.
@@ -64,6 +74,26 @@ pub struct StreamId(pub u64);
 /// Why a watch is refused by access control, in the words that the client is sent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CancelReason(pub String);
+
+/// Work that may read the disk. It is done in slices, and asks for memory between them.
+pub trait Job {
+    /// Does a slice, after which the job holds at most `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// If the history cannot be read. The job is unusable afterwards.
+    fn step(&mut self, history: &dyn History, bytes_max: usize) -> Result<Step, HistoryError>;
+
+    /// The bytes that the job holds.
+    fn bytes(&self) -> usize;
+}
+
+/// The state of a [`Job`] after a slice.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    Done,
+    /// The next slice gets on if the job may hold so many bytes.
+    Needs(usize),
+}
 
 /// Settings of a [`Hub`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,8 +116,9 @@ impl Default for HubOptions {
         HubOptions {
             progress_interval_ms: 10 * 60 * 1000,
             max_request_bytes: 1536 * 1024,
-            stream_capacity: 128,
-            stream_bytes: 16 * 1024 * 1024,
+            // One batch of the applier can have thousands of revisions. The window bounds the memory.
+            stream_capacity: 1 << 16,
+            stream_bytes: WINDOW_MAX,
         }
     }
 }
@@ -108,7 +139,7 @@ pub struct HubStats {
 /// All watchers of one member.
 ///
 /// The history handed to a method is the store's newest published view: at least as new as the changes that the hub has
-/// got, and possibly newer.
+/// got, and possibly newer. The hub asks it for no changes, and it may refuse values that are not in memory.
 #[derive(Debug)]
 pub struct Hub {
     options: HubOptions,
@@ -121,16 +152,25 @@ pub struct Hub {
     synced: Index,
     /// Unsynced watchers whose stream may have room, by the next revision they need.
     ready: BTreeSet<(i64, Slot)>,
-    /// The place in `ready` where the next round begins. It goes up and then starts over. So a watcher that is far
+    /// The place in `ready` where the next scan begins. It goes up and then starts over. So a watcher that is far
     /// behind holds up no other watcher, and is never passed over.
     cursor: i64,
     /// Unsynced watchers whose stream has no room, likewise.
     blocked: BTreeSet<(i64, Slot)>,
-    /// Orders blocked watchers: the first to block is served first.
+    starved: BTreeSet<StreamId>,
+    /// The number of watchers in scans.
+    reading: usize,
+    /// The scan that the next scan waits for.
+    scanning: Option<u64>,
+    tail: Tail,
+    spare: usize,
+    /// The bytes of responses in flight without their payloads.
+    overhead: usize,
+    /// Numbers scans, and orders blocked watchers: the first to block is served first.
     turns: u64,
     timers: BTreeSet<(Uptime, StreamId)>,
     /// Responses that were not drained yet.
-    out: Vec<(StreamId, Response)>,
+    out: Vec<(StreamId, Response<Payload>)>,
     /// Watchers touched by the revision at hand; empty between calls.
     touched: Vec<StreamGroup>,
     events_sent: u64,
@@ -150,6 +190,8 @@ struct Stream {
     /// Where the last response was put into the hub's `out`. It may have left since.
     last_out: usize,
     blocked: BTreeSet<(u64, Slot)>,
+    /// The scan of a large revision that its other unsynced watchers wait for. Each such scan holds memory.
+    large_scan: Option<u64>,
     /// Watchers that asked for progress notices.
     notified: usize,
     interval_ms: u64,
@@ -157,33 +199,10 @@ struct Stream {
     timer: Option<Uptime>,
 }
 
-/// A response on its way.
-#[derive(Clone, Copy, Debug)]
-struct InFlight {
-    events: usize,
-    bytes: usize,
-}
-
 impl Stream {
     /// Whether a new watcher cannot have this ID.
     fn is_taken(&self, id: i64) -> bool {
         self.watchers.contains_key(&id) || self.compacted.contains(&id)
-    }
-
-    /// How many more responses may be sent.
-    fn room(&self, options: &HubOptions) -> usize {
-        match self.bytes_in_flight < options.stream_bytes {
-            true => options.stream_capacity.saturating_sub(self.in_flight.len()),
-            false => 0,
-        }
-    }
-
-    /// Counts what was added to the last response.
-    fn count(&mut self, events: usize, bytes: usize) {
-        let last = self.in_flight.back_mut().expect("it is on its way");
-        last.events += events;
-        last.bytes += bytes;
-        self.bytes_in_flight += bytes;
     }
 }
 
@@ -198,32 +217,39 @@ struct Watcher {
     /// watcher.
     next: i64,
     state: State,
-    put: bool,
-    delete: bool,
+    filter: Filter,
     prev_kv: bool,
     fragment: bool,
     progress_notify: bool,
     /// Whether no event was sent since the last progress tick. Only kept with `progress_notify`.
     quiet: bool,
     /// The matching changes for this watcher; empty between calls.
-    matched: Vec<u32>,
+    matched: Positions,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
     Synced,
     Ready,
+    /// The watcher is in the scan with this number.
+    Reading(u64),
     /// The watcher is in its stream's `blocked`, under this turn.
     Blocked(u64),
 }
 
-impl Watcher {
-    fn wants(&self, event: &Event) -> bool {
-        event.revision.main >= self.next
-            && match event.kind {
-                EventKind::Put { .. } => self.put,
-                EventKind::Delete => self.delete,
-            }
+/// The kinds of changes that a watcher wants.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Filter {
+    put: bool,
+    delete: bool,
+}
+
+impl Filter {
+    fn admits(self, event: &Event) -> bool {
+        match event.kind {
+            EventKind::Put { .. } => self.put,
+            EventKind::Delete => self.delete,
+        }
     }
 }
 
@@ -247,6 +273,12 @@ impl Hub {
             ready: BTreeSet::new(),
             cursor: i64::MIN,
             blocked: BTreeSet::new(),
+            starved: BTreeSet::new(),
+            reading: 0,
+            scanning: None,
+            tail: Tail::after(revision),
+            spare: usize::MAX,
+            overhead: 0,
             turns: 0,
             timers: BTreeSet::new(),
             out: Vec::new(),
@@ -274,6 +306,7 @@ impl Hub {
                 bytes_in_flight: 0,
                 last_out: 0,
                 blocked: BTreeSet::new(),
+                large_scan: None,
                 notified: 0,
                 interval_ms,
                 opened: now,
@@ -290,18 +323,20 @@ impl Hub {
         for id in ids {
             self.remove(stream, id);
         }
+        self.delivered(stream, self.streams[&stream].in_flight.len());
         let ended = self.streams.remove(&stream).expect("just seen");
-        self.pending_events -= ended.in_flight.iter().map(|r| r.events as u64).sum::<u64>();
         if let Some(at) = ended.timer {
             self.timers.remove(&(at, stream));
         }
         self.out.retain(|(to, _)| *to != stream);
     }
 
-    /// Whether a stream has room for a response, so that its next request should be read. Answers to requests are sent
-    /// even without room, so this check is what holds up a client that sends requests and reads no answers.
-    pub fn has_capacity(&self, stream: StreamId) -> bool {
-        self.streams.get(&stream).is_some_and(|s| s.room(&self.options) > 0)
+    fn watcher(&self, slot: Slot) -> &Watcher {
+        self.watchers[slot as usize].as_ref().expect("a listed slot is in use")
+    }
+
+    fn watcher_mut(&mut self, slot: Slot) -> &mut Watcher {
+        self.watchers[slot as usize].as_mut().expect("a listed slot is in use")
     }
 
     /// Takes a watcher out of every table. Answers whether the watcher existed.
@@ -313,6 +348,7 @@ impl Hub {
         match watcher.state {
             State::Synced => self.synced.remove(&watcher.keys, (watcher.stream, slot)),
             State::Ready => drop(self.ready.remove(&(watcher.next, slot))),
+            State::Reading(_) => self.reading -= 1,
             State::Blocked(turn) => {
                 from.blocked.remove(&(turn, slot));
                 self.blocked.remove(&(watcher.next, slot));
@@ -329,217 +365,12 @@ impl Hub {
         true
     }
 
-    /// Takes the changes that were just applied. They belong to whole main revisions, in order, all above the revisions
-    /// of earlier calls. `revision` is the store's current revision after them.
-    ///
-    /// # Errors
-    /// The error of reading a previous value. The hub is unusable afterwards, and the member stops.
-    /// # Panics
-    /// If the revisions are out of order.
-    pub fn events(
-        &mut self,
-        revision: i64,
-        events: &[Event],
-        history: &dyn History,
-    ) -> Result<(), HistoryError> {
-        assert!(events.is_sorted_by(|a, b| a.revision < b.revision), "changes come in order");
-        for changes in events.chunk_by(|a, b| a.revision.main == b.revision.main) {
-            let main = changes[0].revision.main;
-            assert!(self.revision < main && main <= revision, "each revision is told of once");
-            self.publish(main, changes, history)?;
-            self.revision = main;
-        }
-        assert!(self.revision <= revision, "the revision does not go back");
-        self.revision = revision;
-        Ok(())
-    }
-
-    /// Sends the changes of one revision to the synced watchers.
-    fn publish(
-        &mut self,
-        main: i64,
-        events: &[Event],
-        history: &dyn History,
-    ) -> Result<(), HistoryError> {
-        let mut touched = std::mem::take(&mut self.touched);
-        for (at, event) in events.iter().enumerate() {
-            let watchers = &mut self.watchers;
-            self.synced.watcher_groups(&event.key, &mut |watcher_group| {
-                for group in watcher_group.groups(watchers, main) {
-                    let first =
-                        watchers[group.first as usize].as_mut().expect("an indexed slot is in use");
-                    if first.wants(event) {
-                        if first.matched.is_empty() {
-                            touched.push(group.clone());
-                        }
-                        first.matched.push(at as u32);
-                    }
-                }
-            });
-        }
-        let mut changes = Changes::new(events);
-        for group in touched.drain(..) {
-            if self.tell(group.first, main, &mut changes, history)? {
-                self.tell_others(&group);
-                continue;
-            }
-            for slot in group.slots() {
-                let watcher = self.watchers[slot as usize].as_mut().expect("touched just now");
-                watcher.matched.clear();
-                watcher.next = main;
-                self.synced.remove(&watcher.keys, (watcher.stream, slot));
-                self.block(slot);
-            }
-        }
-        self.touched = touched;
-        Ok(())
-    }
-
-    /// Adds the other watchers of a group to the response that its first watcher has just got.
-    fn tell_others(&mut self, group: &StreamGroup) {
-        let Some(others) = &group.others else { return };
-        let first = self.watchers[group.first as usize].as_ref().expect("told just now");
-        let stream = self.streams.get_mut(&first.stream).expect("a watcher's stream is open");
-        let (_, last) = &mut self.out[stream.last_out];
-        last.others.extend(&others.ids);
-        let events = others.ids.len() * last.events.count();
-        stream.count(events, size_of_val(&others.ids[..]));
-        self.events_sent += events as u64;
-        self.pending_events += events as u64;
-        if first.progress_notify {
-            for slot in &others.slots {
-                self.watchers[*slot as usize].as_mut().expect("an indexed slot is in use").quiet =
-                    false;
-            }
-        }
-    }
-
-    /// Sends a watcher its matching changes, which are of revision `main`. Answers whether there was room for them.
-    fn tell(
-        &mut self,
-        slot: Slot,
-        main: i64,
-        changes: &mut Changes,
-        history: &dyn History,
-    ) -> Result<bool, HistoryError> {
-        let watcher = self.watchers[slot as usize].as_ref().expect("touched just now");
-        let stream = watcher.stream;
-        // Nothing is read and encoded for a stream without room.
-        if !changes.are_encoded(&watcher.matched, watcher.prev_kv) && !self.has_capacity(stream) {
-            return Ok(false);
-        }
-        let watcher = self.watchers[slot as usize].as_mut().expect("touched just now");
-        let events = changes.encoded(&mut watcher.matched, watcher.prev_kv, history)?;
-        if self.share(slot, events) {
-            return Ok(true);
-        }
-        let has_capacity = self.has_capacity(stream);
-        if has_capacity {
-            self.respond(slot, main, events);
-        }
-        Ok(has_capacity)
-    }
-
-    /// Adds a watcher to the last response of its stream, if this response can carry the events to the watcher too.
-    /// Answers whether it can.
-    fn share(&mut self, slot: Slot, events: &EncodedEvents) -> bool {
-        let watcher = self.watchers[slot as usize].as_mut().expect("sent to a watcher in use");
-        let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");
-        let Some((to, last)) = self.out.get_mut(stream.last_out) else { return false };
-        // The watcher may want a large response in fragments.
-        if *to != watcher.stream || watcher.fragment || !last.events.is(events) {
-            return false;
-        }
-        watcher.quiet = false;
-        last.others.push_back(watcher.id);
-        stream.count(events.count(), size_of::<i64>());
-        self.events_sent += events.count() as u64;
-        self.pending_events += events.count() as u64;
-        true
-    }
-
-    /// Sends a watcher these events. `revision` is that of the header.
-    fn send(&mut self, slot: Slot, revision: i64, events: &EncodedEvents) {
-        if !self.share(slot, events) {
-            self.respond(slot, revision, events);
-        }
-    }
-
-    /// Sends a watcher these events in a response that no other watcher has yet.
-    fn respond(&mut self, slot: Slot, revision: i64, events: &EncodedEvents) {
-        let watcher = self.watchers[slot as usize].as_mut().expect("sent to a watcher in use");
-        watcher.quiet = false;
-        let (stream, watch_id, fragment) = (watcher.stream, watcher.id, watcher.fragment);
-        let head = WatchResponse { header: header(revision), watch_id, ..Default::default() };
-        let response = Response { head, events: events.clone(), others: VecDeque::new() };
-        if fragment {
-            for part in fragments(response, self.response_bytes()) {
-                self.push(stream, part);
-            }
-        } else {
-            self.push(stream, response);
-        }
-    }
-
     fn response_bytes(&self) -> usize {
         self.options.max_request_bytes.saturating_add(FRAGMENT_OVERHEAD)
     }
 
-    fn push(&mut self, stream: StreamId, response: impl Into<Response>) {
-        let response = response.into();
-        let to = self.streams.get_mut(&stream).expect("responses go to open streams");
-        to.in_flight.push_back(InFlight { events: 0, bytes: 0 });
-        to.last_out = self.out.len();
-        to.count(response.events.count(), response.size());
-        self.events_sent += response.events.count() as u64;
-        self.pending_events += response.events.count() as u64;
-        self.out.push((stream, response));
-    }
-
-    /// The responses decided since the last call, in order. The shell sends each stream its own in
-    /// this order, and tells when they have left by [`Hub::delivered`].
-    pub fn drain(&mut self) -> impl Iterator<Item = (StreamId, Response)> + '_ {
-        self.out.drain(..)
-    }
-
-    /// `count` more responses of a stream have been handed to its connection, oldest first. Its
-    /// watchers that waited for room can catch up: see [`Hub::has_backlog`].
-    ///
-    /// # Panics
-    /// If more are delivered than were in flight.
-    pub fn delivered(&mut self, stream: StreamId, count: usize) {
-        let Some(from) = self.streams.get_mut(&stream) else { return };
-        for _ in 0..count {
-            let gone = from.in_flight.pop_front().expect("delivered what was in flight");
-            self.pending_events -= gone.events as u64;
-            from.bytes_in_flight -= gone.bytes;
-        }
-        self.unblock(stream);
-    }
-
-    fn block(&mut self, slot: Slot) {
-        let watcher = self.watchers[slot as usize].as_mut().expect("blocked while in use");
-        self.turns += 1;
-        watcher.state = State::Blocked(self.turns);
-        self.blocked.insert((watcher.next, slot));
-        let stream = self.streams.get_mut(&watcher.stream).expect("a watcher's stream is open");
-        stream.blocked.insert((self.turns, slot));
-    }
-
-    /// Lets as many watchers of a stream catch up as it has room for responses.
-    fn unblock(&mut self, stream: StreamId) {
-        let Some(from) = self.streams.get_mut(&stream) else { return };
-        for _ in 0..from.room(&self.options) {
-            let Some((_, slot)) = from.blocked.pop_first() else { return };
-            let watcher = self.watchers[slot as usize].as_mut().expect("a blocked slot is in use");
-            watcher.state = State::Ready;
-            self.blocked.remove(&(watcher.next, slot));
-            self.ready.insert((watcher.next, slot));
-        }
-    }
-
     /// History below `revision` is gone. Unsynced watchers that still needed some of it are cancelled. Synced watchers
-    /// have had all of it.
+    /// have had all of it, and a scan finds out by itself.
     pub fn compacted(&mut self, revision: i64) {
         let below = ..(revision, 0);
         let lost = self.ready.range(below).chain(self.blocked.range(below));
@@ -566,6 +397,7 @@ impl Hub {
     pub fn restored(&mut self, revision: i64) {
         let told = self.revision;
         self.synced.clear();
+        self.tail = Tail::after(revision);
         for (slot, watcher) in self.watchers.iter_mut().enumerate() {
             if let Some(watcher) = watcher
                 && watcher.state == State::Synced
@@ -588,7 +420,7 @@ impl Hub {
         HubStats {
             streams: self.streams.len(),
             watchers: self.watchers.len() - self.free.len(),
-            slow_watchers: self.ready.len() + self.blocked.len(),
+            slow_watchers: self.ready.len() + self.reading + self.blocked.len(),
             events_sent: self.events_sent,
             pending_events: self.pending_events,
         }

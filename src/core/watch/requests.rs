@@ -5,8 +5,9 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 
+use super::encoder::Positions;
 use super::index::{End, Keys, Slot};
-use super::{CancelReason, Hub, NO_WATCH, State, StreamId, Watcher};
+use super::{CancelReason, Filter, Hub, NO_WATCH, State, StreamId, Watcher};
 use crate::event::History;
 use crate::header::header;
 use crate::types::Uptime;
@@ -105,13 +106,15 @@ impl Hub {
             start,
             next: if synced { start.max(current + 1) } else { start },
             state: if synced { State::Synced } else { State::Ready },
-            put: !filtered(FilterType::Noput),
-            delete: !filtered(FilterType::Nodelete),
+            filter: Filter {
+                put: !filtered(FilterType::Noput),
+                delete: !filtered(FilterType::Nodelete),
+            },
             prev_kv: create.prev_kv,
             fragment: create.fragment,
             progress_notify: create.progress_notify,
             quiet: true,
-            matched: Vec::new(),
+            matched: Positions::default(),
         });
         if create.progress_notify {
             self.start_notices(stream, now);

@@ -11,14 +11,16 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::{KeyValue, KeyValueBytes, mvccpb};
 
+use super::encoder::{Format, Payloads};
 use super::index::End;
-use super::response::HEADER_RESERVE;
 use super::*;
+use crate::event::EventBatch;
 use crate::types::Revision;
 
 /// A store's past, kept whole: compaction only forbids to read it.
@@ -168,21 +170,81 @@ fn check_encoding(response: &Response) {
     assert_eq!(response.encoded_len(), expected.len() - lengths);
 }
 
-/// The responses that were decided since the last call, each with the messages to its watchers.
-fn responses(hub: &mut Hub) -> Vec<(StreamId, Vec<WatchResponse>)> {
-    let parsed = |(stream, response): (StreamId, Response)| {
-        check_encoding(&response);
-        (stream, messages(&response))
+/// Does the remaining slices of a job, with little more memory than it asks for.
+fn complete(job: &mut dyn Job, history: &dyn History) {
+    let mut bytes_max = job.bytes();
+    while let Step::Needs(bytes) = job.step(history, bytes_max).unwrap() {
+        assert!(job.bytes() <= bytes_max);
+        bytes_max = bytes + 300;
+    }
+}
+
+/// Does scans until no watcher is ready, or a single one with a small `budget`. Answers whether more work is possible.
+fn catch_up(hub: &mut Hub, history: &dyn History, budget: usize) -> Result<bool, HistoryError> {
+    while let Some(mut scan) = hub.begin_scan(history, budget) {
+        if scan.step(history, hub.scan_bytes())? != Step::Done {
+            hub.set_aside(&scan);
+            complete(&mut scan, history);
+        }
+        hub.end_scan(scan, history);
+        if budget < 1000 {
+            break;
+        }
+    }
+    Ok(hub.has_backlog())
+}
+
+/// The fragments of a response.
+fn encode(response: Response<Payload>, past: &Past) -> Vec<Response> {
+    let fragments = match &response.events {
+        Payload::Encoded(events) => vec![events.clone()],
+        Payload::Unencoded(selection) => {
+            let mut encoder = Encoder::new(selection.clone());
+            complete(&mut encoder, past);
+            encoder.finish()
+        }
     };
-    hub.drain().map(parsed).collect()
+    response.with_events(&fragments).inspect(check_encoding).collect()
+}
+
+/// The responses that were decided since the last call, each with the messages to its watchers.
+fn responses(hub: &mut Hub, past: &Past) -> Vec<(StreamId, Vec<WatchResponse>)> {
+    let parsed = |response| encode(response, past).iter().flat_map(messages).collect();
+    hub.drain().map(|(stream, response)| (stream, parsed(response))).collect()
+}
+
+/// History as the hub has it: without changes, and without the values of every third revision.
+struct InMemory<'a>(&'a Past);
+
+impl History for InMemory<'_> {
+    fn revision(&self) -> i64 {
+        self.0.revision
+    }
+
+    fn compact_revision(&self) -> i64 {
+        self.0.compacted
+    }
+
+    fn changes(
+        &self,
+        _: i64,
+        _: i64,
+        _: &mut dyn FnMut(Event) -> bool,
+    ) -> Result<(), HistoryError> {
+        panic!("the hub reads no history")
+    }
+
+    fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValueBytes>, HistoryError> {
+        if at % 3 == 0 { Err(HistoryError::NotInMemory) } else { self.0.value_at(key, at) }
+    }
 }
 
 /// The messages that were decided since the last call.
-fn drain(hub: &mut Hub) -> Vec<(StreamId, WatchResponse)> {
+fn drain(hub: &mut Hub, past: &Past) -> Vec<(StreamId, WatchResponse)> {
     let each = |(stream, messages): (StreamId, Vec<WatchResponse>)| {
         messages.into_iter().map(move |message| (stream, message))
     };
-    responses(hub).into_iter().flat_map(each).collect()
+    responses(hub, past).into_iter().flat_map(each).collect()
 }
 
 fn show(response: &WatchResponse) -> String {
@@ -266,7 +328,7 @@ impl Script {
         let changes = self.past.apply(ops);
         match &mut self.held {
             Some(held) => held.extend(changes),
-            None => self.hub.events(self.past.revision, &changes, &self.past).unwrap(),
+            None => self.hub.events(self.past.revision, &EventBatch::new(changes), &self.past),
         }
     }
 
@@ -326,7 +388,7 @@ impl Script {
             "hold" => self.held = Some(Vec::new()),
             "tell" => {
                 let held = self.held.take().unwrap();
-                self.hub.events(self.past.revision, &held, &self.past).unwrap();
+                self.hub.events(self.past.revision, &EventBatch::new(held), &self.past);
             }
             "compact" => {
                 self.past.compacted = number(1) as i64;
@@ -354,7 +416,7 @@ impl Script {
             }
             "catchup" => {
                 let budget = words.get(1).map_or(10_000, |budget| budget.parse().unwrap());
-                if self.hub.catch_up(&self.past, budget).unwrap() {
+                if catch_up(&mut self.hub, &self.past, budget).unwrap() {
                     answer.push_str("more\n");
                 }
             }
@@ -378,7 +440,7 @@ impl Script {
             }
             other => panic!("no command {other}"),
         }
-        for (StreamId(stream), messages) in responses(&mut self.hub) {
+        for (StreamId(stream), messages) in responses(&mut self.hub, &self.past) {
             for message in messages {
                 writeln!(answer, "{stream}: {}", show(&message)).unwrap();
             }
@@ -427,10 +489,10 @@ fn a_catch_up_response_holds_at_most_a_thousand_revisions() {
         );
     }
     assert_eq!(hub.stats().slow_watchers, 3);
-    while hub.catch_up(&past, 100).unwrap() {}
+    while catch_up(&mut hub, &past, 100).unwrap() {}
     assert_eq!(hub.stats().slow_watchers, 0);
     let mut batches: Vec<(i64, usize, i64)> = Vec::new();
-    let sent = drain(&mut hub).into_iter();
+    let sent = drain(&mut hub, &past).into_iter();
     for (_, response) in sent.filter(|(_, response)| !response.created) {
         let last = response.events.last().unwrap().kv.as_ref().unwrap().parse().unwrap();
         assert_eq!(response.header.unwrap().revision, 2501);
@@ -444,8 +506,8 @@ fn a_catch_up_response_holds_at_most_a_thousand_revisions() {
     hub.request(StreamId(1), union(RequestUnion::CreateRequest(create)), Ok(()), &past, Uptime(0));
     let in_flight = hub.streams[&StreamId(1)].in_flight.len();
     hub.delivered(StreamId(1), in_flight);
-    assert!(!hub.catch_up(&past, 1_000_000).unwrap());
-    let sizes: Vec<(usize, i64)> = drain(&mut hub)
+    assert!(!catch_up(&mut hub, &past, 1_000_000).unwrap());
+    let sizes: Vec<(usize, i64)> = drain(&mut hub, &past)
         .into_iter()
         .filter(|(_, response)| !response.created)
         .map(|(_, response)| {
@@ -467,8 +529,8 @@ fn a_pass_over_the_history_reads_fewer_changes_if_they_are_large() {
     let create = WatchCreateRequest { key: "big".into(), start_revision: 1, ..Default::default() };
     hub.request(StreamId(1), union(RequestUnion::CreateRequest(create)), Ok(()), &past, Uptime(0));
     // Each change costs as much as 17 small changes.
-    assert!(hub.catch_up(&past, 170).unwrap());
-    let sent = drain(&mut hub);
+    assert!(catch_up(&mut hub, &past, 170).unwrap());
+    let sent = drain(&mut hub, &past);
     assert_eq!(sent.iter().map(|(_, response)| response.events.len()).sum::<usize>(), 10);
 }
 
@@ -525,8 +587,8 @@ fn a_compaction_during_the_scan_ends_only_who_needed_what_is_gone() {
         let request = union(RequestUnion::CreateRequest(create));
         hub.request(StreamId(1), request, Ok(()), &history, Uptime(0));
     }
-    assert!(!hub.catch_up(&history, 1000).unwrap());
-    let sent = drain(&mut hub).into_iter().filter(|(_, response)| !response.created);
+    assert!(!catch_up(&mut hub, &history, 1000).unwrap());
+    let sent = drain(&mut hub, &history.past).into_iter().filter(|(_, response)| !response.created);
     let sent: Vec<String> = sent.map(|(_, response)| show(&response)).collect();
     assert_eq!(
         sent,
@@ -569,28 +631,25 @@ fn a_history_that_contradicts_itself_is_an_error_and_no_endless_loop() {
     let create = WatchCreateRequest { key: "a".into(), start_revision: 2, ..Default::default() };
     let request = union(RequestUnion::CreateRequest(create));
     hub.request(StreamId(1), request, Ok(()), &history, Uptime(0));
-    let error = hub.catch_up(&history, 1000).unwrap_err();
+    let error = catch_up(&mut hub, &history, 1000).unwrap_err();
     assert_eq!(error.to_string(), "revision 2 is compacted, history begins at 2");
 }
 
 #[test]
 fn a_seed_repeats() {
-    let transcript = || {
-        let mut model = Model::new(3);
-        let mut lines = Vec::new();
-        for step in 0..500 {
-            model.step();
-            lines.extend(
-                model
-                    .hub
-                    .out
-                    .iter()
-                    .map(|(stream, r)| format!("{stream:?} {}", show(&r.message()))),
-            );
-            model.receive(step);
-        }
-        lines
-    };
+    let transcript =
+        || {
+            let mut model = Model::new(3);
+            let mut lines = Vec::new();
+            for step in 0..2000 {
+                model.step();
+                lines.extend(model.hub.out.iter().map(|(stream, r)| {
+                    format!("{stream:?} {} {}", show(&r.head), r.events.size())
+                }));
+                model.receive(step);
+            }
+            lines
+        };
     let (first, second) = (transcript(), transcript());
     assert!(first.len() > 100);
     assert_eq!(first, second);
@@ -606,7 +665,10 @@ fn fragments_stay_below_the_limit_and_hold_every_event_in_order() {
         })),
         prev_kv: None,
     };
-    let head = WatchResponse { header: header(i64::MAX), watch_id: 3, ..Default::default() };
+    // The longest head.
+    let (cluster_id, member_id, raft_term) = (u64::MAX, u64::MAX, u64::MAX);
+    let header = Some(ResponseHeader { cluster_id, member_id, revision: -1, raft_term });
+    let head = WatchResponse { header, watch_id: -3, ..Default::default() };
     let mut random = Rng::with_seed(5);
     for limit in 100..400 {
         let sizes: Vec<usize> = (0..random.u64(..12)).map(|_| random.usize(..250)).collect();
@@ -618,27 +680,26 @@ fn fragments_stay_below_the_limit_and_hold_every_event_in_order() {
             kind: EventKind::Put { creation: true },
             kv: event(*n).kv.unwrap(),
         };
-        let changes: Vec<Event> = sizes.iter().map(change).collect();
-        let mut places: Vec<u32> = (0..changes.len() as u32).collect();
-        let mut changes = Changes::new(&changes);
-        let events = changes.encoded(&mut places, false, &Past::new()).unwrap().clone();
-        let response = Response { head: head.clone(), events, others: VecDeque::new() };
-        assert_eq!(response.message(), whole);
-        let parts = fragments(response, limit);
+        let batch = EventBatch::new(sizes.iter().map(change).collect());
+        let mut all = Positions::default();
+        all.push(0..sizes.len());
+        let format = Format { prev_kv: false, fragment_bytes: limit };
+        let events = Payload::Unencoded(Payloads::new(&batch, false).select(all, format).into());
+        let parts = encode(Response { events, ..head.clone().into() }, &Past::new());
         let parts: Vec<WatchResponse> = parts.iter().map(Response::message).collect();
         let joined: Vec<mvccpb::Event> =
             parts.iter().flat_map(|part| part.events.clone()).collect();
         assert_eq!(joined, whole.events);
         for (at, part) in parts.iter().enumerate() {
             assert_eq!(part.fragment, at + 1 < parts.len(), "all but the last are marked");
-            assert_eq!((part.header, part.watch_id), (whole.header, 3));
-            let small = part.encoded_len() + HEADER_RESERVE < limit;
+            assert_eq!((part.header, part.watch_id), (whole.header, -3));
+            let small = part.encoded_len() < limit;
             assert!(small || part.events.len() <= 1, "{} bytes of {limit}", part.encoded_len());
         }
         for pair in parts.windows(2) {
             let mut both = pair[0].clone();
             both.events.push(pair[1].events[0].clone());
-            assert!(both.encoded_len() + HEADER_RESERVE >= limit, "no part is cut early");
+            assert!(both.encoded_len() >= limit, "no part is cut early");
         }
     }
 }
@@ -655,8 +716,9 @@ fn a_shared_response_is_cut_between_its_messages() {
     }
     hub.drain().for_each(drop);
     let changes = past.apply(&[Op::Put("a".into(), "1".into())]);
-    hub.events(2, &changes, &past).unwrap();
-    let sent: Vec<Response> = hub.drain().map(|(_, response)| response).collect();
+    hub.events(2, &EventBatch::new(changes), &past);
+    let sent: Vec<Response> =
+        hub.drain().flat_map(|(_, response)| encode(response, &past)).collect();
     let [whole] = &sent[..] else { panic!("{} responses", sent.len()) };
     let length = whole.message().encoded_len();
     let cases = [(0, vec![1; 7]), (4 * length - 1, vec![3, 3, 1]), (7 * length, vec![7])];
@@ -689,12 +751,12 @@ fn ten_thousand_watchers_of_one_key_share_the_value() {
     }
     hub.drain().for_each(drop);
     let changes = past.apply(&[Op::Put("hot".into(), "x".into())]);
-    hub.events(2, &changes, &past).unwrap();
+    hub.events(2, &EventBatch::new(changes), &past);
     let mut count = 0;
     let mut first = None;
     for (_, response) in hub.drain() {
         count += 1;
-        let bytes = response.events.encoded().as_ptr();
+        let bytes = response.events.id();
         assert_eq!(*first.get_or_insert(bytes), bytes, "not a copy");
     }
     assert_eq!(count, 10_000);
@@ -722,10 +784,10 @@ fn watchers_of_the_same_keys_get_what_each_would_get_alone() {
         let put = || Op::Put("k".into(), "v".into());
         for op in [put(), put(), Op::Delete("k".into())] {
             let changes = past.apply(&[op]);
-            hub.events(past.revision, &changes, &past).unwrap();
+            hub.events(past.revision, &EventBatch::new(changes), &past);
             hub.tick(hub.next_deadline().unwrap_or(Uptime(0)));
         }
-        let mut messages = drain(&mut hub);
+        let mut messages = drain(&mut hub, &past);
         let events: usize = messages.iter().map(|(_, message)| message.events.len()).sum();
         assert_eq!(hub.stats().events_sent, events as u64);
         messages.sort_by_key(|(_, message)| message.watch_id);
@@ -735,6 +797,91 @@ fn watchers_of_the_same_keys_get_what_each_would_get_alone() {
         let all = [(1, a), (2, a), (3, b), (4, b)];
         assert_eq!(told(&all), all.map(|watcher| told(&[watcher])).concat(), "{a:?} and {b:?}");
     }
+}
+
+/// Opens a stream with a watcher, and delivers the answer.
+fn watch(hub: &mut Hub, past: &Past, stream: u64, create: WatchCreateRequest) {
+    hub.open(StreamId(stream), Uptime(0));
+    hub.request(
+        StreamId(stream),
+        union(RequestUnion::CreateRequest(create)),
+        Ok(()),
+        past,
+        Uptime(0),
+    );
+    assert_eq!(hub.drain().count(), 1);
+    hub.delivered(StreamId(stream), 1);
+}
+
+fn of_key(key: &'static str, start_revision: i64) -> WatchCreateRequest {
+    WatchCreateRequest { key: key.into(), start_revision, ..Default::default() }
+}
+
+/// The number of events in each new response, with its stream.
+fn counts(hub: &mut Hub) -> Vec<(u64, usize)> {
+    hub.drain().map(|(stream, response)| (stream.0, response.events.count())).collect()
+}
+
+#[test]
+fn a_watcher_gets_synced_although_the_store_moves_on_during_its_scan() {
+    let put = [Op::Put("a".into(), "v".into())];
+    let mut past = Past::new();
+    past.apply(&put);
+    let mut hub = Hub::new(HubOptions::default(), 2, 7);
+    watch(&mut hub, &past, 1, of_key("a", 2));
+    watch(&mut hub, &past, 2, of_key("a", 0));
+    let mut scan = hub.begin_scan(&past, 100).unwrap();
+    complete(&mut scan, &past);
+    hub.events(3, &EventBatch::new(past.apply(&put)), &past);
+    hub.end_scan(scan, &past);
+    assert_eq!(counts(&mut hub), [(2, 1), (1, 1), (1, 1)]);
+    assert_eq!((hub.stats().slow_watchers, hub.tail.bytes), (0, 0));
+}
+
+#[test]
+fn a_watcher_far_behind_does_not_delay_one_that_is_near() {
+    let mut past = Past::new();
+    for _ in 0..100 {
+        past.apply(&[Op::Put("a".into(), "v".into())]);
+    }
+    let mut hub = Hub::new(HubOptions::default(), past.revision, 7);
+    watch(&mut hub, &past, 1, of_key("a", 2));
+    watch(&mut hub, &past, 2, of_key("a", past.revision));
+    for _ in 0..3 {
+        assert!(catch_up(&mut hub, &past, 10).unwrap());
+    }
+    assert_eq!(counts(&mut hub), [(1, 10), (2, 1), (1, 10)]);
+}
+
+#[test]
+fn a_large_revision_concerns_only_the_watchers_of_its_keys() {
+    let keys = || (0..5000).map(|n| Bytes::from(format!("k{n:04}")));
+    for spare in [usize::MAX, 0] {
+        let mut past = Past::new();
+        past.apply(&keys().map(|key| Op::Put(key, "v".into())).collect::<Vec<_>>());
+        let mut hub = Hub::new(HubOptions::default(), 2, 7);
+        hub.set_spare(spare);
+        watch(&mut hub, &past, 1, WatchCreateRequest { range_end: "l".into(), ..of_key("k", 0) });
+        watch(&mut hub, &past, 2, of_key("k0700", 0));
+        watch(&mut hub, &past, 3, of_key("other", 0));
+        let deleted = past.apply(&keys().map(Op::Delete).collect::<Vec<_>>());
+        hub.events(3, &EventBatch::new(deleted), &past);
+        assert_eq!(hub.stats().slow_watchers, usize::from(spare == 0));
+        assert!(!catch_up(&mut hub, &past, 1000).unwrap());
+        assert!(matches!(hub.out[1].1.events, Payload::Unencoded(_)));
+        let sent = drain(&mut hub, &past);
+        assert!(show(&sent[0].1).ends_with("rev=3 del k0700@3"));
+        assert_eq!((sent.len(), sent[1].1.events.len()), (2, 5000));
+    }
+}
+
+#[test]
+fn a_burst_of_revisions_leaves_a_watcher_synced() {
+    let (mut past, mut hub) = (Past::new(), Hub::new(HubOptions::default(), 1, 7));
+    watch(&mut hub, &past, 1, of_key("a", 0));
+    let burst = (0..5000).flat_map(|_| past.apply(&[Op::Put("a".into(), "v".into())])).collect();
+    hub.events(past.revision, &EventBatch::new(burst), &past);
+    assert_eq!(counts(&mut hub), [(1, 1); 5000]);
 }
 
 /// The events that a client may still expect from a watcher.
@@ -775,6 +922,10 @@ struct Model {
     hub: Hub,
     now: Uptime,
     held: Vec<Event>,
+    /// The scans under way, each with the result of its last step.
+    scans: Vec<(Scan, Option<Step>)>,
+    /// The header's revision for the scan that has ended last.
+    scanned: i64,
     streams: BTreeMap<StreamId, BTreeMap<i64, Expect>>,
     /// A create request whose reply must come next on its stream.
     asked: Option<(StreamId, i64, Expect)>,
@@ -807,6 +958,8 @@ impl Model {
             random,
             now: Uptime(0),
             held: Vec::new(),
+            scans: Vec::new(),
+            scanned: 0,
             streams: BTreeMap::new(),
             asked: None,
             in_fragment: None,
@@ -919,7 +1072,7 @@ impl Model {
             45..60 => {
                 // The hub learns of changes late, and of several revisions at once.
                 let held = std::mem::take(&mut self.held);
-                self.hub.events(self.past.revision, &held, &self.past).unwrap();
+                self.hub.events(self.past.revision, &EventBatch::new(held), &InMemory(&self.past));
             }
             60..66 => self.create(),
             66..69 => {
@@ -946,8 +1099,11 @@ impl Model {
                 }
             }
             83..94 => {
-                let budget = [1, 3, 20, 100_000][self.random.usize(..4)];
-                self.hub.catch_up(&self.past, budget).unwrap();
+                for _ in 0..self.random.u64(1..6) {
+                    if self.advance_scan() {
+                        break;
+                    }
+                }
             }
             94 => {
                 let span = (self.past.revision - self.past.compacted) as u64;
@@ -976,8 +1132,37 @@ impl Model {
                 }
             }
             98 if self.streams.len() < 5 => self.open(),
+            99 => self.hub.set_spare([0, 1 << 20, usize::MAX][self.random.usize(..3)]),
             _ => {}
         }
+    }
+
+    /// Begins, continues or ends a scan. Answers whether one has ended.
+    fn advance_scan(&mut self) -> bool {
+        let at = self.random.usize(..=self.scans.len());
+        match self.scans.get_mut(at) {
+            None => {
+                let budget = [1, 3, 20, 100_000][self.random.usize(..4)];
+                let scan = self.hub.begin_scan(&InMemory(&self.past), budget);
+                self.scans.extend(scan.map(|scan| (scan, None)));
+            }
+            Some((scan, step @ None)) => {
+                let bytes = if self.random.u64(..4) == 0 { 300 } else { self.hub.scan_bytes() };
+                if *step.insert(scan.step(&self.past, bytes).unwrap()) != Step::Done {
+                    self.hub.set_aside(scan);
+                }
+            }
+            Some((scan, Some(step))) => match *step {
+                Step::Needs(bytes) => *step = scan.step(&self.past, bytes).unwrap(),
+                Step::Done => {
+                    let (scan, _) = self.scans.remove(at);
+                    self.scanned = scan.current;
+                    self.hub.end_scan(scan, &InMemory(&self.past));
+                    return true;
+                }
+            },
+        }
+        false
     }
 
     fn open(&mut self) {
@@ -989,9 +1174,9 @@ impl Model {
     }
 
     fn receive(&mut self, at: u64) {
-        for (stream, messages) in responses(&mut self.hub) {
+        for (stream, messages) in responses(&mut self.hub, &self.past) {
             *self.unread.get_mut(&stream).unwrap() += 1;
-            self.shared += messages.len() as u64 - 1;
+            self.shared += messages.iter().filter(|message| !message.fragment).count() as u64 - 1;
             let place = format!("seed {} step {at}, stream {}", self.seed, stream.0);
             for message in messages {
                 let what = format!("{place}: {}", show(&message));
@@ -1058,8 +1243,11 @@ impl Model {
         let revision_of =
             |event: &mvccpb::Event| event.kv.as_ref().unwrap().parse().unwrap().mod_revision;
         let (first, last) = (revision_of(&events[0]), revision_of(&events[events.len() - 1]));
-        // Only responses from the history have several revisions, and their header has the current revision.
-        assert!(first == last && revision == last || revision == self.past.revision, "{what}");
+        // Only responses from the history have several revisions, and their header has the revision at the scan's start.
+        assert!(
+            first == last && revision == last || revision == self.scanned && last <= revision,
+            "{what}"
+        );
         // All changes up to the last revision must come whole: no change is missing, repeated or out of order.
         let due: Vec<&Event> = expect.missing(&self.past, last).collect();
         assert_eq!(
@@ -1086,10 +1274,11 @@ impl Model {
     /// Checks at the end that every live watcher has received all events.
     fn settle(&mut self) {
         let held = std::mem::take(&mut self.held);
-        self.hub.events(self.past.revision, &held, &self.past).unwrap();
+        self.hub.events(self.past.revision, &EventBatch::new(held), &self.past);
         loop {
             self.receive(u64::MAX);
-            let more = self.hub.catch_up(&self.past, 1000).unwrap();
+            self.advance_scan();
+            let more = !self.scans.is_empty();
             let mut read = 0;
             // Only a delivery of something may be needed to get on.
             for (stream, unread) in self.unread.iter_mut().filter(|(_, unread)| **unread > 0) {
@@ -1102,6 +1291,7 @@ impl Model {
         }
         let stats = self.hub.stats();
         assert_eq!((stats.slow_watchers, stats.pending_events), (0, 0), "seed {}", self.seed);
+        assert_eq!(self.hub.overhead, 0, "seed {}", self.seed);
         assert_eq!(stats.watchers, self.streams.values().map(BTreeMap::len).sum::<usize>());
         for (stream, watchers) in &self.streams {
             for (id, expect) in watchers {

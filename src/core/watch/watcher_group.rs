@@ -43,7 +43,7 @@ impl StreamGroup {
 
 /// Whether two synced watchers of the same keys can share each response from revision `main` on.
 fn are_alike(a: &Watcher, b: &Watcher, main: i64) -> bool {
-    let wishes = |of: &Watcher| (of.stream, of.put, of.delete, of.prev_kv, of.progress_notify);
+    let wishes = |of: &Watcher| (of.stream, of.filter, of.prev_kv, of.progress_notify);
     // The fragments for a watcher have to follow one another.
     wishes(a) == wishes(b) && a.next.max(main) == b.next.max(main) && !a.fragment && !b.fragment
 }

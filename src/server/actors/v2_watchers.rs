@@ -12,11 +12,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::actors::answer;
 use crate::actors::applier::Applier;
+use crate::actors::watch::{NO_FLOW, spare};
 use crate::core::v2::{self, BACKLOG_MAX, Delivery, Error, Event, Stats, Store, WatcherId};
+use crate::core::watch::window;
 use crate::metrics::Metrics;
+use crate::scheduler::{Pool, Reservation};
 
-/// Bytes of values that may wait for a client. One event may have more.
-const BACKLOG_BYTES_MAX: usize = 16 << 20;
+/// An event that waits for its client, with the memory that its watchers share.
+type QueuedEvent = (Arc<Event>, Arc<Reservation>);
 
 /// Asks for the events of a path.
 #[derive(Message)]
@@ -53,7 +56,7 @@ pub enum Events {
 /// The client's end of a watcher. The watcher ends when this is dropped.
 pub struct WatchHandle {
     id: WatcherId,
-    events: mpsc::Receiver<Arc<Event>>,
+    events: mpsc::Receiver<QueuedEvent>,
     waiting: Arc<AtomicUsize>,
     applier: Addr<Applier>,
 }
@@ -61,7 +64,7 @@ pub struct WatchHandle {
 impl WatchHandle {
     /// The next event; `None` if the watcher has ended.
     pub async fn next(&mut self) -> Option<Arc<Event>> {
-        let event = self.events.recv().await?;
+        let (event, _) = self.events.recv().await?;
         self.waiting.fetch_sub(bytes(&event), Ordering::Relaxed);
         Some(event)
     }
@@ -82,7 +85,7 @@ fn bytes(event: &Event) -> usize {
 }
 
 struct Waiter {
-    events: mpsc::Sender<Arc<Event>>,
+    events: mpsc::Sender<QueuedEvent>,
     /// Bytes of the events that wait in the channel.
     waiting: Arc<AtomicUsize>,
 }
@@ -100,8 +103,9 @@ impl Waiters {
         Waiters { by_id: FxHashMap::default(), expired }
     }
 
-    /// Sends the events of the last requests to their watchers. A watcher ends if its client is too far behind.
-    pub fn deliver(&mut self, store: &mut Store) {
+    /// Sends the events of the last requests to their watchers. A watcher ends if its client is too far behind: it has
+    /// the same window in `pool` as a stream of the v3 API. A single event may be larger.
+    pub fn deliver(&mut self, store: &mut Store, pool: &Pool) {
         let expired = store.stats().expire_count;
         let before = std::mem::replace(&mut self.expired, expired);
         if expired > before {
@@ -111,12 +115,15 @@ impl Waiters {
         if deliveries.is_empty() {
             return;
         }
+        let mut last: Option<QueuedEvent> = None;
         for Delivery { watcher, event, is_last } in deliveries {
             let Some(waiter) = self.by_id.get(&watcher) else { continue };
             let added = bytes(&event);
             let before = waiter.waiting.fetch_add(added, Ordering::Relaxed);
-            let fits = before == 0 || before + added <= BACKLOG_BYTES_MAX;
-            if !fits || waiter.events.try_send(event).is_err() {
+            let fits = before == 0 || before + added <= window(spare(pool));
+            last.take_if(|(last, _)| !Arc::ptr_eq(last, &event));
+            let queued = last.get_or_insert_with(|| (event, Arc::new(pool.force(NO_FLOW, added))));
+            if !fits || waiter.events.try_send(queued.clone()).is_err() {
                 store.cancel(watcher);
                 self.by_id.remove(&watcher);
             } else if is_last {
@@ -262,11 +269,14 @@ mod tests {
             let Events::Live(mut live) = watch(&rig, "/1/a", 0).await.events else {
                 panic!("nothing has happened yet")
             };
-            let value = "x".repeat(BACKLOG_BYTES_MAX / 2 - 1);
+            let pool = rig.shared.scheduler.watch.clone();
+            let value = "x".repeat(window(spare(&pool)) / 2 - 1);
             // The second event has the first value as well, as that of the node before.
             rig.requests(vec![set("/1/a", &value), set("/1/a", &value)]);
             rig.applied().await;
+            assert_eq!(pool.used(), value.len());
             assert_eq!((next(&mut live).await, next(&mut live).await), (Some(4), None));
+            assert_eq!(pool.used(), 0);
         });
     }
 }

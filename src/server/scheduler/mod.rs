@@ -29,6 +29,10 @@ pub struct Scheduler {
     pub replies: Pool,
     /// Memory for the responses of watch streams. The rest of their share is for the hub's mailbox.
     pub watch: Pool,
+    /// Admits one revision at a time whose events find no room in `watch`.
+    pub oversize_scans: Pool,
+    /// The same for the encoding of a response.
+    pub oversize_responses: Pool,
     small_writes: Pool,
     bulk_writes: Pool,
     small_readers: Readers,
@@ -53,6 +57,8 @@ impl Scheduler {
             plan,
             replies: Pool::new("replies", "replies", plan.replies),
             watch: Pool::new("watch", "watch", plan.watch / 4 * 3),
+            oversize_scans: Pool::new("oversize_scans", "watch", 1),
+            oversize_responses: Pool::new("oversize_responses", "watch", 1),
             small_writes: Pool::new("small_writes", "proposals", window),
             bulk_writes: Pool::new("bulk_writes", "proposals", window),
             small_readers: Readers::new("small_reads", small, quorate_sched::prompt),

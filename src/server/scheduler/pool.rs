@@ -51,6 +51,11 @@ impl Pool {
         self.0.capacity
     }
 
+    /// The bytes that are reserved.
+    pub fn used(&self) -> usize {
+        self.0.state.lock().queue.held()
+    }
+
     /// Whether a request waits because the pool is full. One that waits only for its own connection does not count.
     pub fn has_waiters(&self) -> bool {
         self.0.state.lock().queue.is_contended()
@@ -149,6 +154,10 @@ pub struct Reservation {
 impl Reservation {
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub fn pool(&self) -> &Pool {
+        &self.pool
     }
 
     /// Corrects an estimate. It never waits, so it may overdraw the pool.

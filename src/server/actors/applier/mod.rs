@@ -3,7 +3,7 @@
 //! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft/mod.rs, `BatchCommitted` from
 //!      actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and the daemon,
 //!      `Flush` from actors/snapshot_export.rs, `SaveIndex` from the daemon, `StateAt` from member/digest.rs
-//! out: `Applied`, `ConfChanged` to actors/raft/mod.rs; `Events` to actors/watch.rs; `LeaseChanges` to actors/lease.rs;
+//! out: `Applied`, `ConfChanged` to actors/raft/mod.rs; `Events` to actors/watch/mod.rs; `LeaseChanges` to actors/lease.rs;
 //!      `Members` to the peer network; `Commit` to actors/committer.rs; `Compacted` to actors/compactor.rs;
 //!      `TakeSnapshot` to actors/snapshotter.rs; logins and revoked tokens to a [`TokenSink`]
 //!
@@ -406,13 +406,14 @@ impl Applier {
 
     /// Informs the actors that follow the state. The messages are in their mailboxes before any caller gets its answer.
     fn spread(&mut self, effects: Effects) {
-        self.v2.deliver(&mut self.machine.v2);
+        self.v2.deliver(&mut self.machine.v2, &self.deps.shared.scheduler.watch);
         if !effects.compactions.is_empty() || !effects.events.is_empty() {
             let put_bytes = self.machine.store.take_put_bytes();
             let store = self.machine.store.now();
             self.applier_metrics.store(store, put_bytes);
             if self.deps.shared.has_streams() {
                 self.deps.watch.do_send(self.deps.shared.hub_backlog.pack(
+                    self.deps.shared.scheduler.plan(),
                     store.revision(),
                     effects.events,
                     effects.compactions.last().map(|scheduled| scheduled.at),

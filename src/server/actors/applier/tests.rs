@@ -4,24 +4,24 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Wake, Waker};
 
 use engine_api::{Engine, Table};
+use futures_util::StreamExt as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_proto::membershippb::ClusterVersionSetRequest;
-use tokio::sync::mpsc;
 
 use super::*;
 use crate::actors::lease::{GetTimeToLive, ListLeases};
 use crate::actors::test_support::{
     LEADER, LOCAL, PATIENCE, Rig, checkpoint, compact, db_path, grant, hang, put, transfer,
 };
-use crate::actors::watch::{Open, StreamRequest};
+use crate::actors::watch::{Outbox, StreamRequest};
 use crate::core::command::{Command, LoggedCommand};
 use crate::core::membership::Version;
 use crate::core::meta::CONSISTENT_INDEX;
 use crate::core::raft::MSG_APP_RESP;
 use crate::core::types::{LeaseId, MemberId};
-use crate::core::watch::{Response, StreamId};
+use crate::core::watch::StreamId;
 use crate::storage::disk::OsDisk;
 use crate::storage::test_support::{installer, open_redb};
 use crate::storage::wal;
@@ -44,10 +44,9 @@ async fn apart(dirs: [&Path; 2], persistent: bool) -> (Rig, Rig) {
     (ahead, behind)
 }
 
-async fn watch(rig: &Rig, start: i64) -> mpsc::UnboundedReceiver<Response> {
-    let (sender, responses) = mpsc::unbounded_channel();
+async fn watch(rig: &Rig, start: i64) -> Outbox {
     let stream = StreamId(start as u64 + 1);
-    rig.watch.do_send(Open { stream, responses: sender });
+    let responses = Outbox::open(&rig.watch, &rig.shared, stream);
     let create = WatchCreateRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -56,14 +55,14 @@ async fn watch(rig: &Rig, start: i64) -> mpsc::UnboundedReceiver<Response> {
     };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let (room, has_capacity) = oneshot::channel();
-    rig.watch.do_send(StreamRequest { stream, request, permission: Ok(()), room });
+    rig.watch.do_send(StreamRequest { stream, request, permission: Ok(()), flow: None, room });
     has_capacity.await.expect("there is room");
     responses
 }
 
-async fn next(responses: &mut mpsc::UnboundedReceiver<Response>) -> WatchResponse {
-    let response = tokio::time::timeout(PATIENCE, responses.recv()).await;
-    response.expect("a response in time").expect("the stream is open").message()
+async fn next(responses: &mut Outbox) -> WatchResponse {
+    let response = tokio::time::timeout(PATIENCE, responses.next()).await;
+    response.expect("a response in time").expect("the stream is open").0.message()
 }
 
 fn hashes(rig: &Rig) -> (u32, i64, i64) {

@@ -8,18 +8,25 @@ use quorate_proto::KeyValueBytes;
 use super::{PublishedState, Shared};
 use crate::core::event::{Event, History, HistoryError};
 use crate::core::mvcc::history::event;
-use crate::core::mvcc::{ReadError, ValueReader};
+use crate::core::mvcc::{ReadError, ReadMode, ValueReader};
+use crate::core::types::Revision;
 
 /// The history in the newest published state.
 pub struct SharedHistory<'a> {
     shared: &'a Shared,
     now: arc_swap::Guard<Arc<PublishedState>>,
+    mode: ReadMode,
 }
 
 impl<'a> SharedHistory<'a> {
     /// Loads the newest published state.
     pub fn new(shared: &'a Shared) -> Self {
-        SharedHistory { shared, now: shared.published.load() }
+        SharedHistory { shared, now: shared.published.load(), mode: ReadMode::KeepCache }
+    }
+
+    /// The same for a thread that must not wait for the disk: [`History::value_at`] does not read the engine.
+    pub fn in_memory(shared: &'a Shared) -> Self {
+        SharedHistory { mode: ReadMode::MemoryOnly, ..SharedHistory::new(shared) }
     }
 }
 
@@ -38,20 +45,26 @@ impl History for SharedHistory<'_> {
         to: i64,
         visit: &mut dyn FnMut(Event) -> bool,
     ) -> Result<(), HistoryError> {
+        self.changes_from(Revision::main(from), to, visit)
+    }
+
+    fn changes_from(
+        &self,
+        from: Revision,
+        to: i64,
+        visit: &mut dyn FnMut(Event) -> bool,
+    ) -> Result<(), HistoryError> {
         let view = self.now.engine.view()?;
         // A compaction is published before it removes anything. So if the view lacks revisions of this range, the
         // newest state knows the compaction.
         let compacted = self.shared.published.load().store.compact_revision();
-        if from < compacted {
-            return Err(HistoryError::Compacted { asked: from, compacted });
+        if from.main < compacted {
+            return Err(HistoryError::Compacted { asked: from.main, compacted });
         }
         let mut damaged = None;
         let result =
-            self.now.store.changes(
-                &*view,
-                from,
-                to,
-                &mut |revision, tombstone, value| match event(revision, tombstone, value) {
+            self.now.store.changes_from(&*view, from, to, &mut |revision, tombstone, value| {
+                match event(revision, tombstone, value) {
                     Ok(event) => match visit(event) {
                         true => ControlFlow::Continue(()),
                         false => ControlFlow::Break(()),
@@ -60,8 +73,8 @@ impl History for SharedHistory<'_> {
                         damaged = Some(error);
                         ControlFlow::Break(())
                     }
-                },
-            );
+                }
+            });
         match damaged.map_or(result, Err) {
             Ok(()) => Ok(()),
             Err(error) => Err(storage(error)),
@@ -74,7 +87,8 @@ impl History for SharedHistory<'_> {
             return Ok(None);
         }
         let Some(found) = store.find(key, at) else { return Ok(None) };
-        match store.value(&ValueReader::new(&*self.now.engine), found.modified) {
+        let values = ValueReader::new(&*self.now.engine).with_cache(&*self.now.value_cache);
+        match store.value(&values.in_mode(self.mode), found.modified) {
             Ok(value) => Ok(Some(value)),
             // Without a compaction in between, the row is missing.
             Err(ReadError::Superseded(_))
@@ -90,6 +104,7 @@ impl History for SharedHistory<'_> {
 fn storage(error: ReadError) -> HistoryError {
     match error {
         ReadError::Storage(error) => HistoryError::Storage(error),
+        ReadError::NotInMemory => HistoryError::NotInMemory,
         other => HistoryError::Storage(engine_api::EngineError::Corrupt {
             at: "table key".into(),
             what: other.to_string(),

@@ -37,6 +37,7 @@ use crate::core::reconfig::{Connectivity, STABLE_AFTER};
 use crate::core::repair::witness::{Ledger, Report};
 use crate::core::types::{ClusterId, Index, MemberId, Revision, Term};
 use crate::core::v2::StoreSnapshot;
+use crate::core::watch::StreamId;
 use crate::metrics::{InFlight, Metrics};
 use crate::scheduler::Scheduler;
 use crate::spans::Tracer;
@@ -105,6 +106,8 @@ pub struct Shared {
     pub reclaiming: Mutex<()>,
     /// The changes on their way from the applier to the watch hub.
     pub hub_backlog: Backlog,
+    /// The watch streams that have sent responses since the hub last looked.
+    pub(crate) watch_deliveries: Mutex<Vec<StreamId>>,
     /// Whether the watch hub has streams.
     has_streams: AtomicBool,
     /// The state of the v2 API at the last two engine batches. The engine is always at the entry of one of these
@@ -166,6 +169,7 @@ impl Shared {
             tracer: None,
             reclaiming: Mutex::new(()),
             hub_backlog: Backlog::default(),
+            watch_deliveries: Mutex::default(),
             has_streams: AtomicBool::new(false),
             v2_batches: Mutex::default(),
             v2_gets: V2Gets::default(),

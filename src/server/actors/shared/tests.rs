@@ -43,7 +43,7 @@ impl Bench {
         self.apply(Command::Put(put)).events
     }
 
-    fn apply(&mut self, command: Command) -> Effects {
+    pub fn apply(&mut self, command: Command) -> Effects {
         let entry = raftpb::Entry {
             term: 1,
             index: self.next,

@@ -34,13 +34,19 @@ thread_local! {
 pub struct StreamingBody<S> {
     /// `None` once the stream has ended.
     responses: Option<S>,
+    /// The rest of a long response.
+    chunks: std::vec::IntoIter<Bytes>,
     trailers: Option<HeaderMap>,
 }
 
 impl<S> StreamingBody<S> {
     /// A response with this stream.
     pub fn response(responses: S) -> http::Response<Self> {
-        unary::response(StreamingBody { responses: Some(responses), trailers: None })
+        unary::response(StreamingBody {
+            responses: Some(responses),
+            chunks: Default::default(),
+            trailers: None,
+        })
     }
 }
 
@@ -52,11 +58,16 @@ where
     /// A batch of the responses that are there, which may be empty. At the end of the stream, this makes the trailers.
     fn coalesce(&mut self, cx: &mut Context<'_>, buffered: &mut Vec<u8>) -> Bytes {
         while let Some(responses) = &mut self.responses
+            && self.chunks.as_slice().is_empty()
             && buffered.len() < BATCH
             && let Poll::Ready(next) = responses.poll_next_unpin(cx)
         {
             match next {
                 Some(Ok(messages)) => {
+                    if let Some(chunks) = messages.chunks() {
+                        self.chunks = chunks.into_iter();
+                        break;
+                    }
                     if buffered.is_empty() && messages.length() >= ALONE_MIN {
                         let length = messages.length() + messages.count() * PREFIX;
                         let mut alone = Vec::with_capacity(length);
@@ -77,7 +88,8 @@ where
             }
         }
         let batch = match buffered.len() {
-            0..=COPIED_MAX => Bytes::copy_from_slice(buffered),
+            0 => self.chunks.next().unwrap_or_default(),
+            1..=COPIED_MAX => Bytes::copy_from_slice(buffered),
             _ => std::mem::take(buffered).into(),
         };
         buffered.clear();

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use prost::Message;
@@ -32,6 +33,11 @@ pub trait StreamItem {
 
     /// Appends each message with its prefix.
     fn put_framed(&self, out: &mut Vec<u8>);
+
+    /// The same bytes, if they are long and need no copy.
+    fn chunks(&self) -> Option<Vec<Bytes>> {
+        None
+    }
 }
 
 impl<T: Message> StreamItem for T {

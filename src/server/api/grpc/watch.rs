@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use bytes::Bytes;
 use failpoint::failpoint;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -25,6 +26,10 @@ use super::traced;
 use super::unary;
 use crate::access::Access;
 use crate::actors::spawn::task;
+use crate::actors::watch::{Encoded, Outbox};
+use crate::admission::metered_body::Reserved;
+use crate::admission::{flow_of, flow_of_user};
+use crate::core::admission::{Cost, Lane};
 use crate::core::watch::{self, CancelReason};
 use crate::member::{Member, WatchStream};
 use crate::metrics::{Method, Metrics};
@@ -33,12 +38,6 @@ use crate::metrics::{Method, Metrics};
 #[derive(Clone)]
 pub struct Watch(pub Arc<Access>);
 
-/// Responses after which the hub gets their room back. This is a quarter of a stream's room: a client that reads never runs
-/// out of room, and the hub gets few messages.
-const CREDIT: usize = 32;
-/// Bytes of responses after which the hub gets their room back. The hub bounds the bytes too, so a few large responses
-/// would otherwise block the stream for ever.
-const CREDIT_BYTES: usize = 4 << 20;
 /// Bytes of messages that are made at once, if watchers share a response.
 const TOGETHER: usize = 16 << 10;
 
@@ -47,11 +46,25 @@ pub struct Messages {
     response: watch::Response,
     /// Kept, because each watcher's ID counts for it.
     length: usize,
+    memory: Arc<Encoded>,
 }
 
 impl Messages {
-    fn new(response: watch::Response) -> Self {
-        Messages { length: response.encoded_len(), response }
+    /// Whether this is too much for a transport thread to copy. It is a single message then.
+    fn is_long(&self) -> bool {
+        self.length as u64 > Cost::SMALL.bytes && self.response.watchers() == 1
+    }
+}
+
+/// A chunk of events that keeps their memory accounted for until it is sent.
+struct Chunk {
+    bytes: Bytes,
+    _memory: Arc<Encoded>,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
@@ -66,6 +79,18 @@ impl StreamItem for Messages {
 
     fn put_framed(&self, out: &mut Vec<u8>) {
         self.response.encode(out, unary::put_prefix);
+    }
+
+    fn chunks(&self) -> Option<Vec<Bytes>> {
+        self.is_long().then(|| {
+            let mut head = Vec::new();
+            unary::put_prefix(self.length, &mut head);
+            self.response.head.encode_raw(&mut head);
+            let events = self.response.events.chunks().iter().map(|bytes| {
+                Bytes::from_owner(Chunk { bytes: bytes.clone(), _memory: self.memory.clone() })
+            });
+            std::iter::once(head.into()).chain(events).collect()
+        })
     }
 }
 
@@ -115,14 +140,12 @@ impl InFlightResponse {
 pub struct ResponseStream {
     member: Arc<Member>,
     stream: WatchStream,
-    responses: mpsc::UnboundedReceiver<watch::Response>,
+    responses: Outbox,
     end: BoxFuture<'static, Status>,
     /// What is left of a response that watchers share.
-    rest: Option<watch::Response>,
+    rest: Option<(watch::Response, Arc<Encoded>)>,
     /// Bytes of messages that are made at once; 0: each message by itself.
     together: usize,
-    delivered: usize,
-    delivered_bytes: usize,
     leaving: Option<InFlightResponse>,
     /// Reads the client's requests.
     reader: AbortHandle,
@@ -131,20 +154,16 @@ pub struct ResponseStream {
 
 impl ResponseStream {
     /// The hub's next response, with this member's header.
-    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Option<watch::Response>> {
-        let Some(mut response) = ready!(self.responses.poll_recv(cx)) else {
+    fn poll_response(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<(watch::Response, Arc<Encoded>)>> {
+        let Some((mut response, memory)) = ready!(self.responses.poll_next_unpin(cx)) else {
             return Poll::Ready(None);
         };
-        self.delivered += 1;
-        self.delivered_bytes += response.size();
-        if self.delivered >= CREDIT || self.delivered_bytes >= CREDIT_BYTES {
-            let count = std::mem::take(&mut self.delivered);
-            self.delivered_bytes = 0;
-            self.stream.delivered(count);
-        }
         let revision = response.head.header.map_or(0, |header| header.revision);
         response.head.header = self.member.header(revision);
-        Poll::Ready(Some(response))
+        Poll::Ready(Some((response, memory)))
     }
 }
 
@@ -166,13 +185,13 @@ impl Stream for ResponseStream {
             None => self.poll_response(cx),
         };
         match next {
-            Poll::Ready(Some(response)) => {
+            Poll::Ready(Some((response, memory))) => {
                 let (response, rest) = response.split(self.together);
-                self.rest = rest;
+                self.rest = rest.map(|rest| (rest, memory.clone()));
                 self.leaving =
                     Some(InFlightResponse::new(&response, now.unwrap_or_else(Instant::now)));
                 failpoint!("beforeSendWatchResponse");
-                Poll::Ready(Some(Ok(Messages::new(response))))
+                Poll::Ready(Some(Ok(Messages { length: response.encoded_len(), response, memory })))
             }
             Poll::Ready(None) => Poll::Ready(None),
             Poll::Pending => {
@@ -207,7 +226,16 @@ impl Watch {
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
     {
-        Ok(Box::pin(self.deliver(request, 0)?.map_ok(|messages| messages.response.message())))
+        let flow = flow_of_user(None, RequestContext::of(&request).account().map(Arc::as_ref));
+        let scheduler = self.0.member.scheduler().clone();
+        Ok(Box::pin(self.deliver(request, 0)?.and_then(move |messages| {
+            let is_long = messages.is_long();
+            let decode = move || Ok(messages.response.message());
+            match is_long {
+                true => Either::Left(scheduler.read(Lane::Bulk, flow, decode)),
+                false => Either::Right(std::future::ready(decode())),
+            }
+        })))
     }
 
     /// Answers a call whose messages are not compressed.
@@ -220,7 +248,10 @@ impl Watch {
         length_max: usize,
     ) -> Result<http::Response<StreamingBody<MeteredStream<ResponseStream>>>, Status> {
         let request = request.map(|body| RequestStream::new(body, length_max));
-        self.deliver(Request::from_http(request), TOGETHER).map(StreamingBody::response)
+        let mut response =
+            StreamingBody::response(self.deliver(Request::from_http(request), TOGETHER)?);
+        response.extensions_mut().insert(Reserved);
+        Ok(response)
     }
 
     fn deliver<S>(
@@ -234,6 +265,7 @@ impl Watch {
         let (access, member) = (self.0.clone(), self.0.member.clone());
         let origin = RequestContext::of(&request);
         let (call, credentials, trace) = open_session(&access, Method::Watch, origin, false)?;
+        let account = origin.account().cloned();
         let remote = remote(request.extensions());
         let stopped = stopped_or_unchanging(&member, request.metadata());
         let (unreadable, told) = oneshot::channel();
@@ -267,10 +299,13 @@ impl Watch {
                     }
                     _ => None,
                 };
+                let mut flow = None;
                 let permission = match &request.request_union {
                     Some(RequestUnion::CreateRequest(create)) => {
                         let credentials = credentials.borrowed();
                         let permission = access.let_in(credentials, create).await;
+                        flow =
+                            permission.as_ref().ok().map(|user| flow_of(user, account.as_deref()));
                         permission.map(|_| ()).inspect_err(|status| {
                             let key = || format!("key:\"{}\"", create.key.escape_ascii());
                             access.log_if_denied(status, credentials, Method::Watch, key, remote);
@@ -281,7 +316,7 @@ impl Watch {
                 };
                 let permission = permission.map_err(|status| CancelReason(in_words(&status)));
                 // This waits for room: a client that reads no responses gets no more of them by asking.
-                if !asking.ask(request, permission).await {
+                if !asking.ask(request, permission, flow).await {
                     return;
                 }
                 drop(step);
@@ -294,8 +329,6 @@ impl Watch {
             end,
             rest: None,
             together,
-            delivered: 0,
-            delivered_bytes: 0,
             leaving: None,
             reader: reader.abort_handle(),
             ended: false,
@@ -324,6 +357,7 @@ mod tests {
 
     use super::*;
     use crate::access::tests::test_access;
+    use crate::actors::watch::tests::{Rig, prefix};
     use crate::member::tests::silent;
 
     #[test]
@@ -349,7 +383,17 @@ mod tests {
         actix::System::new().block_on(async {
             let silent = silent(Duration::from_secs(60));
             for (together, counts) in [(0, vec![1; 4]), (TOGETHER, vec![4])] {
-                let (hub, responses) = mpsc::unbounded_channel();
+                let mut rig = Rig::new(Default::default());
+                let mut responses = rig.open(1);
+                for watch_id in 1..=4 {
+                    rig.create(
+                        1,
+                        &mut responses,
+                        pb::WatchCreateRequest { watch_id, ..prefix("k") },
+                    )
+                    .await;
+                }
+                rig.put("k", 1).await;
                 let mut deliveries = ResponseStream {
                     member: silent.member.clone(),
                     stream: silent.member.open_watch().0,
@@ -357,15 +401,10 @@ mod tests {
                     end: Box::pin(std::future::pending()),
                     rest: None,
                     together,
-                    delivered: 0,
-                    delivered_bytes: 0,
                     leaving: None,
                     reader: actix::spawn(std::future::pending::<()>()).abort_handle(),
                     ended: false,
                 };
-                let head = pb::WatchResponse { watch_id: 1, ..Default::default() };
-                let others = [2, 3, 4].into();
-                hub.send(watch::Response { head, others, ..Default::default() }).unwrap();
                 let (mut made, mut bytes) = (Vec::new(), Vec::new());
                 while let Some(Some(Ok(messages))) = deliveries.next().now_or_never() {
                     made.push(messages.count());

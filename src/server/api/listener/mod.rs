@@ -100,7 +100,12 @@ impl Workers {
 
     /// Holds the connections to the memory budget of a member.
     pub fn within(self, scheduler: &Scheduler) -> Self {
-        let pools = vec![scheduler.replies.clone(), scheduler.watch.clone()];
+        let pools = vec![
+            scheduler.replies.clone(),
+            scheduler.watch.clone(),
+            scheduler.oversize_scans.clone(),
+            scheduler.oversize_responses.clone(),
+        ];
         let (bytes, calls) = (scheduler.plan().connections, calls_max(self.connections_max));
         Workers { budget: Budget::with_pools(bytes, calls, pools, Metrics::global()), ..self }
     }

@@ -1,0 +1,391 @@
+//! The actor of the watch hub: receives events, and sends responses to the streams that match.
+//!
+//! in:  `Events` from actors/applier/mod.rs, while there are streams; `StreamRequest`, `Close` from member/watch.rs;
+//!      `Open`, `Delivered` from `outbox.rs`
+//! out: responses into each stream's [`Outbox`]; scans of history and long encodings to the reader threads (`jobs.rs`)
+
+mod backlog;
+mod jobs;
+mod outbox;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use failpoint::failpoint;
+use metrics::Gauge;
+use quorate_proto::etcdserverpb::WatchRequest;
+use rustc_hash::FxHashMap;
+use tokio::sync::{mpsc, oneshot};
+
+pub use self::backlog::Backlog;
+use self::jobs::Jobs;
+pub use self::jobs::{Encoded, spare};
+pub use self::outbox::Outbox;
+use crate::actors::exit::Exit;
+use crate::actors::shared::{Shared, SharedHistory};
+use crate::actors::spawn::{blocking, task};
+use crate::core::admission::{Cost, Flow};
+use crate::core::event::EventBatch;
+use crate::core::watch::{CancelReason, Hub, Job, Response, Scan, Step, StreamId};
+use crate::metrics::Metrics;
+use crate::scheduler::Reservation;
+
+/// Changes just applied: whole main revisions, in order, up to `revision`.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Events {
+    pub revision: i64,
+    /// `None` if the hub is too far behind. Then watchers read the changes from history.
+    pub events: Option<Arc<EventBatch>>,
+    /// A compaction at this revision took effect among them.
+    pub compacted: Option<i64>,
+    /// The bytes of the events, as the [`Backlog`] counts them.
+    pub bytes: usize,
+}
+
+/// A client opened a stream; its responses go into `responses`.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Open {
+    stream: StreamId,
+    responses: outbox::Sender,
+}
+
+/// A request of a stream. The stream's next request is to be read only after `room` is answered.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct StreamRequest {
+    pub stream: StreamId,
+    pub request: WatchRequest,
+    /// Whether the client may have the watcher that the request creates, if it creates a watcher.
+    pub permission: Result<(), CancelReason>,
+    /// The flow of the stream's work from now on. Only a request that creates a watcher identifies the user.
+    pub flow: Option<Flow>,
+    /// Answered as soon as the stream has room for a response; dropped if the stream is closed.
+    pub room: oneshot::Sender<()>,
+}
+
+/// A stream for whose room the hub waits has handed responses to its connection.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Delivered;
+
+/// The stream has ended.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct Close(pub StreamId);
+
+/// The scan of a large revision is done.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Scanned(Scan, Reservation);
+
+/// The changes that a scan of history reads before other watchers have their turn.
+const SCAN_BUDGET: usize = 2000;
+/// The time after which an idle hub collects deliveries, for its metrics.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+/// The flow of memory that belongs to no connection.
+pub const NO_FLOW: Flow = Flow { user: u64::MAX, connection: u64::MAX };
+
+/// A stream as its client sees it.
+struct Stream {
+    responses: outbox::Sender,
+    flow: Flow,
+    /// The scan of a large revision ends when all its streams have dropped this.
+    large_scan: Option<mpsc::Sender<()>>,
+    /// The client's reader, while it waits for room.
+    reader: Option<oneshot::Sender<()>>,
+}
+
+/// Owns all watchers.
+pub struct WatchHub {
+    hub: Hub,
+    shared: Arc<Shared>,
+    jobs: Jobs,
+    streams: FxHashMap<StreamId, Stream>,
+    /// For [`Hub::overhead`].
+    overhead: Reservation,
+    tick_due: bool,
+    collect_due: bool,
+    is_overdrawn: bool,
+    metrics: &'static Metrics,
+    memory_used: Gauge,
+    backlog_counted: usize,
+    events_counted: u64,
+}
+
+impl WatchHub {
+    /// A shell around `hub`.
+    pub fn new(hub: Hub, shared: Arc<Shared>, exit: Exit) -> Self {
+        let metrics = Metrics::global();
+        WatchHub {
+            hub,
+            jobs: Jobs { shared: shared.clone(), exit },
+            streams: FxHashMap::default(),
+            overhead: shared.scheduler.watch.force(NO_FLOW, 0),
+            shared,
+            tick_due: false,
+            collect_due: false,
+            is_overdrawn: false,
+            metrics,
+            memory_used: metrics.memory_used.with(&["watch"]),
+            backlog_counted: 0,
+            events_counted: 0,
+        }
+    }
+
+    /// Tells the hub what the streams have sent, and how much memory is free.
+    fn before(&mut self, ctx: &mut Context<Self>) {
+        self.hub.set_spare(spare(&self.shared.scheduler.watch));
+        let deliveries = std::mem::take(&mut *self.shared.watch_deliveries.lock());
+        for id in deliveries {
+            if let Some(stream) = self.streams.get(&id) {
+                self.hub.delivered(id, stream.responses.take_delivered());
+                self.grant_capacity(id, ctx);
+            }
+        }
+    }
+
+    /// Carries out what the hub has decided.
+    fn after(&mut self, ctx: &mut Context<Self>) {
+        if self.hub.has_backlog() {
+            self.begin_scan(ctx);
+        }
+        self.send_responses(None);
+        while let Some(id) = self.hub.pop_starved() {
+            self.wait_for_room(id, ctx);
+        }
+        self.overhead.resize(self.hub.overhead());
+        self.wait_out_overdraft(ctx);
+        self.set_timers(ctx);
+        // At once: a timer would wake this thread twice more.
+        self.show_stats();
+    }
+
+    /// `scan` is the memory of the scan that the responses come from.
+    fn send_responses(&mut self, scan: Option<&Arc<Reservation>>) {
+        let mut payloads = FxHashMap::default();
+        for (id, Response { head, events, others }) in self.hub.drain() {
+            let Some(Stream { responses, flow, .. }) = self.streams.get(&id) else { continue };
+            let prepared = payloads
+                .entry(events.id())
+                .or_insert_with(|| self.jobs.prepare(events, *flow, scan));
+            let events = self.jobs.encoding(prepared.clone(), *flow, scan);
+            responses.send(Response { head, events, others });
+        }
+    }
+
+    fn begin_scan(&mut self, ctx: &mut Context<Self>) {
+        failpoint!("beforeSyncWatchers");
+        let scan = self.hub.begin_scan(&SharedHistory::in_memory(&self.shared), SCAN_BUDGET);
+        let Some(scan) = scan else { return };
+        let flow = self.streams[&scan.stream()].flow;
+        let lane = Cost { keys: scan.lag(), bytes: 0 }.lane();
+        let first = self.jobs.slice(scan, self.hub.scan_bytes(), lane, flow);
+        ctx.spawn(first.into_actor(self).map(move |read, this, ctx| match read {
+            Some((scan, Step::Done)) => {
+                let memory = this.shared.scheduler.watch.force(flow, scan.bytes());
+                this.end_scan(scan, memory, ctx);
+            }
+            Some((scan, Step::Needs(bytes))) => this.continue_scan(scan, bytes, flow, ctx),
+            // The engine has failed, and the member stops.
+            None => {}
+        }));
+    }
+
+    fn continue_scan(&mut self, scan: Scan, needs: usize, flow: Flow, ctx: &mut Context<Self>) {
+        self.before(ctx);
+        let (interest, mut abandoned) = mpsc::channel(1);
+        for id in self.hub.set_aside(&scan) {
+            self.streams.entry(id).and_modify(|stream| stream.large_scan = Some(interest.clone()));
+        }
+        let rest = self.jobs.clone().complete_scan(scan, needs, flow);
+        // In a task of its own: the actor polls each of its futures for every message.
+        let hub = ctx.address();
+        task(async move {
+            tokio::select! {
+                biased;
+                _ = abandoned.recv() => {}
+                Some((scan, memory)) = rest => hub.do_send(Scanned(scan, memory)),
+            }
+        });
+        self.after(ctx);
+    }
+
+    fn end_scan(&mut self, scan: Scan, memory: Reservation, ctx: &mut Context<Self>) {
+        self.before(ctx);
+        self.hub.end_scan(scan, &SharedHistory::in_memory(&self.shared));
+        self.send_responses(Some(&Arc::new(memory)));
+        // The hub has counted payloads that take no new memory.
+        self.before(ctx);
+        self.after(ctx);
+    }
+
+    /// Very many streams can overdraw the pool with their minimal windows. Stalled connections are closed only for a
+    /// request that waits, so the hub makes one.
+    fn wait_out_overdraft(&mut self, ctx: &mut Context<Self>) {
+        let pool = &self.shared.scheduler.watch;
+        if !self.is_overdrawn && pool.used() > pool.capacity() {
+            self.is_overdrawn = true;
+            // A flow that holds nothing waits only for others.
+            let (pool, flow) = (pool.clone(), Flow { connection: u64::MAX - 1, ..NO_FLOW });
+            let room = async move { drop(pool.reserve(flow, 1).await) };
+            ctx.spawn(room.into_actor(self).map(|(), this, _| this.is_overdrawn = false));
+        }
+    }
+
+    fn set_timers(&mut self, ctx: &mut Context<Self>) {
+        if !self.tick_due
+            && let Some(at) = self.hub.next_deadline()
+        {
+            self.tick_due = true;
+            let wait = Duration::from_millis(at.since_ms(self.shared.now()));
+            ctx.run_later(wait, |this, ctx| {
+                this.tick_due = false;
+                this.before(ctx);
+                this.hub.tick(this.shared.now());
+                this.after(ctx);
+            });
+        }
+        if !self.collect_due && self.hub.overhead() > 0 {
+            self.collect_due = true;
+            ctx.run_later(COLLECT_INTERVAL, |this, ctx| {
+                this.collect_due = false;
+                this.before(ctx);
+                this.after(ctx);
+            });
+        }
+    }
+
+    /// Lets a stream's next request be read once there is room for its response.
+    fn grant_capacity(&mut self, id: StreamId, ctx: &mut Context<Self>) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        if let Some(reader) = stream.reader.take_if(|_| self.hub.has_capacity(id)) {
+            // This fails for a stream whose `Close` is on its way.
+            reader.send(()).ok();
+        } else if stream.reader.is_some() {
+            self.wait_for_room(id, ctx);
+        }
+    }
+
+    fn wait_for_room(&self, id: StreamId, ctx: &mut Context<Self>) {
+        if self.streams.get(&id).is_some_and(|stream| stream.responses.wait_for_room()) {
+            ctx.notify(Delivered);
+        }
+    }
+
+    fn show_stats(&mut self) {
+        let stats = self.hub.stats();
+        self.metrics.watch_streams.set(stats.streams as f64);
+        self.metrics.watchers.set(stats.watchers as f64);
+        self.metrics.slow_watchers.set(stats.slow_watchers as f64);
+        self.metrics.pending_events.set(stats.pending_events as f64);
+        self.metrics.events.increment(stats.events_sent - self.events_counted);
+        self.events_counted = stats.events_sent;
+        let backlog = self.shared.hub_backlog.bytes();
+        self.memory_used.increment(backlog as f64 - self.backlog_counted as f64);
+        self.backlog_counted = backlog;
+    }
+}
+
+impl Actor for WatchHub {
+    type Context = Context<Self>;
+}
+
+impl Handler<Events> for WatchHub {
+    type Result = ();
+
+    fn handle(&mut self, events: Events, ctx: &mut Self::Context) {
+        self.shared.hub_backlog.taken(&events);
+        if self.streams.is_empty() {
+            return self.show_stats();
+        }
+        self.before(ctx);
+        let told = self.hub.revision();
+        match &events.events {
+            // These changes were published before the first stream was opened. The hub has known them since then.
+            Some(_) if events.revision <= told => {}
+            Some(batch)
+                if batch.events().first().is_none_or(|first| first.revision.main > told) =>
+            {
+                self.hub.events(events.revision, batch, &SharedHistory::in_memory(&self.shared));
+            }
+            _ => self.hub.restored(events.revision),
+        }
+        if let Some(at) = events.compacted {
+            self.hub.compacted(at);
+        }
+        self.after(ctx);
+        if let Some(batch) = events.events
+            && batch.events().len() as u64 > Cost::SLICE.keys
+        {
+            // To free so many events takes milliseconds.
+            drop(blocking(move || drop(batch)));
+        }
+    }
+}
+
+impl Handler<Open> for WatchHub {
+    type Result = ();
+
+    fn handle(&mut self, Open { stream, responses }: Open, _: &mut Self::Context) {
+        if self.streams.is_empty() {
+            let revision = self.shared.set_has_streams(true);
+            self.hub.restored(revision);
+        }
+        self.hub.open(stream, self.shared.now());
+        self.streams
+            .insert(stream, Stream { responses, flow: NO_FLOW, large_scan: None, reader: None });
+        self.show_stats();
+    }
+}
+
+impl Handler<StreamRequest> for WatchHub {
+    type Result = ();
+
+    fn handle(&mut self, ask: StreamRequest, ctx: &mut Self::Context) {
+        self.before(ctx);
+        if let Some(open) = self.streams.get_mut(&ask.stream) {
+            open.reader = Some(ask.room);
+            open.flow = ask.flow.unwrap_or(open.flow);
+            let history = SharedHistory::in_memory(&self.shared);
+            self.hub.request(ask.stream, ask.request, ask.permission, &history, self.shared.now());
+        }
+        self.after(ctx);
+        self.grant_capacity(ask.stream, ctx);
+    }
+}
+
+impl Handler<Delivered> for WatchHub {
+    type Result = ();
+
+    fn handle(&mut self, _: Delivered, ctx: &mut Self::Context) {
+        self.before(ctx);
+        self.after(ctx);
+    }
+}
+
+impl Handler<Scanned> for WatchHub {
+    type Result = ();
+
+    fn handle(&mut self, Scanned(scan, memory): Scanned, ctx: &mut Self::Context) {
+        self.end_scan(scan, memory, ctx);
+    }
+}
+
+impl Handler<Close> for WatchHub {
+    type Result = ();
+
+    fn handle(&mut self, Close(stream): Close, ctx: &mut Self::Context) {
+        if self.streams.remove(&stream).is_some() {
+            self.hub.close(stream);
+            if self.streams.is_empty() {
+                self.shared.set_has_streams(false);
+            }
+            self.after(ctx);
+        }
+    }
+}

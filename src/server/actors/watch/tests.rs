@@ -1,0 +1,261 @@
+//! The actor with its reader threads and outboxes.
+
+use std::task::Poll;
+
+use futures_util::{FutureExt, StreamExt};
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest};
+use quorate_proto::mvccpb;
+
+use super::*;
+use crate::actors::shared::tests::Bench;
+use crate::core::admission::MemoryPlan;
+use crate::core::command::Command;
+use crate::core::event::Event;
+use crate::core::watch::HubOptions;
+use crate::scheduler::Scheduler;
+
+/// The memory for watches.
+const SHARE: usize = 4 << 20;
+
+/// A hub whose store the test changes.
+pub struct Rig {
+    bench: Bench,
+    hub: Addr<WatchHub>,
+}
+
+impl Rig {
+    pub fn new(options: HubOptions) -> Self {
+        let mut bench = Bench::new();
+        let plan = MemoryPlan { watch: SHARE, ..MemoryPlan::default() };
+        Arc::get_mut(&mut bench.shared).unwrap().scheduler = Scheduler::new(plan, true);
+        let hub = Hub::new(options, bench.revision(), 1);
+        Rig { hub: WatchHub::new(hub, bench.shared.clone(), Exit::new().0).start(), bench }
+    }
+
+    pub fn open(&self, stream: u64) -> Outbox {
+        Outbox::open(&self.hub, &self.bench.shared, StreamId(stream))
+    }
+
+    /// Asks for a watcher; the answer comes when the stream has room.
+    fn ask(&self, stream: u64, create: WatchCreateRequest) -> oneshot::Receiver<()> {
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let (room, has_capacity) = oneshot::channel();
+        let (flow, stream) = (Some(Flow { user: 0, connection: stream }), StreamId(stream));
+        self.hub.do_send(StreamRequest { stream, request, permission: Ok(()), flow, room });
+        has_capacity
+    }
+
+    pub async fn create(&self, stream: u64, responses: &mut Outbox, create: WatchCreateRequest) {
+        self.ask(stream, create).await.expect("there is room");
+        assert!(events(responses).await.is_empty(), "created");
+    }
+
+    async fn watch(&self, stream: u64, create: WatchCreateRequest) -> Outbox {
+        let mut responses = self.open(stream);
+        self.create(stream, &mut responses, create).await;
+        responses
+    }
+
+    fn pack(&self, events: Vec<Event>) -> Events {
+        let shared = &self.bench.shared;
+        shared.hub_backlog.pack(shared.scheduler.plan(), self.bench.revision(), events, None)
+    }
+
+    async fn apply(&mut self, command: Command) {
+        let events = self.bench.apply(command).events;
+        self.hub.send(self.pack(events)).await.unwrap();
+    }
+
+    pub async fn put(&mut self, key: &str, bytes: usize) {
+        let (key, value) = (key.to_owned().into(), vec![b'v'; bytes].into());
+        self.apply(Command::Put(PutRequest { key, value, ..Default::default() })).await;
+    }
+}
+
+pub fn prefix(key: &str) -> WatchCreateRequest {
+    let (key, range_end) = (key.to_owned().into(), format!("{key}~").into());
+    WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() }
+}
+
+async fn events(responses: &mut Outbox) -> Vec<mvccpb::Event> {
+    let response = tokio::time::timeout(Duration::from_secs(60), responses.next()).await;
+    response.expect("an answer in time").expect("the stream is open").0.message().events
+}
+
+/// The keys of the next responses, which have `count` events.
+async fn keys(responses: &mut Outbox, count: usize) -> Vec<String> {
+    let mut keys = Vec::new();
+    while keys.len() < count {
+        let pairs = events(responses).await.into_iter().map(|event| event.kv.unwrap().parse());
+        keys.extend(pairs.map(|pair| pair.unwrap().key.escape_ascii().to_string()));
+    }
+    keys
+}
+
+#[test]
+fn the_next_request_is_read_once_there_is_room_for_its_response() {
+    System::new().block_on(async {
+        tokio::time::pause();
+        let rig = Rig::new(HubOptions { stream_capacity: 1, ..HubOptions::default() });
+        let mut responses = rig.open(1);
+        let mut room = rig.ask(1, prefix("k"));
+        assert!(events(&mut responses).await.is_empty(), "created");
+        assert!(room.try_recv().is_err(), "the connection has taken nothing yet");
+        assert!(responses.next().now_or_never().is_none());
+        let room = tokio::time::timeout(COLLECT_INTERVAL / 2, room).await;
+        room.expect("the stream wakes the hub").expect("there is room");
+        rig.ask(2, prefix("k")).await.expect_err("there is no such stream");
+    });
+}
+
+#[test]
+fn what_the_hub_had_no_room_for_is_read_from_history() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        let mut responses = rig.watch(1, prefix("k")).await;
+        let huge = vec![rig.bench.put("other").remove(0); SHARE / size_of::<Event>()];
+        let first = rig.pack(huge.clone());
+        assert!(rig.pack(Vec::new()).events.is_some(), "one huge revision leaves room");
+        let second = rig.pack(huge);
+        assert!(rig.pack(Vec::new()).events.is_none());
+        rig.put("k1", 1).await;
+        rig.put("k2", 1).await;
+        rig.bench.shared.hub_backlog.taken(&first);
+        rig.bench.shared.hub_backlog.taken(&second);
+        rig.put("k3", 1).await;
+        assert_eq!(keys(&mut responses, 3).await, ["k1", "k2", "k3"], "in order, each once");
+        rig.put("k4", 1).await;
+        assert_eq!(keys(&mut responses, 1).await, ["k4"]);
+        assert_eq!(rig.bench.shared.hub_backlog.bytes(), 0);
+    });
+}
+
+#[test]
+fn without_streams_the_hub_is_not_told_and_misses_nothing() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        let shared = rig.bench.shared.clone();
+        assert!(!shared.has_streams());
+        rig.bench.put("k1");
+        // The applier found a stream, which was opened after it had published.
+        let events = rig.bench.put("k2");
+        let late = rig.pack(events);
+        let mut responses = rig.watch(1, prefix("k")).await;
+        assert!(shared.has_streams());
+        rig.hub.do_send(late);
+        rig.put("k3", 1).await;
+        assert_eq!(keys(&mut responses, 1).await, ["k3"]);
+
+        rig.hub.send(Close(StreamId(1))).await.unwrap();
+        assert!(!shared.has_streams());
+        rig.bench.put("k4");
+        let start_revision = rig.bench.revision() - 1;
+        let mut responses =
+            rig.watch(2, WatchCreateRequest { start_revision, ..prefix("k") }).await;
+        assert_eq!(keys(&mut responses, 2).await, ["k3", "k4"]);
+        assert_eq!(shared.hub_backlog.bytes(), 0);
+    });
+}
+
+#[test]
+fn a_previous_value_from_the_engine_keeps_its_place_in_the_stream() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        // The second is too long for the first attempt.
+        let lengths = [("k1", 100), ("k2", 500_000)];
+        for (key, length) in lengths {
+            rig.put(key, length).await;
+        }
+        rig.bench.commit();
+        let mut responses = rig.watch(1, prefix("k")).await;
+        for key in ["k1", "k2", "k2"] {
+            rig.put(key, 7).await;
+        }
+        for length in [100, 500_000, 7] {
+            let [event] = events(&mut responses).await.try_into().unwrap();
+            assert_eq!(event.prev_kv.unwrap().parse().unwrap().value.len(), length);
+        }
+    });
+}
+
+#[test]
+fn stalled_streams_stay_within_the_share_and_lose_nothing() {
+    const STREAMS: u64 = 12;
+    const PUTS: usize = 60;
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        let pool = rig.bench.shared.scheduler.watch.clone();
+        let names = |stream| (0..PUTS).map(move |n| format!("k{stream}/{n}"));
+        let mut reader = rig.watch(0, prefix("k")).await;
+        let mut stalled = Vec::new();
+        for stream in 1..=STREAMS {
+            stalled.push(rig.watch(stream, prefix(&format!("k{stream}/"))).await);
+            for key in names(stream) {
+                rig.put(&key, 20_000).await;
+                let live = keys(&mut reader, 1).now_or_never();
+                assert_eq!(live, Some(vec![key]), "the stream that reads stays synced");
+                assert!(pool.used() < pool.capacity(), "{} bytes", pool.used());
+            }
+        }
+        for (stream, responses) in (1..).zip(&mut stalled) {
+            assert_eq!(keys(responses, PUTS).await, names(stream).collect::<Vec<_>>());
+        }
+    });
+}
+
+#[test]
+fn stalled_streams_that_overdraw_the_pool_count_as_blocking_it() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        let pool = rig.bench.shared.scheduler.watch.clone();
+        let mut stalled = Vec::new();
+        for stream in (1..).take_while(|_| pool.used() <= pool.capacity()) {
+            assert!(!pool.is_blocked_by(1));
+            let key = format!("k{stream}/");
+            stalled.push(rig.watch(stream, prefix(&key)).await);
+            rig.put(&key, 30_000).await;
+        }
+        rig.hub.send(Delivered).await.unwrap();
+        assert!(pool.is_blocked_by(1));
+        drop(stalled);
+        assert!(!pool.has_waiters());
+    });
+}
+
+#[test]
+fn a_revision_above_the_share_runs_alone_and_delays_no_other_watcher() {
+    const KEYS: usize = 6000;
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        let scheduler = rig.bench.shared.scheduler.clone();
+        for n in 0..KEYS {
+            rig.put(&format!("k{n:0100}"), 1000).await;
+        }
+        rig.bench.commit();
+        let mut first = rig.watch(1, prefix("k")).await;
+        let mut second = rig.watch(2, prefix("k")).await;
+        let mut other = rig.watch(3, prefix("other")).await;
+        let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+        rig.apply(Command::DeleteRange(all)).await;
+        assert_eq!(events(&mut first).await.len(), KEYS);
+        assert!(scheduler.oversize_responses.used() > SHARE);
+        std::future::poll_fn(|cx| {
+            assert!(second.poll_next_unpin(cx).is_pending(), "the first has not sent its own");
+            if scheduler.oversize_responses.has_waiters() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+
+        rig.put("other", 1).await;
+        assert_eq!(keys(&mut other, 1).now_or_never().expect("it is synced"), ["other"]);
+        let start_revision = rig.bench.revision();
+        let mut late = rig.watch(4, WatchCreateRequest { start_revision, ..prefix("other") }).await;
+        assert_eq!(keys(&mut late, 1).await, ["other"]);
+
+        assert!(first.next().now_or_never().is_none());
+        let deleted = events(&mut second).await;
+        assert_eq!(deleted.iter().filter(|event| event.prev_kv.is_some()).count(), KEYS);
+        drop(second);
+        assert_eq!(scheduler.oversize_responses.used() + scheduler.oversize_scans.used(), 0);
+    });
+}
