@@ -13,6 +13,9 @@ use quorate_core::bbolt::{ExportTarget, HEAD_BYTES, WriteError, write_tables_wit
 
 /// Bytes gathered before they are written.
 const BUFFER_BYTES: usize = 1 << 20;
+/// A snapshot's file is synced after so many bytes. Gigabytes of dirty pages would be written at once, and hold up the
+/// syncs of the WAL for seconds.
+pub(crate) const SYNC_BYTES: u64 = 8 << 20;
 /// The free space is checked after so many bytes.
 const CHECK_BYTES: u64 = 32 << 20;
 /// The space that is left to the WAL and the engine. A member that cannot write them stops.
@@ -70,15 +73,15 @@ pub fn spool(
 }
 
 /// The pages behind the head of the file.
-struct Body<'a, W> {
-    out: W,
+struct Body<'a> {
+    out: &'a File,
     bytes: u64,
     crc32c: u32,
     is_wanted: &'a dyn Fn() -> bool,
     free: &'a dyn Fn() -> Option<u64>,
 }
 
-impl<W: Write> Write for Body<'_, W> {
+impl Write for Body<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !(self.is_wanted)() {
             return Err(io::Error::other("its receiver is gone"));
@@ -90,6 +93,9 @@ impl<W: Write> Write for Body<'_, W> {
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         let written = self.out.write(bytes)?;
+        if self.bytes % SYNC_BYTES + written as u64 >= SYNC_BYTES {
+            self.out.sync_data()?;
+        }
         self.bytes += written as u64;
         self.crc32c = crc32c::crc32c_append(self.crc32c, &bytes[..written]);
         Ok(written)
@@ -130,6 +136,7 @@ mod tests {
 
     #[test]
     fn a_large_file_leaves_space_for_the_wal() {
+        let file = tempfile::tempfile().unwrap();
         for (bytes, free, is_written) in [
             (0, Some(1), true),
             (CHECK_BYTES - 1, Some(FREE_BYTES_MIN), true),
@@ -137,7 +144,7 @@ mod tests {
             (3 * CHECK_BYTES - 1, Some(FREE_BYTES_MIN - 1), false),
         ] {
             let mut body =
-                Body { out: io::sink(), bytes, crc32c: 0, is_wanted: &|| true, free: &|| free };
+                Body { out: &file, bytes, crc32c: 0, is_wanted: &|| true, free: &|| free };
             assert_eq!(body.write(b"page").is_ok(), is_written, "at {bytes}, {free:?} free");
         }
     }

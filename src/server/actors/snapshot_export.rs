@@ -16,7 +16,7 @@ use crate::storage::export::{ExportError, ExportedSnapshot, write_in};
 /// Writes a snapshot to a file in `dir`. It has all entries that are applied at the time of this call, and maybe later
 /// entries.
 ///
-/// Nothing waits for a disk, because this member's log has all entries, and the receiver syncs the file.
+/// The engine is not synced, because this member's log has all entries, and the receiver syncs the file.
 ///
 /// # Errors
 /// [`ExportError`]. No file is left.

@@ -20,6 +20,7 @@ use self::scrub::checksum_name;
 pub use self::scrub::{DAMAGED_SNAPSHOT, checksum_index};
 use super::FileError;
 use crate::disk::{DiskFile, OpenMode, SharedDisk, read_file};
+use crate::spool::SYNC_BYTES;
 use quorate_core::bbolt::ReadAt;
 use quorate_core::snap::{
     SnapDamage, SnapName, db_name, decode, frame, outline, parse_db_name, place_of_data,
@@ -470,6 +471,9 @@ impl DbReceiver {
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapError> {
         self.file.write_at(bytes, self.at).map_err(FileError::at("write", &self.aside))?;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
+        if self.at % SYNC_BYTES + bytes.len() as u64 >= SYNC_BYTES {
+            self.file.sync_data().map_err(FileError::at("sync", &self.aside))?;
+        }
         self.at += bytes.len() as u64;
         Ok(())
     }
