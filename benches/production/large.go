@@ -56,7 +56,11 @@ func transfer(r *run) {
 		from, to := must(r.admin(0).SnapshotWithVersion(r.ctx)).Snapshot, must(os.Create(backup))
 		defer from.Close()
 		defer to.Close()
-		r.report("MB", float64(must(io.Copy(to, from)))/1e6)
+		// The file shares the member's disk, which a single large write-back would hold up.
+		for must(io.Copy(to, io.LimitReader(from, 8<<20))) > 0 {
+			check(to.Sync())
+		}
+		r.report("MB", float64(must(to.Stat()).Size())/1e6)
 	})
 	m.stop(syscall.SIGKILL)
 	check(os.RemoveAll(m.dir))

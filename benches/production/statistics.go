@@ -26,6 +26,9 @@ func (s summary) String() string {
 	if s.count == 0 {
 		return "-"
 	}
+	if s.count == 1 {
+		return rounded(s.median)
+	}
 	return fmt.Sprintf("%s (%s to %s)", rounded(s.median), rounded(s.min), rounded(s.max))
 }
 
