@@ -2,4 +2,5 @@
 
 mod connections;
 mod lists;
+mod top;
 mod writes;

@@ -71,6 +71,19 @@ pub struct Labels {
     pub prefix: Name,
 }
 
+impl Labels {
+    /// An authenticated user replaces the name in the connection's certificate.
+    #[must_use]
+    pub fn with_user(self, user: Option<&str>) -> Self {
+        Labels { user: user.map_or(self.user, |name| Name::new(name.as_bytes())), ..self }
+    }
+
+    #[must_use]
+    pub fn with_key(self, key: &[u8]) -> Self {
+        Labels { prefix: Name::prefix_of(key), ..self }
+    }
+}
+
 /// An amount of work.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Usage {
@@ -82,12 +95,13 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// A request, and the part of its cost that is known so far.
-    pub fn request(cost: Cost) -> Self {
+    /// A request of so many bytes, before any work for it.
+    pub fn request(bytes: usize) -> Self {
+        let cost = Cost { keys: 0, bytes: bytes as u64 };
         Usage { requests: 1, weight: REQUEST_WEIGHT + cost.weight(), ..Usage::more(cost) }
     }
 
-    /// Further work for a request that is counted already, such as a message of a stream.
+    /// Work for a request that is counted already: its reply, or a message of its stream.
     pub fn more(cost: Cost) -> Self {
         Usage { requests: 0, keys: cost.keys, bytes: cost.bytes, weight: cost.weight() }
     }
@@ -243,7 +257,8 @@ mod tests {
         let (mut threads, mut exact) = (vec![Top::default(); 3], BTreeMap::<Name, Usage>::new());
         for ms in 0..50_000 {
             let labels = user(&format!("user-{}", pick(&mut random, ms)));
-            let usage = Usage::request(Cost { keys: random.u64(..10), bytes: random.u64(..9000) });
+            let mut usage = Usage::request(random.usize(..100));
+            usage += Usage::more(Cost { keys: random.u64(..10), bytes: random.u64(..9000) });
             threads[random.usize(..3)].record(Duration::from_millis(ms), &labels, usage);
             *exact.entry(labels.user).or_default() += usage;
         }
@@ -297,7 +312,7 @@ mod tests {
         ] {
             let now = Duration::from_secs(seconds);
             if let Some(name) = recorded {
-                threads[0].record(now, &user(name), Usage::request(Cost { keys: 1, bytes: 1 }));
+                threads[0].record(now, &user(name), Usage::request(1));
             }
             let report = Report::of(&threads, now, 9);
             let names: Vec<_> = report.users.iter().map(|row| row.name.as_bytes()).collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::int64;
+use prost::encoding::{decode_key, decode_varint, int64};
 use quorate_proto::etcdserverpb::WatchResponse;
 
 use super::Selection;
@@ -37,6 +37,20 @@ impl EncodedEvents {
     /// The end of a `WatchResponse`: a field for each event. A chunk has whole fields.
     pub fn chunks(&self) -> &[Bytes] {
         &self.chunks
+    }
+
+    /// The key of the first event.
+    pub fn first_key(&self) -> Option<&[u8]> {
+        // `WatchResponse.events`, `Event.kv`, `KeyValue.key`. Only a varint, the event's type, comes before any of them.
+        [EVENTS, 2, 1].into_iter().try_fold(&self.chunks.first()?[..], |mut rest, wanted| {
+            loop {
+                let (field, _) = decode_key(&mut rest).ok()?;
+                let length = decode_varint(&mut rest).ok()?;
+                if field == wanted {
+                    return rest.get(..length as usize);
+                }
+            }
+        })
     }
 
     fn put(&self, out: &mut Vec<u8>) {

@@ -1,6 +1,7 @@
 //! The limits that keep clients from exhausting a member.
 
 mod flow;
+mod labels;
 pub mod memory_budget;
 pub mod metered_body;
 pub mod progress;
@@ -8,3 +9,4 @@ pub mod request_charge;
 pub mod send_turns;
 
 pub use flow::{flow_of, flow_of_user};
+pub use labels::{first_key, label_connection, labels_of};

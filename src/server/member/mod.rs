@@ -33,6 +33,7 @@ pub use self::digest::NoDigest;
 pub use self::lease::NotPrimary;
 pub use self::peer_queries::{Leader, LeaderFuture, NoAnswer, RETRY};
 pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
+pub use self::usage::UsageGuard;
 pub use self::watch::WatchStream;
 use crate::actors::applier::{Applier, Checkpoint};
 use crate::actors::compactor::{AwaitCompaction, Compactor};

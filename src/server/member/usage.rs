@@ -15,6 +15,21 @@ pub(super) struct Sketches(ThreadLocal<Padded>);
 #[repr(align(128))]
 struct Padded(Mutex<Top>);
 
+/// Records its usage when it is dropped, so that a call counts also if its client gives up.
+pub struct UsageGuard<'m> {
+    pub member: &'m Member,
+    pub labels: Labels,
+    pub usage: Usage,
+}
+
+impl Drop for UsageGuard<'_> {
+    fn drop(&mut self) {
+        if self.usage != Usage::default() {
+            self.member.record_usage(&self.labels, self.usage);
+        }
+    }
+}
+
 impl Member {
     /// Attributes work to a user, an address and a prefix. Only a thread's first call allocates.
     pub fn record_usage(&self, labels: &Labels, usage: Usage) {

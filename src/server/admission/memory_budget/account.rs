@@ -1,8 +1,8 @@
 //! The memory and the calls of one connection.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, Notify};
@@ -11,6 +11,7 @@ use super::counter::BatchedCounter;
 use super::{BYTES_GRAIN, Budget, CALLS_GRAIN};
 use crate::admission::progress::Progress;
 use crate::admission::send_turns::SendTurns;
+use crate::core::admission::top::Labels;
 use crate::core::admission::{ConnectionLimits, Flow, HELD_LITTLE, Held};
 use crate::scheduler::Reservation;
 use crate::socket::Addresses;
@@ -33,6 +34,7 @@ pub struct Account {
     budget: Arc<Budget>,
     id: u64,
     addresses: Option<Addresses>,
+    pub(crate) labels: OnceLock<Labels>,
     /// Bytes of requests with which the connection is never refused.
     assured: usize,
     requests: BatchedCounter<BYTES_GRAIN>,
@@ -61,6 +63,7 @@ impl Account {
             budget,
             id,
             addresses,
+            labels: OnceLock::new(),
             assured,
             requests: BatchedCounter::default(),
             replies: BatchedCounter::default(),

@@ -12,6 +12,7 @@ use std::time::Instant;
 use futures_util::future::BoxFuture;
 use http::HeaderName;
 use prost::Message;
+use quorate_proto::etcdserverpb::PutResponse;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
@@ -20,10 +21,11 @@ use super::read::Answer;
 use super::{slow_log, traced};
 use crate::access::{Access, Authorize, AuthorizeAt};
 use crate::admission::memory_budget::Account;
-use crate::admission::{flow_of, metered_body};
+use crate::admission::{first_key, flow_of, labels_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
+use crate::core::admission::top::Usage;
 use crate::core::admission::{Cost, Flow};
-use crate::member::Member;
+use crate::member::{Member, UsageGuard};
 use crate::metrics::{CallType, GrpcCall, Method};
 use crate::spans::{self, Trace};
 use crate::status;
@@ -168,7 +170,7 @@ pub trait AnyMessage: Any + Send + Sync {
 
     /// Of a reply: the keys that were visited for it, and the bytes that were read or are sent.
     fn cost(&self) -> Cost {
-        Cost { keys: 0, bytes: self.length() as u64 }
+        Cost { keys: self.message().is::<PutResponse>().into(), bytes: self.length() as u64 }
     }
 
     /// Of a reply: whether the pool of replies accounts for it, and not its connection.
@@ -278,12 +280,18 @@ where
     let (call, trace, admitted) = admit_call(member, method, origin, on_learner(&body));
     let (asked, request_bytes) = (slow_log::Excerpt::of(body.message()), body.length());
     call.received(request_bytes);
+    let mut used = UsageGuard {
+        member,
+        labels: labels_of(origin.account(), first_key(body.message())),
+        usage: Usage::request(request_bytes),
+    };
     let credentials = origin.credentials();
     let result = match admitted {
         Ok(()) => {
             // Pinned in its place: every function that takes it by value would copy the state of the whole call.
             let running = pin!(async {
                 let principal = access.let_in(credentials, &body).await?;
+                used.labels = used.labels.with_user(principal.user());
                 if let Some(trace) = &trace {
                     trace.ask(traced::request(method, body.message()));
                 }
@@ -312,6 +320,7 @@ where
         Ok(reply) => {
             let bytes = reply.length();
             call.sent(bytes);
+            used.usage += Usage::more(reply.cost());
             call.finish(Code::Ok);
             let account =
                 origin.account().filter(|_| bytes >= REPLY_HELD_MIN && !reply.is_reserved());

@@ -23,8 +23,10 @@ use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use crate::access::{self, Access};
+use crate::admission::labels_of;
 use crate::api::poll_if_woken::PollIfWoken;
 use crate::auth::identity::{Credentials, Principal};
+use crate::core::admission::top::{Labels, Usage};
 use crate::core::admission::{Cost, Lane};
 use crate::core::auth::AuthError;
 use crate::core::command::Command;
@@ -93,10 +95,14 @@ impl Lease {
         self,
         request: pb::LeaseKeepAliveRequest,
         credentials: Arc<Credentials<String>>,
+        labels: Labels,
     ) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let id = request.id;
         let credentials = credentials.borrowed();
-        self.0.let_in(credentials, &request).await.inspect_err(|status| {
+        let principal = self.0.let_in(credentials, &request).await;
+        let user = principal.as_ref().ok().and_then(Principal::user);
+        self.0.member.record_usage(&labels.with_user(user), Usage::request(request.encoded_len()));
+        principal.inspect_err(|status| {
             let lease = || format!("id:{id:x}");
             self.0.log_if_denied(status, credentials, Method::LeaseKeepAlive, lease, None);
         })?;
@@ -175,6 +181,7 @@ type Renewal = BoxFuture<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
 struct KeepAlives<S> {
     lease: Lease,
     credentials: Arc<Credentials<String>>,
+    labels: Labels,
     trace: Option<Arc<Trace>>,
     requests: S,
     /// Renewals under way, answered in the order of their requests.
@@ -222,9 +229,14 @@ where
             if self.renewals.is_empty()
                 && let Some(renewed) = self.lease.keep_alive_now(request.id)
             {
+                self.lease
+                    .0
+                    .member
+                    .record_usage(&self.labels, Usage::request(request.encoded_len()));
                 return Poll::Ready(Some(Ok(renewed)));
             }
-            let renewal = self.lease.clone().keep_alive(request, self.credentials.clone());
+            let renewal =
+                self.lease.clone().keep_alive(request, self.credentials.clone(), self.labels);
             self.renewals.push_back(Box::pin(renewal.inspect(move |_| drop(step))));
         }
     }
@@ -257,6 +269,7 @@ impl Lease {
         let replies = KeepAlives {
             lease: self.clone(),
             credentials: Arc::new(credentials),
+            labels: labels_of(origin.account(), b""),
             trace,
             received: call.receiver(),
             // Without this, each keep-alive would look for the end.

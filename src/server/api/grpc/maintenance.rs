@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::stream;
+use futures_util::{TryStreamExt, stream};
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -19,8 +19,11 @@ use super::response_stream::{AbortableStream, MeteredStream, Responses, leaderle
 use super::snapshot::Snapshots;
 use crate::access::Access;
 use crate::actors::spawn::{blocking, task};
+use crate::admission::labels_of;
 use crate::admission::memory_budget::Account;
 use crate::auth::identity::Principal;
+use crate::core::admission::Cost;
+use crate::core::admission::top::Usage;
 use crate::core::command::Command;
 use crate::core::downgrade;
 use crate::core::membership::Version;
@@ -271,7 +274,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let (call, _) = open_stream(&self.access, Method::Snapshot, &request, true).await?;
+        let (call, principal) = open_stream(&self.access, Method::Snapshot, &request, true).await?;
         let leaderless = leaderless(&self.access.member, request.metadata());
         let deadline = Deadline::of(request.metadata());
         call.received(request.get_ref().encoded_len());
@@ -296,6 +299,15 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         });
         let replies = stream::unfold(receiver, |mut receiver| async move {
             receiver.recv().await.map(|item| (item, receiver))
+        });
+        let member = self.access.member.clone();
+        let labels = labels_of(request.extensions().get(), b"").with_user(principal.user());
+        member.record_usage(&labels, Usage::request(0));
+        let replies = replies.inspect_ok(move |chunk: &pb::SnapshotResponse| {
+            member.record_usage(
+                &labels,
+                Usage::more(Cost { keys: 0, bytes: chunk.blob.len() as u64 }),
+            );
         });
         let replies = AbortableStream::new(Box::pin(replies), leaderless);
         Ok(Response::new(Box::pin(MeteredStream::new(replies, deadline, call))))

@@ -15,7 +15,9 @@ use super::read::{Answer, Reader};
 use super::response_stream::{AbortableStream, MeteredStream, Responses, StreamItem, leaderless};
 use super::slow_log;
 use crate::access::{Authorize, AuthorizeAt};
+use crate::admission::labels_of;
 use crate::auth::identity::Principal;
+use crate::core::admission::top::{Labels, Usage};
 use crate::core::mvcc::query::Query;
 use crate::core::mvcc::range::Cutoff;
 use crate::metrics::Method;
@@ -81,6 +83,8 @@ pub(super) async fn open(
     let (metadata, extensions, request) = request.into_parts();
     let (leaderless, deadline) = (leaderless(&kv.0.member, &metadata), Deadline::of(&metadata));
     call.received(request.0.encoded_len());
+    let labels = labels_of(extensions.get(), &request.0.key).with_user(principal.user());
+    kv.0.member.record_usage(&labels, Usage::request(request.0.encoded_len()));
     let ready = async {
         kv.check(&request)?;
         if !request.0.serializable {
@@ -96,6 +100,7 @@ pub(super) async fn open(
     let chunks = Chunks {
         kv: kv.clone(),
         principal,
+        labels,
         metadata,
         extensions,
         left: (request.limit > 0).then_some(request.limit),
@@ -116,6 +121,7 @@ pub(super) async fn open(
 struct Chunks {
     kv: Kv,
     principal: Principal,
+    labels: Labels,
     metadata: MetadataMap,
     extensions: Extensions,
     request: pb::RangeRequest,
@@ -155,6 +161,7 @@ impl Chunks {
         let cutoff = Cutoff { bytes: CHUNK_BYTES, counts_rest };
         let answer = self.read(Query::Range(request, cutoff)).await?;
         let cost = answer.cost();
+        self.kv.0.member.record_usage(&self.labels, Usage::more(cost));
         let (seen, reserved) = answer.into_whole().await?;
         if self.header.is_none() {
             self.header = seen.header;

@@ -1,7 +1,7 @@
 //! `etcdserverpb.Watch`: a stream's requests to the hub, the hub's responses to the stream.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
@@ -28,7 +28,9 @@ use crate::access::Access;
 use crate::actors::spawn::task;
 use crate::actors::watch::{Encoded, Outbox};
 use crate::admission::metered_body::Reserved;
-use crate::admission::{flow_of, flow_of_user};
+use crate::admission::{flow_of, flow_of_user, labels_of};
+use crate::auth::identity::Principal;
+use crate::core::admission::top::{Labels, Usage};
 use crate::core::admission::{Cost, Lane};
 use crate::core::watch::{self, CancelReason};
 use crate::member::{Member, WatchStream};
@@ -141,6 +143,8 @@ pub struct ResponseStream {
     member: Arc<Member>,
     stream: WatchStream,
     responses: Outbox,
+    /// Known once the first watcher is let in.
+    labels: Arc<OnceLock<Labels>>,
     end: BoxFuture<'static, Status>,
     /// What is left of a response that watchers share.
     rest: Option<(watch::Response, Arc<Encoded>)>,
@@ -163,6 +167,14 @@ impl ResponseStream {
         };
         let revision = response.head.header.map_or(0, |header| header.revision);
         response.head.header = self.member.header(revision);
+        if let Some(labels) = self.labels.get() {
+            let keys = (response.events.count() * response.watchers()) as u64;
+            let usage = Usage::more(Cost { keys, bytes: response.encoded_len() as u64 });
+            self.member.record_usage(
+                &labels.with_key(response.events.first_key().unwrap_or_default()),
+                usage,
+            );
+        }
         Poll::Ready(Some((response, memory)))
     }
 }
@@ -281,6 +293,8 @@ impl Watch {
 
         let (received, asking) = (call.receiver(), stream.clone());
         let mut requests = request.into_inner();
+        let labels = Arc::new(OnceLock::new());
+        let stream_labels = labels.clone();
         let reader = task(async move {
             // A client that closes its side goes on receiving; a client that is gone drops `ResponseStream`.
             while let Some(request) = requests.next().await {
@@ -304,6 +318,12 @@ impl Watch {
                     Some(RequestUnion::CreateRequest(create)) => {
                         let credentials = credentials.borrowed();
                         let permission = access.let_in(credentials, create).await;
+                        let user = permission.as_ref().ok().and_then(Principal::user);
+                        let labels = labels_of(account.as_ref(), &create.key).with_user(user);
+                        access.member.record_usage(&labels, Usage::request(create.encoded_len()));
+                        if permission.is_ok() {
+                            stream_labels.get_or_init(|| labels);
+                        }
                         flow =
                             permission.as_ref().ok().map(|user| flow_of(user, account.as_deref()));
                         permission.map(|_| ()).inspect_err(|status| {
@@ -326,6 +346,7 @@ impl Watch {
             member,
             stream,
             responses,
+            labels,
             end,
             rest: None,
             together,
@@ -398,6 +419,7 @@ mod tests {
                     member: silent.member.clone(),
                     stream: silent.member.open_watch().0,
                     responses,
+                    labels: Arc::default(),
                     end: Box::pin(std::future::pending()),
                     rest: None,
                     together,

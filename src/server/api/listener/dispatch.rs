@@ -17,6 +17,7 @@ use quorate_net::drain_body::DrainOnDrop;
 use tower::Service as _;
 
 use super::ListenerServices;
+use crate::admission::label_connection;
 use crate::admission::memory_budget::Account;
 use crate::admission::metered_body;
 use crate::api::grpc::unary::GrpcBody;
@@ -49,6 +50,7 @@ impl Dispatcher {
         kept: ConnectionScoped,
     ) -> Rc<Self> {
         let (mut extensions, tls) = (Extensions::new(), opened.is_tls());
+        label_connection(&account, opened.client.as_ref());
         extensions.insert(account.clone());
         if let Some(client) = &opened.client {
             extensions.insert(client.clone());

@@ -23,13 +23,14 @@ use super::reply::{of_keys, of_request, refused, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
 use crate::actors::v2_watchers::Events;
-use crate::admission::flow_of_user;
 use crate::admission::memory_budget::Account;
 use crate::admission::request_charge::{RequestCharge, length_max};
+use crate::admission::{flow_of_user, labels_of};
+use crate::core::admission::top::{Labels, Usage};
 use crate::core::admission::{Cost, Flow};
 use crate::core::command::V2Request;
 use crate::core::v2::{self, AuthMode, Code, Error, Listing, Path, Reply, Watch};
-use crate::member::Member;
+use crate::member::{Member, UsageGuard};
 use crate::metrics::Metrics;
 
 /// Go's limit on a form.
@@ -63,6 +64,12 @@ async fn respond(
         // A shutdown does not wait for the rest of a request that would be refused.
         () = member.stopped() => return Err(of_request(RequestError::Stopped)),
     };
+    let bytes = key.len() + head.uri.query().map_or(0, str::len) + posted.len();
+    let mut used = UsageGuard {
+        member,
+        labels: labels_of(head.extensions.get(), key),
+        usage: Usage::request(bytes),
+    };
     let form = Form::parse(&posted, head.uri.query().unwrap_or_default().as_bytes());
     let form = form.map_err(|cause| Error::of_request(Code::InvalidForm, cause))?;
     let mut call = Call::parse(&head.method, key, &form, member.moment())?;
@@ -84,6 +91,7 @@ async fn respond(
     } else {
         None
     };
+    used.labels = used.labels.with_user(user.as_deref());
     let flow =
         flow_of_user(user.as_deref(), head.extensions.get::<Arc<Account>>().map(Arc::as_ref));
 
@@ -96,12 +104,14 @@ async fn respond(
     let handled = MethodCounters::of(&head.method, &operation);
     match operation {
         Operation::Watch { since, is_stream } => {
-            watch(member, Watch { path, recursive, stream: is_stream, since }).await
+            watch(member, used.labels, Watch { path, recursive, stream: is_stream, since }).await
         }
         Operation::Get { with_quorum } => {
-            handled.count(get(member, flow, &path, recursive, with_quorum)).await
+            handled.count(get(member, flow, &mut used, &path, recursive, with_quorum)).await
         }
-        Operation::Write(request) => handled.count(write(member, flow, request, is_short)).await,
+        Operation::Write(request) => {
+            handled.count(write(member, flow, &mut used, request, is_short)).await
+        }
     }
 }
 
@@ -118,6 +128,7 @@ fn guard(member: &Member) -> AuthMode {
 async fn write(
     member: &Arc<Member>,
     flow: Flow,
+    used: &mut UsageGuard<'_>,
     request: V2Request,
     is_short: bool,
 ) -> Result<Response, Error> {
@@ -132,8 +143,14 @@ async fn write(
         true => event.write_short_json(&mut body),
         false => event.write_json(&mut body),
     }
+    used.usage += node_usage(&body);
     let status = if event.has_created() { StatusCode::CREATED } else { StatusCode::OK };
     Ok(of_keys(member, status, event.index(), body))
+}
+
+/// The work for a reply or an event about a single node.
+fn node_usage(body: &[u8]) -> Usage {
+    Usage::more(Cost { keys: 1, bytes: body.len() as u64 })
 }
 
 /// The form in the body.
@@ -200,6 +217,7 @@ enum GetResult {
 async fn get(
     member: &Arc<Member>,
     flow: Flow,
+    used: &mut UsageGuard<'_>,
     path: &Path,
     recursive: bool,
     with_quorum: bool,
@@ -222,13 +240,16 @@ async fn get(
     member.count_v2_get(found.is_ok());
     GETS.increment(found.is_ok().into());
     Ok(match found? {
-        GetResult::File(index, body) => of_keys(member, StatusCode::OK, index, body),
-        GetResult::Directory(found) => listing::respond(member, flow, found),
+        GetResult::File(index, body) => {
+            used.usage += node_usage(&body);
+            of_keys(member, StatusCode::OK, index, body)
+        }
+        GetResult::Directory(found) => listing::respond(member, flow, used.labels, found),
     })
 }
 
 /// Headers at once, then each event when it comes.
-async fn watch(member: &Arc<Member>, watch: Watch) -> Result<Response, Error> {
+async fn watch(member: &Arc<Member>, labels: Labels, watch: Watch) -> Result<Response, Error> {
     let is_stream = watch.stream;
     let watching = member.watch_v2(watch).await.map_err(of_request)?;
     let index = watching.index;
@@ -239,8 +260,9 @@ async fn watch(member: &Arc<Member>, watch: Watch) -> Result<Response, Error> {
             event = next(&mut events) => event?,
             () = member.stopped() => return None,
         };
-        let event = Ok::<_, Infallible>(Bytes::from(event.to_json()));
-        Some((event, is_stream.then_some((events, member))))
+        let event = Bytes::from(event.to_json());
+        member.record_usage(&labels, node_usage(&event));
+        Some((Ok::<_, Infallible>(event), is_stream.then_some((events, member))))
     });
     Ok(of_keys(member, StatusCode::OK, index, Body::from_stream(body)))
 }

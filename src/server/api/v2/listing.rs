@@ -1,6 +1,7 @@
 //! Sends a directory. A long one is written on reader threads, as fast as its client reads.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -9,31 +10,35 @@ use http::StatusCode;
 
 use super::reply::of_keys;
 use crate::admission::metered_body::Reserved;
+use crate::core::admission::top::{Labels, Usage};
 use crate::core::admission::{Cost, Flow, Lane};
 use crate::core::v2::{Listing, ListingWriter};
 use crate::member::Member;
 
-pub fn respond(member: &Member, flow: Flow, listing: Listing) -> Response {
+pub fn respond(member: &Arc<Member>, flow: Flow, labels: Labels, listing: Listing) -> Response {
     let index = listing.index();
     let mut attempt = ListingWriter::new(listing.clone());
-    let (whole, _) = attempt.piece(Cost::SMALL);
+    let (whole, cost) = attempt.piece(Cost::SMALL);
     if attempt.is_done() {
+        member.record_usage(&labels, Usage::more(cost));
         return of_keys(member, StatusCode::OK, index, whole);
     }
     // It begins again, so that it holds no memory while it waits for some.
-    let state = (ListingWriter::new(listing), member.scheduler().clone());
-    let pieces = stream::unfold(state, move |(mut writer, scheduler)| async move {
+    let state = (ListingWriter::new(listing), member.clone());
+    let pieces = stream::unfold(state, move |(mut writer, member)| async move {
         if writer.is_done() {
             return None;
         }
+        let scheduler = member.scheduler();
         let mut reservation = scheduler.replies.reserve(flow, Cost::SLICE.bytes as usize).await;
         let write = move || {
-            let (piece, _) = writer.piece(Cost::SLICE);
+            let (piece, cost) = writer.piece(Cost::SLICE);
             reservation.resize(piece.capacity());
-            (reservation.attach(piece.into()), writer)
+            (reservation.attach(piece.into()), cost, writer)
         };
-        let (piece, writer) = scheduler.read(Lane::Bulk, flow, write).await;
-        Some((Ok::<_, Infallible>(piece), (writer, scheduler)))
+        let (piece, cost, writer) = scheduler.read(Lane::Bulk, flow, write).await;
+        member.record_usage(&labels, Usage::more(cost));
+        Some((Ok::<_, Infallible>(piece), (writer, member)))
     });
     let mut response = of_keys(member, StatusCode::OK, index, Body::from_stream(pieces));
     response.extensions_mut().insert(Reserved);

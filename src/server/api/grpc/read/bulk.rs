@@ -16,11 +16,13 @@ use tonic::Status;
 
 use super::{Reader, permission_for};
 use crate::actors::shared::RevisionPin;
+use crate::admission::{first_key, labels_of};
 use crate::api::grpc::unary::RESPONSE_MAX;
+use crate::core::admission::top::{Labels, Usage};
 use crate::core::admission::{Cost, Flow, Lane};
 use crate::core::mvcc::query::{Query, QueryScan, ROW_OVERHEAD};
 use crate::core::mvcc::{ReadError, ReadMode};
-use crate::member::Member;
+use crate::member::{Member, UsageGuard};
 use crate::scheduler::{Pool, Reservation};
 use crate::status;
 
@@ -43,6 +45,7 @@ pub fn memory_of(rows: &[KeyValueBytes]) -> usize {
 pub struct BulkRead {
     member: Arc<Member>,
     flow: Flow,
+    labels: Labels,
     query: Query,
     pub scan: QueryScan,
     /// `None` once all rows are kept.
@@ -78,9 +81,14 @@ impl BulkRead {
                 Ok((QueryScan::new(&now.store, member.header_of(now)), Arc::downgrade(&now.engine)))
             })?;
         pin.narrow(scan.oldest_revision(query));
+        let key = match query {
+            Query::Range(range, _) => first_key(range),
+            Query::Txn(txn) => first_key(txn),
+        };
         Ok(Box::new(BulkRead {
             member: member.clone(),
             flow,
+            labels: labels_of(reader.account, key).with_user(principal.user()),
             query: query.clone(),
             scan,
             pin: Some(pin),
@@ -138,12 +146,20 @@ impl BulkRead {
 
     /// Runs the query to its end, and keeps its rows if they fit into `kept_max` bytes.
     pub async fn size_pass(mut self: Box<Self>, kept_max: usize) -> Result<Box<Self>, Status> {
+        // A complete read is recorded with its reply. But the costliest reads may never get that far.
+        let member = self.member.clone();
+        let mut unfinished =
+            UsageGuard { member: &member, labels: self.labels, usage: Usage::default() };
         loop {
             let progress;
             (self, progress) = self.turn(move |read| read.size_slice(kept_max)).await?;
+            unfinished.usage = Usage::more(self.scan.cost);
             match progress {
                 SizePass::Running => {}
-                SizePass::Complete => return Ok(self),
+                SizePass::Complete => {
+                    unfinished.usage = Usage::default();
+                    return Ok(self);
+                }
                 SizePass::SortNeedsMemory => {
                     let bytes = SORT_GROWTH * self.sort_bytes_max;
                     self.memory = self.pool().reserve(self.flow, bytes).await;

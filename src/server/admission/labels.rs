@@ -1,0 +1,49 @@
+//! Tells `quorate ctl top` whom and which prefix a request belongs to.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
+
+use super::memory_budget::Account;
+use crate::auth::identity::ClientCert;
+use crate::core::admission::top::{Labels, Name};
+
+/// Names a new connection by its IP address and its certificate. The account keeps them, because it is all that a JSON
+/// call learns of its connection.
+pub fn label_connection(account: &Account, certificate: Option<&ClientCert>) {
+    let user = certificate.and_then(|certificate| certificate.common_name.as_deref());
+    let address = account.remote().map(|remote| remote.ip().to_canonical().to_string());
+    account.labels.get_or_init(|| Labels {
+        user: Name::new(user.unwrap_or_default().as_bytes()),
+        address: Name::new(address.unwrap_or_default().as_bytes()),
+        prefix: Name::default(),
+    });
+}
+
+/// The labels of a request for `key`, before its caller is authenticated.
+pub fn labels_of(account: Option<&Arc<Account>>, key: &[u8]) -> Labels {
+    account.and_then(|account| account.labels.get()).copied().unwrap_or_default().with_key(key)
+}
+
+/// The key that a v3 request is attributed to. Empty if it has none.
+pub fn first_key(request: &dyn Any) -> &[u8] {
+    if let Some(range) = request.downcast_ref::<pb::RangeRequest>() {
+        &range.key
+    } else if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
+        &put.key
+    } else if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
+        match txn.success.iter().chain(&txn.failure).find_map(|op| op.request.as_ref()) {
+            Some(Op::RequestRange(range)) => &range.key,
+            Some(Op::RequestPut(put)) => &put.key,
+            Some(Op::RequestDeleteRange(delete)) => &delete.key,
+            Some(Op::RequestTxn(nested)) => first_key(nested),
+            None => txn.compare.first().map(|compare| &compare.key[..]).unwrap_or_default(),
+        }
+    } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
+        &delete.key
+    } else {
+        &[]
+    }
+}
