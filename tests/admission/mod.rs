@@ -3,4 +3,5 @@
 mod connections;
 mod lists;
 mod top;
+mod watches;
 mod writes;

@@ -1,0 +1,45 @@
+//! Watches under the smallest memory budget.
+
+use quorate_proto::etcdserverpb as pb;
+
+use crate::server::{Kind, Member, kv, op, revision};
+
+#[tokio::test]
+async fn a_revision_above_the_share_for_watches_arrives_whole_or_in_fragments() {
+    const KEYS: usize = 16;
+    let member = Member::with_flags(Kind::Redb, &["--memory-budget-bytes=67108864"]).await;
+    let mut api = member.api();
+    let value = |n: usize| format!("{n:02}").repeat(500_000);
+    for n in 0..KEYS {
+        api.put(&format!("k{n:02}"), &value(n)).await;
+    }
+    let mut watching = api.watching();
+    for fragment in [false, true] {
+        let (key, range_end) = ("k".into(), "l".into());
+        let create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            prev_kv: true,
+            fragment,
+            ..Default::default()
+        };
+        watching.created(create).await;
+    }
+    let delete =
+        pb::TxnRequest { success: vec![op::delete("k", "l", false)], ..Default::default() };
+    let deleted = revision(api.kv.txn(delete).await.unwrap().into_inner().header);
+
+    // A fragment has less than 2 MiB.
+    for (watch_id, events) in [(0, KEYS), (1, 2)] {
+        for first in (0..KEYS).step_by(events) {
+            let response = watching.next().await;
+            assert_eq!((response.watch_id, revision(response.header)), (watch_id, deleted));
+            assert_eq!((response.events.len(), response.fragment), (events, first + events < KEYS));
+            for (n, event) in (first..).zip(&response.events) {
+                assert!(kv(event.prev_kv.as_ref().unwrap()).value == value(n), "key {n}");
+            }
+        }
+    }
+    let later = api.put("k", "v").await;
+    assert_eq!(revision(watching.next().await.header), later);
+}
