@@ -56,16 +56,23 @@ func listCosts(r *run) {
 func (r *run) readCosts(label, prefix string, keys int) {
 	c := r.admin(0)
 	cost := func(what string, options ...clientv3.OpOption) {
-		read := func() {
-			check(expect("keys", int(must(c.Get(r.ctx, prefix, append(options, clientv3.WithPrefix())...)).Count), keys))
+		options = append(options, clientv3.WithPrefix())
+		read := func(ctx context.Context, _ int) error {
+			reply, err := c.Get(ctx, prefix, options...)
+			if err != nil {
+				return err
+			}
+			return expect("keys", int(reply.Count), keys)
 		}
-		read()
+		check(read(r.ctx, 0))
 		r.awaitIdle()
 		before, _ := r.usage()
-		calls := 0.0
-		for began := time.Now(); time.Since(began) < time.Second; calls++ {
-			read()
-		}
+		// With one call at a time, most of a quick call's CPU would be the wake-up of the server.
+		window, stop := context.WithTimeout(r.ctx, time.Second)
+		defer stop()
+		s := &series{name: what, timeout: time.Minute}
+		r.closedLoop(window, s, r.settings["n"], read)
+		calls := s.succeeded()
 		after, _ := r.usage()
 		r.report(fmt.Sprintf("%s: %s, CPU us", label, what), (after-before)*1e6/calls)
 		r.report(fmt.Sprintf("%s: %s, per CPU second", label, what), calls/(after-before))

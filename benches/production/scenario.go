@@ -40,8 +40,8 @@ var scenarios = []scenario{
 	{"neighbour-delete", "n=1,keys=500000,bytes=256,deadline=25", deletePrefix, "keys"},
 	{"neighbour-expiry", "leases=50000,ttl=20", expiry, "leases"},
 	{"neighbour-login", "n=20,deadline=25", logins, "n"},
-	{"history", "keys=100000,rounds=20", history, ""},
-	{"history-lists", "", listCosts, ""},
+	{"history", "keys=100000,rounds=20,n=8", history, ""},
+	{"history-lists", "n=8", listCosts, ""},
 	{"large", "mb=2000,seconds=20,nodes=5000,percent=100", large, ""},
 	{"transfer", "mb=500,nodes=5000,percent=100", transfer, ""},
 }

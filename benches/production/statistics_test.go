@@ -53,7 +53,7 @@ func TestFailedRunsAreListedAndLeftOutOfTheStatistics(t *testing.T) {
 	})
 	text := strings.Join(strings.Fields(out.String()), " ")
 	for _, want := range []string{"| put | a | b | b / a |", "| failed runs | 0 of 2 | 1 of 2 |", "| errors in all runs | 4 | 0 |",
-		"| CPU | 2 (1 to 3) | 4 (4 to 4) | 2 ? |", "- a, round 2, 4 x: timeout", "- b, round 1 FAILED: crashed"} {
+		"| CPU | 2 (1 to 3) | 4 | 2 ? |", "- a, round 2, 4 x: timeout", "- b, round 1 FAILED: crashed"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("no %q in %s", want, &out)
 		}
