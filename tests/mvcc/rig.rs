@@ -11,7 +11,7 @@ use quorate::core::command::{Command, LoggedCommand};
 use quorate::core::membership::{Membership, Version};
 use quorate::core::mvcc::compact::{Compaction, ScheduledCompaction, SliceProgress};
 use quorate::core::mvcc::hash::{KvHash, KvHasher};
-use quorate::core::mvcc::saved_index::SavedIndex;
+use quorate::core::mvcc::saved_index::{Mark, SavedIndex};
 use quorate::core::mvcc::{Store, ValueReader};
 use quorate::core::quota::{Quota, Sizes};
 use quorate::core::types::{ClusterId, MemberId};
@@ -68,6 +68,8 @@ pub struct Rig {
     pub saves_index: bool,
     /// The saved indexes as files hold them.
     files: Vec<Vec<u8>>,
+    /// The mark of the last file that this run has written or resumed from.
+    mark: Option<Mark>,
     /// Restarts that went on from a file, and that refused a file.
     pub resumed: [i64; 2],
 }
@@ -85,6 +87,7 @@ impl Rig {
             quota: Quota::OFF,
             saves_index: false,
             files: Vec::new(),
+            mark: None,
             resumed: [0; 2],
         }
     }
@@ -149,10 +152,11 @@ impl Rig {
             let (mut batch, index) = self.machine.cut();
             assert_eq!(index, self.machine.applied());
             if self.saves_index {
-                let before = self.files.last().map(|file| saved(file).basis().mark);
+                let before = self.mark;
                 let id = self.files.len() as u64;
                 let index = self.machine.save_index(id, before, &mut batch).expect("no orphans");
                 self.files.push(index.flatten().collect());
+                self.mark = self.files.last().map(|file| saved(file).basis().mark);
             }
             self.in_flight = Some(batch);
         }
@@ -220,10 +224,12 @@ impl Rig {
         let file = self.files.iter().rev().nth(newer);
         let store = match file.map(|file| Store::resume(&*view, saved(file))) {
             Some(Ok(resumed)) => {
+                self.mark = file.map(|file| saved(file).basis().mark);
                 self.resumed[0] += 1;
                 resumed
             }
             refused => {
+                self.mark = None;
                 self.resumed[1] += i64::from(refused.is_some());
                 Store::restore(&*view).unwrap()
             }
