@@ -28,7 +28,9 @@ const LOG_BYTES_HELD: usize = 512 << 20;
 const HOLD_AFTER_SNAPSHOT: Duration = Duration::from_secs(30);
 /// The longest time for which it holds while a member installs a snapshot or the copy for its repair, and catches up.
 const HOLD_AFTER_COPY: Duration = Duration::from_secs(300);
-/// The same during the transfer, in case its end is never reported.
+/// That time grows by a second for so many bytes of the store.
+const INSTALL_BYTES_PER_S: u64 = 16 << 20;
+/// The longest hold during the transfer of a copy, in case its end is never reported.
 const HOLD_DURING_COPY: Duration = Duration::from_secs(3600);
 
 /// The end of a [`HoldLog`].
@@ -44,7 +46,12 @@ impl RaftActor {
         self.offer_due = true;
         // The node sends the snapshot when it hears of the member again. Until then, the log must keep the entries
         // behind the offered index.
-        self.sending.entry(member).or_insert(Some(Instant::now()));
+        let now = Instant::now();
+        if let Some(since) = self.sending.entry(member).or_insert(Some(now))
+            && since.elapsed() >= HOLD_AFTER_SNAPSHOT
+        {
+            *since = now;
+        }
         // While batches are on their way to the applier, the node may already know members of later entries.
         if self.applies.is_empty() {
             self.offer_snapshot();
@@ -61,24 +68,32 @@ impl RaftActor {
         }
     }
 
+    /// The longest time that a member is given to install this store.
+    fn install_time(&self) -> Duration {
+        HOLD_AFTER_COPY + Duration::from_secs(self.shared.sizes().live / INSTALL_BYTES_PER_S)
+    }
+
     /// Whether a follower waits for a snapshot or a copy, receives it, or has just received it.
     fn log_is_held(&mut self) -> bool {
         let (shared, node) = (&self.shared, &self.node);
         let needless = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
+        let install_time = self.install_time();
         self.sending.retain(|to, arrived| {
-            // It may still catch up from the log.
-            let useful = node.first_index().0.saturating_sub(1)..needless;
-            let lags = node.matched(*to).is_some_and(|matched| useful.contains(&matched.0));
-            let hold = if lags { HOLD_AFTER_COPY } else { HOLD_AFTER_SNAPSHOT };
             // The end of a transfer to a removed member is not reported.
-            arrived.is_none_or(|at| at.elapsed() < hold)
+            arrived.is_none_or(|at| at.elapsed() < install_time)
                 && shared.published.load().members.get(*to).is_some()
+        });
+        // A receiver takes entries during its install until its backlog is full. So it may begin to lag only later.
+        let useful = node.first_index().0.saturating_sub(1)..needless;
+        let is_awaited = self.sending.iter().any(|(to, arrived)| {
+            arrived.is_none_or(|at| at.elapsed() < HOLD_AFTER_SNAPSHOT)
+                || node.matched(*to).is_some_and(|matched| useful.contains(&matched.0))
         });
         self.repairing.retain(|member, hold| {
             let lags = |matched: Index| matched <= hold.last || matched.0 < needless;
             Instant::now() < hold.until && node.matched(*member).is_some_and(lags)
         });
-        !self.sending.is_empty() || !self.repairing.is_empty()
+        is_awaited || !self.repairing.is_empty()
     }
 
     /// The entry that has lowered the cluster's version. It is 0 as long as a follower needs the entries before it.
@@ -154,7 +169,7 @@ impl Handler<HoldLog> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, HoldLog { member, transfer_ended }: HoldLog, _: &mut Self::Context) {
-        let time = if transfer_ended { HOLD_AFTER_COPY } else { HOLD_DURING_COPY };
+        let time = if transfer_ended { self.install_time() } else { HOLD_DURING_COPY };
         let hold = RepairHold { until: Instant::now() + time, last: self.node.last_index() };
         self.repairing.insert(member, hold);
     }
