@@ -26,6 +26,7 @@ use crate::bootstrap::prior_run::InitialMember;
 use crate::config::{Config, Gate, Url};
 use crate::core::mvcc::save_schedule::CHANGES_MIN;
 use crate::core::types::{Index, MemberId};
+use crate::core::watch::HubOptions;
 use crate::member::Actors;
 use crate::metrics::Metrics;
 use crate::peer::client::Dialer;
@@ -70,6 +71,7 @@ pub(super) fn launch(
         dialer: dialer.clone(),
         tokens,
         index_changes: CHANGES_MIN,
+        watch_responses: HubOptions::default().stream_capacity,
     };
     let StartedMember { access, actors, wal } =
         assembly::start(config, member_storage, found, node, parts, &mut arbiters);

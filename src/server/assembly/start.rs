@@ -61,6 +61,8 @@ pub struct Dependencies {
     pub tokens: Arc<Tokens>,
     /// The index is saved when a start without it would read so many changes.
     pub index_changes: u64,
+    /// The responses that a watch stream may have in flight.
+    pub watch_responses: usize,
 }
 
 pub struct StartedMember {
@@ -100,7 +102,9 @@ pub fn start(
     mailboxes.committer.start_in(&*threads.thread("committer"), build.committer());
     let applier = build.applier(machine, installer, peers.members, tokens);
     mailboxes.applier.start_in(&*threads.thread("applier"), applier);
-    mailboxes.watch.start_in(&*threads.thread("watch"), build.watch(revision));
+    mailboxes
+        .watch
+        .start_in(&*threads.thread("watch"), build.watch(revision, parts.watch_responses));
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");
     mailboxes.leases.start_in(&*cold, build.leases());
@@ -292,10 +296,15 @@ impl ActorFactory<'_> {
         move || Applier::new(machine, deps, options)
     }
 
-    fn watch(&self, revision: i64) -> impl FnOnce() -> WatchHub + Send + use<> {
+    fn watch(
+        &self,
+        revision: i64,
+        stream_capacity: usize,
+    ) -> impl FnOnce() -> WatchHub + Send + use<> {
         let options = HubOptions {
             progress_interval_ms: self.config.watch.progress_notify_interval.as_millis() as u64,
             max_request_bytes: self.config.limits.max_request_bytes as usize,
+            stream_capacity,
             ..HubOptions::default()
         };
         let seed = self.shared.next_id();

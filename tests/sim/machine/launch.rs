@@ -37,6 +37,8 @@ use crate::network::{Port, Wire};
 
 /// The index is saved after so few changes that a short life has starts with it and without it.
 const INDEX_CHANGES: u64 = 20;
+/// So few that slow watchers fall behind within a short life, and read history.
+const WATCH_RESPONSES: usize = 32;
 
 impl Start {
     pub(super) fn launch(
@@ -65,6 +67,7 @@ impl Start {
             dialer: dialer.clone(),
             tokens: self.tokens(),
             index_changes: INDEX_CHANGES,
+            watch_responses: WATCH_RESPONSES,
         };
         let (has_resumed, hard_state) = (found.saved_index.is_some(), found.recovered.hard_state);
         let index = node.last_index();
