@@ -19,7 +19,7 @@ pub(crate) const SYNC_BYTES: u64 = 8 << 20;
 /// The free space is checked after so many bytes.
 const CHECK_BYTES: u64 = 32 << 20;
 /// The space that is left to the WAL and the engine. A member that cannot write them stops.
-const FREE_BYTES_MIN: u64 = 256 << 20;
+const FREE_BYTES_MIN: u64 = 128 << 20;
 
 /// A complete database.
 #[derive(Debug)]
@@ -89,7 +89,10 @@ impl Write for Body<'_> {
         if self.bytes % CHECK_BYTES + bytes.len() as u64 >= CHECK_BYTES
             && (self.free)().is_some_and(|free| free < FREE_BYTES_MIN)
         {
-            let why = "the disk is nearly full: free as much space as the database has";
+            let why = format!(
+                "the disk is nearly full: it needs room for a copy of the database and {} MiB more",
+                FREE_BYTES_MIN >> 20
+            );
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
         let written = self.out.write(bytes)?;

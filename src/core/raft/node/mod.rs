@@ -423,8 +423,12 @@ impl Node {
 
     /// [`Node::compact`] as far as it takes for the entries in memory to occupy at most `bytes`.
     pub fn compact_to_bytes(&mut self, bytes: usize) {
-        let to = self.raw.store().within(bytes);
-        self.compact(Index(to));
+        self.compact(self.last_beyond(bytes));
+    }
+
+    /// The last entry that [`Node::compact_to_bytes`] would drop.
+    pub fn last_beyond(&self, bytes: usize) -> Index {
+        Index(self.raw.store().within(bytes)).min(self.last_applied())
     }
 
     /// As [`Node::compact_to_bytes`], but a leader keeps every entry that a member has not acknowledged.

@@ -105,6 +105,8 @@ pub struct RaftActor {
     memory_used: metrics::Gauge,
     /// A leader with this backlog delays proposals, up to as many bytes again.
     backlog_bytes_max: usize,
+    /// The bytes of log that are kept for slow followers.
+    log_bytes_max: usize,
 
     /// The time of the last tick.
     ticked: Instant,
@@ -180,7 +182,8 @@ pub struct Dependencies {
 impl RaftActor {
     /// An actor around a restored node.
     pub fn new(mut node: Node, deps: Dependencies, options: Options) -> Self {
-        let backlog_bytes_max = deps.shared.scheduler.plan().raft_log.saturating_mul(2);
+        let share = deps.shared.scheduler.plan().raft_log;
+        let backlog_bytes_max = share.saturating_mul(2);
         // With room for the proposals that were delayed, which are proposed together.
         node.limit_backlog(backlog_bytes_max.saturating_mul(2));
         RaftActor {
@@ -194,6 +197,7 @@ impl RaftActor {
             options,
             metrics: Metrics::global(),
             memory_used: Metrics::global().memory_used.with(&["raft_log"]),
+            log_bytes_max: share.min(retention::LOG_BYTES),
             backlog_bytes_max,
             ticked: Instant::now(),
             doubted: None,

@@ -150,8 +150,12 @@ impl Handler<LeaderProposals> for RaftActor {
     fn handle(&mut self, LeaderProposals(proposals): LeaderProposals, ctx: &mut Self::Context) {
         if self.node.is_leader() && !self.abandoned {
             // At once: a message in the mailbox may end this member's leadership.
-            self.proposals.extend(proposals);
-            self.propose_all();
+            if self.delay_for_backlog() {
+                self.propose(proposals);
+            } else {
+                self.proposals.extend(proposals);
+                self.propose_all();
+            }
             self.drive_soon(ctx);
         }
     }

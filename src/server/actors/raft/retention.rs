@@ -12,7 +12,7 @@ use crate::core::types::{Index, MemberId};
 
 /// The most bytes of log that are kept in memory for slow followers. `catch_up_entries` limits the entries.
 /// A small memory budget lowers it.
-const LOG_BYTES: usize = 64 << 20;
+pub(super) const LOG_BYTES: usize = 64 << 20;
 /// The limit while no member seems to lag. A follower cannot know how far the others are, and may lead next.
 const LOG_BYTES_REPLICATED: usize = 16 << 20;
 /// A member that has just connected counts as lagging for this long.
@@ -22,7 +22,7 @@ const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 const LOG_BYTES_ALONE: usize = 64 << 10;
 /// The limit while a snapshot is on its way, or has just arrived. The number of entries has no limit then. The receiver
 /// continues from the snapshot's index, and would need another snapshot if the log no longer had the next entry.
-/// A larger store travels longer, so its limit is its size, up to the memory budget.
+/// A larger store travels longer, so its limit is its size. The memory budget caps both.
 const LOG_BYTES_HELD: usize = 512 << 20;
 /// The time for which the higher limit holds, after a follower got a snapshot or was found to need one.
 const HOLD_AFTER_SNAPSHOT: Duration = Duration::from_secs(30);
@@ -76,7 +76,8 @@ impl RaftActor {
     /// Whether a follower waits for a snapshot or a copy, receives it, or has just received it.
     fn log_is_held(&mut self) -> bool {
         let (shared, node) = (&self.shared, &self.node);
-        let needless = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
+        let by_count = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
+        let needless = by_count.max(node.last_beyond(self.log_bytes_max).0);
         let install_time = self.install_time();
         self.sending.retain(|to, arrived| {
             // The end of a transfer to a removed member is not reported.
@@ -134,9 +135,9 @@ impl RaftActor {
         let bytes_max = match held {
             true => {
                 let live = usize::try_from(self.shared.sizes().live).unwrap_or(usize::MAX);
-                live.min(self.shared.scheduler.plan().total).max(LOG_BYTES_HELD)
+                live.max(LOG_BYTES_HELD).min(self.shared.scheduler.plan().total)
             }
-            false if self.node.has_others() => LOG_BYTES.min(self.shared.scheduler.plan().raft_log),
+            false if self.node.has_others() => self.log_bytes_max,
             false => LOG_BYTES_ALONE,
         };
         self.hold_overflowed &= held;

@@ -382,7 +382,20 @@ fn a_change_that_has_waited_for_another_is_checked_again() {
     });
 }
 
-/// Trims the log as if no entries were kept for slow followers. Answers how many stay.
+/// Sets the entries and the bytes that are kept for slow followers.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Keep(u64, usize);
+
+impl Handler<Keep> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, Keep(entries, bytes): Keep, _: &mut Self::Context) {
+        (self.options.catch_up_entries, self.log_bytes_max) = (entries, bytes);
+    }
+}
+
+/// Trims the log. Answers how many stay.
 #[derive(Message)]
 #[rtype(result = "usize")]
 struct Trim;
@@ -391,7 +404,6 @@ impl Handler<Trim> for RaftActor {
     type Result = usize;
 
     fn handle(&mut self, _: Trim, _: &mut Self::Context) -> usize {
-        self.options.catch_up_entries = 0;
         self.look_at_applied();
         self.compact(self.node.last_applied());
         self.node.log_len()
@@ -407,7 +419,6 @@ impl Handler<SnapshotArrivedEarlier> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, _: SnapshotArrivedEarlier, _: &mut Self::Context) {
-        self.options.catch_up_entries = 0;
         self.sending.insert(MemberId(3), Some(Instant::now() - Duration::from_secs(40)));
     }
 }
@@ -425,6 +436,11 @@ fn the_log_is_held_until_the_receiver_of_a_snapshot_has_caught_up() {
 }
 
 fn is_held_until_caught_up(hold: fn(&Rig)) {
+    is_held_beyond(Keep(0, usize::MAX), hold);
+    is_held_beyond(Keep(u64::MAX, 0), hold);
+}
+
+fn is_held_beyond(keep: Keep, hold: fn(&Rig)) {
     with_member(async |rig| {
         rig.found();
         rig.applied().await;
@@ -438,6 +454,7 @@ fn is_held_until_caught_up(hold: fn(&Rig)) {
         };
         assert!(add_learner(3).await);
         hold(rig);
+        rig.raft.do_send(keep);
         // A refused change is an entry too.
         assert!(!add_learner(3).await);
         let status = rig.raft.send(GetStatus).await.unwrap();
@@ -491,6 +508,8 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let _second = propose_empty(201);
+        // The leader's own proposals do not take those of clients along.
+        rig.raft.do_send(super::LeaderProposals(Vec::new()));
         assert_eq!(last_index(&rig.raft).await, index);
 
         let (r#type, term) = (crate::core::raft::MSG_APP_RESP, view.term.load(Ordering::Acquire));
