@@ -27,6 +27,8 @@ pub struct Scheduler {
     plan: MemoryPlan,
     /// Memory for long replies.
     pub replies: Pool,
+    /// Admits one reply at a time that would take most of `replies`. There, all lists would wait for it.
+    pub oversize_replies: Pool,
     /// Memory for the responses of watch streams. The rest of their share is for the hub's mailbox.
     pub watch: Pool,
     /// Admits one revision at a time whose events find no room in `watch`.
@@ -56,6 +58,7 @@ impl Scheduler {
         Arc::new(Scheduler {
             plan,
             replies: Pool::new("replies", "replies", plan.replies),
+            oversize_replies: Pool::new("oversize_replies", "replies", 1),
             watch: Pool::new("watch", "watch", plan.watch / 4 * 3),
             oversize_scans: Pool::new("oversize_scans", "watch", 1),
             oversize_responses: Pool::new("oversize_responses", "watch", 1),
@@ -69,6 +72,16 @@ impl Scheduler {
     /// The shares of the memory budget.
     pub fn plan(&self) -> &MemoryPlan {
         &self.plan
+    }
+
+    /// Waits for the memory of an indivisible reply or of a sort.
+    pub async fn reserve_indivisible(&self, flow: Flow, bytes: usize) -> Reservation {
+        match bytes > self.replies.capacity() / 2 {
+            true => &self.oversize_replies,
+            false => &self.replies,
+        }
+        .reserve(flow, bytes)
+        .await
     }
 
     /// The memory for proposals.
@@ -107,5 +120,27 @@ impl QueueMetrics {
             waiting: metrics.admission_waiting.with(&[queue]),
             wait_seconds: metrics.admission_wait_seconds.with(&[queue]),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn oversize_replies_wait_for_each_other_and_hold_up_no_list() {
+        let scheduler = Scheduler::new(MemoryPlan::default(), false);
+        let reserve = |connection, bytes| {
+            Box::pin(scheduler.reserve_indivisible(Flow { user: 0, connection }, bytes))
+        };
+        let _slow = reserve(1, 1 << 20).now_or_never().unwrap();
+        let first = reserve(2, 1 << 30).now_or_never().unwrap();
+        let mut second = reserve(3, 1 << 30);
+        assert!((&mut second).now_or_never().is_none());
+        assert!(reserve(4, 1 << 20).now_or_never().is_some());
+        drop(first);
+        assert!(second.now_or_never().is_some());
     }
 }

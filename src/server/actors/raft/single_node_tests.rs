@@ -509,7 +509,7 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
         }
         let _second = propose_empty(201);
         // The leader's own proposals do not take those of clients along.
-        rig.raft.do_send(super::LeaderProposals(Vec::new()));
+        rig.raft.do_send(LeaderProposals(Vec::new()));
         assert_eq!(last_index(&rig.raft).await, index);
 
         let (r#type, term) = (crate::core::raft::MSG_APP_RESP, view.term.load(Ordering::Acquire));

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-/// The longest wait of a compaction. Kubernetes gives up a list after this time.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+/// The longest wait of a compaction. Kubernetes asks for the next one after this time.
+const WAIT_MAX: Duration = Duration::from_secs(300);
 /// A compaction does not wait for a client that has taken no piece of its reply for so long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The time between two looks at these limits.

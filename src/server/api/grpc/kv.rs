@@ -21,7 +21,7 @@ use crate::access::{Access, Authorize};
 use crate::actors::request::RequestError;
 use crate::auth::identity::Principal;
 use crate::config::duration::GoDuration;
-use crate::core::admission::Cost;
+use crate::core::admission::{Cost, Flow};
 use crate::core::apply::ApplyError;
 use crate::core::command::Command;
 use crate::core::mvcc::query::Query;
@@ -30,6 +30,7 @@ use crate::core::mvcc::write_cost::{reply_query, write_cost};
 use crate::core::request_summary::RequestSummary;
 use crate::core::validate;
 use crate::metrics::{Method, RequestKind};
+use crate::scheduler::Reservation;
 use crate::spans;
 
 /// The service.
@@ -108,7 +109,7 @@ impl Kv {
         member.check_quota(&command).await?;
         checked?;
         let cost = write_cost(&command, &member.published().store);
-        let _admitted = member.admit_write(origin.flow(&principal), cost).await?;
+        let _admitted = self.admit(origin, origin.flow(&principal), cost).await?;
         Ok(complete(member, member.propose_reusing(&principal, command, memory).await?))
     }
 
@@ -139,6 +140,24 @@ impl Kv {
         self.write(command, principal, origin).await
     }
 
+    /// Waits until raft has room for a write, and its connection for the reply, which may have a previous value.
+    async fn admit(
+        &self,
+        origin: RequestContext<'_>,
+        flow: Flow,
+        cost: Cost,
+    ) -> Result<Reservation, Status> {
+        loop {
+            let admitted = self.0.member.admit_write(flow, cost).await?;
+            let Some(account) = origin.account().filter(|account| !account.has_capacity()) else {
+                return Ok(admitted);
+            };
+            // A client that does not read must not keep the room of other writers.
+            drop(admitted);
+            account.wait_for_capacity().await;
+        }
+    }
+
     /// Proposes a write whose reply may be long. The applier cannot wait for memory, so that is reserved here.
     async fn write<R: FromReply + Message>(
         &self,
@@ -161,7 +180,7 @@ impl Kv {
             };
         }
         let reserved = reserve_whole(&self.0, origin, flow, bytes).await;
-        let _admitted = member.admit_write(flow, cost).await?;
+        let _admitted = self.admit(origin, flow, cost).await?;
         let reply = propose(&self.0, &principal, command).await?;
         Ok(Answer::new(reply, Cost { bytes: 0, ..cost }, reserved))
     }

@@ -103,6 +103,7 @@ impl Workers {
         let pools = vec![
             scheduler.replies.clone(),
             scheduler.watch.clone(),
+            scheduler.oversize_replies.clone(),
             scheduler.oversize_scans.clone(),
             scheduler.oversize_responses.clone(),
         ];

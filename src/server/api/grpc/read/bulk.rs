@@ -162,7 +162,8 @@ impl BulkRead {
                 }
                 SizePass::SortNeedsMemory => {
                     let bytes = SORT_GROWTH * self.sort_bytes_max;
-                    self.memory = self.pool().reserve(self.flow, bytes).await;
+                    self.memory =
+                        self.member.scheduler().reserve_indivisible(self.flow, bytes).await;
                 }
             }
         }
@@ -237,7 +238,7 @@ impl BulkRead {
         let sorts = self.kept.is_none() && self.sort_bytes_max > UNRESERVED_MAX;
         if sorts && self.memory.bytes() == 0 {
             let all = self.sort_bytes_max + PIECES_IN_FLIGHT * bytes;
-            self.memory = self.pool().reserve(flow, all).await;
+            self.memory = self.member.scheduler().reserve_indivisible(flow, all).await;
         }
         let piece = match self.memory.bytes() {
             0 => self.pool().reserve(flow, bytes).await,
@@ -270,7 +271,13 @@ impl BulkRead {
         let bytes = expansion * self.rows_bytes;
         match self.kept {
             Some(_) => self.memory.resize(bytes),
-            None => self.memory = self.pool().reserve(self.flow, bytes + self.sort_bytes_max).await,
+            None => {
+                self.memory = self
+                    .member
+                    .scheduler()
+                    .reserve_indivisible(self.flow, bytes + self.sort_bytes_max)
+                    .await
+            }
         }
         while self.has_rows() {
             let work = move |read: &mut Self| add(&mut whole, read.next_rows()?).map(|()| whole);

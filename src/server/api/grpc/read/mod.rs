@@ -71,7 +71,7 @@ pub(super) async fn reserve_whole(
         wait_for_capacity(origin.account()).await;
         return None;
     }
-    Some((Box::pin(access.member.scheduler().replies.reserve(flow, 2 * bytes)).await, flow))
+    Some((Box::pin(access.member.scheduler().reserve_indivisible(flow, 2 * bytes)).await, flow))
 }
 
 impl<'c> Reader<'c> {
