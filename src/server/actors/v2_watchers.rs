@@ -3,8 +3,8 @@
 //! in:  `Watch`, `Unwatch`, `GetStats` from api/v2
 //! out: events to the [`WatchHandle`] end of each watcher
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 
 use actix::prelude::*;
 use rustc_hash::FxHashMap;
@@ -18,8 +18,15 @@ use crate::core::watch::window;
 use crate::metrics::Metrics;
 use crate::scheduler::{Pool, Reservation};
 
-/// An event that waits for its client, with the memory that its watchers share.
-type QueuedEvent = (Arc<Event>, Arc<Reservation>);
+/// An event with the memory that its watchers share.
+type ChargedEvent = Arc<(Arc<Event>, Reservation)>;
+
+/// An event that waits for its client.
+struct QueuedEvent {
+    event: Weak<Event>,
+    /// `None` beyond the watcher's window. Then the event lasts only while the store's history has it.
+    _owner: Option<ChargedEvent>,
+}
 
 /// Asks for the events of a path.
 #[derive(Message)]
@@ -64,7 +71,13 @@ pub struct WatchHandle {
 impl WatchHandle {
     /// The next event; `None` if the watcher has ended.
     pub async fn next(&mut self) -> Option<Arc<Event>> {
-        let (event, _) = self.events.recv().await?;
+        let queued = self.events.recv().await?;
+        let Some(event) = queued.event.upgrade() else {
+            // No event may follow one that is lost.
+            self.events.close();
+            while self.events.try_recv().is_ok() {}
+            return None;
+        };
         self.waiting.fetch_sub(bytes(&event), Ordering::Relaxed);
         Some(event)
     }
@@ -103,8 +116,8 @@ impl Waiters {
         Waiters { by_id: FxHashMap::default(), expired }
     }
 
-    /// Sends the events of the last requests to their watchers. A watcher ends if its client is too far behind: it has
-    /// the same window in `pool` as a stream of the v3 API. A single event may be larger.
+    /// Sends the events of the last requests to their watchers. A watcher ends if its client is too far behind. It keeps
+    /// as much of `pool` as a stream of the v3 API, or a single event.
     pub fn deliver(&mut self, store: &mut Store, pool: &Pool) {
         let expired = store.stats().expire_count;
         let before = std::mem::replace(&mut self.expired, expired);
@@ -115,15 +128,18 @@ impl Waiters {
         if deliveries.is_empty() {
             return;
         }
-        let mut last: Option<QueuedEvent> = None;
+        let mut last: Option<ChargedEvent> = None;
         for Delivery { watcher, event, is_last } in deliveries {
             let Some(waiter) = self.by_id.get(&watcher) else { continue };
             let added = bytes(&event);
             let before = waiter.waiting.fetch_add(added, Ordering::Relaxed);
-            let fits = before == 0 || before + added <= window(spare(pool));
-            last.take_if(|(last, _)| !Arc::ptr_eq(last, &event));
-            let queued = last.get_or_insert_with(|| (event, Arc::new(pool.force(NO_FLOW, added))));
-            if !fits || waiter.events.try_send(queued.clone()).is_err() {
+            let fits = |spare| before == 0 || before + added <= window(spare);
+            last.take_if(|last| !Arc::ptr_eq(&last.0, &event));
+            let charge = || Arc::new((event.clone(), pool.force(NO_FLOW, added)));
+            let owner = fits(spare(pool)).then(|| last.get_or_insert_with(charge).clone());
+            let queued = QueuedEvent { event: Arc::downgrade(&event), _owner: owner };
+            // The limit does not depend on the memory that others hold.
+            if !fits(usize::MAX) || waiter.events.try_send(queued).is_err() {
                 store.cancel(watcher);
                 self.by_id.remove(&watcher);
             } else if is_last {
@@ -260,6 +276,29 @@ mod tests {
     }
 
     #[test]
+    fn a_full_pool_ends_a_watcher_only_behind_the_history() {
+        actix::System::new().block_on(async {
+            let dir = tempfile::tempdir().unwrap();
+            let mut rig = Rig::start(dir.path(), false);
+            rig.found();
+            rig.applied().await;
+            let Events::Live(mut live) = watch(&rig, "/1/a", 0).await.events else {
+                panic!("nothing has happened yet")
+            };
+            let pool = rig.shared.scheduler.watch.clone();
+            let stalled = pool.force(NO_FLOW, pool.capacity());
+            let value = "x".repeat(window(0));
+            rig.requests((0..3).map(|_| set("/1/a", &value)).collect());
+            rig.applied().await;
+            assert_eq!(pool.used(), stalled.bytes() + value.len());
+            assert_eq!((next(&mut live).await, next(&mut live).await), (Some(4), Some(5)));
+            rig.requests((0..2000).map(|_| set("/1/b", "x")).chain([set("/1/a", "x")]).collect());
+            rig.applied().await;
+            assert_eq!((next(&mut live).await, next(&mut live).await), (None, None));
+        });
+    }
+
+    #[test]
     fn large_values_do_not_gather() {
         actix::System::new().block_on(async {
             let dir = tempfile::tempdir().unwrap();
@@ -270,7 +309,7 @@ mod tests {
                 panic!("nothing has happened yet")
             };
             let pool = rig.shared.scheduler.watch.clone();
-            let value = "x".repeat(window(spare(&pool)) / 2 - 1);
+            let value = "x".repeat(window(usize::MAX) / 2 - 1);
             // The second event has the first value as well, as that of the node before.
             rig.requests(vec![set("/1/a", &value), set("/1/a", &value)]);
             rig.applied().await;
