@@ -75,6 +75,14 @@ pub struct Selection {
     pub is_scanned: bool,
 }
 
+impl Selection {
+    /// The oldest revision at which previous values are read. `None` if the watcher wants none.
+    pub fn previous_revision(&self) -> Option<i64> {
+        let first = self.positions.iter_from(0).next().filter(|_| self.format.prev_kv)?;
+        Some(self.batch.events()[first].revision.main - 1)
+    }
+}
+
 /// A [`Selection`] while it is encoded.
 #[derive(Debug)]
 pub struct Encoder {

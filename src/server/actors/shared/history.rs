@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_proto::KeyValueBytes;
 
-use super::{PublishedState, Shared};
+use super::{PublishedState, RevisionPin, Shared};
 use crate::core::event::{Event, History, HistoryError};
 use crate::core::mvcc::history::event;
 use crate::core::mvcc::{ReadError, ReadMode, ValueReader};
@@ -16,12 +16,18 @@ pub struct SharedHistory<'a> {
     shared: &'a Shared,
     now: arc_swap::Guard<Arc<PublishedState>>,
     mode: ReadMode,
+    pin: Option<&'a RevisionPin>,
 }
 
 impl<'a> SharedHistory<'a> {
     /// Loads the newest published state.
     pub fn new(shared: &'a Shared) -> Self {
-        SharedHistory { shared, now: shared.published.load(), mode: ReadMode::KeepCache }
+        SharedHistory { shared, now: shared.published.load(), mode: ReadMode::KeepCache, pin: None }
+    }
+
+    /// The same, but [`History::value_at`] also reads the compacted revisions that `pin` keeps.
+    pub fn pinned(shared: &'a Shared, pin: Option<&'a RevisionPin>) -> Self {
+        SharedHistory { pin, ..SharedHistory::new(shared) }
     }
 
     /// The same for a thread that must not wait for the disk: [`History::value_at`] does not read the engine.
@@ -83,7 +89,9 @@ impl History for SharedHistory<'_> {
 
     fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValueBytes>, HistoryError> {
         let store = &self.now.store;
-        if at < self.shared.published.load().store.compact_revision() {
+        if at < self.shared.published.load().store.compact_revision()
+            && !self.pin.is_some_and(|pin| pin.covers(at))
+        {
             return Ok(None);
         }
         let Some(found) = store.find(key, at) else { return Ok(None) };

@@ -95,6 +95,12 @@ impl RevisionPin {
         let state = self.pins.state.lock();
         state.pins[&self.id].revision >= Some(state.floor)
     }
+
+    /// Whether `revision` is the pinned one or a later one, and nothing of it has been dropped.
+    pub fn covers(&self, revision: i64) -> bool {
+        let state = self.pins.state.lock();
+        state.pins[&self.id].revision.is_some_and(|pinned| revision >= pinned.max(state.floor))
+    }
 }
 
 impl Drop for RevisionPin {

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, MaybeDone};
 
+use super::NO_FLOW;
 use crate::actors::exit::Exit;
-use crate::actors::shared::{Shared, SharedHistory};
+use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
 use crate::core::admission::{Cost, Flow, Lane};
 use crate::core::event::HistoryError;
 use crate::core::watch::{EncodedEvents, Encoder, Job, Payload, Scan, Selection, Step, WINDOW_MIN};
@@ -39,6 +40,7 @@ pub(super) type Encoding = MaybeDone<BoxFuture<'static, Option<Arc<Encoded>>>>;
 pub(super) struct Unencoded {
     selection: Arc<Selection>,
     memory: Arc<Reservation>,
+    pin: Option<Arc<RevisionPin>>,
 }
 
 /// A payload as its streams share it.
@@ -54,6 +56,8 @@ pub(super) enum Prepared {
 pub(super) struct Jobs {
     pub(super) shared: Arc<Shared>,
     pub(super) exit: Exit,
+    /// Keeps the previous values of the selection that is being encoded.
+    pub(super) pin: Option<Arc<RevisionPin>>,
 }
 
 impl Jobs {
@@ -73,15 +77,17 @@ impl Jobs {
                 return Prepared::Encoded(Arc::new(encoded));
             }
         };
+        let pin = selection.previous_revision().map(|revision| self.pin_from(revision));
         let scan = scan.filter(|_| selection.is_scanned).cloned();
         let cost = Cost { keys: selection.count as u64, bytes: size as u64 };
         if cost.exceeds(EAGER) || size > spare(pool).max(WINDOW_MIN) {
             let memory = scan.unwrap_or_else(|| Arc::new(pool.force(flow, size)));
-            return Prepared::Unencoded(Unencoded { selection, memory });
+            return Prepared::Unencoded(Unencoded { selection, memory, pin });
         }
         let lane = if cost.exceeds(Cost::SLICE) { Lane::Bulk } else { Lane::Small };
-        let (jobs, mut memory) = (self.clone(), pool.force(flow, size));
-        let started = self.shared.scheduler.read(lane, flow, move || {
+        let (jobs, mut memory) = (Jobs { pin, ..self.clone() }, pool.force(flow, size));
+        // Other streams may share the result, so it must not queue behind one client's reads.
+        let started = self.shared.scheduler.read(lane, NO_FLOW, move || {
             // Previous values may be longer than the estimate.
             let bytes_max = size + spare(&jobs.shared.scheduler.watch).min(WINDOW_MIN);
             let mut encoder = Encoder::new(selection.clone());
@@ -89,12 +95,21 @@ impl Jobs {
                 return Err(Unencoded {
                     selection,
                     memory: scan.unwrap_or_else(|| Arc::new(memory)),
+                    pin: jobs.pin,
                 });
             }
             memory.resize(encoder.bytes());
             Ok(Arc::new(Encoded { fragments: encoder.finish(), _memory: memory }))
         });
         Prepared::Started(started.boxed().shared())
+    }
+
+    /// Pins the revisions from `revision` on that are not compacted yet.
+    fn pin_from(&self, revision: i64) -> Arc<RevisionPin> {
+        let pin = self.shared.pins.pin();
+        pin.narrow(revision.max(self.shared.published.load().store.compact_revision()));
+        pin.set_idle(true);
+        Arc::new(pin)
     }
 
     /// The events of `prepared` for a stream of `flow`.
@@ -122,12 +137,13 @@ impl Jobs {
         }))
     }
 
-    async fn encode(&self, events: Unencoded, flow: Flow) -> Option<Arc<Encoded>> {
+    async fn encode(mut self, events: Unencoded, flow: Flow) -> Option<Arc<Encoded>> {
         let scheduler = &self.shared.scheduler;
-        let Unencoded { selection, memory: source } = events;
+        let Unencoded { selection, memory: source, pin } = events;
+        self.pin = pin;
         let encoder = Encoder::new(selection);
         let (encoder, memory) =
-            self.complete(encoder, WINDOW_MIN, flow, &scheduler.oversize_responses).await?;
+            self.complete(encoder, WINDOW_MIN, flow, flow, &scheduler.oversize_responses).await?;
         // This may free the events of a huge revision.
         let fragments = scheduler.read(Lane::Bulk, flow, || encoder.finish()).await;
         drop(source);
@@ -141,14 +157,16 @@ impl Jobs {
         needs: usize,
         flow: Flow,
     ) -> Option<(Scan, Reservation)> {
-        self.complete(scan, needs, flow, &self.shared.scheduler.oversize_scans).await
+        self.complete(scan, needs, flow, NO_FLOW, &self.shared.scheduler.oversize_scans).await
     }
 
+    /// Charges the memory to `flow`, and queues the slices under `queue`.
     async fn complete<J: Job + Send + 'static>(
         &self,
         mut job: J,
         mut needs: usize,
         flow: Flow,
+        queue: Flow,
         oversize: &Pool,
     ) -> Option<(J, Reservation)> {
         let pool = &self.shared.scheduler.watch;
@@ -168,7 +186,7 @@ impl Jobs {
                 memory.resize(bytes);
             }
             let step;
-            (job, step) = self.slice(job, memory.bytes(), Lane::Bulk, flow).await?;
+            (job, step) = self.slice(job, memory.bytes(), Lane::Bulk, queue).await?;
             match step {
                 Step::Needs(bytes) => needs = bytes,
                 Step::Done => {
@@ -195,6 +213,12 @@ impl Jobs {
 
     fn step(&self, job: &mut dyn Job, bytes_max: usize) -> Option<Step> {
         let failed = |error: &HistoryError| self.exit.engine_failed("watch hub", error);
-        job.step(&SharedHistory::new(&self.shared), bytes_max).inspect_err(failed).ok()
+        if let Some(pin) = &self.pin {
+            // Restarts the idle time: a compaction waits only for an encoding that advances.
+            pin.set_idle(true);
+        }
+        job.step(&SharedHistory::pinned(&self.shared, self.pin.as_deref()), bytes_max)
+            .inspect_err(failed)
+            .ok()
     }
 }

@@ -87,7 +87,7 @@ struct Scanned(Scan, Reservation);
 const SCAN_BUDGET: usize = 2000;
 /// The time after which an idle hub collects deliveries, for its metrics.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
-/// The flow of memory that belongs to no connection.
+/// The flow of memory and work that belong to no connection.
 pub const NO_FLOW: Flow = Flow { user: u64::MAX, connection: u64::MAX };
 
 /// A stream as its client sees it.
@@ -123,7 +123,7 @@ impl WatchHub {
         let metrics = Metrics::global();
         WatchHub {
             hub,
-            jobs: Jobs { shared: shared.clone(), exit },
+            jobs: Jobs { shared: shared.clone(), exit, pin: None },
             streams: FxHashMap::default(),
             overhead: shared.scheduler.watch.force(NO_FLOW, 0),
             shared,
@@ -184,7 +184,8 @@ impl WatchHub {
         let Some(scan) = scan else { return };
         let flow = self.streams[&scan.stream()].flow;
         let lane = Cost { keys: scan.lag(), bytes: 0 }.lane();
-        let first = self.jobs.slice(scan, self.hub.scan_bytes(), lane, flow);
+        // All unsynced watchers wait for this slice, so it must not queue behind one client's reads.
+        let first = self.jobs.slice(scan, self.hub.scan_bytes(), lane, NO_FLOW);
         ctx.spawn(first.into_actor(self).map(move |read, this, ctx| match read {
             Some((scan, Step::Done)) => {
                 let memory = this.shared.scheduler.watch.force(flow, scan.bytes());

@@ -4,15 +4,17 @@ use std::task::Poll;
 
 use futures_util::{FutureExt, StreamExt};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, PutRequest, WatchCreateRequest,
+};
 use quorate_proto::mvccpb;
 
 use super::*;
 use crate::actors::shared::tests::Bench;
-use crate::core::admission::MemoryPlan;
+use crate::core::admission::{Lane, MemoryPlan};
 use crate::core::command::Command;
 use crate::core::event::Event;
-use crate::core::watch::HubOptions;
+use crate::core::watch::{HubOptions, WINDOW_MIN};
 use crate::scheduler::Scheduler;
 
 /// The memory for watches.
@@ -176,6 +178,48 @@ fn a_previous_value_from_the_engine_keeps_its_place_in_the_stream() {
             let [event] = events(&mut responses).await.try_into().unwrap();
             assert_eq!(event.prev_kv.unwrap().parse().unwrap().value.len(), length);
         }
+    });
+}
+
+#[test]
+fn a_compaction_leaves_the_previous_value_of_a_queued_event() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        rig.put("k", 1).await;
+        let mut synced = rig.watch(1, prefix("k")).await;
+        let _stalled = rig.watch(2, prefix("k")).await;
+        // Too long to be encoded before the stream asks for it.
+        rig.put("k", SHARE / 3).await;
+        let (revision, pins) = (rig.bench.revision(), rig.bench.shared.pins.clone());
+        rig.bench.apply(Command::Compaction(CompactionRequest { revision, physical: false }));
+        let since = tokio::time::Instant::now();
+        assert!(pins.release_below(revision, since).now_or_never().is_none());
+        assert!(events(&mut synced).await[0].prev_kv.is_some());
+        drop(synced);
+
+        let mut late =
+            rig.watch(3, WatchCreateRequest { start_revision: revision, ..prefix("k") }).await;
+        assert!(events(&mut late).await[0].prev_kv.is_none(), "as in etcd");
+        tokio::time::pause();
+        let released =
+            tokio::time::timeout(Duration::from_secs(12), pins.release_below(revision, since));
+        released.await.expect("the stalled stream loses its pin");
+    });
+}
+
+#[test]
+fn shared_work_does_not_queue_behind_the_reads_of_a_client() {
+    const READS: usize = 5000;
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        rig.put("k", WINDOW_MIN).await;
+        let (scheduler, flow) = (&rig.bench.shared.scheduler, Flow { user: 0, connection: 1 });
+        let slow_read = || std::thread::sleep(Duration::from_millis(50));
+        let mut reads: Vec<_> =
+            (0..READS).map(|_| scheduler.read(Lane::Small, flow, slow_read)).collect();
+        let mut late = rig.watch(1, WatchCreateRequest { start_revision: 1, ..prefix("k") }).await;
+        assert_eq!(keys(&mut late, 1).await, ["k"]);
+        assert!(reads.swap_remove(READS / 2).now_or_never().is_none());
     });
 }
 
