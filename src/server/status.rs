@@ -138,6 +138,11 @@ pub fn budget_exceeded() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
 }
 
+/// The answer to a request whose client has stopped sending it, while others wait for its memory.
+pub fn request_stalled() -> Status {
+    Status::unavailable("the rest of the request did not arrive in time; send it again")
+}
+
 /// The refusal of a response of at least `bytes`, with the text of grpc-go.
 pub fn response_too_large(bytes: usize, max: usize) -> Status {
     Status::resource_exhausted(format!(

@@ -7,10 +7,12 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body, Frame};
+use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
 use super::memory_budget::{Account, Charge};
@@ -27,6 +29,13 @@ pub const CONNECTION_WINDOW: usize = ConnectionLimits::REQUESTS_MAX + (16 << 20)
 const WAITING_BYTES: usize = (16 << 10) + STREAM_WINDOW;
 /// Shorter requests are neither charged nor refused. The limit on open calls bounds them.
 const TINY: usize = 1 << 10;
+/// A request loses its reservation if no byte comes for so long and others wait. Other requests may keep its connection
+/// from counting as stalled.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The time between two checks for waiters after that.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+type NextFrame<E> = Option<Result<Frame<Bytes>, E>>;
 
 enum Admission {
     Charged,
@@ -41,6 +50,7 @@ pub struct RequestCharge {
     may_reserve: bool,
     is_unfinished: bool,
     client_wait: Option<ClientWait>,
+    silence: Option<Pin<Box<Sleep>>>,
 }
 
 impl RequestCharge {
@@ -51,6 +61,7 @@ impl RequestCharge {
             may_reserve: true,
             is_unfinished: false,
             client_wait: None,
+            silence: None,
         }
     }
 
@@ -103,6 +114,7 @@ impl RequestCharge {
     /// The message is gone.
     pub fn clear(&mut self) {
         (self.admission, self.is_unfinished, self.client_wait) = (Admission::Charged, false, None);
+        self.silence = None;
         self.charge.set(0);
     }
 
@@ -115,12 +127,15 @@ impl RequestCharge {
     }
 
     /// Polls `read` once the message has its memory. `length` tells how many bytes were read.
+    ///
+    /// # Errors
+    /// If the client has stalled while others wait for the memory.
     pub fn poll_read<T>(
         &mut self,
         cx: &mut Context<'_>,
         read: impl FnOnce(&mut Context<'_>) -> Poll<T>,
         length: impl FnOnce(&T) -> usize,
-    ) -> Poll<T> {
+    ) -> Poll<Result<T, Status>> {
         self.client_wait = None;
         if let Admission::Waiting(reserving) = &mut self.admission {
             self.admission = Admission::Reserved(ready!(reserving.as_mut().poll(cx)));
@@ -130,11 +145,32 @@ impl RequestCharge {
         if self.is_unfinished {
             let progress = &self.charge.account().progress;
             match &polled {
-                Poll::Ready(read) => progress.note_received(length(read)),
+                Poll::Ready(read) => {
+                    let bytes = length(read);
+                    progress.note_received(bytes);
+                    self.silence.take_if(|_| bytes > 0);
+                }
                 Poll::Pending => self.client_wait = Some(progress.await_client(Direction::Request)),
             }
         }
-        polled
+        if polled.is_pending() && self.is_unfinished {
+            ready!(self.poll_stalled(cx));
+            self.clear();
+            return Poll::Ready(Err(status::request_stalled()));
+        }
+        polled.map(Ok)
+    }
+
+    fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Admission::Reserved(reservation) = &self.admission else { return Poll::Pending };
+        let silence = self.silence.get_or_insert_with(|| Box::pin(sleep(SILENCE_MAX)));
+        loop {
+            ready!(silence.as_mut().poll(cx));
+            if reservation.pool().has_waiters() {
+                return Poll::Ready(());
+            }
+            silence.set(sleep(CHECK_INTERVAL));
+        }
     }
 
     /// As [`RequestCharge::poll_read`], for the next frame of `body`.
@@ -142,7 +178,7 @@ impl RequestCharge {
         &mut self,
         cx: &mut Context<'_>,
         body: &mut B,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+    ) -> Poll<Result<NextFrame<B::Error>, Status>> {
         self.poll_read(
             cx,
             |cx| Pin::new(body).poll_frame(cx),
@@ -162,7 +198,6 @@ pub fn length_max(body: &impl Body, limit: usize) -> usize {
 #[cfg(test)]
 mod tests {
     use std::task::Waker;
-    use std::time::Duration;
 
     use tokio::time::timeout;
 
@@ -203,6 +238,24 @@ mod tests {
         assert!(timeout(Duration::from_secs(60), stalled.ended()).await.is_ok());
         drop(admitted);
         assert!(!is_read(&mut queued[1]) && is_read(&mut queued[0]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_request_fails_only_while_another_waits() {
+        let budget = Budget::new(2 * LONG, 10, &Metrics::new());
+        let [mut silent, mut queued] =
+            [0; 2].map(|_| begin(&budget.open(None, LONG), LONG).unwrap());
+        let fails = async |request: &mut RequestCharge, seconds| {
+            let read = std::future::poll_fn(|cx| request.poll_read(cx, |_| Poll::Pending, |&()| 0));
+            matches!(timeout(Duration::from_secs(seconds), read).await, Ok(Err(_)))
+        };
+        assert!(!fails(&mut silent, 100).await);
+        assert!(!is_read(&mut queued));
+        let one_byte = std::future::poll_fn(|cx| silent.poll_read(cx, |_| Poll::Ready(()), |()| 1));
+        one_byte.await.unwrap();
+        assert!(!fails(&mut silent, 29).await);
+        assert!(fails(&mut silent, 2).await);
+        assert!(is_read(&mut queued));
     }
 
     #[test]

@@ -140,7 +140,7 @@ impl Body for MeteredRequest {
         let polled = this.charge.poll_frame(cx, &mut this.inner);
         // A call that was served resets its stream when it ends, as in etcd.
         this.inner.cancel_drain();
-        let Some(frame) = ready!(polled) else { return Poll::Ready(None) };
+        let Some(frame) = ready!(polled)? else { return Poll::Ready(None) };
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;
         if let Some(data) = frame.data_ref() {
             this.count(data)?;

@@ -189,7 +189,7 @@ impl JsonValues {
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         if self.part.is_empty() {
             let polled = match &mut self.charge {
-                Some(charge) => charge.poll_frame(cx, &mut self.body),
+                Some(charge) => charge.poll_frame(cx, &mut self.body)?,
                 None => Pin::new(&mut self.body).poll_frame(cx),
             };
             match ready!(polled) {

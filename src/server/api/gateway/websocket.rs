@@ -258,7 +258,8 @@ impl PartialMessage {
         if self.come > 0 {
             charge.grow(self.come, self.bytes_max).map_err(io::Error::other)?;
         }
-        self.come += ready!(charge.poll_read(cx, read, |read| *read.as_ref().unwrap_or(&0)))?;
+        let read = ready!(charge.poll_read(cx, read, |read| *read.as_ref().unwrap_or(&0)));
+        self.come += read.map_err(io::Error::other)??;
         Poll::Ready(Ok(()))
     }
 

@@ -170,7 +170,9 @@ async fn posted(
             |status: tonic::Status| Error::of_request(Code::RaftInternal, status.message());
         let length_max = length_max(&body, FORM_MAX);
         while let Some(frame) = match charge {
-            Some(charge) => poll_fn(|cx| charge.poll_frame(cx, &mut body)).await,
+            Some(charge) => {
+                poll_fn(|cx| charge.poll_frame(cx, &mut body)).await.map_err(no_room)?
+            }
             None => body.frame().await,
         } {
             let frame = frame.map_err(|error| refuse(error.to_string()))?;
