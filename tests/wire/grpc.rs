@@ -185,6 +185,20 @@ async fn compression_is_mirrored() {
             .accept_compressed(CompressionEncoding::Gzip);
         let reply = client.range(get("k")).await.unwrap().into_inner();
         assert_eq!(kv(&reply.kvs[0]).value.len(), 1000);
+
+        let mut client = pb::watch_client::WatchClient::new(member.channel())
+            .send_compressed(CompressionEncoding::Gzip)
+            .accept_compressed(CompressionEncoding::Gzip);
+        let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        let requests = futures_util::stream::iter([pb::WatchRequest { request_union }]);
+        let mut responses = client.watch(requests).await.unwrap().into_inner();
+        assert!(responses.message().await.unwrap().unwrap().created);
+        for length in [10, 500_000] {
+            member.api().put("k", &"v".repeat(length)).await;
+            let events = responses.message().await.unwrap().unwrap().events;
+            assert_eq!(kv(events[0].kv.as_ref().unwrap()).value.len(), length);
+        }
     }
 }
 

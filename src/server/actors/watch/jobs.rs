@@ -29,7 +29,14 @@ pub fn spare(pool: &Pool) -> usize {
 /// The events of a response. Their memory is accounted for until this is dropped.
 pub struct Encoded {
     pub(super) fragments: Vec<EncodedEvents>,
-    _memory: Reservation,
+    memory: Reservation,
+}
+
+impl Encoded {
+    /// An empty reservation in the pool of these events, for another encoding of them.
+    pub fn reserve_copy(&self, flow: Flow) -> Reservation {
+        self.memory.pool().force(flow, 0)
+    }
 }
 
 /// The events of a response in a stream. They are `None` if the engine has failed.
@@ -73,7 +80,7 @@ impl Jobs {
         let selection = match payload {
             Payload::Unencoded(selection) => selection,
             Payload::Encoded(events) => {
-                let encoded = Encoded { fragments: vec![events], _memory: pool.force(flow, size) };
+                let encoded = Encoded { fragments: vec![events], memory: pool.force(flow, size) };
                 return Prepared::Encoded(Arc::new(encoded));
             }
         };
@@ -99,7 +106,7 @@ impl Jobs {
                 });
             }
             memory.resize(encoder.bytes());
-            Ok(Arc::new(Encoded { fragments: encoder.finish(), _memory: memory }))
+            Ok(Arc::new(Encoded { fragments: encoder.finish(), memory }))
         });
         Prepared::Started(started.boxed().shared())
     }
@@ -147,7 +154,7 @@ impl Jobs {
         // This may free the events of a huge revision.
         let fragments = scheduler.read(Lane::Bulk, flow, || encoder.finish()).await;
         drop(source);
-        Some(Arc::new(Encoded { fragments, _memory: memory }))
+        Some(Arc::new(Encoded { fragments, memory }))
     }
 
     /// Does the remaining slices of a scan, of which the next `needs` so many bytes.

@@ -159,12 +159,35 @@ fn damaged(error: &prost::DecodeError) -> Status {
 /// The response of a method with a stream of replies. The first reply decides the HTTP status.
 pub async fn stream<T: Json + Message + 'static>(
     call: impl Future<Output = Result<tonic::Response<Responses<T>>, Status>>,
+    gone: DisconnectSignal,
+) -> Response {
+    lines(async { call.await.map(encode_lines) }, gone).await
+}
+
+fn encode_lines<T: Json + Message + 'static>(
+    replies: tonic::Response<Responses<T>>,
+) -> Responses<Bytes> {
+    Box::pin(replies.into_inner().map(|reply| line(&reply?)))
+}
+
+/// As [`stream`], for lines whose memory the service accounts for.
+pub async fn reserved_lines(
+    opened: Result<Responses<Bytes>, Status>,
+    gone: DisconnectSignal,
+) -> Response {
+    let mut response = lines(async { opened }, gone).await;
+    response.extensions_mut().insert(Reserved);
+    response
+}
+
+async fn lines(
+    call: impl Future<Output = Result<Responses<Bytes>, Status>>,
     mut gone: DisconnectSignal,
 ) -> Response {
     let first = async {
-        let mut replies = call.await?.into_inner();
+        let mut replies = call.await?;
         let first = replies.next().await.transpose()?;
-        Ok((first.map(|first| line(&first)).transpose()?, replies))
+        Ok((first, replies))
     };
     let body = match gone.unless(first).await {
         Ok((Some(first), replies)) => {
@@ -197,14 +220,14 @@ fn last_line(status: &Status) -> Vec<u8> {
 }
 
 /// The replies of a stream, a line for each. Each line is a part of the body, so that it is sent at once.
-struct Lines<T> {
+struct Lines {
     first: Option<Bytes>,
     /// `None` once the stream has ended.
-    replies: Option<Responses<T>>,
+    replies: Option<Responses<Bytes>>,
     gone: DisconnectSignal,
 }
 
-impl<T: Json + Message> HttpBody for Lines<T> {
+impl HttpBody for Lines {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -219,10 +242,7 @@ impl<T: Json + Message> HttpBody for Lines<T> {
             self.replies = None;
         }
         let Some(replies) = &mut self.replies else { return Poll::Ready(None) };
-        let line = match ready!(replies.as_mut().poll_next(cx)) {
-            Some(reply) => reply.and_then(|message| line(&message)),
-            None => return Poll::Ready(None),
-        };
+        let Some(line) = ready!(replies.as_mut().poll_next(cx)) else { return Poll::Ready(None) };
         let line = line.unwrap_or_else(|status| {
             self.replies = None;
             last_line(&status).into()

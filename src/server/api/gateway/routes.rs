@@ -7,7 +7,6 @@ use quorate_proto::etcdserverpb::cluster_server::Cluster;
 use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::lease_server::Lease;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
-use quorate_proto::etcdserverpb::watch_server::Watch;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
 use tonic::Status;
@@ -46,6 +45,7 @@ impl Handler {
 
 /// `single`: a request and a reply. `long`: the same, where the reply may be long.
 /// `replies`: a request and many replies. `both`: many requests and many replies.
+/// `lines`: the same, where the service encodes the replies.
 macro_rules! calling {
     (single $service:ident $method:path) => {
         Handler::Single(|all, request| Ok(reply::text($method(&all.$service, request.read()?))))
@@ -67,6 +67,14 @@ macro_rules! calling {
             Box::pin(async move {
                 let (request, body) = call.single().await?;
                 Ok(reply::stream($method(&all.$service, request.read()?), body.discard()).await)
+            })
+        })
+    };
+    (lines $service:ident $method:path) => {
+        Handler::Stream(|all, call| {
+            Box::pin(async move {
+                let (requests, gone) = call.stream().await?;
+                Ok(reply::reserved_lines($method(&all.$service, requests), gone).await)
             })
         })
     };
@@ -119,7 +127,7 @@ routes! {
     Txn: "kv/txn" => long kv grpc::kv::Kv::serve_txn;
     Compact: "kv/compaction" => single kv Kv::compact;
 
-    Watch: "watch" => both watch Watch::watch;
+    Watch: "watch" => lines watch grpc::watch::Watch::open_json;
 
     LeaseGrant: "lease/grant" => single lease Lease::lease_grant;
     LeaseRevoke: "lease/revoke" | "kv/lease/revoke" => single lease Lease::lease_revoke;

@@ -38,7 +38,7 @@ pub(super) const RESPONSE_MAX: usize = i32::MAX as usize;
 /// memory.
 const LONG: usize = 16 << 10;
 
-static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// The services that have frequent unary calls.
@@ -54,6 +54,15 @@ pub struct UnaryServices {
 /// Whether the messages of a call with these headers are not compressed.
 pub fn is_plain(headers: &HeaderMap) -> bool {
     !headers.contains_key(&ENCODING)
+}
+
+/// The encoding of the replies to a call with these headers; `None` if its compression is unknown.
+pub fn encoding_of(headers: &HeaderMap) -> Option<Encoding> {
+    match headers.get(&ENCODING).map(HeaderValue::as_bytes) {
+        None | Some(b"identity") => Some(Encoding::Grpc),
+        Some(b"gzip") => Some(Encoding::GrpcGzip),
+        Some(_) => None,
+    }
 }
 
 impl UnaryServices {
@@ -73,12 +82,7 @@ impl UnaryServices {
                 | Method::Lock
                 | Method::Unlock
         );
-        match headers.get(&ENCODING).map(HeaderValue::as_bytes) {
-            _ if !is_handled => None,
-            None | Some(b"identity") => Some(Encoding::Grpc),
-            Some(b"gzip") => Some(Encoding::GrpcGzip),
-            Some(_) => None,
-        }
+        encoding_of(headers).filter(|_| is_handled)
     }
 
     /// Answers a call with this message, which has its prefix.

@@ -14,10 +14,12 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
+use tonic::codec::CompressionEncoding;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
+use super::read::{Gzip, put_json};
 use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
@@ -31,10 +33,11 @@ use crate::admission::metered_body::Reserved;
 use crate::admission::{flow_of, flow_of_user, labels_of};
 use crate::auth::identity::Principal;
 use crate::core::admission::top::{Labels, Usage};
-use crate::core::admission::{Cost, Lane};
+use crate::core::admission::{Cost, Flow, Lane};
 use crate::core::watch::{self, CancelReason};
 use crate::member::{Member, WatchStream};
 use crate::metrics::{Method, Metrics};
+use crate::scheduler::Scheduler;
 
 /// The service.
 #[derive(Clone)]
@@ -55,6 +58,62 @@ impl Messages {
     /// Whether this is too much for a transport thread to copy. It is a single message then.
     fn is_long(&self) -> bool {
         self.length as u64 > Cost::SMALL.bytes && self.response.watchers() == 1
+    }
+
+    /// The first message as a line of the JSON gateway. A long one takes a bulk turn for each chunk of events.
+    async fn into_line(self, scheduler: Arc<Scheduler>, flow: Flow) -> Result<Bytes, Status> {
+        let mut line = Vec::with_capacity(144 + 2 * self.length);
+        line.extend_from_slice(b"{\"result\":");
+        if !self.is_long() || self.response.events.count() == 0 {
+            put_json(&self.response.message(), &mut line)?;
+            line.extend_from_slice(b"}\n");
+            return Ok(line.into());
+        }
+        // The events are the last field, and at least the header comes before them.
+        put_json(&self.response.head, &mut line)?;
+        line.pop();
+        line.extend_from_slice(b",\"events\":[");
+        let mut memory = self.memory.reserve_copy(flow);
+        for chunk in self.response.events.chunks() {
+            let chunk = chunk.clone();
+            let append = move || -> Result<Vec<u8>, Status> {
+                let part = pb::WatchResponse::decode(chunk).expect("the hub encoded the events");
+                for event in &part.events {
+                    put_json(event, &mut line)?;
+                    line.push(b',');
+                }
+                Ok(line)
+            };
+            line = scheduler.read(Lane::Bulk, flow, append).await?;
+            memory.resize(line.len());
+        }
+        line.pop();
+        line.extend_from_slice(b"]}}\n");
+        Ok(memory.attach(line.into()))
+    }
+}
+
+/// A single message of a call with gzip. A long one stays uncompressed, which gRPC allows, and so needs no copy.
+pub struct Compressed(Messages);
+
+impl StreamItem for Compressed {
+    fn count(&self) -> usize {
+        1
+    }
+
+    fn length(&self) -> usize {
+        self.0.length
+    }
+
+    fn put_framed(&self, out: &mut Vec<u8>) {
+        let (mut message, mut gzip) = (Vec::with_capacity(self.0.length), Gzip::new());
+        self.0.response.encode(&mut message, |_, _| ());
+        gzip.write(&message);
+        out.extend_from_slice(&gzip.finish());
+    }
+
+    fn chunks(&self) -> Option<Vec<Bytes>> {
+        self.0.chunks()
     }
 }
 
@@ -250,6 +309,41 @@ impl Watch {
         })))
     }
 
+    /// Opens a stream for the JSON gateway, with a line for each response.
+    ///
+    /// # Errors
+    /// If this member takes no watches now.
+    pub fn open_json(
+        &self,
+        request: Request<Streaming<pb::WatchRequest>>,
+    ) -> Result<Responses<Bytes>, Status> {
+        let flow = flow_of_user(None, RequestContext::of(&request).account().map(Arc::as_ref));
+        let scheduler = self.0.member.scheduler().clone();
+        let line = move |messages: Messages| messages.into_line(scheduler.clone(), flow);
+        Ok(Box::pin(self.deliver(request, 0)?.and_then(line)))
+    }
+
+    /// Answers a call with gzip.
+    ///
+    /// # Errors
+    /// If this member takes no watches now.
+    pub fn call_gzip(
+        &self,
+        request: http::Request<RequestBuffer>,
+        length_max: usize,
+    ) -> Result<http::Response<StreamingBody<Responses<Compressed>>>, Status> {
+        let decoder = tonic_prost::ProstDecoder::<pb::WatchRequest>::default();
+        let gzip = Some(CompressionEncoding::Gzip);
+        let request =
+            request.map(|body| Streaming::new_request(decoder, body, gzip, Some(length_max)));
+        let messages: Responses<Compressed> =
+            Box::pin(self.deliver(Request::from_http(request), 0)?.map_ok(Compressed));
+        let mut response = StreamingBody::response(messages);
+        response.headers_mut().insert(&unary::ENCODING, http::HeaderValue::from_static("gzip"));
+        response.extensions_mut().insert(Reserved);
+        Ok(response)
+    }
+
     /// Answers a call whose messages are not compressed.
     ///
     /// # Errors
@@ -396,6 +490,41 @@ mod tests {
             assert_eq!(end.message(), "no request");
             // A client that has closed its side goes on receiving.
             assert!(closed.next().now_or_never().is_none());
+        });
+    }
+
+    #[test]
+    fn json_and_gzip_keep_a_long_response_reserved() {
+        actix::System::new().block_on(async {
+            let mut rig = Rig::new(Default::default());
+            for key in 0..100 {
+                rig.put(&format!("k{key}"), 1000).await;
+            }
+            let mut responses = rig.open(1);
+            let create = pb::WatchCreateRequest { start_revision: 1, ..prefix("k") };
+            rig.put("k", 100_000).await;
+            rig.create(1, &mut responses, create).await;
+            let (response, memory) = loop {
+                let next = responses.next().await.unwrap();
+                if next.0.encoded_len() as u64 > Cost::SMALL.bytes {
+                    break next;
+                }
+            };
+            let (message, flow) = (response.message(), Flow { user: 0, connection: 1 });
+            let probe = memory.reserve_copy(flow);
+            let gzip = Compressed(Messages { length: response.encoded_len(), response, memory });
+            let framed: Vec<u8> = gzip.chunks().unwrap().into_iter().flatten().collect();
+            assert!(framed[0] == 0 && pb::WatchResponse::decode(&framed[5..]).unwrap() == message);
+
+            let mut expected = b"{\"result\":".to_vec();
+            put_json(&message, &mut expected).unwrap();
+            expected.extend_from_slice(b"}\n");
+            let scheduler = Scheduler::new(Default::default(), true);
+            let line = gzip.0.into_line(scheduler, flow).await.unwrap();
+            assert!(line == expected);
+            let used = probe.pool().used();
+            drop(line);
+            assert!(probe.pool().used() + Cost::SMALL.bytes as usize <= used);
         });
     }
 

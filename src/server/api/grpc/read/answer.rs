@@ -71,18 +71,18 @@ fn check_length(length: usize) -> Result<(), Status> {
 }
 
 /// A compressed gRPC message.
-struct Gzip(GzEncoder<Vec<u8>>);
+pub struct Gzip(GzEncoder<Vec<u8>>);
 
 impl Gzip {
-    fn new() -> Self {
+    pub(in crate::api::grpc) fn new() -> Self {
         Gzip(GzEncoder::new(vec![1; PREFIX], Compression::default()))
     }
 
-    fn write(&mut self, bytes: &[u8]) {
+    pub fn write(&mut self, bytes: &[u8]) {
         self.0.write_all(bytes).expect("a vector takes all bytes");
     }
 
-    fn finish(self) -> Bytes {
+    pub fn finish(self) -> Bytes {
         let mut message = self.0.finish().expect("a vector takes all bytes");
         let length = (message.len() - PREFIX) as u32;
         message[1..PREFIX].copy_from_slice(&length.to_be_bytes());

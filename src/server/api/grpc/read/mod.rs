@@ -14,9 +14,11 @@ use std::time::{Duration, Instant};
 use quorate_proto::KeyValueBytes;
 use tonic::Status;
 
+pub(super) use self::answer::Gzip;
 pub use self::answer::{Answer, Encoded, Encoding};
 use self::bulk::{BulkRead, KEPT_MAX};
 use self::layout::QueryResponse;
+pub(super) use self::layout::put_json;
 use super::RequestContext;
 use crate::access::Access;
 use crate::admission::flow_of;
