@@ -50,6 +50,12 @@ impl MemoryPlan {
         MemoryPlan::new(quarter.clamp(Self::TOTAL_MIN, Self::DERIVED_MAX))
     }
 
+    /// Raft's window of appends to a follower, each of up to 1 MiB. It bounds the send queue without dropping any: after
+    /// a drop raft resends all that is queued, which starves a slow link. Small appends count too, hence the minimum.
+    pub fn appends_in_flight(&self) -> usize {
+        (self.raft_log >> 20).clamp(32, 512)
+    }
+
     /// Each share with its name in metrics.
     pub fn shares(&self) -> [(&'static str, usize); 8] {
         [
@@ -74,6 +80,13 @@ impl Default for MemoryPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_window_of_appends_follows_the_share_of_the_log() {
+        for (total, appends) in [(64, 32), (512, 64), (1024, 128), (2048, 256)] {
+            assert_eq!(MemoryPlan::new(total << 20).appends_in_flight(), appends);
+        }
+    }
 
     #[test]
     fn the_shares_add_up_to_a_quarter_of_the_limit_within_bounds() {

@@ -472,6 +472,7 @@ pub fn restore_node(
     let raft = raft::Config {
         election_ticks: config.raft.election_ticks() as usize,
         pre_vote: config.raft.pre_vote,
+        max_inflight: config.memory_plan().appends_in_flight(),
         ..raft::Config::new(found.member_id, seed)
     };
     let restored = raft::RestoredState {
