@@ -292,8 +292,15 @@ mod tests {
             rig.applied().await;
             assert_eq!(pool.used(), stalled.bytes() + value.len());
             assert_eq!((next(&mut live).await, next(&mut live).await), (Some(4), Some(5)));
-            rig.requests((0..2000).map(|_| set("/1/b", "x")).chain([set("/1/a", "x")]).collect());
-            rig.applied().await;
+            rig.requests((0..2000).map(|_| set("/1/b", "x")).collect());
+            // The last two engine batches each keep the history of their time.
+            for _ in 0..3 {
+                rig.requests(vec![set("/1/a", "x")]);
+                rig.applied().await;
+                let (reply, durable) = oneshot::channel();
+                rig.applier.do_send(crate::actors::applier::Checkpoint(reply));
+                durable.await.unwrap();
+            }
             assert_eq!((next(&mut live).await, next(&mut live).await), (None, None));
         });
     }

@@ -185,11 +185,14 @@ fn a_previous_value_from_the_engine_keeps_its_place_in_the_stream() {
 fn a_compaction_leaves_the_previous_value_of_a_queued_event() {
     System::new().block_on(async {
         let mut rig = Rig::new(HubOptions::default());
-        rig.put("k", 1).await;
+        for key in 0..=Cost::SMALL.keys {
+            rig.put(&format!("k{key}"), 1).await;
+        }
         let mut synced = rig.watch(1, prefix("k")).await;
         let _stalled = rig.watch(2, prefix("k")).await;
-        // Too long to be encoded before the stream asks for it.
-        rig.put("k", SHARE / 3).await;
+        // Too many events to be encoded before the stream asks for them.
+        let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+        rig.apply(Command::DeleteRange(all)).await;
         let (revision, pins) = (rig.bench.revision(), rig.bench.shared.pins.clone());
         rig.bench.apply(Command::Compaction(CompactionRequest { revision, physical: false }));
         let since = tokio::time::Instant::now();
@@ -262,7 +265,9 @@ fn stalled_streams_that_overdraw_the_pool_count_as_blocking_it() {
         }
         rig.hub.send(Delivered).await.unwrap();
         assert!(pool.is_blocked_by(1));
-        drop(stalled);
+        for (stream, _responses) in (1..).zip(stalled) {
+            rig.hub.send(Close(StreamId(stream))).await.unwrap();
+        }
         assert!(!pool.has_waiters());
     });
 }
