@@ -63,6 +63,8 @@ pub struct MeteredResponse<B> {
     reply: Option<ResponseCharge>,
     is_reserved: bool,
     shares_connection: bool,
+    /// Some clients of a JSON watch take each chunk of HTTP/1 for a whole message.
+    keeps_chunks: bool,
     /// What hyper has not got of the current chunk. In HTTP/1 it would copy a whole chunk.
     rest: Bytes,
     /// The charge for the current chunk. It leaves with the last slice.
@@ -72,7 +74,7 @@ pub struct MeteredResponse<B> {
     _call: Option<CallGuard>,
 }
 
-impl<B> MeteredResponse<B> {
+impl<B: Body> MeteredResponse<B> {
     /// Takes over the charge that a service put into the response. `version` is that of the request.
     pub fn of(
         response: http::Response<B>,
@@ -82,6 +84,7 @@ impl<B> MeteredResponse<B> {
     ) -> http::Response<Self> {
         let (mut head, inner) = response.into_parts();
         let body = MeteredResponse {
+            keeps_chunks: version != Version::HTTP_2 && inner.size_hint().exact().is_none(),
             inner,
             account,
             reply: head.extensions.remove(),
@@ -109,7 +112,7 @@ impl<B> MeteredResponse<B> {
         let is_counted = self.is_reserved || self.charge.is_some();
         let unread = is_counted.then(|| self.account.progress.await_client(Direction::Response));
         // A short rest would not wait for a turn of its own, and pile up in h2.
-        let (bytes, charge) = match self.rest.len() > SLICE + SMALL {
+        let (bytes, charge) = match self.rest.len() > SLICE + SMALL && !self.keeps_chunks {
             true => (self.rest.split_to(SLICE), None),
             false => (std::mem::take(&mut self.rest), self.charge.take()),
         };
@@ -194,6 +197,17 @@ mod tests {
             assert_eq!(next(&mut long[turn]).unwrap().remaining(), SLICE);
         }
         assert!(long.iter().all(Body::is_end_stream));
+    }
+
+    #[test]
+    fn a_line_of_an_http1_stream_stays_one_chunk() {
+        let account = Budget::new(1 << 30, 10, &Metrics::new()).open(None, 1);
+        let line = Ok::<_, std::io::Error>(vec![7_u8; 3 * SLICE]);
+        let body = axum::body::Body::from_stream(futures_util::stream::iter([line]));
+        let response =
+            MeteredResponse::of(http::Response::new(body), Version::HTTP_11, account, None);
+        let frame = response.into_body().frame().now_or_never().unwrap().unwrap().unwrap();
+        assert_eq!(frame.data_ref().unwrap().remaining(), 3 * SLICE);
     }
 
     #[test]
