@@ -172,6 +172,8 @@ fn all_metrics_move() {
             "--snapshot-count=100",
             "--snapshot-catchup-entries=20",
             "--warning-apply-duration=100us",
+            // So that watchers and writes soon run out of room.
+            "--memory-budget-bytes=67108864",
             // Otherwise a member can be added only when all connections are 5 s old.
             "--strict-reconfig-check=false",
         ]);
@@ -250,9 +252,17 @@ fn all_metrics_move() {
         // The monitor looks once a second.
         cluster.fail(leader, "beforeApplyOneEntryNormal", "1*sleep(2500)").await;
         watcher
-            .moves(&["quorate_applier_queue", "etcd_server_proposals_pending"], async || {
-                client.put("a", "3").await.unwrap();
-            })
+            .moves(
+                &[
+                    "quorate_applier_queue",
+                    "etcd_server_proposals_pending",
+                    "quorate_admission_waiting",
+                ],
+                async || {
+                    let put = || client.put("a", vec![b'3'; 600_000]);
+                    tokio::try_join!(put(), put()).unwrap();
+                },
+            )
             .await;
 
         // One falls behind so far that it needs a snapshot.
