@@ -643,13 +643,12 @@ fn http_1(member: &Member, request: &str) -> (u16, String, String) {
 async fn http_1_on_the_same_port() {
     for kind in newer_subjects() {
         let member = Member::start(kind).await;
-        let undecided = r#"{"etcdserver":"3.7.1","etcdcluster":"not_decided","storage":"unknown"}"#;
         let version = r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
         let deadline = Instant::now() + PATIENCE;
         let (status, body) = loop {
             let (status, _, body) = http_1(&member, "GET /version");
-            // The cluster's version is decided through the log, shortly after the start.
-            if body != undecided || Instant::now() > deadline {
+            // The cluster's version is decided through the log, shortly after the start. etcd's storage version follows later.
+            if body == version || Instant::now() > deadline {
                 break (status, body);
             }
         };
