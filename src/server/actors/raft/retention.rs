@@ -85,10 +85,12 @@ impl RaftActor {
                 && shared.published.load().members.get(*to).is_some()
         });
         // A receiver takes entries during its install until its backlog is full. So it may begin to lag only later.
+        // One that is gone installs nothing.
         let useful = node.first_index().0.saturating_sub(1)..needless;
         let is_awaited = self.sending.iter().any(|(to, arrived)| {
             arrived.is_none_or(|at| at.elapsed() < HOLD_AFTER_SNAPSHOT)
-                || node.matched(*to).is_some_and(|matched| useful.contains(&matched.0))
+                || (shared.reachable.since(*to).is_some()
+                    && node.matched(*to).is_some_and(|matched| useful.contains(&matched.0)))
         });
         self.repairing.retain(|member, hold| {
             let lags = |matched: Index| matched <= hold.last || matched.0 < needless;

@@ -419,6 +419,7 @@ impl Handler<SnapshotArrivedEarlier> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, _: SnapshotArrivedEarlier, _: &mut Self::Context) {
+        self.shared.reachable.up(MemberId(3));
         self.sending.insert(MemberId(3), Some(Instant::now() - Duration::from_secs(40)));
     }
 }
@@ -435,6 +436,29 @@ fn the_log_is_held_until_the_receiver_of_a_snapshot_has_caught_up() {
     is_held_until_caught_up(|rig| rig.raft.do_send(SnapshotArrivedEarlier));
 }
 
+#[test]
+fn the_log_is_not_held_for_a_receiver_that_is_gone() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        go_on_alone(rig).await;
+        assert!(add_learner(rig, 3).await);
+        rig.raft.send(SnapshotArrivedEarlier).await.unwrap();
+        rig.raft.do_send(Keep(0, usize::MAX));
+        assert!(rig.raft.send(Trim).await.unwrap() > 1);
+        rig.shared.reachable.down(MemberId(3));
+        assert!(rig.raft.send(Trim).await.unwrap() <= 1);
+    });
+}
+
+async fn add_learner(rig: &Rig, id: u64) -> bool {
+    let r#type = raftpb::ConfChangeType::AddLearnerNode as i32;
+    let change = raftpb::ConfChange { r#type, ..join(id) };
+    let (reply, added) = oneshot::channel();
+    rig.raft.do_send(ChangeConf { change, allowed: Box::new(|| Ok(())), reply });
+    added.await.unwrap().is_ok()
+}
+
 fn is_held_until_caught_up(hold: fn(&Rig)) {
     is_held_beyond(Keep(0, usize::MAX), hold);
     is_held_beyond(Keep(u64::MAX, 0), hold);
@@ -445,18 +469,11 @@ fn is_held_beyond(keep: Keep, hold: fn(&Rig)) {
         rig.found();
         rig.applied().await;
         go_on_alone(rig).await;
-        let add_learner = async |id| {
-            let r#type = raftpb::ConfChangeType::AddLearnerNode as i32;
-            let change = raftpb::ConfChange { r#type, ..join(id) };
-            let (reply, added) = oneshot::channel();
-            rig.raft.do_send(ChangeConf { change, allowed: Box::new(|| Ok(())), reply });
-            added.await.unwrap().is_ok()
-        };
-        assert!(add_learner(3).await);
+        assert!(add_learner(rig, 3).await);
         hold(rig);
         rig.raft.do_send(keep);
         // A refused change is an entry too.
-        assert!(!add_learner(3).await);
+        assert!(!add_learner(rig, 3).await);
         let status = rig.raft.send(GetStatus).await.unwrap();
         let (term, index) = (status.term.0, status.last_index.0);
         assert_eq!(rig.raft.send(Trim).await.unwrap() as u64, index);
