@@ -50,7 +50,7 @@
 //! |---|---|
 //! | `Append`, `Apply` | 4 in flight each; the raft node merges the rest. An `Apply` has at most 16 MiB of entries |
 //! | engine batches | 1 in flight, and 10 batches of changes, or 64 MiB with those in flight; then the applier holds entries back. From 16 MiB on, it slows down |
-//! | client requests | 256 MiB that wait for their results; beyond that, the error "too many requests" |
+//! | client requests | a window of at most 8 MiB for each lane; further writes wait in `Member::admit_write` |
 //! | watch responses | a window of 64 KiB to 16 MiB a stream, by the free memory |
 //! | changes for the watch hub | a quarter of the memory for watches; beyond that, the hub only learns that there are changes, and reads them from history |
 //!
