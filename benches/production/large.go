@@ -38,12 +38,14 @@ func large(r *run) {
 	m.stop(syscall.SIGKILL)
 	start("start after SIGKILL")
 
+	r.awaitIdle(2 * time.Minute) // a start reads ahead, which would count as the work of the compactions
 	c := r.admin(0)
 	compact := func() {
 		must(c.Compact(r.ctx, must(c.Put(r.ctx, "compact_rev_key", "")).Header.Revision, clientv3.WithCompactPhysical()))
 	}
 	r.step("compaction of the last writes", compact)
 	k.putPods(c, len(k.pods.revisions)/20/podsPerTxn, func(int) int { return k.pods.next() })
+	r.awaitIdle(time.Minute)
 	r.step("compaction of 5 %", compact)
 }
 

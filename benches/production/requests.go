@@ -65,7 +65,7 @@ func (r *run) readCosts(label, prefix string, keys int) {
 			return expect("keys", int(reply.Count), keys)
 		}
 		check(read(r.ctx, 0))
-		r.awaitIdle()
+		r.awaitIdle(10 * time.Second)
 		before, _ := r.usage()
 		// With one call at a time, most of a quick call's CPU would be the wake-up of the server.
 		window, stop := context.WithTimeout(r.ctx, time.Second)

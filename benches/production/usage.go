@@ -135,10 +135,10 @@ func (r *run) step(name string, work func()) {
 	fmt.Fprintf(os.Stderr, "  %s: %.2f s, %.2f CPU s, %d MiB\n", name, time.Since(began).Seconds(), cpu, peak/1024)
 }
 
-// awaitIdle waits until the members use less than 2 % of a CPU, for at most 10 s.
-func (r *run) awaitIdle() {
+// awaitIdle waits until the members use less than 2 % of a CPU, or until the limit.
+func (r *run) awaitIdle(limit time.Duration) {
 	const interval = 250 * time.Millisecond
-	for range 40 {
+	for range limit / interval {
 		before, _ := r.usage()
 		time.Sleep(interval)
 		if after, _ := r.usage(); after-before < interval.Seconds()/50 {
