@@ -154,7 +154,9 @@ impl Compactor {
     /// Hashes the revisions that the first compaction covers, then begins to drop the superseded revisions.
     fn hash(&mut self, ctx: &mut Context<Self>) {
         let Some(&Job { at, previous, .. }) = self.queue.front() else { return };
-        if self.shared.sizes().live > self.options.hashed_bytes_max {
+        // Without keys, etcd's hash depends on how far its deletes are. A remembered hash keeps it from comparing that.
+        let has_keys = self.shared.published.load().store.live_keys() > 0;
+        if has_keys && self.shared.sizes().live > self.options.hashed_bytes_max {
             return self.await_readers(ctx);
         }
         let Some(previous) = previous else {
@@ -420,6 +422,7 @@ impl Handler<AwaitCompaction> for Compactor {
 #[cfg(test)]
 mod tests {
     use engine_api::Table;
+    use quorate_proto::etcdserverpb::DeleteRangeRequest;
 
     use super::*;
     use crate::actors::test_support::{PATIENCE, Rig, compact, put};
@@ -434,12 +437,16 @@ mod tests {
 
     #[test]
     fn a_large_store_is_compacted_without_a_hash() {
-        for (bytes, is_hashed) in [(1, true), (1 << 20, false)] {
+        let delete =
+            Command::DeleteRange(DeleteRangeRequest { key: "a".into(), ..Default::default() });
+        for (bytes, last, is_hashed) in
+            [(1, put("a", "1"), true), (1 << 20, put("a", "1"), false), (1 << 20, delete, true)]
+        {
             actix::System::new().block_on(async {
                 let dir = tempfile::tempdir().unwrap();
                 let mut rig = Rig::start(dir.path(), true);
                 rig.found();
-                rig.requests(vec![put("a", "1"), put("a", &"x".repeat(bytes))]);
+                rig.requests(vec![put("a", &"x".repeat(bytes)), last]);
                 checkpoint(&mut rig).await;
                 rig.requests(vec![compact(3)]);
                 let (engine, started) =
