@@ -48,7 +48,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} applies entries more slowly than the cluster commits them."
-      description: "{{ $value }} committed entries wait to be applied on {{ $labels.instance }}. Above 5000, the member refuses writes with \"too many requests\"."
+      description: "{{ $value }} committed entries wait to be applied on {{ $labels.instance }}. Above 4000, the member delays writes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateapplybehind
 - name: quorate-space
   rules:
