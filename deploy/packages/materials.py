@@ -3,7 +3,7 @@
     materials.py OUT TARGET...
 
 Cargo tells the packages. Those that only generate code at build time are left out. The standard libraries of Rust and C
-come from the compilers.
+come from the compilers. The packages in the console's page come from the notices that its build writes.
 """
 
 import importlib.util
@@ -62,6 +62,17 @@ def library(name, version, licence, folder):
     return about | {"manifest_path": folder / "manifest"}
 
 
+def page_packages():
+    """The npm packages in the console's page, described like Cargo's, with the text of their licences."""
+    notices = (REPOSITORY / "src/console/dist/licenses.txt").read_text()
+    parts = re.split(r"^={80}\n(\S+) (\S+) \((.*)\)\n={80}$", notices, flags=re.MULTILINE)[1:]
+    return [
+        {"name": name, "version": version, "license": licence, "text": text.strip(),
+         "purl": f"pkg:npm/{name.replace('@', '%40')}@{version}"}
+        for name, version, licence, text in zip(*(parts[i::4] for i in range(4)))
+    ]
+
+
 def checksums():
     """The hash of every package from a registry, by name and version."""
     lock = (REPOSITORY / "Cargo.lock").read_text()
@@ -95,19 +106,25 @@ def bill(packages, sums):
     }
 
 
+def licence_texts(package):
+    """The texts of a package's licence files."""
+    if "text" in package:
+        return {package["text"]}
+    folder = Path(package["manifest_path"]).parent
+    if folder.is_relative_to(REPOSITORY):
+        files = [REPOSITORY / "LICENSE"]
+    else:
+        # Also below the folder, where packages keep libraries in C.
+        files = sorted(file for file in folder.rglob("*") if LICENCE.match(file.name) and file.is_file())
+    return {file.read_text(errors="replace").strip() for file in files} or {"Its package has no licence file."}
+
+
 def licences(packages):
     """The licence files of all packages. Packages with the same text share it."""
     holders = {}
     for package in packages:
         name = f"{package['name']} {package['version']} ({package['license'] or 'see below'})"
-        folder = Path(package["manifest_path"]).parent
-        if folder.is_relative_to(REPOSITORY):
-            files = [REPOSITORY / "LICENSE"]
-        else:
-            # Also below the folder, where packages keep libraries in C.
-            files = sorted(file for file in folder.rglob("*") if LICENCE.match(file.name) and file.is_file())
-        texts = {file.read_text(errors="replace").strip() for file in files} or {"Its package has no licence file."}
-        for text in sorted(texts):
+        for text in sorted(licence_texts(package)):
             holders.setdefault(text, []).append(name)
     rule = "=" * 80
     return "".join(f"{rule}\n{chr(10).join(names)}\n{rule}\n\n{text}\n\n" for text, names in holders.items())
@@ -115,7 +132,7 @@ def licences(packages):
 
 def main(out, *targets):
     known, sums = described(targets), checksums()
-    packages = [known[key] for key in linked(targets)] + standard_libraries(targets)
+    packages = [known[key] for key in linked(targets)] + standard_libraries(targets) + page_packages()
     out = Path(out)
     out.mkdir(parents=True, exist_ok=True)
     (out / "bill-of-materials.json").write_text(json.dumps(bill(packages, sums), indent=1) + "\n")

@@ -52,7 +52,7 @@ fn is_crate(folder: &Path) -> bool {
 fn crates(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
-        if path.is_dir() && !path.ends_with("target") {
+        if path.is_dir() && !path.ends_with("target") && !path.ends_with("node_modules") {
             if is_crate(&path) {
                 found.push(path.clone());
             }
@@ -65,7 +65,7 @@ fn crates(folder: &Path, found: &mut Vec<PathBuf>) {
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
-        if path.is_dir() && !is_crate(&path) {
+        if path.is_dir() && !is_crate(&path) && !path.ends_with("node_modules") {
             sources(&path, found);
         } else if path.extension().is_some_and(|end| end == "rs") {
             found.push(path);

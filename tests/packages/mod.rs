@@ -267,6 +267,9 @@ fn the_bill_of_materials_lists_what_is_linked() {
     assert!(find("thiserror-impl").is_none() && find("proptest").is_none());
     let licences = fs::read_to_string(papers.path().join("LICENSES")).unwrap();
     assert!(licences.contains("\nredb ") && licences.contains("Permission is hereby granted"));
+    // The console's page.
+    assert!(find("preact").unwrap()["purl"].as_str().unwrap().starts_with("pkg:npm/preact@"));
+    assert!(licences.contains("SIL OPEN FONT LICENSE"));
     // The licence of LMDB itself, which its package keeps in a folder.
     assert!(licences.contains("The OpenLDAP Public License"));
 }

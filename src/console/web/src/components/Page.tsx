@@ -1,0 +1,75 @@
+import { Lock, Pencil } from "lucide-preact";
+import type { ComponentChildren, JSX } from "preact";
+import { useEffect } from "preact/hooks";
+import type { Binary } from "../bytes";
+import { editing } from "../session";
+import { Command } from "./Command";
+
+interface Props {
+  title: string;
+  subtitle?: ComponentChildren;
+  /** The view can write, and so has the button "Edit". */
+  editable?: boolean;
+  /** Arguments of `ctl` that show the same. */
+  command?: Binary[];
+  /** The content fills the window and scrolls its own parts. */
+  fill?: boolean;
+  children: ComponentChildren;
+}
+
+function EditSwitch(): JSX.Element {
+  const toggle = (): void => {
+    editing.value = !editing.value;
+  };
+  return (
+    <div class="row">
+      <span class={editing.value ? "badge warning" : "muted small"} role="status">
+        {editing.value ? "Changes go to the live store" : "Read-only"}
+      </span>
+      <button type="button" class="button" onClick={toggle}>
+        {editing.value ? <Lock /> : <Pencil />}
+        {editing.value ? "Stop editing" : "Edit"}
+      </button>
+    </div>
+  );
+}
+
+export function Page({ title, subtitle, editable, command, fill, children }: Props): JSX.Element {
+  useEffect(() => {
+    document.title = `${title} · Quorate`;
+  }, [title]);
+  return (
+    <main class={`page ${editable && editing.value ? "editing" : ""}`} tabIndex={-1}>
+      <div class="page-head">
+        <h1>{title}</h1>
+        <p class="muted">{subtitle}</p>
+        {editable && <EditSwitch />}
+      </div>
+      <div class={`page-body ${fill ? "fill" : ""}`}>{children}</div>
+      {command && (
+        <footer class="page-foot">
+          <Command words={command} />
+        </footer>
+      )}
+    </main>
+  );
+}
+
+export function Card(props: {
+  title?: ComponentChildren;
+  aside?: ComponentChildren;
+  class?: string;
+  children: ComponentChildren;
+}): JSX.Element {
+  return (
+    <section class={`card ${props.class ?? ""}`}>
+      {props.title && (
+        <div class="card-head">
+          <h2>{props.title}</h2>
+          {props.aside && <div class="row muted small">{props.aside}</div>}
+        </div>
+      )}
+      {props.children}
+    </section>
+  );
+}

@@ -1,0 +1,30 @@
+// Numbers for people. The locale is fixed, because the page is in English and its revisions get pasted into commands.
+
+export const count = (n: number): string => n.toLocaleString("en-US");
+export const plural = (n: number, noun: string): string => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
+
+/** At most three significant digits, but all digits before the point. */
+const short = (n: number): string => (n >= 100 ? count(Math.round(n)) : String(Number(n.toPrecision(n < 1 ? 2 : 3))));
+
+export function size(bytes: number): string {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), units.length - 1);
+  return `${short(bytes / 1024 ** power)} ${units[power]}`;
+}
+
+export const rate = (perSecond: number): string => (perSecond >= 1e4 ? `${short(perSecond / 1e3)}k` : short(perSecond));
+export const latency = (seconds: number): string =>
+  seconds >= 1 ? `${short(seconds)} s` : `${short(seconds * 1e3)} ms`;
+
+export function percent(share: number): string {
+  return share > 0 && share < 0.001 ? "< 0.1%" : `${Number((share * 100).toFixed(share < 0.1 ? 1 : 0))}%`;
+}
+
+export function duration(seconds: number): string {
+  if (seconds < 120) return `${Math.round(seconds)} s`;
+  if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
+  if (seconds < 172_800) return `${Math.round(seconds / 3600)} h`;
+  return plural(Math.round(seconds / 86_400), "day");
+}
+
+export const clock = (milliseconds: number): string => new Date(milliseconds).toLocaleTimeString("en-GB");

@@ -1,0 +1,105 @@
+// What a value is, and how it is shown and edited.
+import { stringify } from "yaml";
+import { type Binary, fromText, hexDump, parseHex, printable, toHex, toText } from "./bytes";
+import { indentJson, isJson, isObject, parseExact } from "./json";
+import { decodeObject, MAGIC } from "./kubernetes/decode";
+
+export type Language = "json" | "yaml" | "text" | "hex";
+
+export interface Shown {
+  /** Such as "JSON" or "Kubernetes Pod". */
+  label: string;
+  language: Language;
+  text: string;
+  /** An edit would bypass the checks of the API server. */
+  kubernetes: boolean;
+  /** `text` is masked unless it was asked to be revealed, and no other form of the value may be shown until then. */
+  secret: boolean;
+}
+
+const MASK = "••••••••";
+const ENCRYPTED = "k8s:enc:";
+
+/** Text for people: control characters other than white space and escape mean that it is not. */
+function readableText(value: Binary): string | null {
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what it looks for
+  return /[\x00-\x08\x0e-\x1a\x1c-\x1f]/.test(value) ? null : toText(value);
+}
+
+function masked(secret: Record<string, unknown>): Record<string, unknown> {
+  const hide = (value: unknown): unknown =>
+    isObject(value) ? Object.fromEntries(Object.keys(value).map((name) => [name, MASK])) : MASK;
+  const open = ["apiVersion", "kind", "metadata", "type", "immutable"];
+  const copy = Object.fromEntries(Object.entries(secret).map(([k, v]) => [k, open.includes(k) ? v : hide(v)]));
+  // kubectl and other tools keep a copy of the whole Secret in an annotation.
+  if (isObject(secret.metadata) && secret.metadata.annotations) {
+    copy.metadata = { ...secret.metadata, annotations: hide(secret.metadata.annotations) };
+  }
+  return copy;
+}
+
+function showObject(object: Record<string, unknown>, reveal: boolean): Shown {
+  const secret = object.kind === "Secret";
+  const text = stringify(secret && !reveal ? masked(object) : object, {
+    lineWidth: 0,
+    indentSeq: false,
+    version: "1.1",
+  });
+  return {
+    label: `Kubernetes ${printable(fromText(String(object.kind)))}`,
+    language: "yaml",
+    text,
+    kubernetes: true,
+    secret,
+  };
+}
+
+/** Custom resources are stored as JSON, and so is everything with `--storage-media-type=application/json`. */
+function jsonObject(key: Binary, text: string): Record<string, unknown> | null {
+  if (!text.includes('"apiVersion"')) return null;
+  const object = parseExact(text);
+  if (!isObject(object) || typeof object.kind !== "string" || !isObject(object.metadata)) return null;
+  return key.startsWith("/registry/") || "uid" in object.metadata || object.kind === "Secret" ? object : null;
+}
+
+export function show(key: Binary, value: Binary, reveal = false): Shown {
+  const plain = { kubernetes: false, secret: false };
+  if (value.startsWith(ENCRYPTED)) {
+    return { ...plain, label: "Kubernetes, encrypted", language: "hex", text: hexDump(value), kubernetes: true };
+  }
+  const text = readableText(value);
+  try {
+    if (value.startsWith(MAGIC)) return showObject(decodeObject(value), reveal);
+    if (text === null) return { ...plain, label: "Binary", language: "hex", text: hexDump(value) };
+    if (!isJson(text)) return { ...plain, label: "Text", language: "text", text };
+    const object = jsonObject(key, text);
+    return object ? showObject(object, reveal) : { ...plain, label: "JSON", language: "json", text: indentJson(text) };
+  } catch {
+    // Damaged, or nested too deeply. It may be a Secret.
+    const dump = reveal ? hexDump(value) : MASK;
+    return { label: "Kubernetes, not decodable", language: "hex", text: dump, kubernetes: true, secret: true };
+  }
+}
+
+/** One line about a value of which only the beginning may be known. Of a Kubernetes object it tells only the kind. */
+export function preview(key: Binary, beginning: Binary): string {
+  if (beginning.startsWith(ENCRYPTED)) return "Kubernetes, encrypted";
+  if (beginning.startsWith(MAGIC))
+    return `Kubernetes ${/[A-Z][A-Za-z]+/.exec(beginning.slice(8, 100))?.[0] ?? "object"}`;
+  if (key.startsWith("/registry/secrets/") || /"kind"\s*:\s*"Secret"/.test(beginning)) return "Kubernetes Secret";
+  return printable(beginning.slice(0, 200).replace(/[ \t\r\n]+/g, " "));
+}
+
+/** A value in the editor. It is never indented, so that all bytes that are not edited stay as they are. */
+export interface Draft {
+  language: Language;
+  text: string;
+}
+
+export function toDraft(value: Binary): Draft {
+  const text = readableText(value);
+  return text === null ? { language: "hex", text: toHex(value) } : { language: isJson(text) ? "json" : "text", text };
+}
+
+/** Throws if hexadecimal digits are wrong. */
+export const fromDraft = ({ language, text }: Draft): Binary => (language === "hex" ? parseHex(text) : fromText(text));

@@ -1,0 +1,49 @@
+import type { JSX } from "preact";
+import { useEffect, useRef } from "preact/hooks";
+import { call, setToken } from "../client";
+import { ErrorNotice } from "../components/states";
+import { useAction } from "../hooks";
+import { editing } from "../session";
+
+export function LoginView(): JSX.Element {
+  const action = useAction();
+  const first = useRef<HTMLInputElement>(null);
+  useEffect(() => {
+    document.title = "Log in · Quorate";
+    editing.value = false;
+    first.current?.focus();
+  }, []);
+  const submit = (event: SubmitEvent): void => {
+    event.preventDefault();
+    const data = new FormData(event.currentTarget as HTMLFormElement);
+    const user = String(data.get("user"));
+    action.run(async () => {
+      const { token } = await call("login", { user, password: String(data.get("password")) });
+      setToken(token);
+    });
+  };
+  return (
+    <main class="centered">
+      <form class="card login" onSubmit={submit}>
+        <img src="icon.svg" alt="" width="40" height="40" />
+        <div>
+          <h1>Log in to Quorate</h1>
+          <p class="muted">As a user of this cluster. You will see what your roles allow.</p>
+        </div>
+        <label>
+          User
+          <input ref={first} name="user" required autocomplete="username" autocapitalize="off" spellcheck={false} />
+        </label>
+        <label>
+          Password
+          <input name="password" type="password" required autocomplete="current-password" />
+        </label>
+        {action.error && <ErrorNotice error={action.error} />}
+        <button type="submit" class="button primary" aria-busy={action.busy}>
+          {action.busy && <span class="spinner" />}
+          Log in
+        </button>
+      </form>
+    </main>
+  );
+}

@@ -1,0 +1,147 @@
+import { Download, FileX } from "lucide-preact";
+import type { JSX } from "preact";
+import { useEffect, useMemo, useState } from "preact/hooks";
+import type { Entry } from "../../api";
+import { type Binary, fromBase64, hexDump, printable, toArray, toBase64, toText } from "../../bytes";
+import { Viewer } from "../../components/Code";
+import { CopyButton } from "../../components/Command";
+import { Facts, LeaseLink, Segments } from "../../components/parts";
+import { Reveal } from "../../components/Reveal";
+import { Await, Empty, Notice } from "../../components/states";
+import { count, size } from "../../format";
+import { useCall } from "../../hooks";
+import { editing } from "../../session";
+import { href } from "../../url";
+import { type Draft, show } from "../../value";
+import { useWatch } from "../../watch";
+import { EditKey, unsaved } from "./EditKey";
+import { PaneHead } from "./PaneHead";
+
+function download(key: Binary, value: Binary): void {
+  const link = document.createElement("a");
+  link.href = URL.createObjectURL(new Blob([toArray(value)], { type: "application/octet-stream" }));
+  link.download = printable(key.split("/").findLast(Boolean) ?? "value");
+  link.click();
+  URL.revokeObjectURL(link.href);
+}
+
+function Value({ name, value }: { name: Binary; value: Binary }): JSX.Element {
+  const [revealed, setRevealed] = useState(false);
+  const [form, setForm] = useState<"decoded" | "stored" | "hex">("decoded");
+  const shown = useMemo(() => show(name, value, revealed), [name, value, revealed]);
+  const text = useMemo(() => toText(value), [value]);
+  const masked = shown.secret && !revealed;
+  const forms: [typeof form, string][] = [
+    ["decoded", { json: "Indented", yaml: "YAML", text: "Text", hex: "Hex" }[shown.language]],
+  ];
+  if (!masked && shown.language !== "hex") {
+    if (text !== null && text !== shown.text) forms.push(["stored", "As stored"]);
+    forms.push(["hex", "Hex"]);
+  }
+  const chosen = forms.some(([option]) => option === form) ? form : "decoded";
+  const visible = useMemo((): Draft => {
+    if (chosen === "hex") return { language: "hex", text: hexDump(value) };
+    return chosen === "stored" ? { language: "text", text: text ?? "" } : shown;
+  }, [chosen, shown]);
+  return (
+    <>
+      <div class="value-bar">
+        <span class="badge">{shown.label}</span>
+        {forms.length > 1 && <Segments label="Form of the value" options={forms} value={chosen} onChange={setForm} />}
+        <div class="row tight end">
+          {shown.secret && <Reveal revealed={revealed} onChange={setRevealed} />}
+          <CopyButton text={visible.text} label="Copy value" />
+          {!masked && (
+            <button type="button" class="button quiet" onClick={() => download(name, value)}>
+              <Download />
+              Download
+            </button>
+          )}
+        </div>
+      </div>
+      {value === "" ? <Empty title="The value is empty" /> : <Viewer value={visible} />}
+    </>
+  );
+}
+
+interface Props {
+  name: Binary;
+  revision?: number;
+  /** Changes when the user asks for fresh data. */
+  round: number;
+  onWrite: () => void;
+}
+
+function Existing({ name, revision, entry, onWrite }: Props & { entry: Entry }): JSX.Element {
+  const value = useMemo(() => fromBase64(entry.value), [entry.value]);
+  const wanted = editing.value && !revision;
+  const kubernetes = useMemo(() => wanted && show(name, value).kubernetes, [wanted, value]);
+  return (
+    <>
+      <Facts
+        facts={{
+          Size: size(value.length),
+          Version: count(entry.version),
+          "Create revision": count(entry.createRevision),
+          "Mod revision": (
+            <a href={href("history", { key: name, rev: entry.modRevision })}>{count(entry.modRevision)}</a>
+          ),
+          Lease: entry.lease ? <LeaseLink id={entry.lease} /> : "None",
+        }}
+      />
+      {kubernetes && (
+        <Notice tone="info" title="Kubernetes objects are read-only">
+          An edit here would bypass the checks of the API server. Use kubectl.
+        </Notice>
+      )}
+      {!wanted && !revision && unsaved.value.has(name) && (
+        <Notice tone="warning" title="You have unsaved changes of this key. Press Edit to go on." />
+      )}
+      {wanted && !kubernetes ? (
+        <EditKey name={name} entry={entry} onWrite={onWrite} />
+      ) : (
+        <Value name={name} value={value} />
+      )}
+    </>
+  );
+}
+
+/** A busy key is read again at most this often. */
+const REFRESH_MS = 500;
+
+export function KeyPane(props: Props): JSX.Element {
+  const { name, revision, round } = props;
+  const scope = { key: name, prefix: false };
+  const loaded = useCall("get", { key: toBase64(name), revision });
+  const [from, setFrom] = useState<number>();
+  const [changedAt, setChangedAt] = useState(0);
+  const readAt = loaded.data?.revision;
+  useEffect(() => setFrom((old) => old ?? (readAt && readAt + 1)), [readAt]);
+  useWatch(revision || !from ? null : scope, from, (events) => setChangedAt((old) => events.at(-1)?.revision ?? old));
+  const stale = readAt !== undefined && changedAt > readAt;
+  useEffect(() => {
+    const timer = stale ? setTimeout(loaded.reload, REFRESH_MS) : undefined;
+    return () => clearTimeout(timer);
+  }, [stale, readAt]);
+  useEffect(() => void ((loaded.data || loaded.error) && loaded.reload()), [round]);
+
+  // A key that is deleted during an edit keeps its editor, so that the text is not lost.
+  const edited = editing.value && !revision ? unsaved.value.get(name)?.base : undefined;
+  return (
+    <>
+      <PaneHead scope={scope} revision={revision} />
+      <Await loaded={loaded}>
+        {({ entry }) => {
+          const shown = entry ?? edited;
+          return shown ? (
+            <Existing {...props} entry={shown} />
+          ) : (
+            <Empty title={revision ? "This key did not exist then" : "This key does not exist"} icon={FileX}>
+              If it was deleted, its <a href={href("history", { key: name })}>history</a> can bring it back.
+            </Empty>
+          );
+        }}
+      </Await>
+    </>
+  );
+}

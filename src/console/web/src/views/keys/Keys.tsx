@@ -1,0 +1,112 @@
+import { RefreshCw } from "lucide-preact";
+import type { JSX } from "preact";
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { folderOf } from "../../bytes";
+import { commands } from "../../commands";
+import { Checkbox, RevisionField, Submit, TextField, Toolbar } from "../../components/forms";
+import { Page } from "../../components/Page";
+import { Notice } from "../../components/states";
+import { count } from "../../format";
+import { navigate } from "../../router";
+import { editing } from "../../session";
+import { href, type Params, parseRevision, parseScope, scopeParams } from "../../url";
+import { FolderPane } from "./Folder";
+import { KeyPane } from "./KeyPane";
+import { Listings } from "./listings";
+import { NewKey } from "./NewKey";
+import { SearchPane } from "./Search";
+import { Tree } from "./Tree";
+
+/** "/" moves to the search field, as in many other tools. */
+function focusSearch(event: KeyboardEvent): void {
+  const [target] = event.composedPath();
+  if (event.key !== "/" || target instanceof HTMLInputElement || (target as HTMLElement).isContentEditable) return;
+  event.preventDefault();
+  document.querySelector<HTMLInputElement>("input[name=search]")?.select();
+}
+
+export function KeysView({ params }: { params: Params }): JSX.Element {
+  const scope = parseScope(params);
+  const rev = parseRevision(params.rev);
+  const search = scope.prefix ? params.search : undefined;
+  const values = params.values === "true";
+  const [round, setRound] = useState(0);
+  const refresh = (): void => setRound((n) => n + 1);
+  const listings = useMemo(() => new Listings(rev), [rev, round]);
+  useEffect(() => () => listings.close(), [listings]);
+  useEffect(() => {
+    addEventListener("keydown", focusSearch);
+    return () => removeEventListener("keydown", focusSearch);
+  }, []);
+
+  const folder = scope.prefix ? scope.key : folderOf(scope.key);
+  let command = commands.ls(folder, rev);
+  let pane = <FolderPane listings={listings} prefix={folder} revision={rev} />;
+  if (!scope.prefix) {
+    command = commands.get(scope.key, rev);
+    pane = <KeyPane key={`${rev} ${scope.key}`} name={scope.key} revision={rev} round={round} onWrite={refresh} />;
+  } else if (search) {
+    command = commands.search(folder, search, values, rev);
+    pane = (
+      <SearchPane key={JSON.stringify([params, round])} prefix={folder} text={search} values={values} revision={rev} />
+    );
+  } else if (params.new && editing.value && !rev) {
+    pane = <NewKey prefix={folder} onWrite={refresh} />;
+  }
+
+  return (
+    <Page
+      title="Keys"
+      subtitle="Browse and search the store, now or in the past"
+      editable={!rev}
+      command={command}
+      fill
+    >
+      <Toolbar
+        view="keys"
+        params={(fields) => ({
+          ...(fields.key("search")
+            ? { prefix: folder, search: fields.key("search"), values: fields.checked("values") }
+            : scopeParams(scope)),
+          rev: fields.revision("rev"),
+        })}
+      >
+        <TextField
+          name="search"
+          label="Search"
+          value={search ?? ""}
+          placeholder={folder ? "Text in the keys of this folder" : "Text in any key"}
+        />
+        <Checkbox name="values" label="Values too" checked={values} />
+        <RevisionField name="rev" label="At revision" value={rev} />
+        <Submit>Show</Submit>
+        <button type="button" class="button" aria-label="Refresh" title="Refresh" onClick={refresh}>
+          <RefreshCw />
+        </button>
+      </Toolbar>
+      {rev && (
+        <Notice
+          tone="info"
+          title={`This is the store as it was at revision ${count(rev)}`}
+          action={
+            <div class="row">
+              <a class="button" href={href("diff", { ...scopeParams(scope), from: rev })}>
+                Compare with now
+              </a>
+              <a class="button" href={href("revert", { ...scopeParams(scope), rev })}>
+                Revert to this
+              </a>
+              <a class="button" href={href("keys", scopeParams(scope))}>
+                Back to now
+              </a>
+            </div>
+          }
+        />
+      )}
+      <div class="card split browser">
+        <Tree listings={listings} selected={scope} onSelect={(to) => navigate("keys", { ...scopeParams(to), rev })} />
+        <section class="pane">{pane}</section>
+      </div>
+    </Page>
+  );
+}

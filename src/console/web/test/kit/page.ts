@@ -1,0 +1,74 @@
+// A visitor's browser tab.
+import type { Browser, BrowserContextOptions, Locator, Page } from "playwright-core";
+import { href, type LinkParams, type View } from "../../src/url";
+import { PASSWORD } from "./cluster";
+import { PATIENCE_MS } from "./programs";
+
+export class Tab {
+  readonly page: Page;
+  readonly base: string;
+  /** What must never happen: exceptions, dialogs, violations of the content policy, requests to other hosts. */
+  readonly faults: string[] = [];
+
+  private constructor(page: Page, base: string) {
+    this.page = page;
+    this.base = base;
+    page.setDefaultTimeout(PATIENCE_MS);
+    page.on("pageerror", (error) => this.faults.push(String(error.stack)));
+    page.on(
+      "console",
+      (message) => /Content Security Policy|Trusted/i.test(message.text()) && this.faults.push(message.text()),
+    );
+    page.on(
+      "request",
+      (request) =>
+        request.url().startsWith(base) || /^(data|blob):/.test(request.url()) || this.faults.push(request.url()),
+    );
+    page.on("dialog", (dialog) => {
+      if (dialog.type() !== "beforeunload") this.faults.push(`dialog: ${dialog.message()}`);
+      void dialog.accept();
+    });
+  }
+
+  static async open(browser: Browser, base: string, options: BrowserContextOptions = {}): Promise<Tab> {
+    // The browser does not know the CA that the test has made.
+    const context = await browser.newContext({
+      ignoreHTTPSErrors: true,
+      viewport: { width: 1360, height: 850 },
+      permissions: ["clipboard-read", "clipboard-write"],
+      ...options,
+    });
+    const tab = new Tab(await context.newPage(), base);
+    await tab.page.goto(base);
+    return tab;
+  }
+
+  async logIn(user: string, password = PASSWORD): Promise<void> {
+    await this.page.getByLabel("User").fill(user);
+    await this.page.getByLabel("Password").fill(password);
+    await this.page.keyboard.press("Enter");
+  }
+
+  async go(view: View, params: LinkParams = {}): Promise<void> {
+    await this.page.goto(this.base + href(view, params));
+  }
+
+  button(name: string): Locator {
+    return this.page.getByRole("button", { name, exact: true });
+  }
+
+  link(name: string): Locator {
+    return this.page.getByRole("link", { name, exact: true });
+  }
+
+  /** Waits until the text is visible in the view, or in a part of it. */
+  async sees(text: string | RegExp, within = "main"): Promise<void> {
+    await this.page.locator(within).getByText(text).filter({ visible: true }).first().waitFor();
+  }
+
+  async copiedCommand(): Promise<string> {
+    await this.page.locator("footer").getByRole("button").click();
+    await this.sees("Copied", "footer");
+    return this.page.evaluate(() => navigator.clipboard.readText());
+  }
+}

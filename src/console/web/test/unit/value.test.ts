@@ -1,0 +1,75 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { indentJson } from "../../src/json";
+import { decodeObject } from "../../src/kubernetes/decode";
+import { preview, show } from "../../src/value";
+import { secret, stored } from "../kit/kubernetes";
+import samples from "../kubernetes-samples.json";
+
+for (const [name, sample] of Object.entries(samples)) {
+  test(`${name} decodes to Kubernetes' own JSON`, () =>
+    assert.deepEqual(decodeObject(atob(sample.stored)), sample.json));
+}
+
+test("an unknown kind shows its metadata, and other fields by number", () => {
+  const { text } = show("/registry/x", stored("example.com/v9", "Widget", { 1: { 1: "w" }, 2: "blue", 3: 7 }));
+  assert.equal(text, "apiVersion: example.com/v9\nkind: Widget\nmetadata:\n  name: w\nfield 2: blue\nfield 3: 7\n");
+});
+
+test("no form of a Secret, whole or cut off, shows its data unasked", () => {
+  const json = JSON.stringify({
+    kind: "Secret",
+    apiVersion: "v1",
+    metadata: { name: "db" },
+    data: { password: btoa("hunter2") },
+  });
+  for (const value of [secret("db", "hunter2"), json]) {
+    assert.match(show("/other/db", value, true).text, /password: aHVudGVyMg==/);
+    assert.match(show("/other/db", value).text, /password: ••••/);
+    for (let length = 4; length <= value.length; length++) {
+      const part = value.slice(0, length);
+      assert.doesNotMatch(preview("/other/db", part), /hunter|aHVud/);
+      if (value !== json || part === json) assert.doesNotMatch(show("/other/db", part).text, /hunter|aHVud|68 75 6e/);
+    }
+  }
+});
+
+test("each kind of value is recognised", () => {
+  const resource = '{"apiVersion":"a/v1","kind":"Widget","metadata":{}}';
+  const labels = ["12", "{no", "[1]", "\xff", "a\0", "k8s:enc:aescbc:v1:key:\xff", "k8s\0\xff", resource].map(
+    (value) => show("/registry/k", value).label,
+  );
+  assert.deepEqual(labels, [
+    "Text",
+    "Text",
+    "JSON",
+    "Binary",
+    "Binary",
+    "Kubernetes, encrypted",
+    "Kubernetes, not decodable",
+    "Kubernetes Widget",
+  ]);
+  assert.equal(show("/manifests/widget", resource).label, "JSON");
+});
+
+test("indenting JSON changes only white space", () => {
+  const text = String.raw`{"id":18446744073709551615,"id":1.0, "s":"a\\\" {,} ","e":{ },"l":[[],1]}`;
+  const lines = [
+    "{",
+    '  "id": 18446744073709551615,',
+    '  "id": 1.0,',
+    String.raw`  "s": "a\\\" {,} ",`,
+    '  "e": {},',
+    '  "l": [',
+    "    [],",
+    "    1",
+    "  ]",
+    "}",
+  ];
+  assert.equal(indentJson(text), lines.join("\n"));
+});
+
+test("deep nesting stays in proportion", () => {
+  const deep = "[".repeat(20_000) + "]".repeat(20_000);
+  assert.ok(show("k", deep).text.length < 100 * deep.length);
+});
