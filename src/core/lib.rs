@@ -6,6 +6,7 @@ pub mod alarm;
 pub mod apply;
 pub mod auth;
 pub mod autocompact;
+pub mod backup;
 pub mod bbolt;
 pub mod cluster_version;
 pub mod command;

@@ -42,7 +42,7 @@ impl Salt {
 }
 
 /// The stored form of a password. A request has its hash, or the password itself.
-pub(super) fn chosen(clear: &str, hashed: &str, salt: &Salt) -> Result<Bytes, AuthError> {
+pub(crate) fn chosen(clear: &str, hashed: &str, salt: &Salt) -> Result<Bytes, AuthError> {
     if clear.is_empty() || !hashed.is_empty() {
         // A change to an empty password comes with an empty text. It becomes an empty hash, which no password matches.
         return match STANDARD.decode(hashed) {

@@ -1,6 +1,7 @@
 //! Digests that are equal on all sound members, whatever their engines, flags and pasts.
 //!
-//! Members of different releases compare them. So a change of any digest needs a new path on the peer port.
+//! Members of different releases compare them, and backups record them. So a change of any digest needs a new path on
+//! the peer port, and a new version of the backup format.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -25,15 +26,15 @@ const ROW_COST: usize = 256;
 
 /// A CRC-32C over fields whose boundaries count.
 #[derive(Default)]
-struct Hasher(u32);
+pub(crate) struct Hasher(pub u32);
 
 impl Hasher {
-    fn number(&mut self, number: u64) -> &mut Self {
+    pub fn number(&mut self, number: u64) -> &mut Self {
         self.0 = crc32c::crc32c_append(self.0, &number.to_be_bytes());
         self
     }
 
-    fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
+    pub fn bytes(&mut self, bytes: &[u8]) -> &mut Self {
         self.number(bytes.len() as u64);
         self.0 = crc32c::crc32c_append(self.0, bytes);
         self
@@ -50,11 +51,11 @@ impl Hasher {
 
 /// The state that has no history, at one applied index. It shares the machine's memory.
 pub struct State {
-    revision: i64,
-    leases: LeaseTable,
-    auth: AuthStore,
-    members: Membership,
-    alarms: Alarms,
+    pub revision: i64,
+    pub leases: LeaseTable,
+    pub auth: AuthStore,
+    pub members: Membership,
+    pub alarms: Alarms,
 }
 
 impl State {

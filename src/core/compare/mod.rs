@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::digest::Hasher;
 pub use self::digest::{Slice, State};
 use crate::types::MemberId;
 

@@ -51,6 +51,16 @@ impl Compactions {
     }
 }
 
+/// The revision of the store that `view` shows, without reading its rows.
+///
+/// # Errors
+/// `Corrupt` for a mark of a compaction; the errors of the view.
+pub fn stored_revision(view: &dyn View) -> Result<i64, EngineError> {
+    let last = view.last(Table::Key)?.and_then(|(key, _)| parse_revision_key(&key));
+    // A compaction may have removed the last change, if it was a tombstone.
+    Ok(last.map_or(1, |(revision, _)| revision.main).max(Compactions::read(view)?.at))
+}
+
 /// Runs the two halves of a restore: one reads changes, and the other puts them into the index. Both take long, so the
 /// caller may give each a thread.
 ///

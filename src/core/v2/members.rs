@@ -7,6 +7,7 @@ use quorate_proto::raftpb;
 use serde::Deserialize;
 
 use super::error::{Code, Error};
+use super::history::History;
 use super::json;
 use super::listing::Listing;
 use super::path::Path;
@@ -111,6 +112,22 @@ impl Store {
             let node = Node { value: Some(value), ..Node::directory(index) };
             self.tree.put(path, node);
         }
+    }
+
+    /// Turns the store into that of a restored cluster with these members. The index rises by `bump` and the events
+    /// go, so that a watcher of the old cluster is told to read again.
+    pub fn refound(&mut self, members: &Membership, bump: u64) {
+        let top = Path::new("/0");
+        let all = self.tree.subtree(&top).map(|(path, _)| path);
+        let old: Vec<Path> = all.filter(|path| **path != top).cloned().collect();
+        for path in old {
+            self.tree.take(&path);
+        }
+        if bump > 0 {
+            self.tree.index = self.tree.index.saturating_add(bump);
+            self.history = History::default();
+        }
+        self.correct_members(members);
     }
 
     /// Applies a change of members, unless it is refused. The members in the tree decide about that, because an engine

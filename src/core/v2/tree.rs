@@ -8,6 +8,7 @@ use super::listing::Listing;
 use super::path::{self, Path, end_of, parent};
 use super::time::{Deadline, Timestamp};
 use super::value::Value;
+use crate::compare::Hasher;
 
 /// A file or a directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -112,6 +113,19 @@ impl Tree {
     /// How many changes have been made since the cluster was founded.
     pub fn index(&self) -> u64 {
         self.index
+    }
+
+    /// A digest of what clients have stored, with its indexes and deadlines. Backups record it.
+    pub fn digest(&self) -> u32 {
+        let mut hasher = Hasher::default();
+        // The directories at the top are there from the start, and may have any index.
+        for (path, node) in self.nodes().filter(|(it, _)| it.depth() > 1 && !it.is_of_members()) {
+            let deadline = node.deadline.map_or(0, |deadline| deadline.moment().0 as u64);
+            hasher.bytes(&path.to_bytes()).number(node.created).number(node.modified);
+            hasher.number(deadline).number(node.is_dir().into());
+            hasher.bytes(node.value.as_deref().unwrap_or_default());
+        }
+        hasher.0
     }
 
     /// How many nodes there are.

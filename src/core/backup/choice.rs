@@ -1,0 +1,191 @@
+//! Finds the history that holds a moment.
+
+use super::layout::HistoryId;
+use super::{Cause, Origin, Point, UnixMs};
+
+/// Histories that were written side by side and end closer together leave the choice to the operator.
+const RIVALS_WITHIN_MS: i64 = 3_600_000;
+/// No cluster makes more revisions in a millisecond.
+const REVISIONS_PER_MS: i64 = 1000;
+/// Allows for clocks that differ by a quarter of an hour.
+const BUMP_MIN: i64 = 1_000_000_000;
+
+/// A moment, as an operator names it. It stands for the last state that is not beyond it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Moment {
+    Newest,
+    Revision(i64),
+    Time(UnixMs),
+    Index(u64),
+}
+
+impl Moment {
+    /// Whether `point` is not beyond this moment.
+    pub fn includes(self, point: Point) -> bool {
+        match self {
+            Moment::Newest => true,
+            Moment::Revision(revision) => point.revision <= revision,
+            Moment::Time(time) => point.time <= time,
+            Moment::Index(index) => point.index <= index,
+        }
+    }
+
+    /// Whether `point`, which this moment includes, will do if later entries cannot be read.
+    pub fn is_met_by(self, point: Point) -> bool {
+        match self {
+            Moment::Newest => false,
+            Moment::Revision(revision) => point.revision == revision,
+            Moment::Time(time) => point.time == time,
+            Moment::Index(index) => point.index == index,
+        }
+    }
+}
+
+/// What a history holds.
+#[derive(Clone, Debug)]
+pub struct Span {
+    pub id: HistoryId,
+    /// `None` if its object is damaged or missing.
+    pub origin: Option<Origin>,
+    /// The oldest snapshot. Without one, nothing can be restored.
+    pub first: Option<Point>,
+    pub last: Point,
+}
+
+impl Span {
+    pub fn begun(&self) -> UnixMs {
+        let start = self.origin.as_ref().map(|origin| origin.start.point());
+        start.or(self.first).unwrap_or(self.last).time
+    }
+
+    /// Whether the same cluster has gone on from `other` with this history.
+    pub fn follows_gap_in(&self, other: &Span) -> bool {
+        let origin = self.origin.as_ref().filter(|origin| origin.cause == Cause::Gap);
+        origin.is_some_and(|origin| origin.parent.as_ref() == Some(&other.id))
+    }
+
+    fn holds(&self, moment: Moment) -> bool {
+        self.first.is_some_and(|first| moment.includes(first))
+            && match moment {
+                Moment::Newest | Moment::Time(_) => true,
+                Moment::Revision(revision) => revision <= self.last.revision,
+                Moment::Index(index) => index <= self.last.index,
+            }
+    }
+}
+
+/// Why no history is chosen.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum NoChoice {
+    NotHeld,
+    /// Two clusters have each had this moment.
+    Ambiguous(HistoryId, HistoryId),
+}
+
+/// The history that was written last at `moment`.
+///
+/// # Errors
+/// [`NoChoice`].
+pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
+    let holding: Vec<&Span> = spans.iter().filter(|span| span.holds(moment)).collect();
+    let is_continued = |span: &Span| holding.iter().any(|later| later.follows_gap_in(span));
+    let mut holding: Vec<&Span> = holding.iter().copied().filter(|it| !is_continued(it)).collect();
+    let end = |span: &Span| match moment {
+        Moment::Time(time) => span.last.time.min(time),
+        _ => span.last.time,
+    };
+    holding.sort_by_key(|span| (end(span), span.begun()));
+    let chosen = holding.pop().ok_or(NoChoice::NotHeld)?;
+    let is_rival = |other: &&Span| match moment {
+        Moment::Revision(_) | Moment::Index(_) => true,
+        Moment::Newest | Moment::Time(_) => {
+            let forked = |span: &Span| {
+                span.origin.as_ref().is_some_and(|origin| origin.cause == Cause::Conflict)
+            };
+            let overlaps = chosen.begun() < other.last.time || forked(chosen) || forked(other);
+            overlaps && end(chosen).saturating_sub(end(other)) < RIVALS_WITHIN_MS
+        }
+    };
+    match holding.into_iter().rfind(is_rival) {
+        Some(other) => Err(NoChoice::Ambiguous(other.id.clone(), chosen.id.clone())),
+        None => Ok(chosen),
+    }
+}
+
+/// A revision above all that clients may have seen by `now`. Any of the clusters may have run on without shipping. It
+/// grows with `now`, so it is also above the revisions of an earlier restore that has shipped nothing.
+pub fn safe_revision(spans: &[Span], now: UnixMs) -> i64 {
+    let reach = |span: &Span| {
+        let unshipped = now.saturating_sub(span.last.time).max(0).saturating_mul(REVISIONS_PER_MS);
+        span.last.revision.saturating_add(unshipped)
+    };
+    spans.iter().map(reach).max().unwrap_or(0).saturating_add(BUMP_MIN)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::super::Head;
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+
+    pub fn id(number: u32) -> HistoryId {
+        HistoryId::new(0, number)
+    }
+
+    /// Revisions and indexes equal times.
+    pub fn span(number: u32, cause: Cause, parent: Option<u32>, from: i64, to: i64) -> Span {
+        let point = |time| Point { index: time as u64, revision: time, time };
+        let start = Head { time: from, ..Head::default() };
+        let origin = Some(Origin { cluster: 1, cause, parent: parent.map(id), start });
+        Span { id: id(number), origin, first: Some(point(from)), last: point(to) }
+    }
+
+    fn chosen(spans: &[Span], moment: Moment) -> Result<HistoryId, NoChoice> {
+        choose(spans, moment).map(|span| span.id.clone())
+    }
+
+    #[test]
+    fn a_moment_lies_in_the_history_of_its_time() {
+        let spans = [
+            span(1, Cause::Founding, None, 10, 20),
+            span(2, Cause::Gap, Some(1), 30, 40),
+            span(3, Cause::Restore, Some(1), 50, 60),
+            Span { first: None, ..span(4, Cause::Gap, Some(3), 70, 80) },
+        ];
+        for (moment, number) in [
+            (Moment::Newest, Some(3)),
+            (Moment::Time(9), None),
+            (Moment::Time(15), Some(1)),
+            (Moment::Time(25), Some(1)),
+            (Moment::Time(45), Some(2)),
+            (Moment::Revision(25), None),
+            (Moment::Revision(40), Some(2)),
+            (Moment::Revision(75), None),
+        ] {
+            assert_eq!(chosen(&spans, moment), number.map(id).ok_or(NoChoice::NotHeld));
+        }
+    }
+
+    #[test]
+    fn a_drill_beside_the_cluster_is_never_taken_for_it() {
+        let with_drill = |cause, end| {
+            [span(1, Cause::Founding, None, 0, 9 * HOUR), span(2, cause, Some(1), HOUR, end)]
+        };
+        let ambiguous = |found| matches!(found, Err(NoChoice::Ambiguous(..)));
+        assert_eq!(chosen(&with_drill(Cause::Restore, 2 * HOUR), Moment::Newest), Ok(id(1)));
+        assert!(ambiguous(chosen(&with_drill(Cause::Restore, 2 * HOUR), Moment::Time(HOUR + 1))));
+        assert!(ambiguous(chosen(&with_drill(Cause::Restore, 9 * HOUR + 1), Moment::Newest)));
+        assert!(ambiguous(chosen(&with_drill(Cause::Conflict, 9 * HOUR - 1), Moment::Newest)));
+        // The clocks of two leaders differ.
+        assert_eq!(chosen(&with_drill(Cause::Gap, 9 * HOUR - 1), Moment::Newest), Ok(id(2)));
+    }
+
+    #[test]
+    fn a_second_restore_is_above_the_writes_of_the_first() {
+        let spans = [span(1, Cause::Founding, None, 0, 5000), span(2, Cause::Founding, None, 0, 9)];
+        let first = safe_revision(&spans, 6000);
+        assert!(first >= 5000 + BUMP_MIN);
+        assert!(safe_revision(&spans, 6000 + 10 * HOUR) > first + 10 * 3600 * 500_000);
+    }
+}

@@ -1,0 +1,86 @@
+//! The decisions of continuous backup. The crate `quorate-backup` carries them out.
+//!
+//! A *history* is an unbroken run of one cluster's committed entries in an object store, with snapshots to replay them
+//! on. A founding, a restore and a gap each begin a new history.
+//!
+//! | module | decides |
+//! | --- | --- |
+//! | [`backlog`] | which entries wait to be shipped, and whether a history is this cluster's |
+//! | [`layout`] | the names of objects |
+//! | [`upkeep`] | when to take a snapshot, what to merge, and what retention deletes |
+//! | [`choice`] | which history holds a moment, and how far a restore raises the revision |
+//! | [`digest`] | what a replay is compared with |
+//! | [`redact`] | what must not leave the cluster |
+
+pub mod backlog;
+pub mod choice;
+pub mod digest;
+pub mod layout;
+pub mod redact;
+pub mod upkeep;
+
+use serde::{Deserialize, Serialize};
+
+use self::layout::HistoryId;
+
+/// Milliseconds since 1970.
+pub type UnixMs = i64;
+
+/// Identifies an entry among the logs of all clusters. Index and term alone repeat after each restore.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct EntryId {
+    pub index: u64,
+    pub term: u64,
+    /// The ID of the last request up to this entry; 0 if it is not known. Members begin to count these IDs at a random
+    /// number, and they tell nothing about keys or values.
+    pub request: u64,
+}
+
+/// The state right after an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Point {
+    pub index: u64,
+    pub revision: i64,
+    /// When the member that shipped the entry applied it, by that member's clock.
+    pub time: UnixMs,
+}
+
+/// The end of a history.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Head {
+    pub entry: EntryId,
+    pub revision: i64,
+    pub time: UnixMs,
+    /// The sum of [`backlog::AppliedEntry::cost`] since the history began.
+    pub log_bytes: u64,
+}
+
+impl Head {
+    pub fn point(&self) -> Point {
+        Point { index: self.entry.index, revision: self.revision, time: self.time }
+    }
+}
+
+/// Why a history began.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Cause {
+    /// The store had no history of this cluster.
+    Founding,
+    /// The cluster was restored from the parent.
+    Restore,
+    /// The entries after the parent's end were no longer in memory.
+    Gap,
+    /// Another cluster has continued the parent.
+    Conflict,
+}
+
+/// How a history began.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Origin {
+    pub cluster: u64,
+    pub cause: Cause,
+    pub parent: Option<HistoryId>,
+    /// The first segment follows it.
+    pub start: Head,
+}
