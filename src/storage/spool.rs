@@ -72,6 +72,15 @@ pub fn spool(
     })
 }
 
+/// Adds `bytes` to a temporary file in `dir` that has `size` bytes, with the same care for the WAL as [`spool`].
+///
+/// # Errors
+/// The disk's; `StorageFull` before the disk is.
+pub fn append(file: &File, size: u64, bytes: &[u8], dir: &Path) -> io::Result<()> {
+    let free = || free_bytes(dir);
+    Body { out: file, bytes: size, crc32c: 0, is_wanted: &|| true, free: &free }.write_all(bytes)
+}
+
 /// The pages behind the head of the file.
 struct Body<'a> {
     out: &'a File,

@@ -13,6 +13,7 @@
 //! A thread of its own computes the SHA-256 while the backup is copied and the new engine is opened. Another thread lets
 //! the disk write the copy.
 
+mod staging;
 mod wal_dir;
 
 use std::collections::BTreeMap;
@@ -21,37 +22,22 @@ use std::fs::File;
 use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use engine_api::{Batch, Durability, EngineError, Options, Table, View};
-use quorate_proto::{raftpb, walpb};
+use engine_api::{EngineError, Options, Table};
 
-use super::restore::wal_dir::WalDir;
+pub use self::staging::{Checked, Rewritten, Staging, raise_revision};
 use crate::FileError;
 use crate::bulk_load::foreign_buckets;
-use crate::disk::{OsDisk, SharedDisk};
-use crate::initial_log::{InitialLog, initial_log};
 use crate::offline::backend::{Backend, NamedEngine};
-use crate::offline::directory::copy::{
-    check_free_space, copy_part, create_dir, remove, sync_below,
-};
-use crate::offline::directory::target::{RESTORE, RESTORING, Target, place};
+use crate::offline::directory::copy::{check_free_space, copy_part, create_dir};
 use crate::offline::error::OfflineError;
 use crate::offline::job::Job;
-use crate::offline::owner::AsOwner;
 use crate::sha::FastSha;
-use crate::snap_dir::SnapDir;
-use crate::wal::{self, WalLog, WalOptions};
 use engine_built_in::BuiltIn;
 use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
 use quorate_core::membership::MemberRecord;
-use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
-use quorate_core::mvcc::compact::SCHEDULED;
-use quorate_core::mvcc::encoding::{parse_revision_key, revision_key};
-use quorate_core::snap::{V2Member, V2Membership};
-use quorate_core::types::{MemberId, Revision};
-use quorate_core::wal::SegmentName;
+use quorate_core::types::MemberId;
 
 /// The plan of a restore: the source, and the new member.
 #[derive(Debug)]
@@ -104,19 +90,7 @@ impl fmt::Display for Restored {
 /// # Errors
 /// [`OfflineError`]; the new directory is removed.
 pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
-    let members = &plan.members;
-    let mut born = initial_log(members, plan.member);
-    // As etcdutl writes it: the first member's vote.
-    born.hard_state.vote = members.keys().next().map_or(0, |id| id.0);
-    if plan.engine.home_in(Path::new("")).is_none() {
-        return Err(OfflineError::Refused(format!(
-            "engine {} has no files, so nothing can be restored to it",
-            plan.engine.name()
-        )));
-    }
-    let is_resumed = plan.data_dir.join(RESTORING).exists();
-    let wal =
-        plan.wal_dir.as_deref().map(|wal| check_wal_dir(wal, &born, is_resumed)).transpose()?;
+    let checked = Staging::check(plan)?;
     let source = Backend::open(&plan.from, job).map_err(|error| {
         // Of a damaged backup, the SHA-256 says it best.
         if matches!(error, OfflineError::Database { .. })
@@ -129,23 +103,8 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
     })?;
     let verify = must_verify(plan, &source)?;
     let from = std::fs::canonicalize(&plan.from).map_err(FileError::at("find", &plan.from))?;
-    // Directories that were prepared for the member say who it runs as.
-    let prepared: Vec<&Path> = [&*plan.data_dir].into_iter().chain(wal.as_deref()).collect();
-    let _owner = AsOwner::of(&prepared, job);
-    let target = Target::begin(
-        &RESTORE,
-        &from,
-        &plan.data_dir,
-        wal.as_deref(),
-        plan.engine.name(),
-        job.progress,
-    )?;
-    if let Some(wal) = wal.as_ref().filter(|_| is_resumed)
-        && is_left(wal, &born)
-    {
-        remove(&wal.join(SegmentName { seq: 0, index: 0 }.to_string()))?;
-    }
-    let work = target.work();
+    let staging = checked.begin(&from, job)?;
+    let work = staging.work();
     let mut bytes = match &source {
         Backend::File(file) => file.reader.pages() * u64::from(file.reader.page_bytes()),
         Backend::Directory(place) => {
@@ -153,98 +112,16 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
         }
     };
     // Other engines than bbolt get no free pages. The rows are counted only if that matters, because it takes time.
-    if !takes_file(plan.engine) && check_free_space(target.dir(), bytes, "restore").is_err() {
+    if !takes_file(plan.engine) && check_free_space(staging.dir(), bytes, "restore").is_err() {
         bytes = live_bytes(&source, job)?;
     }
-    check_free_space(target.dir(), bytes, "restore")?;
+    check_free_space(staging.dir(), bytes, "restore")?;
 
     job.progress.step("restoring", bytes);
-    let (revision, reuses_ids) = while_checked(source.path(), verify, job, |job| {
-        let engine = rows(plan, &source, &work, job)?;
-        job.check()?;
-        let view = engine.view()?;
-        let batch = changes(plan, &born, members, &*view).map_err(|failed| match failed {
-            RewriteError::Engine(error) => engine.failed(error),
-            RewriteError::Refused(what) => OfflineError::Refused(what),
-        })?;
-        let reuses_ids = has_any(&*view, members).map_err(|error| engine.failed(error))?;
-        drop(view);
-        engine
-            .engine
-            .commit(&batch.0, Durability::Durable)
-            .map_err(|error| engine.failed(error))?;
-        // A backup that was copied as a file has no checksums yet.
-        let add_checksums = || engine.engine.add_checksums(8 << 20);
-        while add_checksums().map_err(|error| engine.failed(error))?.is_continue() {
-            job.check()?;
-        }
-        Ok((batch.1, reuses_ids))
+    let rewritten = while_checked(source.path(), verify, job, |job| {
+        staging.rewrite(&rows(plan, &source, &work, job)?, plan.bump_revision, job)
     })?;
-    job.check()?;
-    // A log elsewhere appears just before the member that needs it.
-    let snapshot = snapshot_of(&born, members);
-    let disk: SharedDisk = Arc::new(OsDisk);
-    let snaps = SnapDir::open(disk.clone(), &work.join("snap"))?;
-    snaps.save(&snapshot)?;
-    let data_dir = target.dir().to_path_buf();
-    let member = data_dir.join("member");
-    let wal = wal.unwrap_or_else(|| member.join("wal"));
-    let mut wal = WalDir::new(
-        wal.strip_prefix(&member).map_or_else(|_| wal.clone(), |below| work.join(below)),
-    );
-    let written = wal
-        .fill(|dir| write_log(&disk, dir, &born, &snapshot))
-        .and_then(|()| Ok(sync_below(&work)?));
-    let undo = |_: &OfflineError| {
-        if let Err(error) = wal.undo(&member) {
-            job.progress.warn(format!("the log of an unfinished restore stays: {error}"));
-        }
-    };
-    written.inspect_err(undo)?;
-    target.finish().inspect_err(undo)?;
-    Ok(Restored {
-        data_dir,
-        engine: plan.engine.name(),
-        member: born.member_id,
-        members: members.values().cloned().collect(),
-        revision,
-        reuses_ids,
-    })
-}
-
-/// Refuses the WAL directory of a member. Answers the path without links.
-fn check_wal_dir(wal: &Path, born: &InitialLog, is_resumed: bool) -> Result<PathBuf, OfflineError> {
-    let (dir, _) = place(wal)?;
-    if wal::has_log(&OsDisk, &dir)? && !(is_resumed && is_left(&dir, born)) {
-        // Begins with etcdutl's words: scripts match them.
-        return Err(OfflineError::Refused(format!(
-            "wal-dir {:?} exists and holds a WAL: move its files away, or name another directory",
-            wal.display().to_string()
-        )));
-    }
-    Ok(dir)
-}
-
-/// Whether the log at `wal` is the one that this restore writes. A restore that was killed can leave it.
-fn is_left(wal: &Path, born: &InitialLog) -> bool {
-    wal::read(&OsDisk, wal, |_| walpb::Snapshot::default()).is_ok_and(|log| {
-        log.metadata == born.metadata()
-            && log.entries == born.entries
-            && log.hard_state == born.hard_state
-    })
-}
-
-/// Whether the backup has a member with the ID of one of `members`.
-fn has_any(
-    view: &dyn View,
-    members: &BTreeMap<MemberId, MemberRecord>,
-) -> Result<bool, EngineError> {
-    for id in members.keys() {
-        if view.get(Table::Members, id.to_string().as_bytes())?.is_some() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    staging.finish(rewritten, None, job)
 }
 
 /// Whether the backup has a SHA-256 that has to be right.
@@ -407,105 +284,4 @@ fn copy_rows(
         },
         job,
     )
-}
-
-enum RewriteError {
-    Engine(EngineError),
-    Refused(String),
-}
-
-impl From<EngineError> for RewriteError {
-    fn from(error: EngineError) -> Self {
-        RewriteError::Engine(error)
-    }
-}
-
-/// The changes that turn the rows into those of the new cluster's member, and the new revision.
-fn changes(
-    plan: &Plan,
-    born: &InitialLog,
-    members: &BTreeMap<MemberId, MemberRecord>,
-    view: &dyn View,
-) -> Result<(Batch, i64), RewriteError> {
-    let mut batch = Batch::default();
-    for table in [Table::Members, Table::MembersRemoved] {
-        view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, _| {
-            batch.delete(table, key.to_vec());
-            ControlFlow::Continue(())
-        })?;
-    }
-    for (id, member) in members {
-        let record = serde_json::to_vec(member).expect("a member is always JSON");
-        batch.put(Table::Members, id.to_string(), record);
-    }
-    let number = |number: u64| number.to_be_bytes().to_vec();
-    batch.put(Table::Meta, CONSISTENT_INDEX, number(born.hard_state.commit));
-    batch.put(Table::Meta, TERM, number(born.hard_state.term));
-    batch.put(Table::Meta, CONF_STATE, conf_state_json(&conf_state(members)));
-
-    let newest = match view.last(Table::Key)? {
-        None => 0,
-        Some((key, _)) => match parse_revision_key(&key) {
-            Some((revision, _)) => revision.main,
-            None => {
-                let key = key.escape_ascii();
-                return Err(RewriteError::Refused(format!(
-                    "the row {key} of table key is no revision of a key"
-                )));
-            }
-        },
-    };
-    if plan.bump_revision == 0 {
-        return Ok((batch, newest.max(1)));
-    }
-    let raised = i64::try_from(plan.bump_revision).ok().and_then(|by| newest.checked_add(by));
-    let Some(raised) = raised else {
-        let by = plan.bump_revision;
-        return Err(RewriteError::Refused(format!(
-            "--bump-revision {by}: revision {newest} cannot be raised so far"
-        )));
-    };
-    let revision = revision_key(Revision::main(raised), false);
-    batch.put(Table::Key, revision.clone(), Vec::<u8>::new());
-    batch.put(Table::Meta, SCHEDULED, revision);
-    Ok((batch, raised))
-}
-
-fn conf_state(members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::ConfState {
-    raftpb::ConfState { voters: members.keys().map(|id| id.0).collect(), ..Default::default() }
-}
-
-/// The snapshot that the member's log begins with.
-fn snapshot_of(born: &InitialLog, members: &BTreeMap<MemberId, MemberRecord>) -> raftpb::Snapshot {
-    let listed = members.values().map(|member| V2Member {
-        id: member.id,
-        peer_urls: member.peer_urls.clone(),
-        name: member.name.clone(),
-        ..V2Member::default()
-    });
-    let stored = V2Membership { members: listed.collect(), ..V2Membership::default() };
-    raftpb::Snapshot {
-        data: stored.to_v2_store().into(),
-        metadata: Some(raftpb::SnapshotMetadata {
-            conf_state: Some(conf_state(members)),
-            index: born.hard_state.commit,
-            term: born.hard_state.term,
-        }),
-    }
-}
-
-fn write_log(
-    disk: &SharedDisk,
-    dir: &Path,
-    born: &InitialLog,
-    snapshot: &raftpb::Snapshot,
-) -> Result<(), OfflineError> {
-    let options = WalOptions { prepare_ahead: false, ..WalOptions::default() };
-    let (entries, state) = (&born.entries, &born.hard_state);
-    let metadata = born.metadata();
-    let mut log = WalLog::create_holding(disk.clone(), dir, &metadata, entries, state, options)?;
-    let raftpb::SnapshotMetadata { conf_state, index, term } =
-        snapshot.metadata.clone().expect("it was just made");
-    log.save_snapshot(&walpb::Snapshot { index: Some(index), term: Some(term), conf_state })?;
-    Ok(log.close()?)
 }
