@@ -411,6 +411,20 @@ quorate:
   # Risk: do not set it on a member that is meant to stay a learner.
   auto-promote: false
 
+  # Where the continuous backup goes (docs/backup.md): file:///DIR, or s3://BUCKET/PREFIX?region=REGION. The same for all
+  # members. Empty: no backup. Risk: whoever reads the store reads all keys, unless backup-public-key is set.
+  backup-to: ""
+  # Shortest time between two segments, from 10ms to 1h. Risk: a disaster loses the writes of this time and of one upload.
+  backup-interval: 500ms
+  # How far back the backup can be restored, such as 36h or 7d. 0: nothing is deleted. Risk: a full store ends the backup.
+  backup-retention: 7d
+  # Public key to encrypt to, from `quorate utl backup keygen`, or a file with it. Empty: no encryption.
+  # Risk: without the private key, nothing can be restored.
+  backup-public-key: ""
+  # Bytes of memory for entries that wait for the store, on top of memory-budget-bytes. 0: a quarter of that.
+  # Risk: with little, a short outage of the store leaves a gap.
+  backup-backlog-bytes: 0
+
   # Serve the API of etcd 3.5 and older below /v2/. The same for all members. Its keys are kept either way.
   # Risk: it has users and roles of its own. Until these are set up, any client can read and write its keys.
   enable-v2: false

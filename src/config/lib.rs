@@ -12,6 +12,7 @@
 //! take every field as it is. Only the engine and its options may still depend on the data directory, which is not read
 //! here.
 
+pub mod backup;
 pub mod error;
 pub mod file;
 pub mod flags;
@@ -111,6 +112,12 @@ impl Config {
     /// The time between comparisons of this member's state with its peers; `None` for never.
     pub fn compare_interval(&self) -> Option<Duration> {
         Some(self.given.compare_interval).filter(|interval| !interval.is_zero())
+    }
+
+    /// The settings of continuous backup; `None` if it is off.
+    #[doc(hidden)]
+    pub fn backup(&self) -> Option<&backup::Backup> {
+        Some(&self.given.backup).filter(|backup| !backup.to.is_empty())
     }
 
     /// Whether this member, if it is a learner, asks for its promotion once it has caught up.
@@ -508,6 +515,7 @@ pub struct Given {
     pub scrub_interval: Duration,
     pub compare_interval: Duration,
     pub auto_promote: bool,
+    pub backup: backup::Backup,
     pub memory_budget_bytes: u64,
     /// The memory of the cgroup or the machine. The daemon sets it.
     pub memory_limit: u64,
@@ -691,6 +699,7 @@ impl Default for Config {
                 scrub_interval: Duration::from_hours(24),
                 compare_interval: Duration::from_hours(1),
                 auto_promote: false,
+                backup: backup::Backup::default(),
                 memory_budget_bytes: 0,
                 memory_limit: u64::MAX,
             },

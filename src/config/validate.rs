@@ -80,6 +80,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
             ),
         });
     }
+    config.given.backup.validate()?;
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {
         return Err(ConfigError::NoAdvertise);

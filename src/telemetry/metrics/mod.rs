@@ -420,6 +420,22 @@ catalogue! {
         "Unix time of the last repair of this data directory; 0 if there was none.";
     repair_copies: CounterVec = "quorate_repair_copies_sent_total", ["result"], NONE,
         "Copies of the data that damaged peers asked for; result is done or failed.";
+    backup_enabled: Gauge = "quorate_backup_enabled", [], NONE,
+        "1 if this member has --backup-to, else 0.";
+    backup_shipping: Gauge = "quorate_backup_shipping", [], NONE,
+        "1 while this member is the one that ships the backup, else 0.";
+    backup_unshipped_age: Gauge = "quorate_backup_unshipped_age_seconds", [], NONE,
+        "Age of the oldest write that this member does not know to be restorable; 0 if there is none.";
+    backup_backlog: Gauge = "quorate_backup_backlog_bytes", [], NONE,
+        "Memory of the entries that this member does not know to be shipped.";
+    backup_last_snapshot: Gauge = "quorate_backup_last_snapshot_timestamp_seconds", [], NONE,
+        "Unix time of the newest snapshot in the backup that this member knows of; 0 if there is none.";
+    backup_uploaded: Counter = "quorate_backup_uploaded_bytes_total", [], NONE,
+        "Bytes of segments, merges and snapshots that this member has written to the backup's store.";
+    backup_gaps: Counter = "quorate_backup_gaps_total", [], NONE,
+        "Times that the backup had to begin a new history, after a gap or a conflict with another cluster.";
+    backup_failures: Counter = "quorate_backup_failures_total", [], NONE,
+        "Attempts to ship, to take a snapshot, to merge or to delete that have failed.";
     overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
         "Writes that are applied but not yet in a commit of the storage engine.";
     engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,
