@@ -1,0 +1,160 @@
+//! Finds out what a store holds, from names and headers. It needs no private key.
+
+use bytes::Bytes;
+use quorate_core::backup::choice::Span;
+use quorate_core::backup::layout::{
+    HistoryId, LOG, LogName, MERGED, Name, PARTS, SNAPSHOTS, SnapshotName,
+};
+use quorate_core::backup::upkeep::Inventory;
+use quorate_core::backup::{Head, Origin};
+
+use crate::error::{BackupError, BadObject, Flaw};
+use crate::frame::{Content, Frame, Manifest, Segment};
+use crate::store::{Store, StoreError};
+
+/// The histories of a store, the oldest first.
+///
+/// # Errors
+/// The store's.
+pub async fn histories(store: &dyn Store) -> Result<Vec<HistoryId>, StoreError> {
+    let folders = store.list("").await?.folders;
+    let mut ids: Vec<HistoryId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
+    ids.sort();
+    Ok(ids)
+}
+
+/// A bad object as `None`, for callers that can do without it.
+///
+/// # Errors
+/// All other errors.
+pub fn if_sound<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    match read {
+        Err(BackupError::Object(_)) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// The segments of the log object `name`. They follow each other, and are those that the name promises.
+///
+/// # Errors
+/// `Damaged`, `Foreign`.
+pub fn segments(
+    history: &HistoryId,
+    name: LogName,
+    object: Bytes,
+) -> Result<Vec<(Segment, Frame)>, BadObject> {
+    let shown = Name::Log(name).of(history);
+    let mut all: Vec<(Segment, Frame)> = Vec::new();
+    for frame in Frame::all(history, &shown, object)? {
+        let follows = |segment: &Segment| match all.last() {
+            Some((before, _)) => segment.after == before.head.entry,
+            None => segment.after.index == name.first - 1,
+        };
+        match frame.content {
+            Content::Segment(it) if follows(&it) && it.head.entry.index > it.after.index => {
+                all.push((it, frame));
+            }
+            _ => return Err(misnamed(&shown)),
+        }
+    }
+    match all.last().map(|(segment, _)| segment.head.entry.index) {
+        Some(last) if name.level > 0 && last != name.last => {
+            Err(Flaw::Damaged(format!("it ends with entry {last}")).of(&shown))
+        }
+        _ => Ok(all),
+    }
+}
+
+pub(crate) fn misnamed(name: &str) -> BadObject {
+    Flaw::Foreign("it holds something else than its name says".to_owned()).of(name)
+}
+
+/// A history in a store.
+#[derive(Clone, Copy)]
+pub struct History<'a> {
+    pub store: &'a dyn Store,
+    pub id: &'a HistoryId,
+}
+
+/// All methods fail with the store's errors, and with the flaws of the objects that they read.
+impl History<'_> {
+    pub async fn get(self, name: Name) -> Result<Bytes, BackupError> {
+        let name = name.of(self.id);
+        Ok(self.store.get(&name).await?.ok_or_else(|| Flaw::Missing.of(&name))?)
+    }
+
+    /// The objects in these folders, and the names there that are not Quorate's.
+    pub async fn list(self, folders: &[&str]) -> Result<(Inventory, Vec<String>), StoreError> {
+        let (mut own, mut unknown) = (Vec::new(), Vec::new());
+        for folder in folders {
+            let within = |name: &str| format!("{folder}/{name}").trim_matches('/').to_owned();
+            let path = format!("{}/{folder}", self.id);
+            for (name, bytes) in self.store.list(path.trim_end_matches('/')).await?.objects {
+                match Name::parse(&within(&name)) {
+                    Some(name) => own.push((name, bytes)),
+                    None => unknown.push(format!("{}/{}", self.id, within(&name))),
+                }
+            }
+        }
+        Ok((Inventory::new(own), unknown))
+    }
+
+    /// All objects. The order of the listings misses nothing that a member moves or adds meanwhile: a snapshot follows
+    /// its parts and its log, and a merged object comes before its segments go.
+    pub async fn list_all(self) -> Result<(Inventory, Vec<String>), StoreError> {
+        self.list(&["", SNAPSHOTS, PARTS, LOG, MERGED]).await
+    }
+
+    async fn header(self, name: Name) -> Result<Content, BackupError> {
+        Ok(Frame::all(self.id, &name.of(self.id), self.get(name).await?)?.swap_remove(0).content)
+    }
+
+    pub async fn origin(self) -> Result<Origin, BackupError> {
+        match self.header(Name::Origin).await? {
+            Content::Origin(origin) => Ok(origin),
+            _ => Err(misnamed(&Name::Origin.of(self.id)).into()),
+        }
+    }
+
+    pub async fn manifest(self, name: SnapshotName) -> Result<Manifest, BackupError> {
+        match self.header(Name::Snapshot(name)).await? {
+            Content::Snapshot(it) if (it.point, it.id) == (name.point, name.id) => Ok(it),
+            _ => Err(misnamed(&Name::Snapshot(name).of(self.id)).into()),
+        }
+    }
+
+    pub async fn last_segment(self, name: LogName) -> Result<Segment, BackupError> {
+        let all = segments(self.id, name, self.get(Name::Log(name)).await?)?;
+        Ok(all.last().expect("an object has a frame").0)
+    }
+
+    /// The name of the newest segment. Merges and retention leave it.
+    pub async fn newest_segment(self) -> Result<Option<LogName>, StoreError> {
+        Ok(self.list(&[LOG]).await?.0.log.last().map(|(name, _)| *name))
+    }
+
+    pub async fn head(self, origin: &Origin) -> Result<Head, BackupError> {
+        match self.newest_segment().await? {
+            Some(name) => Ok(self.last_segment(name).await?.head),
+            None => Ok(origin.start),
+        }
+    }
+
+    /// What the history holds, as far as its objects are sound. `None` if nothing tells.
+    pub async fn span(self, inventory: &Inventory) -> Result<Option<Span>, BackupError> {
+        let origin = if_sound(self.origin().await)?;
+        let mut shipped = None;
+        for (name, _) in inventory.log.iter().rev() {
+            if let Some(segment) = if_sound(self.last_segment(*name).await)? {
+                shipped = Some(segment.head.point());
+                break;
+            }
+        }
+        let snapshot = inventory.snapshots.last().map(|name| name.point);
+        let start = origin.as_ref().map(|origin| origin.start.point());
+        let last = [start, shipped, snapshot].into_iter().flatten();
+        let last = last.max_by_key(|point| (point.index, point.time));
+        let first = inventory.snapshots.first().map(|name| name.point);
+        Ok(last.map(|last| Span { id: self.id.clone(), origin, first, last }))
+    }
+}

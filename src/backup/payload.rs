@@ -1,0 +1,70 @@
+//! The payloads of frames, as protobuf messages.
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_core::backup::Point;
+use quorate_core::backup::backlog::AppliedEntry;
+use quorate_core::backup::digest::StateDigests;
+use quorate_core::backup::redact::redacted;
+use quorate_proto::raftpb;
+
+/// The table of the frames that hold the state of the v2 API, as etcd's JSON.
+pub const V2_TABLE: &str = "v2";
+
+/// The payload of a segment.
+#[derive(Clone, PartialEq, Message)]
+pub struct Entries {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: Vec<Entry>,
+    /// Of the state after the last entry. Not every segment of a large state has them.
+    #[prost(btree_map = "string, uint32", tag = "2")]
+    pub digests: StateDigests,
+    /// The setting of the member that has shipped the entries. It decides whether a learner is added.
+    #[prost(uint64, tag = "3")]
+    pub learners_max: u64,
+}
+
+/// The fields are those of [`AppliedEntry`].
+#[derive(Clone, PartialEq, Message)]
+pub struct Entry {
+    #[prost(message, required, tag = "1")]
+    pub entry: raftpb::Entry,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(int64, tag = "3")]
+    pub time: i64,
+    #[prost(fixed32, optional, tag = "4")]
+    pub changes: Option<u32>,
+}
+
+impl Entry {
+    /// The only way of an entry into a backup.
+    pub fn of(applied: &AppliedEntry) -> Self {
+        let AppliedEntry { entry, revision, time, changes, .. } = applied;
+        let entry = raftpb::Entry { data: redacted(entry), ..*entry };
+        Entry { entry, revision: *revision, time: *time, changes: *changes }
+    }
+
+    pub fn point(&self) -> Point {
+        Point { index: self.entry.index, revision: self.revision, time: self.time }
+    }
+}
+
+/// The payload of a snapshot's frame with rows of a table: key and value in turn.
+#[derive(Clone, PartialEq, Message)]
+pub struct Rows {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub fields: Vec<Bytes>,
+}
+
+impl Rows {
+    /// Adds a row to an encoded message, without a copy in between.
+    pub fn append(encoded: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+        use prost::encoding::{WireType, encode_key, encode_varint};
+        for field in [key, value] {
+            encode_key(1, WireType::LengthDelimited, encoded);
+            encode_varint(field.len() as u64, encoded);
+            encoded.extend_from_slice(field);
+        }
+    }
+}

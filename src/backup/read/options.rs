@@ -1,0 +1,118 @@
+//! The flags that name a backup, and a moment in it.
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::builder::TypedValueParser;
+use clap::error::ErrorKind;
+use quorate_core::backup::UnixMs;
+use quorate_core::backup::choice::Moment;
+use quorate_core::backup::layout::HistoryId;
+use quorate_storage::offline::job::Job;
+
+use super::Backup;
+use crate::error::BackupError;
+use crate::keys::PrivateKey;
+use crate::store::Location;
+use crate::time;
+
+/// A time may lie so far ahead of this machine's clock. A later one has probably the wrong zone.
+const AHEAD_MS: i64 = 60_000;
+
+#[derive(Args, Clone, Debug)]
+pub struct BackupArgs {
+    /// The backup, as in the members' --backup-to: file:///DIR or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_TO", hide_env_values = true, value_parser = UrlParser)]
+    pub from: Location,
+    /// File with the private key of an encrypted backup; may be repeated
+    #[arg(long, value_name = "FILE")]
+    pub private_key: Vec<PathBuf>,
+    /// The history to read, as `backup list` names it; by default the one that has the moment
+    #[arg(long, value_name = "ID")]
+    pub history: Option<HistoryId>,
+    /// Directory with room for a copy of the database while it is read; by default $TMPDIR or /var/tmp
+    #[arg(long, value_name = "DIR")]
+    pub temp_dir: Option<PathBuf>,
+}
+
+/// Unlike clap's own parser, it does not repeat a refused URL, which may hold a secret.
+#[derive(Clone)]
+struct UrlParser;
+
+impl TypedValueParser for UrlParser {
+    type Value = Location;
+
+    fn parse_ref(
+        &self,
+        _: &clap::Command,
+        _: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<Location, clap::Error> {
+        let refused = |what| clap::Error::raw(ErrorKind::InvalidValue, format!("--from: {what}\n"));
+        value.to_string_lossy().parse().map_err(refused)
+    }
+}
+
+impl BackupArgs {
+    /// Reads the keys, and lists the backup.
+    ///
+    /// # Errors
+    /// `Refused` for a key, the credentials or a store without a backup; the store's.
+    pub fn open(&self, job: &Job<'_>) -> Result<Backup, BackupError> {
+        let refused = |flag: &str, what| BackupError::Refused(format!("--{flag}: {what}"));
+        let mut keys = Vec::new();
+        for path in &self.private_key {
+            keys.extend(PrivateKey::read(path).map_err(|what| refused("private-key", what))?);
+        }
+        let store = self.from.open(None).map_err(|what| refused("from", what))?;
+        // /tmp is often in memory.
+        let on_disk = Some(PathBuf::from("/var/tmp")).filter(|dir| dir.is_dir());
+        let temp_dir = self.temp_dir.clone().or_else(|| match std::env::var_os("TMPDIR") {
+            Some(_) => None,
+            None => on_disk,
+        });
+        Backup::open(
+            store,
+            self.from.to_string(),
+            keys,
+            temp_dir.unwrap_or_else(std::env::temp_dir),
+            job,
+        )
+    }
+}
+
+/// At most one of them is given. Without any, the moment is the newest.
+#[derive(Args, Clone, Copy, Default, Debug)]
+#[group(multiple = false)]
+pub struct MomentArgs {
+    /// The state at this revision
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+    pub revision: Option<i64>,
+    /// The state at this time, such as "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    #[arg(long, value_name = "TIME", value_parser = MomentArgs::past_time)]
+    pub at: Option<UnixMs>,
+    /// The state after this entry of the raft log; needs --history
+    #[arg(long, value_name = "N", requires = "history")]
+    pub index: Option<u64>,
+}
+
+impl MomentArgs {
+    /// Reads a time that has passed.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn past_time(text: &str) -> Result<UnixMs, String> {
+        let (time, now) = (time::parse(text)?, time::now());
+        if time > now + AHEAD_MS {
+            let (time, now) = (time::local(time), time::local(now));
+            return Err(format!("{time} is in the future, as it is {now}: check the time zone"));
+        }
+        Ok(time)
+    }
+
+    pub fn moment(self) -> Moment {
+        let named = self.revision.map(Moment::Revision).or(self.at.map(Moment::Time));
+        named.or(self.index.map(Moment::Index)).unwrap_or(Moment::Newest)
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads keys as they were at a moment.
+
+use std::path::Path;
+
+use engine_api::Options;
+use engine_built_in::{self as engines, BuiltIn};
+use quorate_core::backup::Point;
+use quorate_core::backup::choice::Moment;
+use quorate_core::backup::layout::HistoryId;
+use quorate_core::mvcc::{KeyRange, ValueReader};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_storage::FileError;
+use quorate_storage::offline::backend::NamedEngine;
+use quorate_storage::offline::directory::copy::remove;
+use quorate_storage::offline::job::Job;
+use tempfile::TempDir;
+
+use super::{Backup, Listed, Replica};
+use crate::error::BackupError;
+
+/// Keys that are read with one view of the engine.
+const PAGE_KEYS: usize = 256;
+
+/// A replica in a temporary directory.
+pub struct Past {
+    pub(super) replica: Replica,
+    // Last, so that the engine is closed before.
+    _dir: TempDir,
+}
+
+/// An empty engine in `member`, a member's directory that holds nothing else yet.
+pub(super) fn empty_engine(
+    engine: &BuiltIn,
+    options: &Options,
+    member: &Path,
+) -> Result<NamedEngine, BackupError> {
+    let home = engine.home_in(member).expect("the engine has files");
+    remove(&home.dir)?;
+    Ok(NamedEngine::open(engine, home.dir, &options.clone().alone())?)
+}
+
+pub(super) fn scratch_engine(dir: &Path) -> Result<NamedEngine, BackupError> {
+    empty_engine(engines::DEFAULT, &Options::defaults(engines::DEFAULT.about), dir)
+}
+
+impl Backup {
+    pub(super) fn scratch_dir(&self) -> Result<TempDir, BackupError> {
+        let made = tempfile::Builder::new().prefix("quorate-backup-").tempdir_in(&self.temp_dir);
+        Ok(made.map_err(FileError::at("create a directory in", &self.temp_dir))?)
+    }
+
+    /// The state at `moment`. The log has requests, not their results, so even a single key needs the whole replay.
+    ///
+    /// # Errors
+    /// Those of [`Backup::replay`].
+    pub fn past(
+        &self,
+        history: &Listed,
+        moment: Moment,
+        job: &Job<'_>,
+    ) -> Result<Past, BackupError> {
+        let dir = self.scratch_dir()?;
+        let replica = self.replay(history, moment, &|| scratch_engine(dir.path()), job)?;
+        Ok(Past { replica, _dir: dir })
+    }
+}
+
+impl Past {
+    pub fn history(&self) -> &HistoryId {
+        &self.replica.history
+    }
+
+    pub fn point(&self) -> Point {
+        self.replica.point
+    }
+
+    /// As [`Replica::range`].
+    pub fn range<'a>(
+        &'a self,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> impl Iterator<Item = Result<KeyValue, BackupError>> + use<'a> {
+        self.replica.range(key, range_end)
+    }
+}
+
+impl Replica {
+    /// The keys that a request with this key and range end would find, in order.
+    pub fn range<'a>(
+        &'a self,
+        key: &[u8],
+        range_end: &[u8],
+    ) -> impl Iterator<Item = Result<KeyValue, BackupError>> + use<'a> {
+        let after = |key: &[u8]| [key, &[0]].concat();
+        let to = KeyRange::of(key, range_end).map_or(Some(after(key)), |it| it.to.map(Vec::from));
+        let mut from = Some(key.to_vec());
+        let store = self.machine.store.now();
+        let pages = std::iter::from_fn(move || {
+            let first = from.take()?;
+            let (mut page, values) = (Vec::new(), ValueReader::new(&*self.engine.engine));
+            store.visit(KeyRange { from: &first, to: to.as_deref() }, i64::MAX, |key, found| {
+                let value = store.value(&values, found.modified).and_then(|value| {
+                    value
+                        .parse()
+                        .map_err(|_| quorate_core::mvcc::ReadError::Damaged(found.modified))
+                });
+                page.push(value.map_err(|error| self.engine.unreadable(error).into()));
+                from = (page.len() == PAGE_KEYS).then(|| after(key));
+                from.is_none()
+            });
+            Some(page)
+        });
+        pages.flatten()
+    }
+}

@@ -1,0 +1,201 @@
+//! Turns the state at a moment into the data directory of a new cluster's member, or into a snapshot file.
+
+use std::io::{BufWriter, Write};
+use std::path::Path;
+
+use engine_api::{Batch, Durability, Table};
+use engine_built_in::{self as engines, BuiltIn};
+use engine_shared::replace::dir_of;
+use quorate_core::alarm::Alarms;
+use quorate_core::backup::Point;
+use quorate_core::backup::choice::Moment;
+use quorate_core::backup::layout::HistoryId;
+use quorate_core::bbolt::{DigestWriter, ExportTarget, write_tables};
+use quorate_core::cluster_version::CLUSTER_VERSION;
+use quorate_core::downgrade::DOWNGRADE;
+use quorate_core::lease::LeaseTable;
+use quorate_core::membership::Membership;
+use quorate_core::types::{ClusterId, MemberId};
+use quorate_storage::FileError;
+use quorate_storage::offline::directory::copy::{check_free_space, sync_dir};
+use quorate_storage::offline::job::Job;
+use quorate_storage::offline::restore::{Plan, Restored, Staging, raise_revision};
+
+use super::past::empty_engine;
+use super::{Backup, Listed, Replica};
+use crate::catalog::if_sound;
+use crate::error::BackupError;
+use crate::ship::{self, RESTORED_FILE};
+
+/// How the restored cluster differs from the state in the backup.
+#[derive(Clone, Debug)]
+pub struct Renewal {
+    pub bump: Bump,
+    pub history: HistoryId,
+}
+
+/// How far a restore raises the revision. All revisions below become compacted, unless it stays.
+#[derive(Clone, Copy, Debug)]
+pub enum Bump {
+    By(u64),
+    To(i64),
+}
+
+/// The result of a restore. With `point.index` and `bump`, another restore makes the same state.
+#[derive(Clone, Copy, Debug)]
+pub struct Restoration {
+    pub point: Point,
+    pub bump: u64,
+    pub keys: usize,
+    pub leases: usize,
+    /// Keys, directories, users and roles of the v2 API.
+    pub v2_nodes: usize,
+}
+
+impl Backup {
+    /// The engine of the member that has taken the snapshot for `moment`, if it has files.
+    ///
+    /// # Errors
+    /// The store's.
+    pub fn source_engine(
+        &self,
+        history: &Listed,
+        moment: Moment,
+        job: &Job<'_>,
+    ) -> Result<&'static BuiltIn, BackupError> {
+        let manifest = self.manifest_for(history, moment, job)?;
+        let engine = manifest.and_then(|manifest| engines::find(&manifest.engine));
+        Ok(engine.filter(|it| it.home_in(Path::new("")).is_some()).unwrap_or(engines::DEFAULT))
+    }
+
+    fn manifest_for(
+        &self,
+        history: &Listed,
+        moment: Moment,
+        job: &Job<'_>,
+    ) -> Result<Option<crate::frame::Manifest>, BackupError> {
+        match history.inventory.snapshots.iter().rfind(|name| moment.includes(name.point)) {
+            Some(name) => if_sound(self.manifest(&history.span.id, *name, job)),
+            None => Ok(None),
+        }
+    }
+
+    /// Makes the data directory of `plan`, whose `bump_revision` does not count.
+    ///
+    /// # Errors
+    /// Those of [`Backup::replay`], and of the directory. Nothing of it is left.
+    pub fn restore(
+        &self,
+        history: &Listed,
+        moment: Moment,
+        plan: &Plan,
+        renewal: &Renewal,
+        job: &Job<'_>,
+    ) -> Result<(Restored, Restoration), BackupError> {
+        let staging = Staging::check(plan)?.begin(&plan.from, job)?;
+        let (work, bytes) = (staging.work(), self.manifest_for(history, moment, job)?);
+        check_free_space(&work, bytes.map_or(0, |manifest| manifest.bytes), "restore")?;
+        let new_engine = || empty_engine(plan.engine, &plan.options, &work);
+        let mut replica = self.replay(history, moment, &new_engine, job)?;
+        let done = replica.renew(renewal.bump)?;
+        let Replica { engine, machine, .. } = replica;
+        let v2 = machine.v2.shown().has_begun().then(|| {
+            let (mut v2, mut members) = (machine.v2, Membership::new(ClusterId(0), MemberId(0), 0));
+            members.restore(plan.members.values().cloned(), []);
+            v2.refound(&members, done.bump);
+            v2.freeze().to_json()
+        });
+        let rewritten = staging.rewrite(&engine, 0, job)?;
+        drop(engine);
+        let note =
+            ship::Restored { history: renewal.history.clone(), parent: history.span.id.clone() };
+        let (path, json) = (work.join(RESTORED_FILE), serde_json::json!(note).to_string());
+        std::fs::write(&path, json).map_err(FileError::at("write", &path))?;
+        Ok((staging.finish(rewritten, v2, job)?, done))
+    }
+
+    /// Writes a file as `etcdctl snapshot save` does. Like that, it lacks the keys of the v2 API.
+    ///
+    /// # Errors
+    /// Those of [`Backup::replay`], and of the file. Nothing of it is left.
+    pub fn restore_file(
+        &self,
+        history: &Listed,
+        moment: Moment,
+        path: &Path,
+        bump: Bump,
+        job: &Job<'_>,
+    ) -> Result<Restoration, BackupError> {
+        if path.symlink_metadata().is_ok() {
+            let path = path.display();
+            return Err(BackupError::Refused(format!(
+                "{path} exists, and a restore replaces nothing"
+            )));
+        }
+        let file = tempfile::NamedTempFile::new_in(dir_of(path));
+        let file = file.map_err(FileError::at("create", path))?;
+        let mut past = self.past(history, moment, job)?;
+        let done = past.replica.renew(bump)?;
+        let engine = &past.replica.engine;
+        job.progress.step("writing", engine.engine.size_in_use().unwrap_or_default());
+        let mut out = DigestWriter::new(BufWriter::with_capacity(1 << 20, Watched(&file, job)));
+        let written = write_tables(&*engine.view()?, ExportTarget::Client, &mut out);
+        job.check()?;
+        written.map_err(|error| BackupError::Refused(format!("{}: {error}", path.display())))?;
+        let flushed = out.finish().and_then(|mut out| out.flush());
+        flushed.and_then(|()| file.as_file().sync_all()).map_err(FileError::at("write", path))?;
+        file.persist_noclobber(path)
+            .map_err(|failed| FileError::at("create", path)(failed.error))?;
+        sync_dir(dir_of(path))?;
+        Ok(done)
+    }
+}
+
+impl Replica {
+    /// Takes from the rows what was only true of the old cluster, and raises the revision.
+    fn renew(&mut self, bump: Bump) -> Result<Restoration, BackupError> {
+        let (machine, mut batch) = (&mut self.machine, Batch::default());
+        // The holders of leases need time to find the new cluster.
+        for (id, _) in machine.leases.clone().iter() {
+            machine.leases.checkpoint(id, 0);
+            let record = machine.leases.record(id).expect("the table has listed it");
+            batch.put(Table::Lease, LeaseTable::record_key(id), record);
+        }
+        for alarm in machine.alarms.list(None) {
+            batch.delete(Table::Alarm, Alarms::record(MemberId(alarm.member_id), alarm.alarm));
+        }
+        batch.delete(Table::Cluster, CLUSTER_VERSION);
+        batch.delete(Table::Cluster, DOWNGRADE);
+        let revision = self.point.revision;
+        let bump = match bump {
+            Bump::By(bump) => bump,
+            Bump::To(safe) => safe.saturating_sub(revision).max(0) as u64,
+        };
+        raise_revision(&mut batch, revision, bump)?;
+        let committed = self.engine.engine.commit(&batch, Durability::Buffered);
+        committed.map_err(|error| self.engine.failed(error))?;
+        Ok(Restoration {
+            point: self.point,
+            bump,
+            keys: machine.store.now().live_keys(),
+            leases: machine.leases.len(),
+            v2_nodes: machine.v2.tree().used(),
+        })
+    }
+}
+
+/// A writer that shows its progress, and can be interrupted.
+struct Watched<'a, W>(W, &'a Job<'a>);
+
+impl<W: Write> Write for Watched<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.1.check().map_err(std::io::Error::other)?;
+        let written = self.0.write(bytes)?;
+        self.1.progress.add(written as u64);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.0.flush()
+    }
+}

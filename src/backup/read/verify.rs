@@ -1,0 +1,112 @@
+//! Replays a history, and compares it with all that the cluster has recorded: the changes of each entry, the digests in
+//! segments, and each later snapshot.
+
+use quorate_core::backup::Point;
+use quorate_core::backup::choice::Moment;
+use quorate_core::backup::layout::Name;
+use quorate_storage::offline::job::Job;
+
+use super::past::scratch_engine;
+use super::{Backup, Listed, Replica};
+use crate::catalog::History;
+use crate::error::{BackupError, Flaw};
+
+/// The result of a verification.
+#[derive(Default, Debug)]
+pub struct Verified {
+    pub snapshots: u64,
+    pub entries: u64,
+    /// Recorded states that the replay was compared with.
+    pub comparisons: u64,
+    /// Each names an object.
+    pub problems: Vec<String>,
+    /// The runs of moments that can be restored, each from its first to its last.
+    pub restorable: Vec<(Point, Point)>,
+}
+
+impl Verified {
+    /// Notes a bad object as `None`.
+    fn sound<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+        match result {
+            Err(error @ (BackupError::Object(_) | BackupError::Broken { .. })) => {
+                self.problems.push(error.to_string());
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    fn count(&mut self, replica: &mut Replica) {
+        self.entries += std::mem::take(&mut replica.entries);
+        self.comparisons += std::mem::take(&mut replica.comparisons);
+    }
+}
+
+impl Backup {
+    /// Verifies all of a history, or with `moment` what a restore of that moment reads. It needs room for two copies of
+    /// the database.
+    ///
+    /// # Errors
+    /// Those of the store, the keys and the temporary engines. Bad objects are part of the result.
+    pub fn verify(
+        &self,
+        history: &Listed,
+        moment: Option<Moment>,
+        job: &Job<'_>,
+    ) -> Result<Verified, BackupError> {
+        let (id, mut verified) = (&history.span.id, Verified::default());
+        let (store, own) = (self.store.clone(), id.clone());
+        let origin = async move { History { store: &*store, id: &own }.origin().await };
+        verified.sound(self.downloader.start(origin).wait(job))?;
+        let mut snapshots = &history.inventory.snapshots[..];
+        if let Some(moment) = moment {
+            let used = snapshots.iter().rposition(|name| moment.includes(name.point));
+            snapshots = used.map_or(&[], |at| &snapshots[at..=at]);
+        }
+        // The replica is dropped before its directory.
+        let mut replayed: Option<(Replica, _)> = None;
+        for (at, name) in snapshots.iter().enumerate() {
+            let dir = self.scratch_dir()?;
+            let loaded = self.load(id, *name, scratch_engine(dir.path())?, job);
+            if let Some(loaded) = verified.sound(loaded)? {
+                verified.snapshots += 1;
+                match replayed.take() {
+                    Some((replica, _dir)) => {
+                        verified.comparisons += 1;
+                        let shown = Name::Snapshot(*name).of(id);
+                        verified.sound(compare(replica, &loaded, &shown))?;
+                    }
+                    None => verified.restorable.push((name.point, name.point)),
+                }
+                replayed = Some((loaded, dir));
+            }
+            let Some((replica, _)) = &mut replayed else { continue };
+            let next = snapshots.get(at + 1).map(|next| Moment::Index(next.point.index));
+            let advanced =
+                self.advance(replica, history, next.or(moment).unwrap_or(Moment::Newest), job);
+            verified.count(replica);
+            verified.restorable.last_mut().expect("a snapshot has begun it").1 = replica.point;
+            if verified.sound(advanced)?.is_none() {
+                replayed = None;
+            }
+        }
+        Ok(verified)
+    }
+}
+
+/// Compares a replay with the snapshot `name` of the same entry.
+fn compare(mut replayed: Replica, snapshot: &Replica, name: &str) -> Result<(), BackupError> {
+    replayed.compare(name, &snapshot.digests())?;
+    let (mut ours, mut theirs) = (replayed.range(b"", b"\0"), snapshot.range(b"", b"\0"));
+    loop {
+        match (ours.next().transpose()?, theirs.next().transpose()?) {
+            (None, None) => return Ok(()),
+            (ours, theirs) if ours == theirs => {}
+            (ours, theirs) => {
+                let key = ours.into_iter().chain(theirs).map(|found| found.key).min();
+                let what = format!("at key {}", key.unwrap_or_default().escape_ascii());
+                return Err(Flaw::Differs(what).of(name).into());
+            }
+        }
+    }
+}

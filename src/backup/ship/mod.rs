@@ -1,0 +1,378 @@
+//! Writes a member's entries and snapshots to the store.
+//!
+//! Every member runs a [`Shipper`]. The leader's ships. A follower's reads the head of the history every few seconds, and
+//! frees the entries up to there. If writes wait and no head moves, it ships in the leader's place: the leader may be an
+//! etcd, or cut off from the store. It stops when another member wins a segment.
+//!
+//! Roles only avoid wasted work. All entries are committed, so any member's are right, and the conditional put decides.
+//!
+//! | file | does |
+//! | --- | --- |
+//! | `attach.rs` | finds this cluster's history, or begins one |
+//! | `segments.rs` | ships entries |
+//! | `upkeep.rs` | takes snapshots, merges and expires, beside the segments |
+//! | `snapshot.rs` | turns an engine's rows into parts |
+//! | `tap.rs` | takes the entries from the applier |
+
+mod attach;
+mod segments;
+mod snapshot;
+mod tap;
+mod upkeep;
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use quorate_core::backup::digest::StateDigests;
+use quorate_core::backup::layout::{HistoryId, Name};
+use quorate_core::backup::upkeep::{LastSnapshot, Thresholds};
+use quorate_core::backup::{Head, UnixMs};
+use quorate_telemetry::metrics::Metrics;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+pub use self::attach::{RESTORED_FILE, Restored};
+pub use self::snapshot::{SnapshotWriter, SpooledSnapshot};
+pub use self::tap::Tap;
+use crate::error::BackupError;
+use crate::frame::Encoder;
+use crate::keys::PublicKey;
+use crate::store::{Retrying, SharedStore, Store, StoreError};
+
+/// The shortest time between a follower's looks at the store.
+const POLL_MIN: Duration = Duration::from_secs(3);
+/// Bounds the rate of requests, whatever the store answers.
+const ROUND_MIN: Duration = Duration::from_millis(10);
+const FIRST_RETRY: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+/// A failure that lasts is logged so often.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A member's part in its cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Role {
+    Leader,
+    Follower,
+    /// Its data differs from the majority's.
+    Diverged,
+}
+
+/// The state after an entry, from which digests can be made.
+pub struct StateAt {
+    pub index: u64,
+    /// About the number of items that the digests read.
+    pub items: u64,
+    pub digests: Box<dyn FnOnce() -> StateDigests>,
+}
+
+/// What a shipper needs of its member.
+#[async_trait(?Send)]
+pub trait Source {
+    fn role(&self) -> Role;
+
+    fn now(&self) -> UnixMs;
+
+    /// A number that other members and other starts are unlikely to draw.
+    fn random(&self) -> u32;
+
+    /// The published state. The tap has its entry.
+    fn state(&self) -> StateAt;
+
+    /// Waits until this member has applied all that was committed before the call. False if no quorum confirms that.
+    async fn catch_up(&self) -> bool;
+
+    /// Lets `writer` read a state that has all entries which are applied now.
+    async fn snapshot(&self, writer: SnapshotWriter) -> Result<SpooledSnapshot, String>;
+
+    /// The cluster has a history, so [`Options::restored`] must not be used again.
+    fn forget_restore(&self);
+}
+
+/// The settings of a shipper.
+#[derive(Clone)]
+pub struct Options {
+    pub cluster: u64,
+    pub member: u64,
+    pub learners_max: u64,
+    pub interval: Duration,
+    pub retention: Option<Duration>,
+    pub key: Option<PublicKey>,
+    pub thresholds: Thresholds,
+    pub restored: Option<Restored>,
+}
+
+/// The history that this member knows to be its cluster's.
+#[derive(Clone)]
+struct Attached {
+    id: HistoryId,
+    head: Head,
+    snapshot: Option<LastSnapshot>,
+    /// When `head` was last known to be the head. `None` if it has to be read again.
+    confirmed: Option<Instant>,
+}
+
+/// Ships the backup of a member. Its loops share one thread, and hold no borrow across an `await`.
+pub struct Shipper {
+    source: Box<dyn Source>,
+    tap: Arc<Tap>,
+    store: SharedStore,
+    retrying: Retrying,
+    options: Options,
+    metrics: &'static Metrics,
+    started: UnixMs,
+    attached: RefCell<Option<Attached>>,
+    /// Whether this member ships, as the leader or in its place.
+    is_shipping: Cell<bool>,
+    /// Whether the store has refused to overwrite an object.
+    is_probed: Cell<bool>,
+    /// A snapshot waits until the history has this entry.
+    wanted_index: Cell<u64>,
+    /// The time of the oldest write that has left the backlog for a history without a snapshot.
+    unprotected_since: Cell<Option<UnixMs>>,
+    /// When a segment has had digests last.
+    digested: Cell<Option<Instant>>,
+    /// Signals each change of `attached`, `is_shipping` and `is_probed`.
+    changed: watch::Sender<()>,
+    /// Held for a round, because a stop makes rounds of its own.
+    round: Mutex<()>,
+}
+
+/// What the main loop remembers between its rounds.
+struct Rounds {
+    /// Whether this member ships although it does not lead.
+    stands_in: bool,
+    polled: Instant,
+    /// The heads at the last poll, unless it has failed.
+    heads: Option<Vec<(HistoryId, Head)>>,
+}
+
+impl Shipper {
+    pub fn new(
+        source: Box<dyn Source>,
+        tap: Arc<Tap>,
+        store: SharedStore,
+        options: Options,
+    ) -> Self {
+        Shipper {
+            started: source.now(),
+            source,
+            tap,
+            retrying: Retrying(store.clone()),
+            store,
+            options,
+            metrics: Metrics::global(),
+            attached: RefCell::new(None),
+            is_shipping: Cell::new(false),
+            is_probed: Cell::new(false),
+            wanted_index: Cell::new(0),
+            unprotected_since: Cell::new(None),
+            digested: Cell::new(None),
+            changed: watch::Sender::new(()),
+            round: Mutex::new(()),
+        }
+    }
+
+    /// Ships for as long as it is polled.
+    pub async fn run(&self) {
+        self.metrics.backup_enabled.set(1.0);
+        tokio::join!(biased; self.run_rounds(), self.run_upkeep(), self.run_gauges());
+    }
+
+    /// Ships what waits, before the member stops. No history begins for that: its snapshot would come too late.
+    pub async fn flush(&self) {
+        let _round = self.round.lock().await;
+        while self.tap.backlog().is_due() && self.source.role() != Role::Diverged {
+            let shipped = match self.is_attached().await {
+                Ok(true) if self.can_continue() => self.ship_segment().await.map(drop),
+                Ok(_) => return,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = shipped {
+                return tracing::warn!(%error, "cannot ship the last writes to the backup");
+            }
+        }
+    }
+
+    async fn run_rounds(&self) {
+        let mut rounds = Rounds { stands_in: false, polled: Instant::now(), heads: None };
+        let (mut failures, mut retry) = (Failures::new("ship to the backup"), FIRST_RETRY);
+        loop {
+            // Retention goes on while the cluster is idle, so a leader has to know that it leads.
+            timeout(self.expiry_interval(), self.tap.wait(|| self.has_work())).await.ok();
+            let began = Instant::now();
+            match self.one_round(&mut rounds).await {
+                Ok(has_more) => {
+                    failures.end();
+                    retry = FIRST_RETRY;
+                    let pause = if has_more { ROUND_MIN } else { self.options.interval };
+                    sleep_until(began + pause).await;
+                }
+                Err(error) => {
+                    failures.add(&error);
+                    sleep(retry).await;
+                    retry = (2 * retry).min(RETRY_MAX);
+                }
+            }
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        let head = self.attached().map_or(0, |attached| attached.head.entry.index);
+        self.tap.backlog().is_due()
+            || self.unprotected_since.get().is_some()
+            || self.wanted_index.get() > head
+    }
+
+    /// Answers whether the next round should follow at once.
+    async fn one_round(&self, rounds: &mut Rounds) -> Result<bool, BackupError> {
+        let _round = self.round.lock().await;
+        let role = self.source.role();
+        rounds.stands_in &= role == Role::Follower;
+        self.set_shipping(role == Role::Leader || rounds.stands_in);
+        let poll = POLL_MIN.max(3 * self.options.interval);
+        if !self.is_shipping.get() {
+            if rounds.polled.elapsed() < poll {
+                return Ok(false);
+            }
+            rounds.polled = Instant::now();
+            rounds.stands_in = self.poll(&mut rounds.heads, poll).await? && role == Role::Follower;
+            if rounds.stands_in {
+                tracing::info!("the leader does not ship the backup, so this member does");
+            }
+            return Ok(rounds.stands_in);
+        }
+        rounds.heads = None;
+        if rounds.stands_in && rounds.polled.elapsed() >= 10 * poll {
+            rounds.polled = Instant::now();
+            if self.yield_to_twin().await? {
+                rounds.stands_in = false;
+                return Ok(false);
+            }
+        }
+        if !self.attach_to_ship().await? {
+            return Ok(false);
+        }
+        let shipped = self.ship_segment().await?;
+        rounds.stands_in &= shipped != segments::Shipped::ByAnother;
+        Ok(shipped != segments::Shipped::All)
+    }
+
+    /// A follower's look at the store. Answers whether the backup stands still while writes wait.
+    async fn poll(
+        &self,
+        seen: &mut Option<Vec<(HistoryId, Head)>>,
+        patience: Duration,
+    ) -> Result<bool, BackupError> {
+        let before = seen.take();
+        let is_overdue = || {
+            let oldest = self.tap.backlog().oldest_write();
+            // A clock that was set back must not hide a write.
+            let age = oldest.map(|time| self.source.now().abs_diff(time));
+            age.is_some_and(|age| u128::from(age) >= patience.as_millis())
+        };
+        if self.follow_head().await? && !is_overdue() && self.unprotected_since.get().is_none() {
+            return Ok(false);
+        }
+        let candidates = self.candidates().await?;
+        self.attach_to_best(&candidates).await?;
+        *seen = Some(candidates.into_iter().map(|found| (found.id, found.head)).collect());
+        Ok(*seen == before && is_overdue())
+    }
+
+    fn set_shipping(&self, is_shipping: bool) {
+        if self.is_shipping.replace(is_shipping) != is_shipping {
+            self.metrics.backup_shipping.set(f64::from(u8::from(is_shipping)));
+            self.update(|attached| attached.confirmed = None);
+        }
+    }
+
+    fn attached(&self) -> Option<Attached> {
+        self.attached.borrow().clone()
+    }
+
+    /// Changes what is known of the history, and frees the entries that it has.
+    fn update(&self, change: impl FnOnce(&mut Attached)) {
+        if let Some(attached) = &mut *self.attached.borrow_mut() {
+            change(attached);
+            let mut backlog = self.tap.backlog();
+            let oldest = backlog.oldest_write();
+            let shipped = backlog.release(attached.head.entry.index);
+            drop(backlog);
+            drop(shipped);
+            let since = self.unprotected_since.get().or(oldest).or(Some(attached.head.time));
+            self.unprotected_since.set(since.filter(|_| attached.snapshot.is_none()));
+            if let Some(snapshot) = attached.snapshot {
+                self.metrics.backup_last_snapshot.set(snapshot.name.point.time as f64 / 1000.0);
+            }
+        }
+        self.set_gauges();
+        self.changed.send_replace(());
+    }
+
+    /// The gauges have a loop of their own, because the others may wait for the store.
+    async fn run_gauges(&self) {
+        loop {
+            self.tap.wait(|| self.has_work()).await;
+            self.set_gauges();
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    fn set_gauges(&self) {
+        let backlog = self.tap.backlog();
+        let (oldest, bytes) = (backlog.oldest_write(), backlog.bytes());
+        drop(backlog);
+        let oldest = self.unprotected_since.get().or(oldest);
+        let age = oldest.map_or(0, |time| self.source.now().abs_diff(time));
+        self.metrics.backup_unshipped_age.set(age as f64 / 1000.0);
+        self.metrics.backup_backlog.set(bytes as f64);
+    }
+
+    fn encoder(&self, history: &HistoryId) -> Encoder {
+        Encoder { history: history.clone(), key: self.options.key.clone() }
+    }
+
+    async fn create(
+        &self,
+        store: &dyn Store,
+        history: &HistoryId,
+        name: Name,
+        object: impl Into<Bytes>,
+    ) -> Result<bool, StoreError> {
+        let object = object.into();
+        let bytes = object.len() as u64;
+        let created = store.create(&name.of(history), object).await?;
+        self.metrics.backup_uploaded.increment(if created { bytes } else { 0 });
+        Ok(created)
+    }
+}
+
+/// Counts the failures of a duty, and logs them without a flood.
+struct Failures {
+    duty: &'static str,
+    logged: Option<Instant>,
+    is_failing: bool,
+}
+
+impl Failures {
+    fn new(duty: &'static str) -> Self {
+        Failures { duty, logged: None, is_failing: false }
+    }
+
+    fn add(&mut self, error: &BackupError) {
+        Metrics::global().backup_failures.increment(1);
+        if self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
+            (self.logged, self.is_failing) = (Some(Instant::now()), true);
+            tracing::warn!(%error, "cannot {}; trying again", self.duty);
+        }
+    }
+
+    fn end(&mut self) {
+        if std::mem::take(&mut self.is_failing) {
+            tracing::info!("can {} again", self.duty);
+        }
+    }
+}

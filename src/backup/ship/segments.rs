@@ -1,0 +1,96 @@
+//! Ships the next entries as a segment.
+
+use std::time::Duration;
+
+use prost::Message;
+use quorate_core::backup::Head;
+use quorate_core::backup::digest::StateDigests;
+use quorate_core::backup::layout::{LogName, Name};
+use tokio::time::Instant;
+
+use super::{Shipper, StateAt};
+use crate::catalog::if_sound;
+use crate::error::BackupError;
+use crate::frame::{Content, Segment};
+use crate::payload::{Entries, Entry};
+
+/// Digests take some 0.1 us for an item, so they get a thousandth of a CPU.
+const DIGEST_PAUSE_PER_ITEM_US: u64 = 100;
+
+/// The result of a try.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Shipped {
+    All,
+    /// More waits, or the head has to be read again.
+    Part,
+    /// Another member was first.
+    ByAnother,
+}
+
+impl Shipper {
+    /// Continues the attached history, if anything is due.
+    pub(super) async fn ship_segment(&self) -> Result<Shipped, BackupError> {
+        let attached = self.attached().expect("the caller has attached");
+        let (id, before) = (&attached.id, attached.head);
+        let (state, limit) = (self.source.state(), self.options.thresholds.object_bytes);
+        let entries = {
+            let backlog = self.tap.backlog();
+            if !backlog.is_due() && self.wanted_index.get() <= before.entry.index {
+                return Ok(Shipped::All);
+            }
+            backlog.between(before.entry.index, state.index, limit).unwrap_or_default()
+        };
+        let Some(last) = entries.last() else {
+            // They are about to be published, or the bound has just pushed them out.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            return Ok(Shipped::Part);
+        };
+        let cost: usize = entries.iter().map(|applied| applied.cost()).sum();
+        let log_bytes = before.log_bytes.saturating_add(cost as u64);
+        let head = Head { entry: last.id(), revision: last.revision, time: last.time, log_bytes };
+        let is_all = head.entry.index == state.index;
+        let payload = Entries {
+            entries: entries.iter().map(Entry::of).collect(),
+            digests: if is_all { self.digests(state) } else { StateDigests::new() },
+            learners_max: self.options.learners_max,
+        };
+        let segment = Segment { member: self.options.member, after: before.entry, head };
+        let object = self.encoder(id).frame(Content::Segment(segment), &payload.encode_to_vec());
+        drop((entries, payload));
+
+        // If the reply is lost, the next try finds the name taken, and reads what has arrived.
+        let name = LogName::segment(before.entry.index + 1);
+        if !self.create(&*self.store, id, Name::Log(name), object).await? {
+            self.update(|attached| attached.confirmed = None);
+            let winner = if_sound(self.history(id).last_segment(name).await)?;
+            return Ok(match winner {
+                Some(winner) if winner.member != self.options.member => Shipped::ByAnother,
+                _ => Shipped::Part,
+            });
+        }
+        // During a pause, others may have shipped and merged so much that the name was free again.
+        let is_recent = attached.confirmed.is_some_and(|at| at.elapsed() < self.trusted_pause());
+        if !is_recent {
+            self.update(|attached| attached.confirmed = None);
+            if self.history(id).newest_segment().await? != Some(name) {
+                return Ok(Shipped::Part);
+            }
+        }
+        self.update(|attached| (attached.head, attached.confirmed) = (head, Some(Instant::now())));
+        Ok(if is_all { Shipped::All } else { Shipped::Part })
+    }
+
+    /// The time for which a segment keeps its name, unless a member catches up on a long backlog.
+    fn trusted_pause(&self) -> Duration {
+        self.options.interval * (self.options.thresholds.merge_objects as u32 / 2)
+    }
+
+    fn digests(&self, state: StateAt) -> StateDigests {
+        let pause = Duration::from_micros(state.items.saturating_mul(DIGEST_PAUSE_PER_ITEM_US));
+        if self.digested.get().is_some_and(|at| at.elapsed() < pause) {
+            return StateDigests::new();
+        }
+        self.digested.set(Some(Instant::now()));
+        (state.digests)()
+    }
+}

@@ -1,0 +1,174 @@
+//! Turns the rows of an engine into the parts of a snapshot. They wait in a temporary file, compressed and encrypted, so
+//! that a slow store keeps no view of the engine open.
+
+use std::fs::File;
+use std::io;
+use std::ops::{Bound, ControlFlow};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use engine_api::{Table, View};
+use engine_shared::deferred_delete::DeferredDelete;
+use quorate_core::backup::Point;
+use quorate_core::bbolt::WriteError;
+use quorate_storage::export::verify_read_back;
+use quorate_storage::spool;
+
+use crate::frame::{Content, Encoder, Manifest};
+use crate::payload::{Rows, V2_TABLE};
+
+/// The bytes of a payload before compression. A longer row makes it longer.
+const FRAME_BYTES: usize = 1 << 20;
+/// A smaller snapshot needs no file.
+const MEMORY_BYTES: u64 = 8 << 20;
+
+enum Part {
+    Memory(Bytes),
+    File { at: u64, bytes: usize, crc32c: u32 },
+}
+
+/// Takes the tables of an engine, and then the state of the v2 API.
+pub struct SnapshotWriter {
+    encoder: Encoder,
+    id: u32,
+    part_bytes: usize,
+    frames: u64,
+    /// Before compression.
+    bytes: u64,
+    part: Vec<u8>,
+    parts: Vec<Part>,
+    /// The size of all parts.
+    stored: u64,
+    file: Option<(File, u64)>,
+    dir: PathBuf,
+}
+
+impl SnapshotWriter {
+    pub(super) fn new(encoder: Encoder, id: u32, part_bytes: usize) -> Self {
+        let (frames, bytes, part, parts, stored, file, dir) = Default::default();
+        SnapshotWriter { encoder, id, part_bytes, frames, bytes, part, parts, stored, file, dir }
+    }
+
+    /// Reads all rows, as long as the snapshot `is_wanted`. `dir` takes the temporary file.
+    ///
+    /// # Errors
+    /// `Source` with the engine's error; `Io`, also if the file would fill the disk.
+    pub fn tables(
+        &mut self,
+        view: &dyn View,
+        dir: &Path,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Result<(), WriteError> {
+        dir.clone_into(&mut self.dir);
+        let mut rows = Vec::with_capacity(2 * FRAME_BYTES);
+        for table in Table::ALL {
+            let mut written = Ok(());
+            let scanned =
+                view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
+                    Rows::append(&mut rows, key, value);
+                    if rows.len() >= FRAME_BYTES.min(self.part_bytes) {
+                        written = match is_wanted() {
+                            true => self.frame(table.name(), &rows),
+                            false => Err(io::Error::other("the snapshot is no longer needed")),
+                        };
+                        rows.clear();
+                    }
+                    if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                });
+            let bucket = table.name().into();
+            scanned.map_err(|error| WriteError::Source { bucket, source: Box::new(error) })?;
+            written?;
+            if !rows.is_empty() {
+                self.frame(table.name(), &rows)?;
+                rows.clear();
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds `v2`, the JSON of the v2 API's state. `point`, `engine` and `ttl_min` go into the manifest.
+    ///
+    /// # Errors
+    /// Those of the temporary file.
+    pub fn finish(
+        mut self,
+        v2: &[u8],
+        point: Point,
+        engine: &str,
+        ttl_min: i64,
+    ) -> io::Result<SpooledSnapshot> {
+        v2.chunks(FRAME_BYTES).try_for_each(|piece| self.frame(V2_TABLE, piece))?;
+        if !self.part.is_empty() {
+            self.end_part()?;
+        }
+        let manifest = Manifest {
+            point,
+            id: self.id,
+            parts: self.parts.len() as u32,
+            frames: self.frames,
+            bytes: self.bytes,
+            log_bytes: 0,
+            engine: engine.to_owned(),
+            ttl_min,
+            key: self.encoder.key.as_ref().map(ToString::to_string),
+        };
+        Ok(SpooledSnapshot { manifest, writer: self })
+    }
+
+    fn frame(&mut self, table: &str, payload: &[u8]) -> io::Result<()> {
+        let content =
+            Content::Rows { snapshot: self.id, number: self.frames, table: table.to_owned() };
+        self.part.extend(self.encoder.frame(content, payload));
+        self.frames += 1;
+        self.bytes += payload.len() as u64;
+        if self.part.len() >= self.part_bytes { self.end_part() } else { Ok(()) }
+    }
+
+    fn end_part(&mut self) -> io::Result<()> {
+        let part = std::mem::take(&mut self.part);
+        self.stored += part.len() as u64;
+        if self.stored <= MEMORY_BYTES {
+            self.parts.push(Part::Memory(part.into()));
+            return Ok(());
+        }
+        let in_dir = |error: io::Error| {
+            io::Error::new(error.kind(), format!("snapshot in {}: {error}", self.dir.display()))
+        };
+        let (file, end) = match &mut self.file {
+            Some(open) => open,
+            none => none.insert((tempfile::tempfile_in(&self.dir).map_err(in_dir)?, 0)),
+        };
+        spool::append(file, *end, &part, &self.dir).map_err(in_dir)?;
+        self.parts.push(Part::File { at: *end, bytes: part.len(), crc32c: crc32c::crc32c(&part) });
+        *end += part.len() as u64;
+        Ok(())
+    }
+}
+
+impl Drop for SnapshotWriter {
+    fn drop(&mut self) {
+        drop(self.file.take().map(|(file, _)| DeferredDelete::new(file)));
+    }
+}
+
+/// A snapshot that waits for its upload.
+pub struct SpooledSnapshot {
+    pub(super) manifest: Manifest,
+    writer: SnapshotWriter,
+}
+
+impl SpooledSnapshot {
+    pub(super) fn part(&self, number: u32) -> io::Result<Bytes> {
+        match self.writer.parts[number as usize] {
+            Part::Memory(ref part) => Ok(part.clone()),
+            Part::File { at, bytes, crc32c } => {
+                let (file, _) = self.writer.file.as_ref().expect("the part was written to it");
+                let mut part = vec![0; bytes];
+                file.read_exact_at(&mut part, at)?;
+                verify_read_back(crc32c, crc32c::crc32c(&part))?;
+                Ok(part.into())
+            }
+        }
+    }
+}

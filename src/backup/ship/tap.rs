@@ -1,0 +1,57 @@
+//! The backlog between the applier and the shipper.
+//!
+//! It is shared instead of sent. So the bound holds while the shipper waits for the store, and a busy applier wakes no
+//! thread.
+
+use parking_lot::{Mutex, MutexGuard};
+use quorate_core::apply::StateMachine;
+use quorate_core::backup::UnixMs;
+use quorate_core::backup::backlog::{AppliedEntry, Backlog};
+use tokio::sync::Notify;
+
+pub struct Tap {
+    backlog: Mutex<Backlog>,
+    /// Wakes an idle shipper.
+    stirred: Notify,
+}
+
+impl Tap {
+    pub fn new(backlog: Backlog) -> Self {
+        Tap { backlog: Mutex::new(backlog), stirred: Notify::new() }
+    }
+
+    /// Takes the entries that were applied just now, before their state is published.
+    pub fn push(&self, entries: Vec<AppliedEntry>) {
+        let summary = |backlog: &Backlog| (backlog.is_due(), backlog.newest().entry.term);
+        let mut backlog = self.backlog();
+        let before = summary(&backlog);
+        entries.into_iter().for_each(|applied| backlog.push(applied));
+        let is_news = summary(&backlog) != before;
+        drop(backlog);
+        if is_news {
+            self.wake();
+        }
+    }
+
+    /// A snapshot of the leader has replaced the state. The entries before it are the other members' to ship.
+    pub fn replaced(&self, machine: &StateMachine, now: UnixMs) {
+        let mut backlog = self.backlog();
+        *backlog = Backlog::new(machine, backlog.bytes_max(), now);
+    }
+
+    pub(super) fn backlog(&self) -> MutexGuard<'_, Backlog> {
+        self.backlog.lock()
+    }
+
+    pub(super) fn wake(&self) {
+        self.stirred.notify_waiters();
+    }
+
+    /// Returns if there is work, or a new term: the member's role may have changed.
+    pub(super) async fn wait(&self, has_work: impl Fn() -> bool) {
+        let stirred = self.stirred.notified();
+        if !has_work() {
+            stirred.await;
+        }
+    }
+}

@@ -1,0 +1,313 @@
+//! Takes snapshots, merges segments and deletes what has expired. Segments never wait for any of this.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use quorate_core::backup::layout::{HistoryId, LOG, LogName, MERGED, Name, SnapshotName};
+use quorate_core::backup::upkeep::{Inventory, LastSnapshot, expired_histories};
+use quorate_core::backup::{EntryId, UnixMs};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Attached, Failures, Shipper, SnapshotWriter};
+use crate::catalog::{self, History};
+use crate::error::{BackupError, Flaw};
+use crate::frame::{Content, Manifest};
+use crate::store::Store;
+
+const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+const FIRST_RETRY: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+/// A merge reads so many objects at once.
+const READS: usize = 4;
+
+/// What upkeep remembers about a history while this member ships it.
+struct Upkeep {
+    id: HistoryId,
+    /// Whether the newest snapshot was looked up. Another member may have taken it.
+    knows_snapshot: bool,
+    expire_at: Instant,
+    merge_at: Instant,
+    snapshot_at: Instant,
+    /// The pause after the next failed snapshot.
+    retry: Duration,
+    /// Objects that a merge has found bad.
+    damaged: BTreeSet<LogName>,
+    /// So many of them lie before a snapshot, so that the newest state can be restored without them.
+    bypassed: usize,
+}
+
+impl Shipper {
+    fn retention_ms(&self) -> Option<UnixMs> {
+        self.options.retention.map(|kept| kept.as_millis().try_into().unwrap_or(UnixMs::MAX))
+    }
+
+    pub(super) fn expiry_interval(&self) -> Duration {
+        let interval = self.options.retention.map(|retention| retention / 4);
+        interval.unwrap_or(EXPIRY_INTERVAL_MAX).min(EXPIRY_INTERVAL_MAX)
+    }
+
+    /// The history that this member ships, if it is `id`.
+    fn shipping(&self, id: &HistoryId) -> Option<Attached> {
+        self.attached().filter(|attached| self.is_shipping.get() && attached.id == *id)
+    }
+
+    pub(super) async fn run_upkeep(&self) {
+        let mut changed = self.changed.subscribe();
+        let mut failures = [
+            Failures::new("delete expired objects of the backup"),
+            Failures::new("take a snapshot for the backup"),
+            Failures::new("merge segments of the backup"),
+        ];
+        let mut upkeep: Option<Upkeep> = None;
+        loop {
+            let now = Instant::now();
+            let is_ready = self.is_shipping.get() && self.is_probed.get();
+            let Some(Attached { id, .. }) = self.attached().filter(|_| is_ready) else {
+                upkeep = None;
+                changed.changed().await.expect("the shipper has the sender");
+                continue;
+            };
+            upkeep.take_if(|upkeep| upkeep.id != id);
+            let upkeep = upkeep.get_or_insert_with(|| Upkeep {
+                id,
+                knows_snapshot: false,
+                expire_at: now + self.merge_interval().min(self.expiry_interval()),
+                merge_at: now + self.merge_interval(),
+                snapshot_at: now,
+                retry: FIRST_RETRY,
+                damaged: BTreeSet::new(),
+                bypassed: 0,
+            });
+            // Deletions come first: the store may be full.
+            let results = [
+                self.expire_if_due(upkeep).await,
+                self.snapshot_if_due(upkeep).await,
+                self.merge_if_due(upkeep).await,
+            ];
+            for (result, failures) in results.iter().zip(&mut failures) {
+                match result {
+                    Ok(true) => failures.end(),
+                    Ok(false) => {}
+                    Err(error) => failures.add(error),
+                }
+            }
+            let is_owed = upkeep.snapshot_at > now || upkeep.damaged.len() > upkeep.bypassed;
+            let retry = Some(upkeep.snapshot_at).filter(|_| is_owed);
+            let next = retry.unwrap_or(upkeep.expire_at).min(upkeep.expire_at);
+            timeout_at(next, changed.changed()).await.ok();
+        }
+    }
+
+    fn merge_interval(&self) -> Duration {
+        self.options.interval * self.options.thresholds.merge_objects as u32 / 2
+    }
+
+    /// Each of the three duties answers whether it has run.
+    async fn snapshot_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
+        let began = Instant::now();
+        if began < upkeep.snapshot_at {
+            return Ok(false);
+        }
+        let taken = async {
+            if !upkeep.knows_snapshot {
+                let snapshot = self.last_snapshot(&upkeep.id).await?;
+                self.note_snapshot(&upkeep.id, snapshot);
+                upkeep.knows_snapshot = true;
+            }
+            let Some(Attached { head, snapshot, .. }) = self.shipping(&upkeep.id) else {
+                return Ok(false);
+            };
+            let is_outdated = |last: LastSnapshot| {
+                last.is_outdated(&head, self.retention_ms(), self.options.thresholds)
+            };
+            if upkeep.damaged.len() == upkeep.bypassed && !snapshot.is_none_or(is_outdated) {
+                return Ok(false);
+            }
+            let is_taken = self.take_snapshot(&upkeep.id).await?;
+            upkeep.bypassed = upkeep.damaged.len();
+            Ok(is_taken)
+        };
+        let taken = taken.await;
+        upkeep.retry = match taken {
+            Ok(_) => FIRST_RETRY,
+            Err(_) => {
+                upkeep.snapshot_at = Instant::now() + upkeep.retry;
+                (2 * upkeep.retry).min(RETRY_MAX)
+            }
+        };
+        taken
+    }
+
+    fn note_snapshot(&self, id: &HistoryId, snapshot: Option<LastSnapshot>) {
+        if self.attached().is_some_and(|attached| attached.id == *id) {
+            self.update(|attached| attached.snapshot = snapshot);
+            self.tap.wake();
+        }
+    }
+
+    /// Answers false if this member has ceased to ship the history meanwhile.
+    async fn take_snapshot(&self, id: &HistoryId) -> Result<bool, BackupError> {
+        let (began, encoder) = (Instant::now(), self.encoder(id));
+        let Some(Attached { head, .. }) = self.shipping(id) else { return Ok(false) };
+        let part_bytes = self.options.thresholds.object_bytes;
+        let writer = SnapshotWriter::new(encoder.clone(), self.source.random(), part_bytes);
+        let spooled = self.source.snapshot(writer).await.map_err(BackupError::Refused)?;
+        let manifest = Manifest { log_bytes: head.log_bytes, ..spooled.manifest.clone() };
+        let name = SnapshotName { point: manifest.point, id: manifest.id };
+
+        // Another cluster may win the history at any entry that it does not have yet. This state would then be none of
+        // that history.
+        self.wanted_index.set(name.point.index);
+        self.tap.wake();
+        let mut changed = self.changed.subscribe();
+        while self.shipping(id).is_some_and(|it| it.head.entry.index < name.point.index) {
+            changed.changed().await.expect("the shipper has the sender");
+        }
+        self.wanted_index.set(0);
+
+        for number in 0..manifest.parts {
+            if self.shipping(id).is_none() {
+                let parts: Vec<Name> = (0..number).map(|number| name.part(number)).collect();
+                return self.delete(id, &parts).await.map(|()| false);
+            }
+            let part = spooled.part(number).map_err(|error| {
+                BackupError::Refused(format!("cannot read the snapshot's temporary file: {error}"))
+            })?;
+            if let Err(error) = self.create(&self.retrying, id, name.part(number), part).await {
+                // They would take the room that the next try needs. If they stay, they expire.
+                let parts: Vec<String> = (0..=number).map(|it| name.part(it).of(id)).collect();
+                self.store.delete(&parts).await.ok();
+                return Err(error.into());
+            }
+        }
+        let Manifest { bytes, log_bytes, .. } = manifest;
+        let object = encoder.header(Content::Snapshot(manifest));
+        self.create(&self.retrying, id, Name::Snapshot(name), object).await?;
+        self.note_snapshot(id, Some(LastSnapshot { name, bytes, log_bytes }));
+        let (revision, took) = (name.point.revision, began.elapsed());
+        tracing::info!(history = %id, revision, bytes, ?took, "saved a snapshot to the backup");
+        Ok(true)
+    }
+
+    async fn merge_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
+        if Instant::now() < upkeep.merge_at {
+            return Ok(false);
+        }
+        upkeep.merge_at = Instant::now() + self.merge_interval();
+        let history = History { store: &self.retrying, id: &upkeep.id };
+        let (mut inventory, _) = history.list(&["", LOG, MERGED]).await?;
+        if !self.is_intact(&upkeep.id, &inventory) {
+            return Ok(false);
+        }
+        let superseded: Vec<Name> = inventory.superseded.iter().map(|it| Name::Log(*it)).collect();
+        self.delete(&upkeep.id, &superseded).await?;
+        while let Some(run) = inventory.next_merge(&upkeep.damaged, self.options.thresholds)
+            && self.shipping(&upkeep.id).is_some()
+        {
+            let (merged, bytes) = self.merge(history, &run, &mut upkeep.damaged).await?;
+            let at = inventory.log.partition_point(|(name, _)| *name < run[0]);
+            inventory.log.splice(at..at + run.len(), [(merged, bytes)]);
+        }
+        Ok(true)
+    }
+
+    /// Joins objects as they are, and deletes them. A bad object joins `damaged`, which leads to a snapshot behind it.
+    async fn merge(
+        &self,
+        history: History<'_>,
+        run: &[LogName],
+        damaged: &mut BTreeSet<LogName>,
+    ) -> Result<(LogName, u64), BackupError> {
+        let id = history.id;
+        let mut objects =
+            stream::iter(run).map(|name| history.get(Name::Log(*name))).buffered(READS);
+        let (mut joined, mut end) = (Vec::new(), None::<EntryId>);
+        for name in run {
+            // If it is missing, another member has merged it.
+            let mut object = objects.next().await.expect("each name has a result")?;
+            let segments = catalog::segments(id, *name, object.clone()).inspect_err(|_| {
+                damaged.insert(*name);
+            })?;
+            for (segment, frame) in segments {
+                let bytes = object.split_to(frame.size());
+                match end {
+                    // Two members have merged it.
+                    Some(end) if segment.head.entry.index <= end.index && name.level > 0 => {
+                        continue;
+                    }
+                    Some(end) if segment.after != end => {
+                        damaged.insert(*name);
+                        let next = Name::Log(LogName::segment(end.index + 1));
+                        return Err(Flaw::Missing.of(&next.of(id)).into());
+                    }
+                    _ => joined.extend_from_slice(&bytes),
+                }
+                end = Some(segment.head.entry);
+            }
+        }
+        let last = end.expect("an object has a segment").index;
+        let merged = LogName { first: run[0].first, last, level: run[0].level + 1 };
+        let bytes = joined.len() as u64;
+        self.create(history.store, id, Name::Log(merged), joined).await?;
+        // The copy is about to be the only one.
+        history.last_segment(merged).await.inspect_err(|error| {
+            if matches!(error, BackupError::Object(_)) {
+                damaged.extend(run);
+            }
+        })?;
+        let sources: Vec<Name> = run.iter().map(|name| Name::Log(*name)).collect();
+        self.delete(id, &sources).await?;
+        Ok((merged, bytes))
+    }
+
+    /// If somebody has deleted the history, the next round begins a new one.
+    fn is_intact(&self, id: &HistoryId, inventory: &Inventory) -> bool {
+        if !inventory.has_origin && self.shipping(id).is_some() {
+            self.update(|attached| (attached.confirmed, attached.snapshot) = (None, None));
+            self.tap.wake();
+        }
+        inventory.has_origin
+    }
+
+    async fn expire_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
+        if Instant::now() < upkeep.expire_at {
+            return Ok(false);
+        }
+        upkeep.expire_at = Instant::now() + self.expiry_interval();
+        let (own, store) = (&upkeep.id, &self.retrying);
+        let (inventory, _) = History { store, id: own }.list_all().await?;
+        if !self.is_intact(own, &inventory) {
+            return Ok(false);
+        }
+        upkeep.knows_snapshot = false;
+        let Some(retention) = self.retention_ms() else { return Ok(true) };
+        let cutoff = self.source.now().saturating_sub(retention);
+        self.delete(own, &inventory.expired(cutoff)).await?;
+
+        let (mut spans, mut inventories) = (Vec::new(), Vec::new());
+        for id in catalog::histories(store).await? {
+            let history = History { store, id: &id };
+            let (inventory, _) = history.list_all().await?;
+            spans.extend(history.span(&inventory).await?);
+            inventories.push((id, inventory));
+        }
+        for span in expired_histories(&spans, own, cutoff) {
+            let found = inventories.iter().find(|(id, _)| *id == span.id);
+            self.delete(&span.id, &found.expect("a span has an inventory").1.content()).await?;
+            self.delete(&span.id, &[Name::Origin]).await?;
+            tracing::info!(history = %span.id, "deleted an expired history of the backup");
+        }
+        Ok(true)
+    }
+
+    /// Deletes the snapshots among `names` before the others.
+    async fn delete(&self, id: &HistoryId, names: &[Name]) -> Result<(), BackupError> {
+        let is_snapshot = |name: &Name| matches!(name, Name::Snapshot(_));
+        for some in names.chunk_by(|a, b| is_snapshot(a) == is_snapshot(b)) {
+            let some: Vec<String> = some.iter().map(|name| name.of(id)).collect();
+            self.retrying.delete(&some).await?;
+        }
+        Ok(())
+    }
+}

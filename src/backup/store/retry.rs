@@ -1,0 +1,53 @@
+//! Repeats requests, for work that would lose much by a single failure: snapshots, merges and restores.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{Listing, SharedStore, Store, StoreError};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A request is repeated for so long, and at least [`TRIES_MIN`] times.
+const PATIENCE: Duration = Duration::from_secs(10);
+const TRIES_MIN: u32 = 3;
+
+/// After a lost reply, `create` answers false for the caller's own object.
+pub struct Retrying(pub SharedStore);
+
+async fn retry<T, F>(request: impl Fn() -> F) -> Result<T, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    let (began, mut pause, mut tries) = (Instant::now(), FIRST_PAUSE, 1);
+    loop {
+        match request().await {
+            Err(error)
+                if error.is_transient && (tries < TRIES_MIN || began.elapsed() < PATIENCE) => {}
+            result => return result,
+        }
+        tokio::time::sleep(pause).await;
+        (pause, tries) = ((2 * pause).min(PAUSE_MAX), tries + 1);
+    }
+}
+
+#[async_trait]
+impl Store for Retrying {
+    async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+        retry(|| self.0.create(name, object.clone())).await
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        retry(|| self.0.get(name)).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
+        retry(|| self.0.list(folder)).await
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        retry(|| self.0.delete(names)).await
+    }
+}
