@@ -19,6 +19,7 @@ pub mod status;
 pub mod tls;
 
 pub use engine_built_in as engines;
+pub use quorate_backup as backup;
 pub use quorate_config as config;
 pub use quorate_core as core;
 pub use quorate_storage as storage;

@@ -12,6 +12,7 @@ use super::ports::{self, PortServices};
 use super::serve::Daemon;
 use super::start::Process;
 use crate::access::Access;
+use crate::actors::backup::Destination;
 use crate::actors::exit::Exit;
 use crate::actors::peer_messages;
 use crate::actors::raft::{EndQuarantine, RaftActor};
@@ -47,6 +48,7 @@ pub(super) fn launch(
     process: Process,
     opened: OpenedMember,
     tokens: Arc<Tokens>,
+    backup: Option<Destination>,
 ) -> Result<Daemon, StartError> {
     let OpenedMember { member_storage, mut found, node, shared, exits, peers, initial_member } =
         opened;
@@ -72,8 +74,9 @@ pub(super) fn launch(
         tokens,
         index_changes: CHANGES_MIN,
         watch_responses: HubOptions::default().stream_capacity,
+        backup,
     };
-    let StartedMember { access, actors, wal } =
+    let StartedMember { access, actors, wal, backup } =
         assembly::start(config, member_storage, found, node, parts, &mut arbiters);
     let checks = assembly::Checks {
         member: access.member.clone(),
@@ -127,6 +130,7 @@ pub(super) fn launch(
         checks,
         witness,
         wal,
+        backup,
         exits,
         services,
         client_ports,

@@ -15,6 +15,7 @@ use super::start::Process;
 use super::systemd::notify_ready;
 use super::{ExitReason, report};
 use crate::actors::applier::SaveIndex;
+use crate::actors::backup::{BackupShipper, ShipRest};
 use crate::actors::exit::Reason;
 use crate::actors::integrity::Peers;
 use crate::actors::raft::{DropWaiters, SaveCommit};
@@ -39,6 +40,9 @@ const LATE_FINDING: Duration = Duration::from_millis(100);
 /// How long a member that stops waits for the collector of its spans.
 const LAST_SPANS: Duration = Duration::from_secs(2);
 
+/// How long a member that stops waits for the store of its backup.
+const LAST_SEGMENT: Duration = Duration::from_secs(2);
+
 /// A started member.
 pub(super) struct Daemon {
     pub(super) process: Process,
@@ -50,6 +54,7 @@ pub(super) struct Daemon {
     pub(super) checks: assembly::Checks,
     pub(super) witness: Arc<Witness>,
     pub(super) wal: Addr<WalWriter>,
+    pub(super) backup: Option<Addr<BackupShipper>>,
     /// Receives the reasons for which parts of the member cannot go on.
     pub(super) exits: mpsc::UnboundedReceiver<Reason>,
     /// The services of each socket, until it accepts.
@@ -221,6 +226,11 @@ impl Daemon {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         self.member.hand_over().await;
+        if let Some(backup) = &self.backup
+            && tokio::time::timeout(LAST_SEGMENT, backup.send(ShipRest)).await.is_err()
+        {
+            tracing::warn!("the store of the backup has not taken the last writes in time");
+        }
         self.witness.finish(&self.checks.dialer).await;
         if let Some(tracer) = self.member.tracer() {
             // While the log is open: raft would take a closed log for a disk that does not answer.

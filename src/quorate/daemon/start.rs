@@ -16,6 +16,7 @@ use super::restart::Restart;
 use super::serve::Daemon;
 use super::standby::Standby;
 use super::{crash, directory, launch, memory, reexec, report};
+use crate::actors::backup::Destination;
 use crate::actors::shared;
 use crate::api::listener::{ListenerServices, Workers};
 use crate::auth::token::{SystemClock, Tokens};
@@ -65,6 +66,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     config.cluster.force_new &= inherited.execs == 0;
     let config = prepare(&config)?;
     let tokens = tokens(&config)?;
+    let backup = Destination::of(&config).map_err(StartError::Refused)?;
     let mut finding = inherited.finding.take();
     let mut process = Process::new(config, inherited).await?;
     let marks = Marks::new(process.disk.clone(), &process.config.member.data_dir);
@@ -76,7 +78,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
             process.repair(finding).await?;
         }
         finding = match open::open(&mut process).await {
-            Ok(opened) => return launch::launch(process, opened, tokens),
+            Ok(opened) => return launch::launch(process, opened, tokens, backup),
             Err(error) => Some(error.finding().ok_or(error)?),
         };
     }

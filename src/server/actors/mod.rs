@@ -24,6 +24,8 @@
 //! applier ── Installed ──► snapshotter      daemon ── EndQuarantine, SaveCommit ──► raft
 //! peer ── Flush (by way of snapshot_export.rs) ──► applier      daemon ── SaveIndex ──► applier
 //! transport ── Renewals, GetTimeToLive ──► lease      transport ── Open, StreamRequest, Delivered ──► watch
+//! applier ══ applied entries (a bounded backlog, see quorate_backup::ship::Tap) ══► backup ◄── ShipRest ── daemon
+//! backup ── Flush ──► applier      backup ── Requests (read index) ──► raft
 //! applier ══ TokenSink (a call, not a message): logins and revoked tokens ══► auth/token
 //! ```
 //!
@@ -57,6 +59,7 @@
 //! Messages whose number follows from these bounds are sent with `do_send`, which never waits. No other messages are.
 
 pub mod applier;
+pub mod backup;
 pub mod committer;
 pub mod compactor;
 pub mod damage;

@@ -1,4 +1,4 @@
-//! Takes a snapshot for another member while entries are applied.
+//! Takes a snapshot for another member or for the backup while entries are applied.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use engine_api::EngineError;
 use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
-use crate::actors::shared::Shared;
+use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::spawn::blocking;
 use crate::storage::export::{ExportError, ExportedSnapshot, write_in};
 
@@ -25,6 +25,25 @@ pub async fn export(
     applier: &Addr<Applier>,
     dir: &Path,
 ) -> Result<ExportedSnapshot, ExportError> {
+    let dir = dir.to_path_buf();
+    with_flushed(shared, applier, move |shared, now, is_wanted| {
+        write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir, is_wanted)
+    })
+    .await
+}
+
+/// Lets `write` read the engine on a thread that may block, once the engine has all applied entries. It should give up
+/// when its last argument answers false.
+///
+/// # Errors
+/// [`ExportError`]. Damage stops the member.
+pub async fn with_flushed<T: Send + 'static>(
+    shared: &Arc<Shared>,
+    applier: &Addr<Applier>,
+    write: impl FnOnce(&Shared, &PublishedState, &dyn Fn() -> bool) -> Result<T, ExportError>
+    + Send
+    + 'static,
+) -> Result<T, ExportError> {
     // With a copy of this member's data, the wrong side could become the majority.
     if shared.diverged.load(Ordering::Acquire) {
         shared.snapshot_refused.notify_waiters();
@@ -35,15 +54,11 @@ pub async fn export(
     let (reply, flushed) = oneshot::channel();
     applier.do_send(Flush(reply));
     flushed.await.map_err(|_| ExportError::Stopped)?;
-    let (shared, dir) = (shared.clone(), dir.to_path_buf());
+    let shared = shared.clone();
     // The receiver is dropped with this future, which ends the work.
     let (wanted, _receiver) = oneshot::channel::<()>();
     let gathered = blocking(move || {
-        let now = shared.published.load_full();
-        let written =
-            write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir, &|| {
-                !wanted.is_closed()
-            });
+        let written = write(&shared, &shared.published.load_full(), &|| !wanted.is_closed());
         match &written {
             Ok(_) if shared.exit.failed() => return Err(ExportError::Stopped),
             Ok(_) => {}

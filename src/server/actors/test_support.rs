@@ -204,6 +204,7 @@ impl Rig {
             installer,
             peers: probe.clone().recipient(),
             tokens: Arc::new(NoTokens),
+            backup: None,
             exit: exit.clone(),
         };
         let options = applier::Options {

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_proto::raftpb;
 
 use super::{MemberStorage, RecoveredMember};
 use crate::access::Access;
 use crate::actors::applier::{self, Applier};
+use crate::actors::backup::{self, BackupShipper};
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::Exit;
@@ -21,9 +23,11 @@ use crate::actors::spawn::{Mailbox, Thread, Threads};
 use crate::actors::wal_writer::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::auth::token::Tokens;
+use crate::backup::ship::Tap;
 use crate::config::{Config, Gate, Retention};
 use crate::core::apply::StateMachine;
 use crate::core::autocompact::{self, AutoCompaction};
+use crate::core::backup::backlog::Backlog;
 use crate::core::lease::LessorOptions;
 use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::raft::Node;
@@ -63,6 +67,8 @@ pub struct Dependencies {
     pub index_changes: u64,
     /// The responses that a watch stream may have in flight.
     pub watch_responses: usize,
+    /// `None` without `--backup-to`.
+    pub backup: Option<backup::Destination>,
 }
 
 pub struct StartedMember {
@@ -71,6 +77,7 @@ pub struct StartedMember {
     /// The addresses for parts that are wired to the member later.
     pub actors: Actors,
     pub wal: Addr<WalWriter>,
+    pub backup: Option<Addr<BackupShipper>>,
 }
 
 /// Starts the actors of a member.
@@ -86,10 +93,11 @@ pub fn start(
     let to = mailboxes.addresses();
     let member = member(config, &parts, &to);
     let access = Access::new(member, parts.tokens.clone(), config.auth.bcrypt_cost);
-    let started = StartedMember { access, actors: to.actors(), wal: to.wal.clone() };
+    let mut started =
+        StartedMember { access, actors: to.actors(), wal: to.wal.clone(), backup: None };
 
     let MemberStorage { disk, snapshots, installer, .. } = member_storage;
-    let RecoveredMember { log, recovered, machine, unfinished, saved_index, .. } = found;
+    let RecoveredMember { log, recovered, machine, unfinished, saved_index, log_tail, .. } = found;
     let Dependencies { shared, exit, peers, tokens, index_changes, .. } = parts;
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
@@ -100,7 +108,15 @@ pub fn start(
     mailboxes.raft.start_in(&*peers.thread, build.raft(node, peers.send));
     mailboxes.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
     mailboxes.committer.start_in(&*threads.thread("committer"), build.committer());
-    let applier = build.applier(machine, installer, peers.members, tokens);
+    let tap = parts.backup.map(|destination| {
+        let (tap, mailbox) = (build.tap(&machine, &log_tail), Mailbox::new(1));
+        started.backup = Some(mailbox.addr());
+        let member = started.access.member.clone();
+        let shipper = build.backup(destination, tap.clone(), member, disk.clone());
+        mailbox.start_in(&*threads.thread("backup"), shipper);
+        tap
+    });
+    let applier = build.applier(machine, installer, peers.members, tokens, tap);
     mailboxes.applier.start_in(&*threads.thread("applier"), applier);
     mailboxes
         .watch
@@ -261,6 +277,7 @@ impl ActorFactory<'_> {
         installer: Installer,
         peers: Recipient<peer_messages::Members>,
         tokens: Arc<Tokens>,
+        backup: Option<Arc<Tap>>,
     ) -> impl FnOnce() -> Applier + Send + use<> {
         let Addresses { raft, committer, leases, watch, compactor, snapshotter, .. } = &self.to;
         let deps = applier::Dependencies {
@@ -278,6 +295,7 @@ impl ActorFactory<'_> {
             installer,
             peers,
             tokens,
+            backup,
             exit: self.exit.clone(),
         };
         let Config { storage, raft, observe, .. } = self.config;
@@ -294,6 +312,35 @@ impl ActorFactory<'_> {
             saved_index: self.saved_index,
         };
         move || Applier::new(machine, deps, options)
+    }
+
+    fn tap(&self, machine: &StateMachine, log_tail: &[raftpb::Entry]) -> Arc<Tap> {
+        let bytes = match self.config.given.backup.backlog_bytes {
+            0 => self.config.memory_plan().total / 4,
+            bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
+        };
+        let backlog = Backlog::new(machine, bytes, self.shared.unix_ms());
+        Arc::new(Tap::new(backlog.with_log(log_tail)))
+    }
+
+    fn backup(
+        &self,
+        destination: backup::Destination,
+        tap: Arc<Tap>,
+        member: Arc<Member>,
+        disk: SharedDisk,
+    ) -> impl FnOnce() -> BackupShipper + Send + use<> {
+        let deps = backup::Dependencies {
+            shared: self.shared.clone(),
+            applier: self.to.applier.clone(),
+            read_index: Box::new(move || {
+                let member = member.clone();
+                Box::pin(async move { member.read_index().await.is_ok() })
+            }),
+            disk,
+        };
+        let config = self.config.clone();
+        move || BackupShipper::new(&config, destination, tap, deps)
     }
 
     fn watch(

@@ -64,6 +64,9 @@ impl Applier {
         self.snapshot_index = self.machine.applied();
         self.snapshot_wanted = false;
         self.saving.replaced();
+        if let Some(backup) = &self.deps.backup {
+            backup.replaced(&self.machine, shared.unix_ms());
+        }
         self.batching = DurabilityPolicy::new(shared.now());
         shared.measure_at(&*engine, self.machine.applied());
         shared.note_v2(self.machine.applied(), self.machine.v2.freeze());

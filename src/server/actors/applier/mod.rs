@@ -53,7 +53,9 @@ use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::snapshotter::{Installed, TakeSnapshot};
 use crate::actors::v2_watchers::Waiters as V2Waiters;
 use crate::actors::watch::Events;
+use crate::backup::ship::Tap;
 use crate::core::apply::{Effects, Kind, Outcome, Reply, StateMachine, TokenChange};
+use crate::core::backup::backlog::Recorder;
 use crate::core::durability::DurabilityPolicy;
 use crate::core::membership::Membership;
 use crate::core::mvcc::ValueReader;
@@ -141,6 +143,8 @@ pub struct Dependencies {
     /// The peer network.
     pub peers: Recipient<Members>,
     pub tokens: Arc<dyn TokenSink>,
+    /// Takes the applied entries, if there is a backup.
+    pub backup: Option<Arc<Tap>>,
     pub exit: Exit,
 }
 
@@ -258,6 +262,8 @@ impl Applier {
         let mut changes = Vec::new();
         let mut begun = None;
         self.machine.now = shared.moment();
+        let mut recorder = self.deps.backup.as_ref().map(|_| Recorder::new(&self.machine));
+        let mut recorded = Vec::new();
         for entry in &apply.entries {
             match entry.r#type() {
                 raftpb::EntryType::EntryNormal => failpoint!("beforeApplyOneEntryNormal"),
@@ -280,6 +286,14 @@ impl Applier {
                     if let Some(tracer) = &shared.tracer {
                         tracer.entry_timings.applied(outcome.id, Index(entry.index));
                     }
+                    if let Some(recorder) = &mut recorder {
+                        recorded.push(recorder.record(
+                            &self.machine,
+                            entry,
+                            outcome.id,
+                            &effects.events,
+                        ));
+                    }
                     if let Kind::Empty = outcome.kind {
                         begun = Some(Term(entry.term));
                     }
@@ -297,6 +311,10 @@ impl Applier {
             }
         }
         drop(values);
+        // Before the publication, so that the backup has the entries of each state that it sees.
+        if let Some(backup) = &self.deps.backup {
+            backup.push(recorded);
+        }
         // Before the publication, so that a thread which finds the login applied also finds the token.
         for change in &effects.tokens {
             self.deps.tokens.changed(change);

@@ -32,6 +32,11 @@ impl Shared {
         }
     }
 
+    /// [`Shared::moment`] in milliseconds since 1970.
+    pub fn unix_ms(&self) -> i64 {
+        self.moment().0 / 1_000_000
+    }
+
     /// When the member started.
     pub fn started(&self) -> Timestamp {
         Timestamp(self.started_unix_ms as i64 * 1_000_000)

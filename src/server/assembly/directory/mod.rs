@@ -147,6 +147,8 @@ pub struct RecoveredMember {
     pub saved_index: Option<SavePoint>,
     /// Members that joined before this one, while the log does not name them yet.
     pub remotes: Vec<(MemberId, Vec<Url>)>,
+    /// The entries of `recovered`, once raft has taken them. The backup may lack the last ones.
+    pub log_tail: Vec<raftpb::Entry>,
 }
 
 /// The installer of the engine that the configuration names.
@@ -251,6 +253,7 @@ pub fn read_directory(
         unfinished,
         saved_index,
         remotes,
+        log_tail: Vec::new(),
     })
 }
 
@@ -469,6 +472,9 @@ pub fn restore_node(
     seed: u64,
 ) -> Result<Node, DirectoryError> {
     let recovered = &mut found.recovered;
+    if config.backup().is_some() {
+        found.log_tail.clone_from(&recovered.entries);
+    }
     let raft = raft::Config {
         election_ticks: config.raft.election_ticks() as usize,
         pre_vote: config.raft.pre_vote,

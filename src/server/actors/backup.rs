@@ -1,0 +1,208 @@
+//! The backup shipper: runs [`Shipper`] on a thread of its own, so that no other actor ever waits for the store.
+//!
+//! in:  applied entries through the [`Tap`]; `ShipRest` from the daemon
+//! out: `Flush` to the applier, for a snapshot; a read index, before a history begins
+
+use std::cell::Cell;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use actix::prelude::*;
+use async_trait::async_trait;
+use engine_shared::ONE_AT_A_TIME;
+use futures_util::future::LocalBoxFuture;
+
+use crate::actors::applier::Applier;
+use crate::actors::shared::Shared;
+use crate::actors::snapshot_export::with_flushed;
+use crate::backup::keys::PublicKey;
+use crate::backup::ship::{
+    self, RESTORED_FILE, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
+};
+use crate::backup::store::{Location, SharedStore};
+use crate::config::Config;
+use crate::core::backup::upkeep::Thresholds;
+use crate::core::backup::{Point, UnixMs, digest};
+use crate::core::bbolt::WriteError;
+use crate::core::compare::State;
+use crate::core::mvcc::restore::stored_revision;
+use crate::storage::disk::{SharedDisk, read_file};
+use crate::storage::export::write_snapshot;
+
+/// So many bytes of the v2 API count as an item of a digest.
+const V2_BYTES_PER_ITEM: u64 = 200;
+
+/// Ships the entries that wait, because the member is about to stop.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct ShipRest;
+
+/// Where the backup goes.
+#[derive(Clone)]
+pub struct Destination {
+    pub store: SharedStore,
+    pub key: Option<PublicKey>,
+    pub thresholds: Thresholds,
+}
+
+impl Destination {
+    /// That of the settings, if they have one. The store gets no request, so it may be absent.
+    ///
+    /// # Errors
+    /// The setting that is wrong, and why.
+    pub fn of(config: &Config) -> Result<Option<Self>, String> {
+        let Some(backup) = config.backup() else { return Ok(None) };
+        let refused = |what| format!("invalid --backup-to: {what}");
+        let location: Location = backup.to.parse().map_err(refused)?;
+        let data_dir = std::path::absolute(&config.member.data_dir).unwrap_or_default();
+        if location.directory().is_some_and(|dir| dir.starts_with(data_dir.join("member"))) {
+            return Err(refused("it lies among the member's own files".to_owned()));
+        }
+        let store = location.open(Some(&config.member.data_dir)).map_err(refused)?;
+        let key = Some(&backup.public_key).filter(|key| !key.is_empty());
+        let key = key.map(|key| PublicKey::of_setting(key)).transpose();
+        let key = key.map_err(|what| format!("invalid --backup-public-key: {what}"))?;
+        let (to, encrypted) = (location.to_string(), key.is_some());
+        tracing::info!(to, encrypted, interval = ?backup.interval, "continuous backup is on");
+        Ok(Some(Destination { store, key, thresholds: Thresholds::default() }))
+    }
+}
+
+/// The parts that the shipper is connected to.
+pub struct Dependencies {
+    pub shared: Arc<Shared>,
+    pub applier: Addr<Applier>,
+    /// Answers whether a linearizable read could follow.
+    pub read_index: Box<dyn Fn() -> LocalBoxFuture<'static, bool> + Send>,
+    pub disk: SharedDisk,
+}
+
+pub struct BackupShipper(Rc<Shipper>);
+
+impl BackupShipper {
+    pub fn new(config: &Config, to: Destination, tap: Arc<Tap>, deps: Dependencies) -> Self {
+        let restored_file = config.member.data_dir.join("member").join(RESTORED_FILE);
+        // Without it, the history only gets another ID.
+        let restored = read_file(&*deps.disk, &restored_file).ok();
+        let options = ship::Options {
+            cluster: deps.shared.cluster_id.0,
+            member: deps.shared.member_id.0,
+            learners_max: deps.shared.published.load().members.learners_max as u64,
+            interval: config.given.backup.interval,
+            retention: config.given.backup.retention,
+            key: to.key,
+            thresholds: to.thresholds,
+            restored: restored.as_ref().and_then(|json| serde_json::from_slice(json).ok()),
+        };
+        let source = MemberSource {
+            deps,
+            engine: config.storage.engine.name(),
+            spool_dir: config.member.snap_dir(),
+            restored_file: Cell::new(restored.map(|_| restored_file)),
+        };
+        BackupShipper(Rc::new(Shipper::new(Box::new(source), tap, to.store, options)))
+    }
+}
+
+impl Actor for BackupShipper {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        let shipper = self.0.clone();
+        ctx.spawn(async move { shipper.run().await }.into_actor(self));
+    }
+}
+
+impl Handler<ShipRest> for BackupShipper {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: ShipRest, _: &mut Self::Context) -> Self::Result {
+        let shipper = self.0.clone();
+        Box::pin(async move { shipper.flush().await })
+    }
+}
+
+struct MemberSource {
+    deps: Dependencies,
+    engine: &'static str,
+    spool_dir: PathBuf,
+    restored_file: Cell<Option<PathBuf>>,
+}
+
+#[async_trait(?Send)]
+impl Source for MemberSource {
+    fn role(&self) -> Role {
+        let shared = &self.deps.shared;
+        match shared.diverged.load(Ordering::Acquire) {
+            true => Role::Diverged,
+            false if shared.is_leading() => Role::Leader,
+            false => Role::Follower,
+        }
+    }
+
+    fn now(&self) -> UnixMs {
+        self.deps.shared.unix_ms()
+    }
+
+    fn random(&self) -> u32 {
+        self.deps.shared.next_id() as u32
+    }
+
+    fn state(&self) -> StateAt {
+        let now = self.deps.shared.published.load();
+        let state = State {
+            revision: now.store.revision(),
+            leases: now.leases.clone(),
+            auth: (*now.auth).clone(),
+            members: (*now.members).clone(),
+            alarms: (*now.alarms).clone(),
+        };
+        let v2 = now.v2.clone();
+        StateAt {
+            index: now.applied.0,
+            items: now.leases.len() as u64 + v2.tree().text_bytes() / V2_BYTES_PER_ITEM,
+            digests: Box::new(move || {
+                let mut digests = digest::of_state(&state, v2.tree());
+                digests.retain(|name, _| name != digest::V2 || !v2.is_astray());
+                digests
+            }),
+        }
+    }
+
+    async fn catch_up(&self) -> bool {
+        (self.deps.read_index)().await
+    }
+
+    async fn snapshot(&self, mut writer: SnapshotWriter) -> Result<SpooledSnapshot, String> {
+        let (engine, dir) = (self.engine, self.spool_dir.clone());
+        let taking =
+            with_flushed(&self.deps.shared, &self.deps.applier, move |shared, now, is_wanted| {
+                let _turn = ONE_AT_A_TIME.lock();
+                let v2_at = |index| shared.v2_at(index);
+                let (snapshot, (revision, time)) =
+                    write_snapshot(&*now.engine, &now.members, &v2_at, |view| {
+                        let time = shared.unix_ms();
+                        writer.tables(view, &dir, &|| is_wanted() && !shared.exit.failed())?;
+                        let revision = stored_revision(view).map_err(|error| {
+                            WriteError::Source { bucket: b"key".to_vec(), source: Box::new(error) }
+                        })?;
+                        Ok((revision, time))
+                    })?;
+                let index = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index);
+                let point = Point { index, revision, time };
+                let spooled = writer.finish(&snapshot.data, point, engine, now.leases.ttl_min());
+                Ok(spooled.map_err(WriteError::Io)?)
+            });
+        taking.await.map_err(|error| error.to_string())
+    }
+
+    fn forget_restore(&self) {
+        if let Some(path) = self.restored_file.take()
+            && let Err(error) = self.deps.disk.remove_file(&path)
+        {
+            tracing::warn!(%error, path = %path.display(), "cannot remove the note of the restore");
+        }
+    }
+}
