@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use quorate_flags::value::duration;
 
+use super::backup::BackupTask;
 use super::dump_db::DbCommand;
 use super::dump_logs::LogsArgs;
 
@@ -23,11 +24,16 @@ pub struct Cli {
     pub command: Task,
 }
 
+// A process has a single value of it.
+#[allow(clippy::large_enum_variant)]
 #[derive(Subcommand, Debug)]
 pub enum Task {
     /// Describe and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotTask),
+    /// List, verify, restore and read a continuous backup, as --backup-to writes it
+    #[command(subcommand)]
+    Backup(BackupTask),
     /// Hash the keys of a backup or a data directory, as members do to compare their data
     Hashkv(HashkvArgs),
     /// Give the free space of a data directory back to the file system
@@ -77,24 +83,8 @@ pub struct RestoreArgs {
     /// The backup; or a copy of etcd's `db`, with --skip-hash-check; or the data directory of a member that does not run
     #[arg(value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Data directory to make; by default the member's name and .etcd
-    #[arg(long, value_name = "DIR")]
-    pub data_dir: Option<PathBuf>,
-    /// Directory of the log, if the member will be started with --wal-dir
-    #[arg(long, value_name = "DIR")]
-    pub wal_dir: Option<PathBuf>,
-    /// Name of this member
-    #[arg(long, default_value = "default")]
-    pub name: String,
-    /// Members of the new cluster
-    #[arg(long, value_name = "NAME=URL,...", default_value = "default=http://localhost:2380")]
-    pub initial_cluster: String,
-    /// Token of the new cluster, which keeps it apart from the old cluster
-    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
-    pub initial_cluster_token: String,
-    /// Peer URLs of this member
-    #[arg(long, value_name = "URL,...", default_value = "http://localhost:2380")]
-    pub initial_advertise_peer_urls: String,
+    #[command(flatten)]
+    pub member: MemberArgs,
     /// Take a file whose SHA-256 is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
@@ -113,6 +103,29 @@ pub struct RestoreArgs {
     /// Without effect, for scripts that were written for etcdutl
     #[arg(long, value_name = "BYTES", default_value_t = 0, hide = true)]
     pub initial_memory_map_size: u64,
+}
+
+/// The member that a restore makes.
+#[derive(Args, Debug)]
+pub struct MemberArgs {
+    /// Data directory to make; by default the member's name and .etcd
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Directory of the log, if the member will be started with --wal-dir
+    #[arg(long, value_name = "DIR")]
+    pub wal_dir: Option<PathBuf>,
+    /// Name of this member
+    #[arg(long, default_value = "default")]
+    pub name: String,
+    /// Members of the new cluster
+    #[arg(long, value_name = "NAME=URL,...", default_value = "default=http://localhost:2380")]
+    pub initial_cluster: String,
+    /// Token of the new cluster, which keeps it apart from the old cluster
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    pub initial_cluster_token: String,
+    /// Peer URLs of this member
+    #[arg(long, value_name = "URL,...", default_value = "http://localhost:2380")]
+    pub initial_advertise_peer_urls: String,
 }
 
 #[derive(Args, Debug)]
@@ -234,7 +247,10 @@ mod tests {
         };
         let args =
             restore(&["sn", "restore", "a.db", "--skip-hash-check=true", "--name=a", "--name=b"]);
-        assert_eq!((args.skip_hash_check, &*args.name, args.mark_compacted), (true, "b", false));
+        assert_eq!(
+            (args.skip_hash_check, &*args.member.name, args.mark_compacted),
+            (true, "b", false)
+        );
         let args =
             restore(&["snapshot", "restore", "--mark-compacted", "a.db", "--skip-hash-check=0"]);
         assert_eq!((args.skip_hash_check, args.mark_compacted), (false, true));

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use quorate_backup::error::BackupError;
 use quorate_core::storage_version::MigrationError;
 use quorate_server::actors::damage::EngineFailure;
 use quorate_storage::FileError;
@@ -30,6 +31,15 @@ pub enum UtlError {
     Wal(#[from] WalError),
     #[error(transparent)]
     Offline(#[from] OfflineError),
+}
+
+impl From<BackupError> for UtlError {
+    fn from(error: BackupError) -> Self {
+        match error {
+            BackupError::Offline(error) => UtlError::Offline(error),
+            error => UtlError::Refused(error.to_string()),
+        }
+    }
 }
 
 impl UtlError {

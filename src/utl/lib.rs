@@ -2,6 +2,7 @@
 //! `etcd-dump-db`, with their arguments, output and exit codes.
 
 mod arguments;
+mod backup;
 mod crash;
 mod defrag;
 mod dump_db;
@@ -135,6 +136,7 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             progress.finish();
             tell(restore::summary(&restored, begun.elapsed().as_secs_f64(), &plan));
         }
+        Task::Backup(task) => return backup::run(task, &write_out, job, &progress),
         Task::Hashkv(args) => {
             let form = Format::named(&write_out)?;
             let hash = hashkv::hash_kv(&args.path, args.rev, job)?;

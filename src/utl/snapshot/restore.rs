@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::path::PathBuf;
 
+use engine_api::Options;
+use engine_built_in::BuiltIn;
 use quorate_core::membership::MemberRecord;
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
@@ -11,7 +14,7 @@ use quorate_server::config::validate::parse_initial;
 use quorate_server::config::{Config, Url};
 use quorate_storage::initial_log::{founders, own};
 
-use crate::arguments::RestoreArgs;
+use crate::arguments::{MemberArgs, RestoreArgs};
 use crate::error::UtlError;
 use quorate_storage::offline::restore::{Plan, Restored};
 
@@ -29,23 +32,36 @@ pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
                 .to_owned(),
         ));
     }
-    let (engine, options) = crate::engine(&args.engine, &args.engine_options)?;
-    let members = members(&args).map_err(|error| UtlError::Refused(error.to_string()))?;
+    let engine = crate::engine(&args.engine, &args.engine_options)?;
+    let plan = member_plan(from.clone(), &args.member, engine)?;
+    Ok(Plan { skip_hash_check: args.skip_hash_check, bump_revision: args.bump_revision, ..plan })
+}
+
+/// The plan for a member, whatever it is restored from.
+///
+/// # Errors
+/// `Refused`.
+pub fn member_plan(
+    from: PathBuf,
+    args: &MemberArgs,
+    (engine, options): (&'static BuiltIn, Options),
+) -> Result<Plan, UtlError> {
+    let members = members(args).map_err(|error| UtlError::Refused(error.to_string()))?;
     Ok(Plan {
-        from: from.clone(),
-        skip_hash_check: args.skip_hash_check,
+        from,
+        skip_hash_check: false,
         member: own(&members, &args.name),
         members,
-        data_dir: args.data_dir.unwrap_or_else(|| format!("{}.etcd", args.name).into()),
-        wal_dir: args.wal_dir,
-        bump_revision: args.bump_revision,
+        data_dir: args.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", args.name).into()),
+        wal_dir: args.wal_dir.clone(),
+        bump_revision: 0,
         engine,
         options,
     })
 }
 
 /// The founders of the new cluster, checked as at a first start.
-fn members(args: &RestoreArgs) -> Result<BTreeMap<MemberId, MemberRecord>, Box<dyn Error>> {
+fn members(args: &MemberArgs) -> Result<BTreeMap<MemberId, MemberRecord>, Box<dyn Error>> {
     let mut config = Config::default();
     config.member.name.clone_from(&args.name);
     config.cluster.token.clone_from(&args.initial_cluster_token);

@@ -1,0 +1,70 @@
+//! `quorate utl backup`: the commands for a continuous backup (docs/backup.md).
+
+mod keygen;
+mod keys;
+mod list;
+mod restore;
+mod verify;
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use quorate_backup::read::BackupArgs;
+use quorate_backup::time;
+use quorate_core::backup::Point;
+use quorate_storage::offline::job::Job;
+use serde_json::{Value, json};
+
+use crate::error::UtlError;
+use crate::output::Format;
+use crate::progress::TerminalProgress;
+use crate::signals::note_signals;
+
+// A process has a single value of it.
+#[allow(clippy::large_enum_variant)]
+#[derive(Subcommand, Debug)]
+pub enum BackupTask {
+    /// Show the moments that can be restored, and the gaps between them
+    List(BackupArgs),
+    /// Replay the backup, and compare it with the digests that the cluster has recorded
+    ///
+    /// It reads all histories, unless --history or a moment is given. The exit code is 1 if an object is damaged, missing or
+    /// foreign.
+    Verify(verify::VerifyArgs),
+    /// Make the data directory of a new cluster's member, or a snapshot file
+    ///
+    /// Run it for one member. It prints the commands for the others. The revision is raised above all that clients may have
+    /// seen, so that watchers list again.
+    Restore(restore::RestoreArgs),
+    /// Print keys as they were at a moment
+    Show(keys::ShowArgs),
+    /// Print the keys that differ between two moments
+    Diff(keys::DiffArgs),
+    /// Make a key pair for --backup-public-key, and print the public key
+    Keygen(keygen::KeygenArgs),
+}
+
+pub fn run(
+    task: BackupTask,
+    write_out: &str,
+    job: &Job<'_>,
+    progress: &TerminalProgress,
+) -> Result<ExitCode, UtlError> {
+    // A list is a table anyway.
+    let is_table = write_out == "table" && matches!(task, BackupTask::List(_));
+    let json = !is_table && Format::is_json(write_out)?;
+    note_signals();
+    match task {
+        BackupTask::List(args) => list::run(&args, json, job)?,
+        BackupTask::Verify(args) => return verify::run(&args, json, job, progress),
+        BackupTask::Restore(args) => restore::run(&args, json, job, progress)?,
+        BackupTask::Show(args) => keys::show(&args, json, job, progress)?,
+        BackupTask::Diff(args) => keys::diff(&args, json, job, progress)?,
+        BackupTask::Keygen(args) => keygen::run(&args, json)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn point_json(Point { index, revision, time }: Point) -> Value {
+    json!({ "index": index, "revision": revision, "time": time::rfc3339(time) })
+}

@@ -1,0 +1,213 @@
+//! `backup restore`.
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use clap::Args;
+use quorate_backup::read::{Backup, BackupArgs, Bump, Listed, MomentArgs, Renewal, Restoration};
+use quorate_backup::time::{self, Shown};
+use quorate_core::backup::Cause;
+use quorate_core::backup::choice::safe_revision;
+use quorate_core::backup::layout::HistoryId;
+use quorate_core::membership::MemberRecord;
+use quorate_server::actors::shared::random;
+use quorate_storage::offline::job::Job;
+use quorate_storage::offline::restore::Plan;
+use serde_json::json;
+
+use super::point_json;
+use crate::arguments::MemberArgs;
+use crate::error::UtlError;
+use crate::output::{print, tell};
+use crate::progress::TerminalProgress;
+use crate::snapshot::restore::member_plan;
+
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    backup: BackupArgs,
+    #[command(flatten)]
+    moment: MomentArgs,
+    #[command(flatten)]
+    member: MemberArgs,
+    /// Storage engine of the new directory; by default that of the cluster in the backup
+    #[arg(long, value_name = "NAME")]
+    engine: Option<String>,
+    /// Options of the engine
+    #[arg(long, value_name = "NAME=VALUE,...", default_value = "")]
+    engine_options: String,
+    /// How far to raise the revision; by default above all that clients may have seen. 0 keeps revision and history
+    #[arg(long, value_name = "REVISIONS")]
+    bump_revision: Option<u64>,
+    /// ID of the history that the new cluster begins; by default a new one
+    #[arg(long, value_name = "ID")]
+    new_history: Option<HistoryId>,
+    /// Write a file for `snapshot restore` and etcdutl, instead of a data directory
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["MemberArgs", "engine", "new_history"])]
+    snapshot_file: Option<PathBuf>,
+    /// Without effect, as a raised revision always marks those below as compacted
+    #[arg(long, hide = true)]
+    mark_compacted: bool,
+}
+
+pub fn run(
+    args: &RestoreArgs,
+    json: bool,
+    job: &Job<'_>,
+    progress: &TerminalProgress,
+) -> Result<(), UtlError> {
+    let (began, moment) = (Instant::now(), args.moment.moment());
+    let backup = args.backup.open(job)?;
+    let history = backup.find(args.backup.history.as_ref(), moment, job)?;
+    let safe = Bump::To(safe_revision(&backup.spans(), time::now()));
+    let bump = args.bump_revision.map_or(safe, Bump::By);
+    let (mut new_history, mut commands) = (None, Vec::new());
+    let (made, done) = match &args.snapshot_file {
+        Some(path) => {
+            let done = backup.restore_file(history, moment, path, bump, job)?;
+            let revision = done.point.revision + done.bump as i64;
+            (format!("wrote {}, revision {revision}", path.display()), done)
+        }
+        None => {
+            let engine = match &args.engine {
+                Some(name) => name,
+                None => backup.source_engine(history, moment, job)?.name(),
+            };
+            let from = &args.backup.from;
+            let source = from.directory().and_then(|dir| dir.canonicalize().ok());
+            let source = source.unwrap_or_else(|| from.to_string().into());
+            let plan =
+                member_plan(source, &args.member, crate::engine(engine, &args.engine_options)?)?;
+            let named = args.new_history.clone();
+            let id = named.unwrap_or_else(|| HistoryId::new(time::now(), random() as u32));
+            let renewal = Renewal { bump, history: new_history.insert(id).clone() };
+            let (restored, done) = backup.restore(history, moment, &plan, &renewal, job)?;
+            if args.new_history.is_none() {
+                let others = restored.members.iter().filter(|it| it.id != restored.member.0);
+                let command = |member| command(args, &plan, member, history, &renewal, done);
+                commands = others.map(command).collect();
+            }
+            (restored.to_string(), done)
+        }
+    };
+    progress.finish();
+    let Restoration { point, bump, keys, leases, v2_nodes } = done;
+    let (id, seconds) = (&history.span.id, began.elapsed().as_secs_f64());
+    tell(format_args!(
+        "{made}; {seconds:.1} s\nthe state is that of {}, in history {id}: {keys} keys, {leases} leases",
+        Shown(point)
+    ));
+    notes(args, &backup, history, done).for_each(tell);
+    if json {
+        let result = json!({
+            "history": id,
+            "point": point_json(point),
+            "bump_revision": bump,
+            "revision": point.revision + bump as i64,
+            "new_history": new_history,
+            "keys": keys,
+            "leases": leases,
+            "v2_nodes": v2_nodes,
+            "commands": commands,
+        });
+        return print(&format!("{result}\n"));
+    }
+    if !commands.is_empty() {
+        tell(
+            "restore the other members with these commands, each on its machine, and then start all:",
+        );
+    }
+    print(&commands.iter().map(|words| shell_line(words)).collect::<String>())
+}
+
+/// What the operator may not expect.
+fn notes(
+    args: &RestoreArgs,
+    backup: &Backup,
+    history: &Listed,
+    done: Restoration,
+) -> impl Iterator<Item = &'static str> {
+    let is_founding = history.span.origin.as_ref().is_some_and(|it| it.cause == Cause::Founding);
+    let has_earlier = backup.histories[0].span.id != history.span.id;
+    let notes = [
+        (
+            is_founding && has_earlier && args.backup.history.is_none(),
+            "note: this history began with a new cluster. For the data of an earlier one, see `quorate utl backup list`",
+        ),
+        (
+            done.bump == 0,
+            "note: the revision was not raised. Clients that have seen later revisions can miss changes: restart them",
+        ),
+        (
+            done.v2_nodes > 0 && args.snapshot_file.is_some(),
+            "warning: a snapshot file cannot hold the keys of the v2 API; a restored data directory has them",
+        ),
+    ];
+    notes.into_iter().filter_map(|(applies, note)| applies.then_some(note))
+}
+
+/// The words that restore `member` to the same state, however the backup has grown meanwhile.
+fn command(
+    args: &RestoreArgs,
+    plan: &Plan,
+    member: &MemberRecord,
+    history: &Listed,
+    renewal: &Renewal,
+    done: Restoration,
+) -> Vec<String> {
+    // A path is often named after its member. Otherwise each machine has the same.
+    let own = &args.member.name;
+    let path = |path: &PathBuf| {
+        let part = |part: &std::ffi::OsStr| match part.to_string_lossy().split_once('.') {
+            Some((stem, end)) if stem == own => format!("{}.{end}", member.name),
+            None if part == own.as_str() => member.name.clone(),
+            _ => part.to_string_lossy().into_owned(),
+        };
+        path.iter().map(part).collect::<PathBuf>().display().to_string()
+    };
+    let mut flags = vec![("from", args.backup.from.to_string())];
+    flags
+        .extend(args.backup.private_key.iter().map(|it| ("private-key", it.display().to_string())));
+    flags.extend([
+        ("history", history.span.id.to_string()),
+        ("index", done.point.index.to_string()),
+        ("bump-revision", done.bump.to_string()),
+        ("new-history", renewal.history.to_string()),
+        ("engine", plan.engine.name().to_owned()),
+        ("engine-options", args.engine_options.clone()),
+        ("initial-cluster", args.member.initial_cluster.clone()),
+        ("initial-cluster-token", args.member.initial_cluster_token.clone()),
+        ("name", member.name.clone()),
+        ("initial-advertise-peer-urls", member.peer_urls.join(",")),
+        ("data-dir", path(&plan.data_dir)),
+    ]);
+    flags.extend(plan.wal_dir.iter().map(|dir| ("wal-dir", path(dir))));
+    flags.retain(|(name, value)| !value.is_empty() || *name != "engine-options");
+    let flags = flags.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]);
+    ["quorate", "utl", "backup", "restore"].map(str::to_owned).into_iter().chain(flags).collect()
+}
+
+/// A line that a POSIX shell splits into these words.
+fn shell_line(words: &[String]) -> String {
+    let quoted = |word: &String| {
+        let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_./:=,@%+".contains(char);
+        match !word.is_empty() && word.chars().all(is_plain) {
+            true => word.clone(),
+            false => format!("'{}'", word.replace('\'', r"'\''")),
+        }
+    };
+    format!("{}\n", words.iter().map(quoted).collect::<Vec<_>>().join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_a_printed_command_as_its_words() {
+        let words = ["printf", "[%s]", "s3://b?a=1&b=$HOME", "it's", "", "a b", "`id`"];
+        let line = shell_line(&words.map(str::to_owned));
+        let output = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
+        assert_eq!(output.stdout, b"[s3://b?a=1&b=$HOME][it's][][a b][`id`]");
+    }
+}
