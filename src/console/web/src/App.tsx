@@ -1,7 +1,7 @@
 import type { FunctionComponent, JSX } from "preact";
-import { useErrorBoundary } from "preact/hooks";
-import { call, Failure, token } from "./client";
-import { Page } from "./components/Page";
+import { useEffect, useErrorBoundary } from "preact/hooks";
+import { call, Failure, refusals, token } from "./client";
+import { focusContent, Page } from "./components/Page";
 import { Sidebar } from "./components/Sidebar";
 import { Await, Empty, ErrorNotice } from "./components/states";
 import { useLoad } from "./hooks";
@@ -56,7 +56,7 @@ function Console(): JSX.Element {
   usePolling(route.value.view === "cluster" ? 2000 : 5000);
   return (
     <div class="console">
-      <button type="button" class="button skip" onClick={() => document.querySelector("main")?.focus()}>
+      <button type="button" class="button skip" onClick={focusContent}>
         Skip to content
       </button>
       <Sidebar />
@@ -67,6 +67,7 @@ function Console(): JSX.Element {
 
 export function App(): JSX.Element {
   const session = useLoad(token.value, (abort) => call("session", {}, abort));
+  useEffect(() => void (session.data && session.reload()), [refusals.value]);
   if (!session.data) {
     return (
       <main class="centered">

@@ -31,6 +31,9 @@ export function setToken(value: string | null): void {
   token.value = value;
 }
 
+/** Counts the calls that have lacked a login, as when authentication is turned on while the page is open. */
+export const refusals = signal(0);
+
 const UNREACHABLE: ApiError = {
   code: "unavailable",
   message: "The console does not answer.",
@@ -53,6 +56,9 @@ export async function call<R extends keyof Routes>(
   const body = await response?.json().catch(() => null);
   if (response?.ok && body) return body;
   const failure = new Failure(typeof body?.code === "string" ? body : UNREACHABLE);
-  if (failure.code === "login" && used && used === token.peek()) setToken(null);
+  if (failure.code === "login" && used === token.peek()) {
+    if (used) setToken(null);
+    else if (name !== "session" && name !== "login") refusals.value++;
+  }
   throw failure;
 }

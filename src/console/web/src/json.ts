@@ -42,3 +42,6 @@ export function parseExact(text: string): unknown {
 
 export const isObject = (value: unknown): value is Record<string, unknown> =>
   typeof value === "object" && value !== null && !Array.isArray(value);
+
+/** Removes the white space between the tokens of valid JSON. */
+export const compactJson = (text: string): string => text.replace(/("[^"\\]*(?:\\.[^"\\]*)*")|\s+/g, "$1");

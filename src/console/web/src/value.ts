@@ -1,7 +1,7 @@
 // What a value is, and how it is shown and edited.
 import { stringify } from "yaml";
 import { type Binary, fromText, hexDump, parseHex, printable, toHex, toText } from "./bytes";
-import { indentJson, isJson, isObject, parseExact } from "./json";
+import { compactJson, indentJson, isJson, isObject, parseExact } from "./json";
 import { decodeObject, MAGIC } from "./kubernetes/decode";
 
 export type Language = "json" | "yaml" | "text" | "hex";
@@ -90,16 +90,26 @@ export function preview(key: Binary, beginning: Binary): string {
   return printable(beginning.slice(0, 200).replace(/[ \t\r\n]+/g, " "));
 }
 
-/** A value in the editor. It is never indented, so that all bytes that are not edited stay as they are. */
+/** A value in the editor. All bytes that are not edited come back from it as they were. */
 export interface Draft {
   language: Language;
   text: string;
+  /** The stored JSON has no white space between its tokens, so removing all of it undoes the indentation exactly. */
+  indented?: boolean;
 }
 
-export function toDraft(value: Binary): Draft {
+export function toDraft(value: Binary, indent = true): Draft {
   const text = readableText(value);
-  return text === null ? { language: "hex", text: toHex(value) } : { language: isJson(text) ? "json" : "text", text };
+  if (text === null) return { language: "hex", text: toHex(value) };
+  if (!isJson(text)) return { language: "text", text };
+  const indented = indent && compactJson(text) === text;
+  return { language: "json", text: indented ? indentJson(text) : text, indented };
 }
 
-/** Throws if hexadecimal digits are wrong. */
-export const fromDraft = ({ language, text }: Draft): Binary => (language === "hex" ? parseHex(text) : fromText(text));
+/** Throws if the text does not fit its form. */
+export function fromDraft({ language, text, indented }: Draft): Binary {
+  if (language === "hex") return parseHex(text);
+  if (indented && !isJson(text))
+    throw new Error(`This is not valid JSON. Correct it, or discard it and edit the value "As stored".`);
+  return fromText(indented ? compactJson(text) : text);
+}

@@ -13,6 +13,13 @@ const HEIGHT = 132;
 const MIN_SPAN_SECONDS = 60;
 const POWERS_OF_TWO = Array.from({ length: 44 }, (_, power) => 2 ** power);
 
+/** The points between two gaps, which no line would show. */
+function isolated(chart: uPlot, series: number): number[] {
+  const values = chart.data[series] ?? [];
+  const has = (i: number): boolean => typeof values[i] === "number";
+  return Array.from(values, (_, i) => i).filter((i) => has(i) && !has(i - 1) && !has(i + 1));
+}
+
 interface Props {
   title: string;
   unit: string;
@@ -20,11 +27,11 @@ interface Props {
   times: number[];
   series: { name: string; values: (number | null)[] }[];
   format: (value: number) => string;
-  /** The axis has steps such as 16 MiB. */
-  bytes?: boolean;
+  /** The axis has steps of 1, 2, 4 and so on, such as 16 MiB. */
+  whole?: boolean;
 }
 
-export function Chart({ title, unit, times, series, format, bytes }: Props): JSX.Element {
+export function Chart({ title, unit, times, series, format, whole }: Props): JSX.Element {
   const host = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const width = useWidth(host);
@@ -62,16 +69,16 @@ export function Chart({ title, unit, times, series, format, bytes }: Props): JSX
           space: 28,
           grid: { stroke: dark.value ? "#ffffff12" : "#11182712", width: 1 },
           values: (_, ticks) => ticks.map(format),
-          ...(bytes && { incrs: POWERS_OF_TWO }),
+          ...(whole && { incrs: POWERS_OF_TWO }),
         },
       ],
       series: [
         {},
         ...series.map((_, i) => ({
           stroke: seriesColor(i),
-          fill: `${seriesColor(i)}0f`,
+
           width: 1.6,
-          points: { show: false },
+          points: { show: false, size: 4, fill: seriesColor(i), filter: isolated },
         })),
       ],
       hooks: { setCursor: [(chart) => setHovered(chart.cursor.idx ?? null)] },

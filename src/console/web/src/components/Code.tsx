@@ -30,6 +30,8 @@ const theme = EditorView.theme({
   ".cm-line": { padding: "0 14px 0 8px" },
   "&.cm-editor .cm-gutters": { background: "transparent", border: "none", color: "var(--faint)" },
   ".cm-lineNumbers .cm-gutterElement": { minWidth: "38px" },
+  ".cm-foldGutter span[title^=Fold]": { opacity: "0" },
+  ".cm-gutters:hover .cm-foldGutter span": { opacity: "1" },
   "&.cm-editor .cm-specialChar": { color: "var(--critical)" },
   "&.cm-editor .cm-panels": { background: "var(--sunken)", color: "var(--text)", borderColor: "var(--line)" },
   "&.cm-editor .cm-textfield, &.cm-editor .cm-button": {

@@ -12,10 +12,12 @@ interface Props {
   editable?: boolean;
   /** Arguments of `ctl` that show the same. */
   command?: Binary[];
-  /** The content fills the window and scrolls its own parts. */
-  fill?: boolean;
+
   children: ComponentChildren;
 }
+
+export const focusContent = (): void =>
+  document.querySelector<HTMLElement>(".page-body")?.focus({ preventScroll: true });
 
 function EditSwitch(): JSX.Element {
   const toggle = (): void => {
@@ -34,18 +36,22 @@ function EditSwitch(): JSX.Element {
   );
 }
 
-export function Page({ title, subtitle, editable, command, fill, children }: Props): JSX.Element {
+export function Page({ title, subtitle, editable, command, children }: Props): JSX.Element {
   useEffect(() => {
     document.title = `${title} · Quorate`;
+    // The link that has led here may be gone with its view.
+    if (document.activeElement === document.body) focusContent();
   }, [title]);
   return (
-    <main class={`page ${editable && editing.value ? "editing" : ""}`} tabIndex={-1}>
+    <main class={`page ${editable && editing.value ? "editing" : ""}`}>
       <div class="page-head">
         <h1>{title}</h1>
         <p class="muted">{subtitle}</p>
         {editable && <EditSwitch />}
       </div>
-      <div class={`page-body ${fill ? "fill" : ""}`}>{children}</div>
+      <div class="page-body" tabIndex={-1}>
+        {children}
+      </div>
       {command && (
         <footer class="page-foot">
           <Command words={command} />

@@ -66,7 +66,7 @@ export function Treemap({ tiles }: { tiles: Tile[] }): JSX.Element {
               {printable(group.data.parent ?? "")}
             </div>
           )}
-          {group.leaves().map((leaf) => {
+          {group.leaves().map((leaf, rank) => {
             const { tile } = leaf.data;
             if (!tile || leaf.x1 === leaf.x0 || leaf.y1 === leaf.y0) return null;
             const whole = tile.name === null ? "All others" : printable(tile.name);
@@ -75,7 +75,7 @@ export function Treemap({ tiles }: { tiles: Tile[] }): JSX.Element {
                 key={`${tile.name} ${tile.link}`}
                 href={tile.link}
                 tabIndex={-1}
-                style={place(leaf)}
+                style={{ ...place(leaf), "--strength": `${Math.max(42 - rank * 5, 16)}%` }}
                 title={`${whole}\n${size(tile.bytes)} in ${plural(tile.keys, "key")}`}
               >
                 {leaf.x1 - leaf.x0 > 56 && leaf.y1 - leaf.y0 > 42 && (
@@ -83,7 +83,10 @@ export function Treemap({ tiles }: { tiles: Tile[] }): JSX.Element {
                     <strong>
                       {hasHeading(group) ? printable(tile.name?.slice(tile.parent?.length) ?? "") : whole}
                     </strong>
-                    <span>{size(tile.bytes)}</span>
+                    <span>
+                      {size(tile.bytes)}
+                      {leaf.x1 - leaf.x0 > 140 && ` · ${plural(tile.keys, "key")}`}
+                    </span>
                   </>
                 )}
               </a>

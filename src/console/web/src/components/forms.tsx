@@ -30,6 +30,17 @@ export function Toolbar(props: {
   // Fields follow the URL, also through the browser's history, and keep the focus meanwhile.
   const form = useRef<HTMLFormElement>(null);
   useLayoutEffect(() => form.current?.reset(), [route.value]);
+  // "/" moves to the first field, as in many other tools.
+  useLayoutEffect(() => {
+    const focus = (event: KeyboardEvent): void => {
+      const target = event.composedPath()[0] as HTMLElement;
+      if (event.key !== "/" || target instanceof HTMLInputElement || target.isContentEditable) return;
+      event.preventDefault();
+      form.current?.querySelector("input")?.select();
+    };
+    addEventListener("keydown", focus);
+    return () => removeEventListener("keydown", focus);
+  }, []);
   return (
     <form class="toolbar" ref={form} onSubmit={submit}>
       {props.children}

@@ -65,11 +65,10 @@ export function Meter({ share, tone = "" }: { share: number; tone?: string }): J
 
 const TONES: Partial<Record<string, string>> = {
   added: "good",
-  create: "good",
-  created: "good",
+  restore: "good",
   put: "info",
   changed: "info",
-  update: "info",
+  overwrite: "info",
   delete: "critical",
   deleted: "critical",
   leased: "warning",

@@ -118,8 +118,8 @@ export class Cluster {
     return join(this.folder, name);
   }
 
-  async call<Reply = Header>(path: string, body: object, member = 0): Promise<Reply> {
-    const headers = this.#token ? { Authorization: this.#token } : {};
+  async call<Reply = Header>(path: string, body: object, member = 0, token = this.#token): Promise<Reply> {
+    const headers = token ? { Authorization: token } : {};
     const sent = request(`${this.urls[member]}/v3/${path}`, { method: "POST", agent: this.#agent, headers });
     const [response] = await once(sent.end(JSON.stringify(body)), "response");
     const reply = await json(response);
@@ -143,7 +143,12 @@ export class Cluster {
   async enableAuth(): Promise<void> {
     await this.addUser("root", "root");
     await this.call("auth/enable", {});
-    this.#token = (await this.call<{ token: string }>("auth/authenticate", { name: "root", password: PASSWORD })).token;
+    this.#token = await this.logIn("root");
+  }
+
+  /** Returns a token for `call`. */
+  async logIn(name: string): Promise<string> {
+    return (await this.call<{ token: string }>("auth/authenticate", { name, password: PASSWORD })).token;
   }
 
   /** Returns the revision. */

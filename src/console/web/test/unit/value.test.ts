@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { indentJson } from "../../src/json";
+import { compactJson, indentJson } from "../../src/json";
 import { decodeObject } from "../../src/kubernetes/decode";
-import { preview, show } from "../../src/value";
+import { fromDraft, preview, show, toDraft } from "../../src/value";
 import { secret, stored } from "../kit/kubernetes";
 import samples from "../kubernetes-samples.json";
 
@@ -67,6 +67,10 @@ test("indenting JSON changes only white space", () => {
     "}",
   ];
   assert.equal(indentJson(text), lines.join("\n"));
+  const compact = compactJson(text);
+  assert.equal(compact, String.raw`{"id":18446744073709551615,"id":1.0,"s":"a\\\" {,} ","e":{},"l":[[],1]}`);
+  for (const value of [text, compact]) assert.equal(fromDraft(toDraft(value)), value);
+  assert.throws(() => fromDraft({ ...toDraft(compact), text: "{ a b" }), /not valid JSON/);
 });
 
 test("deep nesting stays in proportion", () => {

@@ -9,7 +9,7 @@ interface Definition {
   title: string;
   unit: string;
   format: (value: number) => string;
-  bytes?: boolean;
+  whole?: boolean;
   /** `interval` is null for a member's first sample. */
   point: (member: Member, interval: Interval | null) => number | null | undefined;
 }
@@ -28,9 +28,9 @@ const CHARTS: Definition[] = [
     format: latency,
     point: (_, i) => i && quantile(0.99, i.before.histograms.walFsync, i.after.histograms.walFsync),
   },
-  { title: "Lag", unit: "entries not yet applied", format: count, point: ({ status }) => status?.lag },
+  { title: "Lag", unit: "entries not yet applied", format: count, whole: true, point: ({ status }) => status?.lag },
   { title: "CPU", unit: "share of a core", format: percent, point: (_, i) => i && perSecond(i, "cpuSeconds") },
-  { title: "Memory", unit: "resident", format: size, bytes: true, point: ({ metrics }) => metrics?.gauges.memoryBytes },
+  { title: "Memory", unit: "resident", format: size, whole: true, point: ({ metrics }) => metrics?.gauges.memoryBytes },
 ];
 
 function points(samples: Cluster[], id: string, point: Definition["point"]): (number | null)[] {

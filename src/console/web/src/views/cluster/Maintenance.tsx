@@ -2,7 +2,7 @@
 import type { ComponentChildren, JSX } from "preact";
 import type { Cluster } from "../../api";
 import { Card } from "../../components/Page";
-import { count, duration, plural } from "../../format";
+import { duration, plural } from "../../format";
 import { nameOf } from "./samples";
 
 function Lines({
@@ -49,10 +49,15 @@ export function Maintenance({ cluster }: { cluster: Cluster }): JSX.Element {
         ["Shipped by", backup.shipping ? backup.name : "no member"],
         [
           "Oldest unshipped write",
-          backup.unshippedAgeSeconds > 0 ? `${duration(backup.unshippedAgeSeconds)} ago` : "none",
+          backup.unshippedAgeSeconds > 0 ? `${duration(Math.ceil(backup.unshippedAgeSeconds))} ago` : "none",
         ],
         ["Last snapshot", ago(backup.lastSnapshot)],
-        ["Gaps and failures", `${count(backup.gaps)} and ${count(backup.failures)}`],
+        [
+          "Trouble",
+          backup.gaps + backup.failures > 0
+            ? `${plural(backup.gaps, "gap")}, ${plural(backup.failures, "failure")}`
+            : "none",
+        ],
       ]
     : [];
 
@@ -65,7 +70,7 @@ export function Maintenance({ cluster }: { cluster: Cluster }): JSX.Element {
     const date = new Date(first.expires * 1000).toUTCString();
     return [
       [
-        `${name}, ${first.side} ${first.use}`,
+        `${name} (${first.side})`,
         <span key={name} class={`status ${tone}`} title={date}>
           {text}
         </span>,

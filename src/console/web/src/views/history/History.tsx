@@ -180,7 +180,7 @@ export function HistoryView({ params }: { params: Params }): JSX.Element {
   const scope = parseScope(params);
   const [round, setRound] = useState(0);
   return (
-    <Page title="History" subtitle="Every change since the last compaction" command={commands.history(scope)} fill>
+    <Page title="History" subtitle="Every change since the last compaction" command={commands.history(scope)}>
       <Toolbar view="history" params={scopeOf}>
         <ScopeFields scope={scope} />
         <Submit>Show</Submit>

@@ -16,6 +16,15 @@ import { href, type Params, parseRevision, parseScope, type Scope, scopeParams }
 import { Changes } from "./Changes";
 import { describe, MomentField, ScopeName, sourceOf } from "./source";
 
+const ACTIONS = {
+  create: "restore",
+  update: "overwrite",
+  delete: "delete",
+  keep: "keep",
+  leased: "leased",
+  readOnly: "read-only",
+};
+
 function Outcome({ outcome, scope, again }: { outcome: Reverted; scope: Scope; again: () => void }): JSX.Element {
   const { created, updated, deleted, conflicts, conflictCount, remaining, uncertain, error, revision } = outcome;
   const complete = conflictCount + remaining + uncertain === 0 && !error;
@@ -172,7 +181,7 @@ function Plan({
               {plan.steps.length === 0 && <Empty title="No difference" icon={CircleCheck} />}
               <Changes
                 changes={plan.steps.map(({ action, key, currentSize, targetSize }) => ({
-                  type: action === "readOnly" ? "read-only" : action,
+                  type: ACTIONS[action],
                   key,
                   sizes: [currentSize, targetSize],
                 }))}

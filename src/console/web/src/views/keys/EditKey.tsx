@@ -6,6 +6,7 @@ import type { Entry } from "../../api";
 import { type Binary, fromBase64, toBase64 } from "../../bytes";
 import { call } from "../../client";
 import { Editor } from "../../components/Code";
+import { Segments } from "../../components/parts";
 import { ErrorNotice, Notice } from "../../components/states";
 import { count } from "../../format";
 import { useAction } from "../../hooks";
@@ -13,14 +14,21 @@ import { isJson } from "../../json";
 import { href } from "../../url";
 import { fromDraft, toDraft } from "../../value";
 
-/** Edits by key, which outlast a look at another view. Each keeps the entry that it began from, which guards its save. */
-export const unsaved = signal(new Map<Binary, { base: Entry; text: string }>());
+interface Edit {
+  /** The entry that it began from, which guards its save. */
+  base: Entry;
+  text: string;
+  indent: boolean;
+}
+
+/** Edits by key, which outlast a look at another view. */
+export const unsaved = signal(new Map<Binary, Edit>());
 
 addEventListener("beforeunload", (event) => {
   if (unsaved.value.size > 0) event.preventDefault();
 });
 
-function setUnsaved(key: Binary, edit: { base: Entry; text: string } | null): void {
+function setUnsaved(key: Binary, edit: Edit | null): void {
   const edits = new Map(unsaved.value);
   if (edit) edits.set(key, edit);
   else edits.delete(key);
@@ -34,10 +42,11 @@ export function EditKey({ name, entry, onWrite }: { name: Binary; entry: Entry; 
   const [doomed, setDoomed] = useState<Entry | null>(null);
   const [discards, setDiscards] = useState(0);
   const edit = unsaved.value.get(name);
+  const [indent, setIndent] = useState(edit?.indent ?? true);
   const latest = saved && saved.modRevision > entry.modRevision ? saved : entry;
   const base = edit?.base ?? latest;
-  const stored = useMemo(() => toDraft(fromBase64(base.value)), [base.value]);
-  const draft = { language: stored.language, text: edit?.text ?? stored.text };
+  const stored = useMemo(() => toDraft(fromBase64(base.value), indent), [base.value, indent]);
+  const draft = { ...stored, text: edit?.text ?? stored.text };
   const broken = useMemo(() => draft.language === "json" && !isJson(draft.text), [draft.text]);
 
   const save = (): void => {
@@ -48,7 +57,7 @@ export function EditKey({ name, entry, onWrite }: { name: Binary; entry: Entry; 
       const written = { ...base, value, modRevision: revision };
       // What was typed while the save was under way is still unsaved.
       const text = unsaved.value.get(name)?.text ?? draft.text;
-      setUnsaved(name, text === draft.text ? null : { base: written, text });
+      setUnsaved(name, text === draft.text ? null : { base: written, text, indent });
       setSaved(written);
       onWrite();
     });
@@ -67,16 +76,30 @@ export function EditKey({ name, entry, onWrite }: { name: Binary; entry: Entry; 
       onWrite();
     });
 
+  const form =
+    draft.language === "hex"
+      ? "bytes in hexadecimal"
+      : draft.indented
+        ? "JSON, which stays compact"
+        : "text as it is stored";
   const conflict = edit && (action.error?.code === "changed" || base.modRevision < latest.modRevision);
   return (
     <>
       <div class="value-bar">
+        {!edit && (stored.indented || !indent) && (
+          <Segments
+            label="Form of the value"
+            options={[
+              ["indented", "Indented"],
+              ["stored", "As stored"],
+            ]}
+            value={indent ? "indented" : "stored"}
+            onChange={(to) => setIndent(to === "indented")}
+          />
+        )}
         <span class="muted small" role="status">
           {broken && <span class="badge warning">No longer valid JSON</span>}
-          {!broken &&
-            (saved && !edit
-              ? `Saved at revision ${count(saved.modRevision)}`
-              : `Editing the ${draft.language === "hex" ? "bytes in hexadecimal" : "text as it is stored"}`)}
+          {!broken && (saved && !edit ? `Saved at revision ${count(saved.modRevision)}` : `Editing the ${form}`)}
         </span>
         <div class="row end">
           <button type="button" class="button quiet danger" onClick={() => setDoomed(base)}>
@@ -125,9 +148,9 @@ export function EditKey({ name, entry, onWrite }: { name: Binary; entry: Entry; 
         action.error && <ErrorNotice error={action.error} />
       )}
       <Editor
-        key={`${discards} ${base.modRevision}`}
+        key={`${discards} ${base.modRevision} ${indent}`}
         initial={draft}
-        onChange={(text) => setUnsaved(name, text === stored.text ? null : { base, text })}
+        onChange={(text) => setUnsaved(name, text === stored.text ? null : { base, text, indent })}
         onSave={save}
       />
     </>

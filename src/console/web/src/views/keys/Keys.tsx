@@ -17,14 +17,6 @@ import { NewKey } from "./NewKey";
 import { SearchPane } from "./Search";
 import { Tree } from "./Tree";
 
-/** "/" moves to the search field, as in many other tools. */
-function focusSearch(event: KeyboardEvent): void {
-  const [target] = event.composedPath();
-  if (event.key !== "/" || target instanceof HTMLInputElement || (target as HTMLElement).isContentEditable) return;
-  event.preventDefault();
-  document.querySelector<HTMLInputElement>("input[name=search]")?.select();
-}
-
 export function KeysView({ params }: { params: Params }): JSX.Element {
   const scope = parseScope(params);
   const rev = parseRevision(params.rev);
@@ -34,10 +26,6 @@ export function KeysView({ params }: { params: Params }): JSX.Element {
   const refresh = (): void => setRound((n) => n + 1);
   const listings = useMemo(() => new Listings(rev), [rev, round]);
   useEffect(() => () => listings.close(), [listings]);
-  useEffect(() => {
-    addEventListener("keydown", focusSearch);
-    return () => removeEventListener("keydown", focusSearch);
-  }, []);
 
   const folder = scope.prefix ? scope.key : folderOf(scope.key);
   let command = commands.ls(folder, rev);
@@ -55,13 +43,7 @@ export function KeysView({ params }: { params: Params }): JSX.Element {
   }
 
   return (
-    <Page
-      title="Keys"
-      subtitle="Browse and search the store, now or in the past"
-      editable={!rev}
-      command={command}
-      fill
-    >
+    <Page title="Keys" subtitle="Browse and search the store, now or in the past" editable={!rev} command={command}>
       <Toolbar
         view="keys"
         params={(fields) => ({
@@ -105,7 +87,9 @@ export function KeysView({ params }: { params: Params }): JSX.Element {
       )}
       <div class="card split browser">
         <Tree listings={listings} selected={scope} onSelect={(to) => navigate("keys", { ...scopeParams(to), rev })} />
-        <section class="pane">{pane}</section>
+        <section class="pane" key={JSON.stringify(scope)}>
+          {pane}
+        </section>
       </div>
     </Page>
   );

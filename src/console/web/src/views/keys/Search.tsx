@@ -42,6 +42,9 @@ export function SearchPane({
           {plural(pages.items.length, "key")} with <Key name={text} />
           {pages.incomplete && " so far"}
         </span>
+        <a class="button" href={href("keys", { [text.endsWith("/") ? "prefix" : "key"]: text, rev: revision })}>
+          Open as path
+        </a>
       </div>
       <Restricted if={pages.last?.restricted} />
       {pages.items.length > 0 && <KeyTable rows={pages.items} prefix="" revision={revision} />}

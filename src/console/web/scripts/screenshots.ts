@@ -1,0 +1,31 @@
+// Renews docs/images/console*.png from a real cluster. It takes over a minute, in which the charts fill.
+//
+//   npm --prefix src/console/web run screenshots
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Tab } from "../test/kit/page";
+import { launchBrowser, REPOSITORY } from "../test/kit/programs";
+import { CONFIG, DEPLOYMENT, startDemo } from "./demo";
+
+const demo = await startDemo((folder) => [`--backup-to=file://${folder}/backup`]);
+const browser = await launchBrowser();
+try {
+  const tab = await Tab.open(browser, demo.address, { viewport: { width: 1360, height: 960 } });
+  const shoot = async (name: string, shows: string): Promise<void> => {
+    await tab.sees(shows);
+    await tab.page.locator(".loading").waitFor({ state: "detached" });
+    await tab.page.screenshot({ path: join(REPOSITORY, `docs/images/${name}.png`), animations: "disabled" });
+  };
+  await sleep(70_000);
+  await shoot("console", "Healthy");
+  await tab.page.setViewportSize({ width: 1360, height: 780 });
+  await tab.go("keys", { key: DEPLOYMENT });
+  await shoot("console-keys", "apiVersion");
+  await tab.go("space");
+  await shoot("console-space", "Largest first");
+  await tab.button("Dark theme").click();
+  await tab.go("history", { key: CONFIG });
+  await shoot("console-history", "wallet");
+} finally {
+  await Promise.all([browser.close(), demo.stop()]);
+}

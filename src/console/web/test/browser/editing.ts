@@ -1,0 +1,92 @@
+import assert from "node:assert/strict";
+import { fromText } from "../../src/bytes";
+import type { Tab } from "../kit/page";
+import type { Check } from "../kit/suite";
+
+/** Types at the end of the value's first line. */
+async function type(tab: Tab, text: string): Promise<void> {
+  await tab.page.getByRole("textbox", { name: "Value" }).focus();
+  await tab.page.keyboard.press("Control+Home");
+  await tab.page.keyboard.press("End");
+  await tab.page.keyboard.type(text);
+}
+
+export function editing(check: Check): void {
+  check("saving alters no byte that was not edited", async ({ tab, cluster }) => {
+    const cases = [
+      ["crlf", "a\r\nb\r\n", "X\nY", "aX\r\nY\r\nb\r\n"],
+      ["mixed", "a\nb\r\nc\rd \t\n\n", "X", "aX\nb\r\nc\rd \t\n\n"],
+      [
+        "same-line",
+        fromText("\ufeffa\r\u2028\u00a0e\u0301\x1b  z"),
+        "X",
+        fromText("\ufeffa\r\u2028\u00a0e\u0301\x1b  zX"),
+      ],
+      ["json", '{"b":1.0,\n"a" :12345678901234567890}', '"c":0,', '{"b":1.0,"c":0,\n"a" :12345678901234567890}'],
+      ["compact", '{"b":1.0,"b":"x  \\u0041\\" y"}', '"c": 0,', '{"c":0,"b":1.0,"b":"x  \\u0041\\" y"}'],
+      ["binary", "\x00\xff\xc3", " 0d", "\x00\xff\xc3\r"],
+    ] as const;
+    await cluster.putAll(cases.map(([name, value]) => [`/edit/${name}`, value]));
+    await tab.go("keys", { key: "/edit/crlf" });
+    await type(tab, "read-only");
+    assert.equal(await tab.button("Save").or(tab.page.locator(".code").getByText("read-only")).count(), 0);
+    await tab.button("Edit").click();
+    for (const [name, , typed, expected] of cases) {
+      await tab.go("keys", { key: `/edit/${name}` });
+      await tab.sees(/^Editing the/);
+      await type(tab, typed);
+      await tab.button("Save").click();
+      await tab.sees("Saved at revision");
+      assert.equal(await cluster.get(`/edit/${name}`), expected);
+    }
+  });
+
+  check("saving fails if the key has changed, and keeps the text", async ({ tab, cluster }) => {
+    await cluster.put("/race", "first");
+    await tab.go("keys", { key: "/race" });
+    await tab.button("Edit").click();
+    await tab.sees(/^Editing the/);
+    await type(tab, " mine");
+    await cluster.put("/race", "theirs");
+    // The page has seen the new value by now, which must not renew its guard.
+    await tab.sees("This key has changed since you began");
+    await tab.button("Save").click();
+    await tab.sees("Not saved");
+    assert.equal(await cluster.get("/race"), "theirs");
+
+    await tab.link("See what changed").click();
+    await tab.sees("theirs");
+    await tab.page.goBack();
+    await tab.sees("first mine");
+    await tab.button("Discard").click();
+    await tab.sees("theirs");
+    await type(tab, " too");
+    await tab.page.keyboard.press("Control+s");
+    await tab.sees("Saved at revision");
+    assert.equal(await cluster.get("/race"), "theirs too");
+  });
+
+  check("a key is created only if it is new, and deleted only after a question", async ({ tab, cluster }) => {
+    await cluster.put("/new/taken", "old");
+    await tab.go("keys", { prefix: "/new/" });
+    await tab.button("Edit").click();
+    await tab.link("New key").click();
+    await tab.page.getByLabel("New key").fill("/new/taken");
+    await type(tab, "größe");
+    await tab.button("Create").click();
+    await tab.sees("exists already");
+    await tab.page.getByLabel("New key").fill(String.raw`/new/\xfe`);
+    await tab.button("Create").click();
+    await tab.button("Delete").click();
+    assert.deepEqual(
+      [...(await cluster.read("/new/"))],
+      [
+        ["/new/taken", "old"],
+        ["/new/\xfe", fromText("größe")],
+      ],
+    );
+    await tab.button("Delete key").click();
+    await tab.sees("This key does not exist");
+    assert.deepEqual([...(await cluster.read("/new/")).keys()], ["/new/taken"]);
+  });
+}
