@@ -433,6 +433,23 @@ quorate:
   # can fill the store with tokens. Unused tokens expire after a day.
   discovery-service: ""
 
+  # File that gets a JSON line for each write, administrative call, login and refusal; or stdout. Empty: no audit log.
+  # Risk: it shows the names of keys and users. On the disk of the WAL, it competes with the WAL.
+  audit-log: ""
+  # Also write a line for each read and each new watcher. Risk: the log grows, and is rotated away, much faster.
+  audit-log-reads: false
+  # Refuse requests while the audit log cannot be written. false drops their lines and counts them.
+  # Risk: a full or hanging disk then stops this member's writes and logins.
+  audit-log-strict: false
+  # MiB at which the audit log is rotated.
+  audit-log-maxsize: 100
+  # Rotated audit logs that are kept. 0: all. Risk: with few, a busy client pushes older lines out.
+  audit-log-maxbackup: 10
+  # Days after which a rotated audit log is deleted. 0: no limit.
+  audit-log-maxage: 0
+  # Compress rotated audit logs with gzip.
+  audit-log-compress: false
+
   # Threads that serve the connections of clients, at most 256. 0: one less than there are CPUs, from 1 to 8.
   # A thread for each CPU serves more reads. Risk: writes then take longer, and more CPU time.
   transport-threads: 0

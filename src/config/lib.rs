@@ -95,6 +95,11 @@ impl Config {
         self.given.auto_repair
     }
 
+    /// The settings of the audit log; `None` without one.
+    pub fn audit(&self) -> Option<&Audit> {
+        Some(&self.given.audit).filter(|audit| !audit.path.as_os_str().is_empty())
+    }
+
     /// The shares of the memory budget.
     #[doc(hidden)]
     pub fn memory_plan(&self) -> MemoryPlan {
@@ -463,6 +468,27 @@ pub struct Log {
     pub rotation: Option<Rotation>,
 }
 
+/// The log of who did what.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Audit {
+    /// A file, a FIFO, or the word `stdout`.
+    pub path: PathBuf,
+    /// Whether reads that succeed get a line.
+    pub reads: bool,
+    /// Whether requests are refused while their lines cannot be written.
+    pub strict: bool,
+    pub rotation: Rotation,
+}
+
+impl Default for Audit {
+    fn default() -> Self {
+        // Bounded, because the log may share a disk with the WAL.
+        let rotation = Rotation { maxbackups: 10, ..Rotation::default() };
+        Audit { path: PathBuf::new(), reads: false, strict: false, rotation }
+    }
+}
+
 /// Spans for OpenTelemetry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tracing {
@@ -510,6 +536,7 @@ pub struct Given {
     pub v2_deprecation: String,
     /// Empty: the engine whose data lies in the data directory, or the default.
     pub engine: String,
+    pub audit: Audit,
     pub wal_direct_io: bool,
     pub auto_repair: bool,
     pub scrub_interval: Duration,
@@ -694,6 +721,7 @@ impl Default for Config {
                 proxy: "off".to_owned(),
                 v2_deprecation: "write-only".to_owned(),
                 engine: String::new(),
+                audit: Audit::default(),
                 wal_direct_io: true,
                 auto_repair: true,
                 scrub_interval: Duration::from_hours(24),

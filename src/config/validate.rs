@@ -57,6 +57,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
         .ok_or_else(|| ConfigError::ClusterState(config.given.initial_cluster_state.clone()))?;
     config.proxy.mode = ProxyMode::from_name(&config.given.proxy)
         .ok_or_else(|| ConfigError::ProxyMode(config.given.proxy.clone()))?;
+    audit(config)?;
     discovery(config)?;
     let service = &config.listen.discovery_service;
     if !service.is_empty()
@@ -176,6 +177,29 @@ fn rotation(config: &Config) -> Result<Rotation, ConfigError> {
             serde_json::error::Category::Io => ConfigError::RotationEnd(error),
         }
     })
+}
+
+/// A member must not run without the audit log that its operator counts on.
+fn audit(config: &Config) -> Result<(), ConfigError> {
+    let audit = &config.given.audit;
+    let refuse = |flag, value: &str, what: &str| {
+        Err(ConfigError::FlagValue { flag, value: value.to_owned(), what: what.to_owned() })
+    };
+    let path = audit.path.to_string_lossy();
+    let is_shared = config.given.log_outputs.iter().any(|output| *output == path);
+    match &*path {
+        "" if audit.strict => refuse("audit-log-strict", "true", "it needs --audit-log"),
+        "" if audit.reads => refuse("audit-log-reads", "true", "it needs --audit-log"),
+        "" => Ok(()),
+        "-" | "true" | "false" | "default" | "stderr" | "systemd/journal" => {
+            refuse("audit-log", &path, "want the path of a file, or stdout")
+        }
+        _ if is_shared => refuse("audit-log", &path, "--log-outputs writes there too"),
+        _ if config.proxy.mode != ProxyMode::Off => {
+            refuse("audit-log", &path, "a proxy has no audit log; set it on the members")
+        }
+        _ => Ok(()),
+    }
 }
 
 /// An address that is bound to is not looked up.

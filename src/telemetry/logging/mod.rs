@@ -34,6 +34,8 @@ pub use self::rate_limit as seldom;
 pub use error_chain::with_causes;
 pub use line::{List, list};
 pub use logger::Logger;
+#[doc(hidden)]
+pub use rotate::RotatingFile;
 pub use sink::{Line, Sink};
 pub use timestamp::rfc3339_nanos;
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use super::{Line, Sink};
 use quorate_config::Rotation;
 
 /// The file that is written to, and the rules for the files before it.
-pub(super) struct RotatingFile {
+pub struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
     state: Mutex<RotatingState>,
@@ -34,7 +34,7 @@ impl RotatingFile {
     ///
     /// # Errors
     /// The system's.
-    pub(super) fn open(path: &Path, rotation: &Rotation) -> io::Result<Self> {
+    pub fn open(path: &Path, rotation: &Rotation) -> io::Result<Self> {
         let path = follow_links(path)?;
         let (file, bytes) = Self::open_file(&path)?;
         let rotating = RotatingFile {
@@ -45,6 +45,59 @@ impl RotatingFile {
         };
         rotating.tidy();
         Ok(rotating)
+    }
+
+    /// Catches up with other programs: opens a new file if this one was moved or deleted. Answers whether the bytes
+    /// that were written last are no longer at the end of the file, which a truncation causes too.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn follow_path(&self) -> io::Result<bool> {
+        let mut state = self.state.lock();
+        let open = state.file.metadata()?;
+        let named = fs::metadata(&self.path);
+        if named.is_ok_and(|named| (named.dev(), named.ino()) == (open.dev(), open.ino())) {
+            return Ok(std::mem::replace(&mut state.bytes, open.len()) > open.len());
+        }
+        let (file, bytes) = Self::open_file(&self.path)?;
+        *state = RotatingState { file, bytes };
+        Ok(true)
+    }
+
+    /// Syncs and rotates the file, unless it has room for `bytes`.
+    ///
+    /// # Errors
+    /// The system's. The file can still be written then.
+    pub fn make_room(&self, bytes: usize) -> io::Result<()> {
+        let mut state = self.state.lock();
+        if !self.is_full(&state, bytes as u64) {
+            return Ok(());
+        }
+        let synced = state.file.sync_data();
+        self.rotate(&mut state, SystemTime::now()).and(synced)
+    }
+
+    /// Appends as many of `bytes` as a single system call takes, and answers their number. It never rotates.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn append(&self, bytes: &[u8]) -> io::Result<usize> {
+        let mut state = self.state.lock();
+        let written = state.file.write(bytes)?;
+        state.bytes += written as u64;
+        Ok(written)
+    }
+
+    /// Waits until the file's data is on disk.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn sync(&self) -> io::Result<()> {
+        self.state.lock().file.sync_data()
+    }
+
+    fn is_full(&self, state: &RotatingState, more: u64) -> bool {
+        state.bytes > 0 && state.bytes + more > self.bytes_max()
     }
 
     fn open_file(path: &Path) -> io::Result<(File, u64)> {
@@ -62,9 +115,17 @@ impl RotatingFile {
     }
 
     fn rotate(&self, state: &mut RotatingState, now: SystemTime) -> io::Result<()> {
-        let stamp = file_stamp(now, self.rotation.localtime);
         let (stem, extension) = stem_and_extension(&self.path);
-        let old = self.path.with_file_name(format!("{stem}-{stamp}{extension}"));
+        let name = |time, suffix| {
+            let stamp = file_stamp(time, self.rotation.localtime);
+            self.path.with_file_name(format!("{stem}-{stamp}{extension}{suffix}"))
+        };
+        // A second rotation within a millisecond must not replace the file of the first.
+        let mut time = now;
+        while name(time, "").exists() || name(time, ".gz").exists() {
+            time += Duration::from_millis(1);
+        }
+        let old = name(time, "");
         match fs::rename(&self.path, &old) {
             // Another program has moved it, or the last rotation could not open a new file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -105,7 +166,7 @@ impl Sink for RotatingFile {
     fn write(&self, line: &Line<'_>) -> io::Result<()> {
         let bytes = line.text.len() as u64;
         let mut state = self.state.lock();
-        let full = state.bytes > 0 && state.bytes + bytes > self.bytes_max();
+        let full = self.is_full(&state, bytes);
         // If the file cannot be renamed, the line still goes into it: a file that is too long is better than a lost
         // line.
         let rotated = if full { self.rotate(&mut state, SystemTime::now()) } else { Ok(()) };
@@ -255,6 +316,31 @@ mod tests {
         let path = directory.path().join("q.log");
         tidy_files(&path, &rotation, SystemTime::now()).expect_err("one cannot be compressed");
         assert_eq!(old.map(|file| file.exists()), [false, true]);
+    }
+
+    #[test]
+    fn rotations_at_the_same_moment_keep_both_files() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = RotatingFile::open(&directory.path().join("q"), &Rotation::default()).unwrap();
+        for _ in 0..2 {
+            file.rotate(&mut file.state.lock(), UNIX_EPOCH).unwrap();
+        }
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn a_file_that_was_deleted_or_truncated_is_noticed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("q.log");
+        let file = RotatingFile::open(&path, &Rotation::default()).unwrap();
+        for change in [|path| fs::remove_file(path), |path| fs::write(path, "")] {
+            file.append(b"old").unwrap();
+            assert!(!file.follow_path().unwrap());
+            change(&path).unwrap();
+            assert!(file.follow_path().unwrap());
+            file.append(b"new").unwrap();
+            assert_eq!(fs::read(&path).unwrap(), b"new");
+        }
     }
 
     #[test]

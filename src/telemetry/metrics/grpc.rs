@@ -298,9 +298,15 @@ impl<M: Deref<Target = Metrics>> GrpcCall<M> {
         self.metrics.client_sent_bytes.increment(bytes as u64);
     }
 
-    /// Calls `done` when the call ends, also if the client gives up.
+    /// Calls `done` when the call ends, also if the client gives up. Functions that were given before come first.
     pub fn when_done(&mut self, done: OnDone) {
-        self.done = Some(done);
+        self.done = Some(match self.done.take() {
+            None => done,
+            Some(first) => Box::new(move |code| {
+                first(code);
+                done(code);
+            }),
+        });
     }
 
     /// Ends the call with the status that the client gets.

@@ -436,6 +436,14 @@ catalogue! {
         "Times that the backup had to begin a new history, after a gap or a conflict with another cluster.";
     backup_failures: Counter = "quorate_backup_failures_total", [], NONE,
         "Attempts to ship, to take a snapshot, to merge or to delete that have failed.";
+    audit_written: Counter = "quorate_audit_lines_written_total", [], NONE,
+        "Lines written to the audit log.";
+    audit_dropped: Counter = "quorate_audit_lines_dropped_total", [], NONE,
+        "Lines that the audit log lacks because its disk was too slow or full.";
+    audit_refused: Counter = "quorate_audit_requests_refused_total", [], NONE,
+        "Requests refused because the audit log could not be written (audit-log-strict).";
+    audit_pending_since: Gauge = "quorate_audit_pending_since_timestamp_seconds", [], NONE,
+        "Unix time since which a write to the audit log hangs or fails; 0 between writes.";
     overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
         "Writes that are applied but not yet in a commit of the storage engine.";
     engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,
