@@ -21,6 +21,9 @@ import (
 var redial = grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: 20 * time.Second,
 	Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}})
 
+// sharedDir stands for {dir} in the flags of -flag. It lasts as long as its cluster.
+const sharedDir = "shared"
+
 type member struct {
 	name, dir                   string
 	clientURL, peerURL, httpURL string
@@ -60,7 +63,9 @@ func (r *run) startCluster() {
 		for _, m := range r.members {
 			check(os.RemoveAll(m.dir))
 		}
+		check(os.RemoveAll(r.file(sharedDir)))
 	})
+	check(os.Mkdir(r.file(sharedDir), 0o700))
 	r.addMembers(r.settings["members"])
 	for _, m := range r.members {
 		r.start(m, "new")
@@ -93,7 +98,7 @@ func (r *run) identity(m *member) []string {
 		"--initial-advertise-peer-urls=" + m.peerURL, "--initial-cluster=" + strings.Join(peers, ",")}
 }
 
-// flags are those of kubeadm, and a larger quota.
+// flags are those of kubeadm, a larger quota, and those of -flag.
 func (r *run) flags(m *member) []string {
 	flags := append(r.identity(m), "--listen-client-urls="+m.clientURL, "--advertise-client-urls="+m.clientURL,
 		"--listen-peer-urls="+m.peerURL, fmt.Sprint("--quota-backend-bytes=", max(8<<30, r.settings["mb"]*2e6)),
@@ -104,6 +109,10 @@ func (r *run) flags(m *member) []string {
 	}
 	if r.settings["split"] > 0 {
 		flags = append(flags, "--listen-client-http-urls="+m.httpURL)
+	}
+	placeholders := strings.NewReplacer("{dir}", r.file(sharedDir), "{member}", m.name)
+	for _, extra := range r.extraFlags {
+		flags = append(flags, placeholders.Replace(extra))
 	}
 	return flags
 }

@@ -20,12 +20,42 @@ import (
 	"time"
 )
 
-type server struct{ name, binary string }
+type server struct {
+	name, binary string
+	flags        []string // for each member, with placeholders
+}
 
 var (
 	rounds = flag.Int("rounds", 5, "runs of each scenario on each server")
 	logDir = flag.String("logs", "", "`directory` in which the members' logs are kept")
+	extra  = memberFlags{}
 )
+
+// memberFlags holds the values of -flag, by the name of their server.
+type memberFlags map[string][]string
+
+func (memberFlags) String() string { return "" }
+
+func (m memberFlags) Set(text string) error {
+	name, given, _ := strings.Cut(text, "=")
+	if !strings.HasPrefix(given, "-") {
+		return errors.New("want NAME=--FLAG=VALUE")
+	}
+	m[name] = append(m[name], given)
+	return nil
+}
+
+// addTo gives each server its flags. A misspelt name would compare a server with itself.
+func (m memberFlags) addTo(servers []server) error {
+	for name, flags := range m {
+		at := slices.IndexFunc(servers, func(s server) bool { return s.name == name })
+		if at < 0 {
+			return fmt.Errorf("-flag names the server %q: add %s=BINARY", name, name)
+		}
+		servers[at].flags = flags
+	}
+	return nil
+}
 
 func main() {
 	// The client shares the CPUs with the members, so it should spend little on garbage collection.
@@ -35,9 +65,14 @@ func main() {
 		probe(os.Args[2], os.Args[3])
 		return
 	}
+	flag.Var(extra, "flag", "`NAME=--FLAG=VALUE` for each member of a server; may be repeated.\n"+
+		"{member} is the member's name, and {dir} a new directory that the members of a run share")
 	flag.Usage = usage
 	flag.Parse()
 	servers, workloads, err := parseArguments(flag.Args())
+	if err == nil {
+		err = extra.addTo(servers)
+	}
 	if err == nil {
 		err = compare(servers, workloads)
 	}
@@ -71,7 +106,7 @@ func parseArguments(args []string) (servers []server, workloads []workload, err 
 			if _, err := exec.LookPath(binary); err != nil {
 				return nil, nil, fmt.Errorf("server %s: %w: give the absolute path of a program", name, err)
 			}
-			servers = append(servers, server{name, binary})
+			servers = append(servers, server{name: name, binary: binary})
 		case arg == "all":
 			for _, s := range scenarios {
 				asked = append(asked, s.name)
@@ -126,7 +161,7 @@ func compare(servers []server, workloads []workload) error {
 		for turn := 0; turn < *rounds*len(servers) && ctx.Err() == nil; turn++ {
 			round, i := schedule(turn, len(servers))
 			label, began := fmt.Sprintf("%s-%s-round%d", w.title, servers[i].name, round+1), time.Now()
-			outcome := execute(ctx, w, servers[i].binary, dir, filepath.Join(logs, url.QueryEscape(label)))
+			outcome := execute(ctx, w, servers[i], dir, filepath.Join(logs, url.QueryEscape(label)))
 			if w.inMatrix {
 				printVerdict(os.Stdout, w.title, servers[i].name, outcome)
 			} else {

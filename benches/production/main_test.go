@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -26,6 +27,19 @@ func TestArguments(t *testing.T) {
 		if _, _, err := parseArguments(strings.Fields(args)); err == nil {
 			t.Errorf("%s is accepted", args)
 		}
+	}
+}
+
+func TestOnlyTheNamedServerGetsAFlag(t *testing.T) {
+	servers, given := []server{{name: "a"}, {name: "b"}}, memberFlags{}
+	check(errors.Join(given.Set("b=--log={dir}/{member}.log"), given.Set("b=--strict"), given.addTo(servers)))
+	r := newRun(t.Context(), "/tmp/run", map[string]int{})
+	r.extraFlags = servers[1].flags
+	if got := strings.Join(r.flags(&member{name: "m1"}), " "); !strings.HasSuffix(got, " --log=/tmp/run/shared/m1.log --strict") || servers[0].flags != nil {
+		t.Errorf("got %s and %v", got, servers[0].flags)
+	}
+	if given.Set("--strict") == nil || (memberFlags{"c": {"--strict"}}).addTo(servers) == nil {
+		t.Error("a flag without a server is accepted")
 	}
 }
 
@@ -59,7 +73,7 @@ func TestAStoreThatDoesNotFitIsRefused(t *testing.T) {
 func TestAMemberThatEndsFailsTheRun(t *testing.T) {
 	dir := t.TempDir()
 	check(writeCertificates(dir))
-	outcome := execute(t.Context(), must(parseWorkload("put")), "false", dir, filepath.Join(dir, "log"))
+	outcome := execute(t.Context(), must(parseWorkload("put")), server{binary: "false"}, dir, filepath.Join(dir, "log"))
 	if !strings.Contains(outcome.Failure, "exit status 1") {
 		t.Errorf("got %+v", outcome)
 	}

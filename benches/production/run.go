@@ -33,6 +33,7 @@ func (r result) isBad() bool { return r.Failure != "" || r.errorCount() > 0 }
 
 type run struct {
 	binary, logPrefix string
+	extraFlags        []string
 
 	ctx       context.Context // ends when a member does
 	cancel    context.CancelCauseFunc
@@ -96,7 +97,7 @@ func (r *run) snapshot() result {
 	return result{Measurements: r.result.Measurements, Errors: maps.Clone(r.result.Errors)}
 }
 
-func execute(ctx context.Context, w workload, binary, dir, logPrefix string) (outcome result) {
+func execute(ctx context.Context, w workload, s server, dir, logPrefix string) (outcome result) {
 	r := newRun(ctx, dir, w.settings)
 	defer func() {
 		outcome = r.snapshot()
@@ -108,7 +109,7 @@ func execute(ctx context.Context, w workload, binary, dir, logPrefix string) (ou
 		r.cleanUp(0)
 		debug.FreeOSMemory()
 	}()
-	r.binary, r.logPrefix = binary, logPrefix
+	r.binary, r.extraFlags, r.logPrefix = s.binary, s.flags, logPrefix
 	r.startCluster()
 	w.load(r)
 	return
