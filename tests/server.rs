@@ -45,6 +45,7 @@ mod tools;
 
 mod abuse;
 mod admission;
+mod audit;
 mod auth;
 mod bench;
 mod bench_engines;

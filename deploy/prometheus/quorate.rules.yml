@@ -156,6 +156,16 @@ groups:
       summary: "{{ $labels.instance }} closes connections to make room."
       description: "{{ $labels.instance }} closed {{ $value | printf \"%.0f\" }} client connections in 15 minutes, because clients tied up too much memory, too many calls or too many descriptors."
       runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateconnectionsclosed
+  - alert: QuorateAuditLogFails
+    expr: >-
+      timestamp(quorate_audit_pending_since_timestamp_seconds) - (quorate_audit_pending_since_timestamp_seconds > 0) > 10
+      or increase(quorate_audit_lines_dropped_total[15m]) > 0
+      or increase(quorate_audit_requests_refused_total[15m]) > 0
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} cannot keep up its audit log."
+      description: "The disk of the audit log hangs or is full, or was in the last 15 minutes. The member drops lines, or with --audit-log-strict refuses requests."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateauditlogfails
   - alert: QuorateCertificateExpires
     expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
     for: 1h

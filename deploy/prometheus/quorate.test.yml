@@ -37,6 +37,9 @@ tests:
   - {series: 'quorate_admission_wait_seconds_bucket{instance="watched", queue="watch", le="4.096"}', values: '0+100x60'}
   - {series: 'quorate_admission_wait_seconds_bucket{instance="watched", queue="watch", le="+Inf"}', values: '0+100x60'}
   - {series: 'quorate_connections_closed_for_room_total{instance="crowded"}', values: '0x50 4x10'}
+  - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="audit hangs"}', values: '0x55 3310x10'}
+  - {series: 'quorate_audit_lines_dropped_total{instance="audit drops"}', values: '0x50 9x10'}
+  - {series: 'quorate_audit_requests_refused_total{instance="audit refuses"}', values: '0x50 9x10'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="old certificate", side="peer", use="server"}', values: '500000x70'}
   - {series: 'quorate_tls_files_unusable{instance="bad file", side="client", file="certificate"}', values: '_x50 1x10'}
   - {series: 'quorate_repair_in_progress{instance="waits"}', values: '0x40 1x30'}
@@ -68,6 +71,9 @@ tests:
     - {labels: '{alertname="QuorateAnswersSlowly", instance="slow"}', value: 1}
     - {labels: '{alertname="QuorateRequestsWait", instance="queued"}', value: 1}
     - {labels: '{alertname="QuorateConnectionsClosed", instance="crowded"}', value: 1}
+    - {labels: '{alertname="QuorateAuditLogFails", instance="audit hangs"}', value: 1}
+    - {labels: '{alertname="QuorateAuditLogFails", instance="audit drops"}', value: 1}
+    - {labels: '{alertname="QuorateAuditLogFails", instance="audit refuses"}', value: 1}
     - {labels: '{alertname="QuorateCertificateExpires", instance="old certificate"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead", instance="bad file"}', value: 1}
 
@@ -103,6 +109,9 @@ tests:
   - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="4.096"}', values: '0x600 200x839'}
   - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="+Inf"}', values: '0x600 200x839'}
   - {series: 'quorate_connections_closed_for_room_total{instance="well"}', values: '0x1440'}
+  # A scrape meets a write of the audit log.
+  - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999 0x1339'}
+  - {series: 'quorate_audit_lines_dropped_total{instance="well"}', values: '0x1440'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="well", side="peer", use="server"}', values: '5000000x1440'}
   - {series: 'quorate_tls_files_unusable{instance="well", side="client", file="certificate"}', values: '_x250 1x2 0x1186'}
   promql_expr_test:

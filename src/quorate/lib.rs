@@ -30,7 +30,7 @@ pub use quorate_core as core;
 pub use quorate_ctl as ctl;
 pub use quorate_proxy as proxy;
 pub use quorate_server::{
-    access, actors, admission, api, assembly, auth, backup, bootstrap, fatal, logging, member,
-    metrics, peer, repair, scheduler, socket, spans, status, storage, tls,
+    access, actors, admission, api, assembly, audit, auth, backup, bootstrap, fatal, logging,
+    member, metrics, peer, repair, scheduler, socket, spans, status, storage, tls,
 };
 pub use quorate_utl as utl;

@@ -8,6 +8,7 @@ pub mod actors;
 pub mod admission;
 pub mod api;
 pub mod assembly;
+pub mod audit;
 pub mod auth;
 pub mod bootstrap;
 pub mod member;

@@ -93,6 +93,9 @@ statuses! {
     stopped = Unavailable "etcdserver: server stopped";
     /// Ours: etcd does not repair itself.
     damaged = Unavailable "etcdserver: member is damaged and under repair; use another endpoint";
+    /// Ours: `--audit-log-strict`. The request has not begun.
+    audit_log_stalled = Unavailable
+        "etcdserver: this member cannot write its audit log; use another endpoint";
     revision_lost = Unavailable
         "etcdserver: a compaction or a snapshot removed the revision during a long read; read again";
     timeout = Unavailable "etcdserver: request timed out";

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the highest. ARCHITECTURE.md draws them.
-const LAYERS: [&str; 26] = [
+const LAYERS: [&str; 27] = [
     "core",
     "engines",
     "config",
@@ -14,6 +14,7 @@ const LAYERS: [&str; 26] = [
     "spans",
     "storage",
     "scheduler",
+    "audit",
     "actors",
     "status",
     "tls",

@@ -51,6 +51,7 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("etcd-damage", &["QuorateMembersDiffer", "QuorateMemberRepaired", "QuorateMemberDamaged"]),
     ("etcd-hangs", &["QuorateLogDiskHangs"]),
     ("etcd-clients", &["QuorateWatchBacklog", "QuorateConnectionsClosed"]),
+    ("etcd-audit", &["QuorateAuditLogFails"]),
     ("etcd-tls", &["QuorateCertificateExpires", "QuorateTlsFilesNotRead"]),
     (
         "etcd-down",
@@ -370,6 +371,13 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         ]);
         tls.listen = Some(format!("https://{}", tls.client));
         let _tls = tls.start();
+        let unread = dir.path().join("audit.fifo");
+        crate::audit::make_fifo(&unread);
+        let audit = member(&[&format!("--audit-log={}", unread.display())]).await;
+        // More than a pipe holds.
+        for _ in 0..20 {
+            audit.client(0).put(&"\0".repeat(1000), "").await.unwrap();
+        }
 
         let jobs = BTreeMap::from([
             (HEALTHY, healthy.client_ports()),
@@ -381,6 +389,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             ("etcd-damage", damaged.client_ports()),
             ("etcd-hangs", hangs.client_ports()),
             ("etcd-clients", clients.client_ports()),
+            ("etcd-audit", audit.client_ports()),
             ("etcd-tls", vec![metrics.port()]),
             ("etcd-down", down.client_ports()),
         ]);

@@ -5,6 +5,6 @@ mod certificates;
 mod cluster;
 mod curl;
 mod dialer;
-mod etcdctl;
+pub mod etcdctl;
 mod rotation;
 mod users;

@@ -78,6 +78,9 @@ pub(super) fn launch(
     };
     let StartedMember { access, actors, wal, backup } =
         assembly::start(config, member_storage, found, node, parts, &mut arbiters);
+    if let Some(log) = &process.audit {
+        access.audit_to(log.clone());
+    }
     let checks = assembly::Checks {
         member: access.member.clone(),
         shared: shared.clone(),

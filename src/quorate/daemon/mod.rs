@@ -76,7 +76,12 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
             Err(error) => return not_started(&error),
         }
         match start::start(&config).await {
-            Ok(member) => member.serve().await,
+            Ok(member) => {
+                let audit = member.process.audit.clone();
+                let ended = member.serve().await;
+                audit.inspect(|log| log.flush());
+                ended
+            }
             Err(StartError::Removed) => {
                 report::removed(&config);
                 ExitReason::Removed

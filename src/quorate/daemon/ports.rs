@@ -8,6 +8,7 @@ use axum::Router;
 use super::error::StartError;
 use crate::access::Access;
 use crate::api::gateway::Gateway;
+use crate::api::http::audit::log_denials;
 use crate::api::http::page_source::HttpMember;
 use crate::api::http::pages::{PageSource, client_router, metrics_router};
 use crate::api::http::pprof;
@@ -311,7 +312,7 @@ impl PortServices<'_> {
         if self.agreement.is_some() {
             router = router.fallback(v2::elsewhere);
         }
-        client_rules(listen, self.subject()).guard(router)
+        log_denials(client_rules(listen, self.subject()).guard(router), self.access.audit())
     }
 }
 

@@ -203,6 +203,9 @@ impl Daemon {
         {
             return ExitReason::Signal(signal);
         }
+        if let Some(log) = &self.process.audit {
+            log.flush();
+        }
         self.process.restart.exec(&worst);
         ExitReason::Failed
     }

@@ -19,6 +19,7 @@ use super::{crash, directory, launch, memory, reexec, report};
 use crate::actors::backup::Destination;
 use crate::actors::shared;
 use crate::api::listener::{ListenerServices, Workers};
+use crate::audit::AuditLog;
 use crate::auth::token::{SystemClock, Tokens};
 use crate::bootstrap::{self, Plan, discover};
 use crate::config::{Config, ConfigError, Gate, url};
@@ -45,6 +46,7 @@ pub(super) struct Process {
     pub(super) sockets: Arc<[Socket]>,
     pub(super) dialer: Dialer,
     pub(super) tracer: Option<Tracer>,
+    pub(super) audit: Option<Arc<AuditLog>>,
     pub(super) restart: Arc<Restart>,
     /// From the first repair until the member is ready.
     pub(super) standby: Option<Standby>,
@@ -109,6 +111,7 @@ impl Process {
         // If a port is taken, the log and the engine stay untouched.
         let sockets: Arc<[Socket]> = ports::bind(&config, inherited.sockets)?.into();
         let dialer = dialer(&config, plan)?;
+        let audit = audit_log(&config)?;
         let restart = Restart::new(marks, config.storage.engine, &sockets, inherited.execs);
         if let Some(home) = config.storage.engine.home(&data_dir)
             && let Err(error) = crash::watch_engine(home.path(), restart.clone())
@@ -123,6 +126,7 @@ impl Process {
             sockets,
             dialer,
             tracer,
+            audit,
             restart,
             standby: None,
             listener_failures,
@@ -205,6 +209,18 @@ fn tokens(config: &Config) -> Result<Arc<Tokens>, ConfigError> {
     Tokens::new(&config.auth.token, ttl, Box::new(SystemClock::default()))
         .map(Arc::new)
         .map_err(|error| ConfigError::AuthToken(with_causes(&error)))
+}
+
+fn audit_log(config: &Config) -> Result<Option<Arc<AuditLog>>, StartError> {
+    let Some(settings) = config.audit() else { return Ok(None) };
+    let path = settings.path.display();
+    let log = AuditLog::open(settings, &config.member.name, Metrics::global()).map_err(|error| {
+        StartError::Refused(format!(
+            "cannot open audit log {path}: {error}; --audit-log has to name a file that this user may write"
+        ))
+    })?;
+    tracing::info!(%path, reads = settings.reads, strict = settings.strict, "opened audit log");
+    Ok(Some(log))
 }
 
 fn dialer(config: &Config, plan: Plan) -> Result<Dialer, StartError> {

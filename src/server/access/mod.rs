@@ -10,7 +10,7 @@ mod permissions;
 mod v2;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 use self::denial_log::{Denial, DenialLog};
 pub use self::permissions::{Authorize, AuthorizeAt};
 use crate::actors::shared::PublishedState;
+use crate::audit::AuditLog;
 use crate::auth::identity::{Credentials, Principal};
 use crate::auth::passwords::Passwords;
 use crate::auth::token::{Bearer, Tokens};
@@ -94,13 +95,29 @@ pub struct Access {
     passwords: Passwords,
     /// Refusals that the log names.
     denial_log: DenialLog,
+    audit: OnceLock<Arc<AuditLog>>,
 }
 
 impl Access {
     /// Access control for `member`. `bcrypt_cost` is the cost of the hashes that this member makes.
     pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
         let (passwords, denial_log) = (Passwords::new(bcrypt_cost), DenialLog::default());
-        Arc::new(Access { member, tokens, passwords, denial_log })
+        Arc::new(Access { member, tokens, passwords, denial_log, audit: OnceLock::new() })
+    }
+
+    /// Has all requests recorded in `log`. Called once, before a port accepts.
+    pub fn audit_to(&self, log: Arc<AuditLog>) {
+        self.audit.get_or_init(|| log);
+    }
+
+    /// The audit log, if the member has one.
+    pub fn audit(&self) -> Option<&Arc<AuditLog>> {
+        self.audit.get()
+    }
+
+    /// The user that `credentials` prove, as far as this member knows without waiting.
+    pub fn user_of(&self, credentials: Credentials<&str>) -> Option<String> {
+        self.known(credentials)?.user().map(str::to_owned)
     }
 
     /// Lets a request in and answers who makes it, or refuses it.

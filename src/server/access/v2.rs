@@ -7,6 +7,7 @@ use http::request::Parts;
 use tonic::Status;
 
 use super::Access;
+use crate::audit::Notes;
 use crate::auth::identity::ClientCert;
 use crate::core::v2::{self, Accounts, User};
 
@@ -15,8 +16,8 @@ enum Sender {
     /// The request names no user.
     Guest,
     User(User),
-    /// The name or the password is wrong.
-    Unknown,
+    /// The name or the password is wrong. It has the name if there is such a user.
+    Unknown(Option<String>),
 }
 
 impl Access {
@@ -38,7 +39,7 @@ impl Access {
         Ok(match self.sender(accounts, request).await? {
             Sender::Guest => (accounts.permit(None, needs), None),
             Sender::User(user) => (accounts.permit(Some(&user), needs), Some(user.name)),
-            Sender::Unknown => (false, None),
+            Sender::Unknown(_) => (false, None),
         })
     }
 
@@ -54,7 +55,7 @@ impl Access {
         }
         Ok(match self.sender(accounts, request).await? {
             Sender::User(user) => accounts.permit_administration(Some(&user)),
-            Sender::Guest | Sender::Unknown => false,
+            Sender::Guest | Sender::Unknown(_) => false,
         })
     }
 
@@ -67,6 +68,16 @@ impl Access {
     }
 
     async fn sender(&self, accounts: Accounts<'_>, request: &Parts) -> Result<Sender, Status> {
+        let sender = self.identify(accounts, request).await?;
+        Notes::of(&request.extensions).add(|record| match &sender {
+            Sender::User(user) => record.user = Some(user.name.clone()),
+            Sender::Unknown(Some(claimed)) => record.subject.text("target_user", claimed),
+            Sender::Unknown(None) | Sender::Guest => {}
+        });
+        Ok(sender)
+    }
+
+    async fn identify(&self, accounts: Accounts<'_>, request: &Parts) -> Result<Sender, Status> {
         // To etcd, an empty header is none.
         let shown = request.headers.get(AUTHORIZATION).filter(|shown| !shown.is_empty());
         let Some(shown) = shown else {
@@ -75,11 +86,16 @@ impl Access {
             let user = name.and_then(|name| accounts.user(name).ok());
             return Ok(user.map_or(Sender::Guest, Sender::User));
         };
-        let Some((name, password)) = basic(shown.as_bytes()) else { return Ok(Sender::Unknown) };
+        let Some((name, password)) = basic(shown.as_bytes()) else {
+            return Ok(Sender::Unknown(None));
+        };
         let user = accounts.user(&name).ok();
         let hash = user.as_ref().map(|user| user.password.clone());
         let is_right = self.passwords.compare_again(password, hash).await?;
-        Ok(user.filter(|_| is_right).map_or(Sender::Unknown, Sender::User))
+        Ok(match user {
+            Some(user) if is_right => Sender::User(user),
+            user => Sender::Unknown(user.map(|user| user.name)),
+        })
     }
 }
 

@@ -1,12 +1,14 @@
-//! Tells `quorate ctl top` whom and which prefix a request belongs to.
+//! Tells `quorate ctl top` and the audit log whom and which prefix a request belongs to.
 
 use std::any::Any;
 use std::sync::Arc;
 
+use http::Extensions;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
 use super::memory_budget::Account;
+use crate::audit::Client;
 use crate::auth::identity::ClientCert;
 use crate::core::admission::top::{Labels, Name};
 
@@ -20,6 +22,15 @@ pub fn label_connection(account: &Account, certificate: Option<&ClientCert>) {
         address: Name::new(address.unwrap_or_default().as_bytes()),
         prefix: Name::default(),
     });
+    account
+        .client
+        .get_or_init(|| Client { certificate: user.map(Into::into), address: account.remote() });
+}
+
+/// The sender of a request. One that the member makes for a client, without the client's account, may name it directly.
+pub fn client_of(extensions: &Extensions) -> Client {
+    let of_account = extensions.get::<Arc<Account>>().and_then(|account| account.client.get());
+    of_account.or_else(|| extensions.get()).cloned().unwrap_or_default()
 }
 
 /// The labels of a request for `key`, before its caller is authenticated.

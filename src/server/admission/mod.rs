@@ -9,4 +9,4 @@ pub mod request_charge;
 pub mod send_turns;
 
 pub use flow::{flow_of, flow_of_user};
-pub use labels::{first_key, label_connection, labels_of};
+pub use labels::{client_of, first_key, label_connection, labels_of};

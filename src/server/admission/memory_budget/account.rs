@@ -11,6 +11,7 @@ use super::counter::BatchedCounter;
 use super::{BYTES_GRAIN, Budget, CALLS_GRAIN};
 use crate::admission::progress::Progress;
 use crate::admission::send_turns::SendTurns;
+use crate::audit::Client;
 use crate::core::admission::top::Labels;
 use crate::core::admission::{ConnectionLimits, Flow, HELD_LITTLE, Held};
 use crate::scheduler::Reservation;
@@ -35,6 +36,7 @@ pub struct Account {
     id: u64,
     addresses: Option<Addresses>,
     pub(crate) labels: OnceLock<Labels>,
+    pub(crate) client: OnceLock<Client>,
     /// Bytes of requests with which the connection is never refused.
     assured: usize,
     requests: BatchedCounter<BYTES_GRAIN>,
@@ -64,6 +66,7 @@ impl Account {
             id,
             addresses,
             labels: OnceLock::new(),
+            client: OnceLock::new(),
             assured,
             requests: BatchedCounter::default(),
             replies: BatchedCounter::default(),

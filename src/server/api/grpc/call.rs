@@ -1,5 +1,5 @@
-//! The steps that all calls share around their service's method: accounting, admission, access, the deadline, and a log
-//! line if the call was slow or denied.
+//! The steps that all calls share around their service's method: accounting, admission, access, the deadline, the audit
+//! record, and a log line if the call was slow or denied.
 //!
 //! Every v3 call starts in [`admit_call`], whether it is unary or a stream, and whether it came as gRPC, JSON or WebSocket.
 
@@ -16,6 +16,7 @@ use quorate_proto::etcdserverpb::PutResponse;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
+use super::audit::Auditor;
 use super::deadline::{self, within};
 use super::read::Answer;
 use super::{slow_log, traced};
@@ -277,7 +278,7 @@ where
     let member = &access.member;
     let RequestContext { metadata, extensions } = origin;
     let started = Instant::now();
-    let (call, trace, admitted) = admit_call(member, method, origin, on_learner(&body));
+    let (call, trace, mut admitted) = admit_call(member, method, origin, on_learner(&body));
     let (asked, request_bytes) = (slow_log::Excerpt::of(body.message()), body.length());
     call.received(request_bytes);
     let mut used = UsageGuard {
@@ -286,12 +287,23 @@ where
         usage: Usage::request(request_bytes),
     };
     let credentials = origin.credentials();
+    let mut audited = Auditor::of(access, origin).map(|auditor| {
+        let mut record =
+            auditor.begin(access, method, credentials, body.message(), &body.checked_at());
+        if admitted.is_ok() {
+            admitted = record.admit();
+        }
+        record
+    });
     let result = match admitted {
         Ok(()) => {
             // Pinned in its place: every function that takes it by value would copy the state of the whole call.
             let running = pin!(async {
                 let principal = access.let_in(credentials, &body).await?;
                 used.labels = used.labels.with_user(principal.user());
+                if let Some(record) = &mut audited {
+                    record.run(access, &principal);
+                }
                 if let Some(trace) = &trace {
                     trace.ask(traced::request(method, body.message()));
                 }
@@ -301,6 +313,12 @@ where
         }
         Err(status) => Err(status),
     };
+    if let Some(mut record) = audited {
+        match &result {
+            Ok(reply) => record.succeed(access, reply.message()),
+            Err(status) => record.fail(status),
+        }
+    }
     let took = started.elapsed();
     if took > member.limits().warning_unary && !method.waits() {
         let reply = result.as_ref().ok();
@@ -346,17 +364,31 @@ pub async fn open_stream<Q: Authorize + 'static>(
     request: &Request<Q>,
     on_learner: bool,
 ) -> Result<(GrpcCall, Principal), Status> {
-    let (call, trace) = open(&access.member, method, RequestContext::of(request), on_learner)?;
-    let credentials = RequestContext::of(request).credentials();
-    let letting_in = access.let_in(credentials, request.get_ref());
+    let (origin, body) = (RequestContext::of(request), request.get_ref());
+    let (mut call, trace, admitted) = admit_call(&access.member, method, origin, on_learner);
+    let credentials = origin.credentials();
+    let mut audited = Auditor::of(access, origin)
+        .map(|auditor| auditor.begin(access, method, credentials, body, &body.checked_at()));
+    let letting_in = async {
+        admitted?;
+        audited.as_mut().map_or(Ok(()), |record| record.admit())?;
+        access.let_in(credentials, body).await
+    };
     match within(deadline::timeout(request.metadata()), letting_in).await {
         Ok(principal) => {
+            if let Some(mut record) = audited {
+                record.run(access, &principal);
+                record.follow(access, &mut call);
+            }
             if let Some(trace) = trace {
-                trace.ask(traced::request(method, request.get_ref()));
+                trace.ask(traced::request(method, body));
             }
             Ok((call, principal))
         }
         Err(status) => {
+            if let Some(mut record) = audited {
+                record.fail(&status);
+            }
             let remote = remote(request.extensions());
             access.log_if_denied(&status, credentials, method, String::new, remote);
             call.finish(status.code());
@@ -369,26 +401,16 @@ pub async fn open_stream<Q: Authorize + 'static>(
 /// if it has one.
 pub type Session = (GrpcCall, Credentials<String>, Option<Arc<Trace>>);
 
-/// Begins a call whose client sends many requests.
+/// Begins a call whose client sends many requests. Each of them has to pass [`super::audit::let_in`].
 pub fn open_session(
     access: &Access,
     method: Method,
     origin: RequestContext<'_>,
     on_learner: bool,
 ) -> Result<Session, Status> {
-    let (call, trace) = open(&access.member, method, origin, on_learner)?;
-    Ok((call, origin.credentials().to_owned(), trace))
-}
-
-fn open(
-    member: &Member,
-    method: Method,
-    origin: RequestContext<'_>,
-    on_learner: bool,
-) -> Result<(GrpcCall, Option<Arc<Trace>>), Status> {
-    let (call, trace, admitted) = admit_call(member, method, origin, on_learner);
+    let (call, trace, admitted) = admit_call(&access.member, method, origin, on_learner);
     match admitted {
-        Ok(()) => Ok((call, trace)),
+        Ok(()) => Ok((call, origin.credentials().to_owned(), trace)),
         Err(status) => {
             call.finish(status.code());
             Err(status)

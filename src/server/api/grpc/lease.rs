@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::applied_response::propose;
+use super::audit::{self, Auditor};
 use super::call::{
     ChargedResponse, RequestContext, open_session, response, run_unary, whole_response,
 };
@@ -94,12 +95,13 @@ impl Lease {
     async fn keep_alive(
         self,
         request: pb::LeaseKeepAliveRequest,
-        credentials: Arc<Credentials<String>>,
+        sender: Arc<Sender>,
         labels: Labels,
     ) -> Result<pb::LeaseKeepAliveResponse, Status> {
         let id = request.id;
-        let credentials = credentials.borrowed();
-        let principal = self.0.let_in(credentials, &request).await;
+        let (credentials, auditor) = (sender.credentials.borrowed(), sender.auditor.as_ref());
+        let principal =
+            audit::let_in(&self.0, auditor, Method::LeaseKeepAlive, credentials, &request).await;
         let user = principal.as_ref().ok().and_then(Principal::user);
         self.0.member.record_usage(&labels.with_user(user), Usage::request(request.encoded_len()));
         principal.inspect_err(|status| {
@@ -177,10 +179,16 @@ impl Lease {
 
 type Renewal = BoxFuture<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
 
+/// The client of a stream of keep-alives.
+struct Sender {
+    credentials: Credentials<String>,
+    auditor: Option<Auditor>,
+}
+
 /// The answers to a stream of keep-alives.
 struct KeepAlives<S> {
     lease: Lease,
-    credentials: Arc<Credentials<String>>,
+    sender: Arc<Sender>,
     labels: Labels,
     trace: Option<Arc<Trace>>,
     requests: S,
@@ -235,8 +243,7 @@ where
                     .record_usage(&self.labels, Usage::request(request.encoded_len()));
                 return Poll::Ready(Some(Ok(renewed)));
             }
-            let renewal =
-                self.lease.clone().keep_alive(request, self.credentials.clone(), self.labels);
+            let renewal = self.lease.clone().keep_alive(request, self.sender.clone(), self.labels);
             self.renewals.push_back(Box::pin(renewal.inspect(move |_| drop(step))));
         }
     }
@@ -268,7 +275,7 @@ impl Lease {
         let deadline = Deadline::of(&metadata);
         let replies = KeepAlives {
             lease: self.clone(),
-            credentials: Arc::new(credentials),
+            sender: Arc::new(Sender { credentials, auditor: Auditor::of(&self.0, origin) }),
             labels: labels_of(origin.account(), b""),
             trace,
             received: call.receiver(),

@@ -7,6 +7,7 @@
 
 pub mod admin;
 mod applied_response;
+mod audit;
 pub mod auth;
 mod call;
 pub mod cluster;

@@ -24,7 +24,7 @@ use crate::metrics::Method;
 use crate::status;
 
 /// A range whose answer is to come in chunks.
-struct ChunkedRange(pb::RangeRequest);
+pub(super) struct ChunkedRange(pub(super) pb::RangeRequest);
 
 impl Authorize for ChunkedRange {
     fn checked_at(&self) -> AuthorizeAt<'_> {

@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 use tonic::codec::CompressionEncoding;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::audit::{self, Auditor};
 use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
 use super::read::{Gzip, put_json};
@@ -372,7 +373,7 @@ impl Watch {
         let origin = RequestContext::of(&request);
         let (call, credentials, trace) = open_session(&access, Method::Watch, origin, false)?;
         let account = origin.account().cloned();
-        let remote = remote(request.extensions());
+        let (remote, auditor) = (remote(request.extensions()), Auditor::of(&access, origin));
         let stopped = stopped_or_unchanging(&member, request.metadata());
         let (unreadable, told) = oneshot::channel();
         let end = Box::pin(async move {
@@ -411,7 +412,14 @@ impl Watch {
                 let permission = match &request.request_union {
                     Some(RequestUnion::CreateRequest(create)) => {
                         let credentials = credentials.borrowed();
-                        let permission = access.let_in(credentials, create).await;
+                        let permission = audit::let_in(
+                            &access,
+                            auditor.as_ref(),
+                            Method::Watch,
+                            credentials,
+                            create,
+                        )
+                        .await;
                         let user = permission.as_ref().ok().and_then(Principal::user);
                         let labels = labels_of(account.as_ref(), &create.key).with_user(user);
                         access.member.record_usage(&labels, Usage::request(create.encoded_len()));

@@ -1,5 +1,6 @@
 //! Plain HTTP on the client, peer and metrics ports.
 
+pub mod audit;
 mod health;
 pub mod page_source;
 pub mod pages;

@@ -17,6 +17,7 @@ use http::header::{
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use http_body_util::BodyExt;
 
+use super::audit::Denial;
 use super::pages::PageSource;
 use super::response::text_error;
 use crate::auth::identity::ClientCert;
@@ -80,17 +81,19 @@ async fn pass(State(rules): State<Arc<ClientRules>>, mut request: Request, next:
     if !rules.host_allowed(&request, &host) {
         tracing::warn!(host, "rejecting HTTP request from host that is not on the whitelist");
         hear_out(request.into_body()).await;
-        return text_error(StatusCode::MISDIRECTED_REQUEST, &misdirected(&host));
+        let response = text_error(StatusCode::MISDIRECTED_REQUEST, &misdirected(&host));
+        return denied(response, "the host is not in --host-whitelist");
     }
     if request.uri().path().starts_with("/v3/")
         && request.extensions().get::<ClientCert>().is_some_and(|c| c.common_name.is_some())
         && rules.member.auth_enabled()
     {
         hear_out(request.into_body()).await;
-        return text_error(
+        let response = text_error(
             StatusCode::BAD_REQUEST,
             "CommonName of client sending a request against gateway will be ignored and not used as expected",
         );
+        return denied(response, "the JSON gateway takes no certificate with a Common Name");
     }
     let origin = rules.origin_allowed(request.headers());
     let mut response = if request.method() == Method::OPTIONS {
@@ -110,6 +113,11 @@ async fn pass(State(rules): State<Arc<ClientRules>>, mut request: Request, next:
             HeaderValue::from_static("accept, content-type, authorization"),
         );
     }
+    response
+}
+
+fn denied(mut response: Response, reason: &'static str) -> Response {
+    response.extensions_mut().insert(Denial(reason));
     response
 }
 

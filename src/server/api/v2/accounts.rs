@@ -15,6 +15,7 @@ use super::reply::{failed, json, message, unauthorized, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
 use crate::api::http::response::{json_string, method_not_allowed, not_found};
+use crate::audit::{Action, KeyOp, Notes, Subject};
 use crate::core::apply::ApplyError;
 use crate::core::command::V2Request;
 use crate::core::v2::{
@@ -71,6 +72,16 @@ struct SentUser {
     revoke: Option<Vec<String>>,
 }
 
+impl SentUser {
+    fn describe(&self, subject: &mut Subject) {
+        for (name, roles) in
+            [("roles", &self.roles), ("grant", &self.grant), ("revoke", &self.revoke)]
+        {
+            subject.list(name, roles.iter().flatten().map(String::as_str));
+        }
+    }
+}
+
 /// A role as a client sends it.
 #[derive(Deserialize, Default)]
 #[serde(default)]
@@ -79,6 +90,23 @@ struct SentRole {
     permissions: Permissions,
     grant: Option<Permissions>,
     revoke: Option<Permissions>,
+}
+
+impl SentRole {
+    fn describe(&self, subject: &mut Subject) {
+        let granted = self.grant.iter().chain([&self.permissions]).map(|it| (Action::Grant, it));
+        for (action, Permissions { kv }) in
+            granted.chain(self.revoke.iter().map(|it| (Action::Revoke, it)))
+        {
+            for (permission, patterns) in [("READ", &kv.read), ("WRITE", &kv.write)] {
+                for pattern in patterns.iter().flatten() {
+                    let mut op = KeyOp::new(action, pattern.as_bytes(), b"");
+                    op.permission = Some(permission);
+                    subject.key(op);
+                }
+            }
+        }
+    }
 }
 
 fn has_patterns(permissions: &Permissions) -> bool {
@@ -112,13 +140,13 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
             Err(error) => return failed(&error),
         }
     }
-    let member = &access.member;
+    let (member, notes) = (&access.member, Notes::of(&head.extensions));
     let answer = match (parts[0], name) {
         ("enable", _) => enable(member, &head.method).await,
         ("users", None) => Ok(users(&tree(member))),
-        ("users", Some(name)) => user(access, &head.method, name, body).await,
+        ("users", Some(name)) => user(access, &head.method, name, body, &notes).await,
         (_, None) => Ok(roles(&tree(member))),
-        (_, Some(name)) => role(member, &head.method, name, body).await,
+        (_, Some(name)) => role(member, &head.method, name, body, &notes).await,
     };
     with_cluster(member, answer.unwrap_or_else(HandlerError::response))
 }
@@ -234,7 +262,13 @@ fn roles(tree: &Tree) -> Response {
     json(StatusCode::OK, format!("{{\"roles\":[{}]}}\n", roles.join(",")))
 }
 
-async fn user(access: &Arc<Access>, method: &Method, name: &str, sent: Body) -> Answer {
+async fn user(
+    access: &Arc<Access>,
+    method: &Method,
+    name: &str,
+    sent: Body,
+    notes: &Notes,
+) -> Answer {
     let member = &access.member;
     match *method {
         Method::GET => {
@@ -248,6 +282,7 @@ async fn user(access: &Arc<Access>, method: &Method, name: &str, sent: Body) -> 
         }
         Method::PUT => {
             let sent: SentUser = body(sent).await?;
+            notes.add(|record| sent.describe(&mut record.subject));
             put_a_user(access, name, sent).await
         }
         _ => {
@@ -299,7 +334,13 @@ async fn put_a_user(access: &Arc<Access>, name: &str, sent: SentUser) -> Answer 
     Ok(json(status, text(shown.to_json()) + "\n"))
 }
 
-async fn role(member: &Arc<Member>, method: &Method, name: &str, sent: Body) -> Answer {
+async fn role(
+    member: &Arc<Member>,
+    method: &Method,
+    name: &str,
+    sent: Body,
+    notes: &Notes,
+) -> Answer {
     match *method {
         Method::GET => {
             let role = Accounts(&tree(member)).role(name)?;
@@ -307,6 +348,7 @@ async fn role(member: &Arc<Member>, method: &Method, name: &str, sent: Body) -> 
         }
         Method::PUT => {
             let sent: SentRole = body(sent).await?;
+            notes.add(|record| sent.describe(&mut record.subject));
             put_a_role(member, name, sent).await
         }
         _ if name == ROOT => Err(AccountError::RootRole.into()),

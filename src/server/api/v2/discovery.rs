@@ -19,6 +19,7 @@ use http::{HeaderValue, Method, StatusCode, Uri};
 use tower::Service as _;
 
 use super::SuppressEvents;
+use crate::admission::client_of;
 use crate::api::http::pages::query_values;
 use crate::api::http::response::{PLAIN_TEXT, method_not_allowed, not_found, page, text_error};
 
@@ -80,7 +81,8 @@ async fn create(State(service): State<Service>, request: Request) -> Response {
         (format!("{REGISTRY}/{token}?dir=true&prevExist=false"), format!("ttl={UNUSED_S}")),
         (format!("{REGISTRY}/{token}/_config/size?prevExist=false"), format!("value={size}")),
     ] {
-        let answer = service.ask(put(&path, form)).await;
+        let write = put(&path, form, &request);
+        let answer = service.ask(write).await;
         if !answer.status().is_success() {
             return answer;
         }
@@ -98,7 +100,7 @@ async fn forward(State(service): State<Service>, mut request: Request) -> Respon
             // A write shows that the token is in use. An expired token must not come into being again, without its
             // size. Members of etcd that wait for others take every event for a member, also one of the directory.
             let path = format!("{REGISTRY}/{token}?dir=true&prevExist=true");
-            let mut keep = put(&path, String::new());
+            let mut keep = put(&path, String::new(), &request);
             keep.extensions_mut().insert(SuppressEvents);
             let answer = service.ask(keep).await;
             if !answer.status().is_success() {
@@ -117,8 +119,10 @@ async fn forward(State(service): State<Service>, mut request: Request) -> Respon
     service.ask(request).await
 }
 
-fn put(path: &str, form: String) -> Request {
+/// A write on behalf of the sender of `origin`.
+fn put(path: &str, form: String, origin: &Request) -> Request {
     let mut request = Request::new(Body::from(form));
+    request.extensions_mut().insert(client_of(origin.extensions()));
     *request.method_mut() = Method::PUT;
     *request.uri_mut() = path.parse().expect("the paths of tokens are valid");
     let form = HeaderValue::from_static("application/x-www-form-urlencoded");

@@ -26,6 +26,7 @@ use crate::actors::v2_watchers::Events;
 use crate::admission::memory_budget::Account;
 use crate::admission::request_charge::{RequestCharge, length_max};
 use crate::admission::{flow_of_user, labels_of};
+use crate::audit::Notes;
 use crate::core::admission::top::{Labels, Usage};
 use crate::core::admission::{Cost, Flow};
 use crate::core::command::V2Request;
@@ -77,6 +78,9 @@ async fn respond(
         && head.extensions.get::<SuppressEvents>().is_some()
     {
         request.refresh = Some(true);
+    }
+    if call.recursive {
+        Notes::of(&head.extensions).add(|record| record.subject.flag("recursive", true));
     }
     let user = if guard(member) == AuthMode::On {
         let write = matches!(call.operation, Operation::Write(_));

@@ -14,6 +14,7 @@ use super::reply::{failed, json, message, unauthorized, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
 use crate::api::http::response::{PLAIN_TEXT, json_string, method_not_allowed, page, text_error};
+use crate::audit::Notes;
 use crate::config::Url;
 use crate::config::url::UrlError;
 use crate::core::apply::ApplyError;
@@ -59,11 +60,12 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
             let changed = tokio::time::timeout(member.limits().request_timeout, async {
                 let content_type = head.headers.get(CONTENT_TYPE).map(|value| value.as_bytes());
                 let content_type = String::from_utf8_lossy(content_type.unwrap_or_default());
+                let notes = Notes::of(&head.extensions);
                 match method {
-                    Method::POST => add(member, &content_type, body).await,
+                    Method::POST => add(member, &content_type, body, &notes).await,
                     _ if rest.is_empty() => Err(MemberError::NoId),
                     Method::DELETE => remove(member, &rest).await,
-                    _ => update(member, &rest, &content_type, body).await,
+                    _ => update(member, &rest, &content_type, body, &notes).await,
                 }
             });
             match changed.await {
@@ -122,8 +124,14 @@ impl MemberError {
     }
 }
 
-async fn add(member: &Member, content_type: &str, body: Body) -> Result<Response, MemberError> {
+async fn add(
+    member: &Member,
+    content_type: &str,
+    body: Body,
+    notes: &Notes,
+) -> Result<Response, MemberError> {
     let urls = peer_urls(content_type, body).await?;
+    notes.add(|record| record.subject.peer_urls(urls.iter().map(|url| url.as_str())));
     match member.add_member(urls, false).await {
         Ok(added) => Ok(json(StatusCode::CREATED, record(&added) + "\n")),
         Err(error) => Err(refusal(error, "")),
@@ -147,9 +155,11 @@ async fn update(
     id: &str,
     content_type: &str,
     body: Body,
+    notes: &Notes,
 ) -> Result<Response, MemberError> {
     let known = member_id(id)?;
     let urls = peer_urls(content_type, body).await?;
+    notes.add(|record| record.subject.peer_urls(urls.iter().map(|url| url.as_str())));
     if member.now().members.removed().any(|gone| gone == known) {
         return Err(MemberError::Failed(MembershipError::Removed(known).to_string()));
     }

@@ -6,6 +6,7 @@
 //! clients match on them.
 
 mod accounts;
+mod audit;
 pub mod discovery;
 mod form;
 mod keys;
@@ -83,13 +84,25 @@ fn routes<S>(router: Router<S>, add: impl Fn(Router<S>, &str) -> Router<S>) -> R
 
 /// The answer of a damaged member. Clients try their next endpoint after it.
 pub(super) fn damaged() -> Response {
-    let refusal = Error::of_request(Code::RaftInternal, crate::status::damaged().message());
+    unavailable(&crate::status::damaged())
+}
+
+fn unavailable(reason: &tonic::Status) -> Response {
+    let refusal = Error::of_request(Code::RaftInternal, reason.message());
     let mut response = reply::refused(&refusal);
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
     response
 }
 
 async fn serve(State(api): State<Api>, request: Request) -> Response {
+    match api.access.audit().cloned() {
+        None => respond(api, request).await,
+        // Boxed, because all requests have as much room as the largest of them needs.
+        Some(log) => Box::pin(audit::audited(log, api, request)).await,
+    }
+}
+
+async fn respond(api: Api, request: Request) -> Response {
     let Api { access, admission } = api;
     if access.member.is_damaged() {
         return damaged();

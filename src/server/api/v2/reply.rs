@@ -33,6 +33,11 @@ pub fn of_keys(member: &Member, status: StatusCode, index: u64, body: impl Into<
     response
 }
 
+/// The index of the tree that a response names.
+pub fn index_of(response: &Response) -> Option<i64> {
+    response.headers().get(INDEX)?.to_str().ok()?.parse().ok()
+}
+
 /// A refusal of a request for keys.
 pub fn refused(error: &Error) -> Response {
     let status = StatusCode::from_u16(error.code.status()).expect("every code has a status");

@@ -1,0 +1,214 @@
+//! The audit records of v3 calls. `call.rs` makes one for each call, so a new method needs nothing here: it gets a line
+//! always, unless [`class_of`] knows it as a read. `subject.rs` adds the keys and names of the messages that it knows.
+
+mod subject;
+
+use std::any::Any;
+use std::sync::Arc;
+
+use quorate_proto::etcdserverpb as pb;
+use tonic::{Code, Status};
+
+use super::call::{InternalCall, RequestContext};
+use crate::access::{Access, Authorize, AuthorizeAt};
+use crate::admission::client_of;
+use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
+use crate::auth::identity::{Credentials, Principal};
+use crate::metrics::{CODES, GrpcCall, Method};
+use crate::status;
+
+/// The sender of a call. A stream keeps it for each of its requests.
+#[derive(Clone)]
+pub struct Auditor {
+    log: Arc<AuditLog>,
+    client: Client,
+    is_internal: bool,
+}
+
+impl Auditor {
+    /// `None` without an audit log.
+    #[inline]
+    pub fn of(access: &Access, origin: RequestContext<'_>) -> Option<Self> {
+        access.audit().map(|log| Auditor {
+            log: log.clone(),
+            client: client_of(origin.extensions),
+            is_internal: origin.extensions.get::<InternalCall>().is_some(),
+        })
+    }
+
+    /// Begins the record of a request. `request` and `place` are its message and its [`Authorize::checked_at`].
+    pub fn begin(
+        self,
+        access: &Access,
+        method: Method,
+        credentials: Credentials<&str>,
+        request: &dyn Any,
+        place: &AuthorizeAt<'_>,
+    ) -> Box<CallRecord> {
+        let subject = subject::of_request(access, request);
+        let class = match class_of(method, request, place, &subject) {
+            // The line of the lock or the election says it all.
+            Class::Read if self.is_internal => Class::Routine,
+            class => class,
+        };
+        let (service, name, _) = method.parts();
+        let service = service.rsplit('.').next().unwrap_or(service);
+        let mut record = Record::new(&self.log, (service, name), class, self.client, subject);
+        record.is_internal = self.is_internal;
+        // These calls ignore a token, and looking it up would extend its life.
+        if !matches!(service, "Health") && method != Method::Authenticate {
+            record.user = access.user_of(credentials);
+        }
+        Box::new(CallRecord(record))
+    }
+}
+
+fn class_of(method: Method, request: &dyn Any, place: &AuthorizeAt<'_>, of: &Subject) -> Class {
+    let lists_alarms =
+        |alarm: &pb::AlarmRequest| alarm.action == pb::alarm_request::AlarmAction::Get as i32;
+    match method {
+        Method::LeaseKeepAlive | Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
+            Class::Routine
+        }
+        Method::Watch | Method::LeaseTimeToLive | Method::LeaseLeases => Class::Read,
+        Method::Leader | Method::Observe => Class::Read,
+        // Clients and monitors ask for these all the time.
+        Method::Status | Method::MemberList | Method::AuthStatus | Method::Top => Class::Read,
+        Method::Alarm if request.downcast_ref().is_some_and(lists_alarms) => Class::Read,
+        Method::Txn if !of.changes_keys() => Class::Read,
+        _ if matches!(place, AuthorizeAt::Read) => Class::Read,
+        _ => Class::Always,
+    }
+}
+
+/// The record of a v3 request.
+pub struct CallRecord(Record);
+
+impl CallRecord {
+    /// # Errors
+    /// If the log is strict and cannot be written.
+    pub fn admit(&mut self) -> Result<(), Status> {
+        if self.0.admit() { Ok(()) } else { Err(status::audit_log_stalled()) }
+    }
+
+    /// The caller is let in, and the request runs from now on.
+    pub fn run(&mut self, access: &Access, principal: &Principal) {
+        // This member may have learned of the token only meanwhile.
+        if self.0.user.is_none() {
+            self.0.user = principal.user().map(str::to_owned);
+        }
+        self.0.has_begun = true;
+        if self.0.is_logged() {
+            self.0.revision_before = Some(revision(access));
+        }
+    }
+
+    pub fn succeed(&mut self, access: &Access, reply: &dyn Any) {
+        if self.0.is_logged() {
+            let revision =
+                subject::note_reply(&mut self.0, reply).unwrap_or_else(|| revision(access));
+            self.0.subject.number("revision", revision);
+        }
+        self.0.finish(Outcome::Ok);
+    }
+
+    pub fn fail(&mut self, status: &Status) {
+        let outcome = match status {
+            _ if is_denial(status) => Outcome::Denied,
+            _ if self.0.has_begun && is_in_doubt(status) => Outcome::Unknown,
+            _ => Outcome::Failed,
+        };
+        self.0.subject.text("code", CODES[status.code() as usize]);
+        self.0.subject.text("error", status.message());
+        self.0.finish(outcome);
+    }
+
+    /// Writes a line now, and another when the stream of `call` ends: its permission may be checked only as it reads.
+    pub fn follow(mut self: Box<Self>, access: &Access, call: &mut GrpcCall) {
+        self.0.revision_before = None;
+        self.0.start_stream();
+        // The code for a missing user is the code for many faults.
+        let is_anonymous = self.0.user.is_none() && access.member.published().auth.enabled();
+        call.when_done(Box::new(move |code| {
+            let outcome = match code {
+                Code::Ok => return self.0.finish(Outcome::Ok),
+                Code::PermissionDenied | Code::Unauthenticated => Outcome::Denied,
+                Code::InvalidArgument if is_anonymous => Outcome::Denied,
+                _ => Outcome::Failed,
+            };
+            self.0.subject.text("code", CODES[code as usize]);
+            self.0.finish(outcome);
+        }));
+    }
+}
+
+/// As [`Access::let_in`], for one of the many requests of a stream, which is complete once it is let in.
+///
+/// # Errors
+/// As there, and as [`CallRecord::admit`].
+pub async fn let_in<Q: Authorize + 'static>(
+    access: &Access,
+    auditor: Option<&Auditor>,
+    method: Method,
+    credentials: Credentials<&str>,
+    request: &Q,
+) -> Result<Principal, Status> {
+    let Some(auditor) = auditor else { return access.let_in(credentials, request).await };
+    let mut record =
+        auditor.clone().begin(access, method, credentials, request, &request.checked_at());
+    record.admit()?;
+    // Boxed, because every keep-alive has as much room as this needs.
+    let principal = Box::pin(access.let_in(credentials, request)).await;
+    let principal = principal.inspect_err(|status| record.fail(status))?;
+    record.run(access, &principal);
+    record.succeed(access, &());
+    Ok(principal)
+}
+
+fn revision(access: &Access) -> i64 {
+    access.member.published().store.revision()
+}
+
+/// By its text, because locks and elections lose the code.
+fn is_denial(status: &Status) -> bool {
+    let denials = [
+        status::permission_denied,
+        status::invalid_auth_token,
+        status::user_empty,
+        status::auth_failed,
+        status::no_password_user,
+        status::auth_old_revision,
+    ];
+    matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
+        || denials.iter().any(|denial| status.message().ends_with(denial().message()))
+}
+
+/// Whether the request may have reached the log, though its caller gets an error.
+fn is_in_doubt(status: &Status) -> bool {
+    let doubts = [status::timeout, status::stopped, status::leader_changed, status::canceled];
+    matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable)
+        || doubts.iter().any(|doubt| status.message().starts_with(doubt().message()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::concurrency::told;
+    use super::*;
+
+    #[test]
+    fn the_errors_of_locks_are_judged_as_those_of_their_steps() {
+        for (status, denial, doubt) in [
+            (status::permission_denied(), true, false),
+            (status::user_empty(), true, false),
+            (status::timeout_due_to_leader_fail(), false, true),
+            (status::stopped(), false, true),
+            (status::deadline_exceeded(), false, true),
+            (status::lease_not_found(), false, false),
+            (status::too_many_requests(), false, false),
+        ] {
+            for status in [status.clone(), told(status)] {
+                assert_eq!((is_denial(&status), is_in_doubt(&status)), (denial, doubt), "{status}");
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The fields of requests and replies that the audit log shows. A field that is not named here never gets there.
+
+use std::any::Any;
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::{v3electionpb as election, v3lockpb as lock};
+
+use crate::access::Access;
+use crate::api::grpc::range_stream::ChunkedRange;
+use crate::audit::{Action, KeyOp, Op, Record, Subject, Txn};
+
+/// A `match` on the type of a message.
+macro_rules! by_type {
+    ($message:expr, $($type:ty => |$name:pat_param| $then:expr,)* else $otherwise:expr) => {
+        $(if let Some($name) = $message.downcast_ref::<$type>() { $then } else)* { $otherwise }
+    };
+}
+
+pub(super) fn of_request(access: &Access, request: &dyn Any) -> Subject {
+    let mut subject = Subject::default();
+    let it = &mut subject;
+    by_type! { request,
+        pb::RangeRequest => |range| it.key(get(range)),
+        pb::PutRequest => |request| it.key(put(request)),
+        pb::TxnRequest => |request| it.ops.push(txn(request)),
+        pb::DeleteRangeRequest => |request| it.key(delete(request)),
+        pb::LeaseKeepAliveRequest => |request| it.lease(request.id),
+        ChunkedRange => |ChunkedRange(range)| it.key(get(range)),
+        pb::WatchCreateRequest => |watch| {
+            it.key(KeyOp::new(Action::Watch, &watch.key, &watch.range_end))
+        },
+        pb::CompactionRequest => |request| it.number("compact_revision", request.revision),
+        pb::LeaseGrantRequest => |request| it.number("ttl", request.ttl),
+        pb::LeaseRevokeRequest => |request| it.lease(request.id),
+        pb::LeaseTimeToLiveRequest => |request| it.lease(request.id),
+        pb::AuthenticateRequest => |login| {
+            // A name that no user has may be a password that was typed in the wrong place.
+            if access.member.published().auth.user_roles(&login.name).is_ok() {
+                it.text("target_user", &login.name);
+            }
+        },
+        else {
+            of_locks(it, request);
+            of_users(it, request);
+            of_cluster(it, request);
+        }
+    }
+    subject
+}
+
+fn get(range: &pb::RangeRequest) -> KeyOp {
+    KeyOp::new(Action::Get, &range.key, &range.range_end)
+}
+
+fn put(put: &pb::PutRequest) -> KeyOp {
+    let mut op = KeyOp::new(Action::Put, &put.key, b"");
+    op.lease = put.lease;
+    op
+}
+
+fn delete(delete: &pb::DeleteRangeRequest) -> KeyOp {
+    KeyOp::new(Action::Delete, &delete.key, &delete.range_end)
+}
+
+/// The decoders bound the depth.
+fn txn(request: &pb::TxnRequest) -> Op {
+    let op = |op: &pb::RequestOp| match &op.request {
+        Some(Request::RequestRange(range)) => Op::Key(get(range)),
+        Some(Request::RequestPut(request)) => Op::Key(put(request)),
+        Some(Request::RequestDeleteRange(request)) => Op::Key(delete(request)),
+        Some(Request::RequestTxn(nested)) => txn(nested),
+        // It keeps its place, so that operations and responses stay in step.
+        None => Op::Txn(Txn::default()),
+    };
+    let compare = |it: &pb::Compare| Op::Key(KeyOp::new(Action::Compare, &it.key, &it.range_end));
+    Op::Txn(Txn {
+        compares: request.compare.iter().map(compare).collect(),
+        success: request.success.iter().map(op).collect(),
+        failure: request.failure.iter().map(op).collect(),
+    })
+}
+
+fn of_locks(it: &mut Subject, request: &dyn Any) {
+    let mut note = |action, key: &[u8], lease| {
+        it.key(KeyOp::new(action, key, b""));
+        it.lease(lease);
+    };
+    let mut of_leader = |action, leader: &Option<election::LeaderKey>| {
+        leader.iter().for_each(|leader| note(action, &leader.key, leader.lease));
+    };
+    by_type! { request,
+        election::ProclaimRequest => |request| of_leader(Action::Put, &request.leader),
+        election::ResignRequest => |request| of_leader(Action::Delete, &request.leader),
+        election::CampaignRequest => |request| note(Action::Put, &request.name, request.lease),
+        election::LeaderRequest => |request| note(Action::Get, &request.name, 0),
+        lock::LockRequest => |request| note(Action::Put, &request.name, request.lease),
+        lock::UnlockRequest => |request| note(Action::Delete, &request.key, 0),
+        else {}
+    }
+}
+
+fn of_users(it: &mut Subject, request: &dyn Any) {
+    let (user, role) = by_type! { request,
+        pb::AuthUserAddRequest => |request| (Some(&request.name), None),
+        pb::AuthUserGetRequest => |request| (Some(&request.name), None),
+        pb::AuthUserDeleteRequest => |request| (Some(&request.name), None),
+        pb::AuthUserChangePasswordRequest => |request| (Some(&request.name), None),
+        pb::AuthUserGrantRoleRequest => |request| (Some(&request.user), Some(&request.role)),
+        pb::AuthUserRevokeRoleRequest => |request| (Some(&request.name), Some(&request.role)),
+        pb::AuthRoleAddRequest => |request| (None, Some(&request.name)),
+        pb::AuthRoleGetRequest => |request| (None, Some(&request.role)),
+        pb::AuthRoleDeleteRequest => |request| (None, Some(&request.role)),
+        pb::AuthRoleGrantPermissionRequest => |request| {
+            if let Some(permission) = &request.perm {
+                let mut op = KeyOp::new(Action::Grant, &permission.key, &permission.range_end);
+                op.permission = Some(permission.perm_type().as_str_name());
+                it.key(op);
+            }
+            (None, Some(&request.name))
+        },
+        pb::AuthRoleRevokePermissionRequest => |request| {
+            it.key(KeyOp::new(Action::Revoke, &request.key, &request.range_end));
+            (None, Some(&request.role))
+        },
+        else (None, None)
+    };
+    user.into_iter().for_each(|user| it.text("target_user", user));
+    role.into_iter().for_each(|role| it.text("role", role));
+}
+
+fn of_cluster(it: &mut Subject, request: &dyn Any) {
+    by_type! { request,
+        pb::MemberAddRequest => |request| {
+            it.peer_urls(request.peer_ur_ls.iter().map(String::as_str));
+            it.flag("learner", request.is_learner);
+        },
+        pb::MemberUpdateRequest => |request| {
+            it.member(request.id);
+            it.peer_urls(request.peer_ur_ls.iter().map(String::as_str));
+        },
+        pb::MemberRemoveRequest => |request| it.member(request.id),
+        pb::MemberPromoteRequest => |request| it.member(request.id),
+        pb::MoveLeaderRequest => |request| it.member(request.target_id),
+        pb::AlarmRequest => |request| {
+            it.text("action", request.action().as_str_name());
+            it.text("alarm", request.alarm().as_str_name());
+            it.member(request.member_id);
+        },
+        pb::DowngradeRequest => |request| {
+            it.text("action", request.action().as_str_name());
+            it.text("version", &request.version);
+        },
+        else {}
+    }
+}
+
+/// Adds what only the reply tells. Answers its revision, if it is about keys.
+pub(super) fn note_reply(record: &mut Record, reply: &dyn Any) -> Option<i64> {
+    let it = &mut record.subject;
+    let header = by_type! { reply,
+        pb::PutResponse => |reply| reply.header,
+        pb::RangeResponse => |reply| reply.header,
+        pb::TxnResponse => |reply| {
+            it.flag("succeeded", reply.succeeded);
+            if let [Op::Txn(txn)] = &mut it.ops[..] {
+                keep_what_ran(txn, reply);
+            }
+            reply.header
+        },
+        pb::DeleteRangeResponse => |reply| {
+            if let [Op::Key(op)] = &mut it.ops[..] {
+                op.deleted = Some(reply.deleted);
+            }
+            reply.header
+        },
+        pb::LeaseGrantResponse => |reply| {
+            it.lease(reply.id);
+            reply.header
+        },
+        pb::LeaseRevokeResponse => |reply| reply.header,
+        lock::LockResponse => |reply| {
+            it.ops = vec![Op::Key(KeyOp::new(Action::Put, &reply.key, b""))];
+            reply.header
+        },
+        election::CampaignResponse => |reply| {
+            if let Some(leader) = &reply.leader {
+                it.ops = vec![Op::Key(KeyOp::new(Action::Put, &leader.key, b""))];
+            }
+            reply.header
+        },
+        lock::UnlockResponse => |reply| reply.header,
+        election::ProclaimResponse => |reply| reply.header,
+        election::ResignResponse => |reply| reply.header,
+        pb::MemberAddResponse => |reply| {
+            reply.member.iter().for_each(|member| it.member(member.id));
+            None
+        },
+        pb::AuthenticateResponse => |_| {
+            record.user = it.text_of("target_user").map(str::to_owned);
+            None
+        },
+        else None
+    };
+    header.map(|header| header.revision)
+}
+
+fn keep_what_ran(txn: &mut Txn, reply: &pb::TxnResponse) {
+    let (ran, skipped) = match reply.succeeded {
+        true => (&mut txn.success, &mut txn.failure),
+        false => (&mut txn.failure, &mut txn.success),
+    };
+    skipped.clear();
+    for (op, response) in ran.iter_mut().zip(&reply.responses) {
+        match (op, &response.response) {
+            (Op::Key(op), Some(Response::ResponseDeleteRange(reply))) => {
+                op.deleted = Some(reply.deleted);
+            }
+            (Op::Txn(nested), Some(Response::ResponseTxn(reply))) => keep_what_ran(nested, reply),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The audit records of v2 requests. Queries, forms and the texts of errors hold values, so no line shows them.
+
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::response::Response;
+use http::{Method, StatusCode};
+
+use super::{Api, below, form, reply, respond, unavailable};
+use crate::admission::client_of;
+use crate::api::http::audit::method_name;
+use crate::audit::{Action, AuditLog, Class, KeyOp, Notes, Outcome, Record, Subject};
+use crate::status;
+
+/// Answers a request, and writes its line.
+pub(super) async fn audited(log: Arc<AuditLog>, api: Api, mut request: Request) -> Response {
+    let (class, subject) = describe(&request);
+    let op = ("v2", method_name(request.method()));
+    let mut record = Record::new(&log, op, class, client_of(request.extensions()), subject);
+    if !record.admit() {
+        return unavailable(&status::audit_log_stalled());
+    }
+    record.has_begun = true;
+    let notes = Notes::attach(record, request.extensions_mut());
+    let response = respond(api, request).await;
+    notes.add(|record| {
+        let status = response.status();
+        record.subject.number("status", status.as_u16().into());
+        if let Some(index) = reply::index_of(&response).filter(|_| status.is_success()) {
+            record.subject.number("index", index);
+        }
+        record.finish(match status {
+            StatusCode::UNAUTHORIZED => Outcome::Denied,
+            // The API has a single status for a timeout and for other faults of the member.
+            StatusCode::INTERNAL_SERVER_ERROR => Outcome::Unknown,
+            _ if status.is_success() => Outcome::Ok,
+            _ => Outcome::Failed,
+        });
+    });
+    response
+}
+
+fn describe(request: &Request) -> (Class, Subject) {
+    let sent = request.uri().path().as_bytes();
+    let path = form::unescape(sent, false).unwrap_or(sent.into());
+    let action = match *request.method() {
+        Method::GET | Method::HEAD => Action::Get,
+        Method::DELETE => Action::Delete,
+        _ => Action::Put,
+    };
+    let mut subject = Subject::default();
+    match below(&path, b"/v2/keys") {
+        Some(key) => subject.key(KeyOp::new(action, key, b"")),
+        None => subject.path(&path),
+    }
+    let accounts: [&[u8]; 2] = [b"/v2/auth/users", b"/v2/auth/roles"];
+    let is_read = action == Action::Get && accounts.iter().all(|it| below(&path, it).is_none());
+    (if is_read { Class::Read } else { Class::Always }, subject)
+}

@@ -1,0 +1,73 @@
+//! The audit log: who asked this member for what, and with which result (docs/audit.md).
+//!
+//! A request has a [`Record`] from its start. At its end, the record becomes a line (`line`) on the request's own thread,
+//! and is appended to a buffer (`queue`). A thread (`writer`) takes that buffer to the file (`output`) ten times a
+//! second. So a request makes no system call, and never waits for the disk.
+
+mod line;
+mod notes;
+mod output;
+mod queue;
+mod record;
+mod subject;
+mod writer;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::notes::Notes;
+use self::output::Output;
+use self::queue::Queue;
+pub use self::record::{Class, Client, Outcome, Record};
+pub use self::subject::{Action, KeyOp, Op, Subject, Txn};
+use crate::config::Audit;
+use crate::metrics::Metrics;
+
+/// How long a process that ends waits for its last lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The audit log of a member.
+pub struct AuditLog {
+    member: String,
+    has_reads: bool,
+    is_strict: bool,
+    queue: Arc<Queue>,
+}
+
+impl AuditLog {
+    /// Opens the log of the member with this name, and starts its thread.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn open(
+        settings: &Audit,
+        member: &str,
+        metrics: &'static Metrics,
+    ) -> io::Result<Arc<Self>> {
+        Self::over(output::open(settings)?, settings, member, metrics)
+    }
+
+    fn over(
+        output: Box<dyn Output>,
+        settings: &Audit,
+        member: &str,
+        metrics: &'static Metrics,
+    ) -> io::Result<Arc<Self>> {
+        let queue = Arc::new(Queue::new(metrics));
+        writer::start(queue.clone(), output, member.to_owned(), metrics)?;
+        let (has_reads, is_strict) = (settings.reads, settings.strict);
+        Ok(Arc::new(AuditLog { member: member.to_owned(), has_reads, is_strict, queue }))
+    }
+
+    /// Blocks until all lines are on disk, or for two seconds. For the end of the process.
+    pub fn flush(&self) {
+        let lines = self.queue.flush(FLUSH_TIMEOUT);
+        if lines > 0 {
+            tracing::error!(lines, "audit log lacks its last lines: they could not be written");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,98 @@
+//! Where the lines go: a file that is rotated, or a stream that another program reads.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::config::Audit;
+use crate::logging::RotatingFile;
+use crate::logging::rate_limit::Seldom;
+
+pub(super) trait Output: Send {
+    /// Appends some of `bytes`, and answers how many.
+    fn append(&mut self, bytes: &[u8]) -> io::Result<usize>;
+
+    /// Called before each attempt to write. Answers whether another program has moved, deleted or emptied the file, so
+    /// that the next bytes begin a line.
+    fn prepare(&mut self) -> io::Result<bool> {
+        Ok(false)
+    }
+
+    /// Called between two lines, before so many bytes are appended.
+    fn make_room(&mut self, _bytes: usize) {}
+
+    fn sync(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+pub(super) fn open(settings: &Audit) -> io::Result<Box<dyn Output>> {
+    let path = &settings.path;
+    // The device may lead to a file, which is not ours to rotate, or to a socket, which cannot be opened.
+    if path == Path::new("stdout") || path == Path::new("/dev/stdout") {
+        return Ok(Box::new(Stream(io::stdout().as_fd().try_clone_to_owned()?.into())));
+    }
+    if path.metadata().is_ok_and(|found| !found.is_file()) {
+        // With `read`, a FIFO opens without a reader, and outlasts the restart of one.
+        return Ok(Box::new(Stream(OpenOptions::new().read(true).append(true).open(path)?)));
+    }
+    let file = RotatingFile::open(path, &settings.rotation)?;
+    // The member may be allowed to write the file, and not to read it.
+    let is_torn = ends_within_a_line(path).unwrap_or(false);
+    Ok(Box::new(Rotated { file, is_torn, warnings: Seldom::every(Duration::from_secs(60)) }))
+}
+
+/// A crash or a full disk may have left half a line.
+fn ends_within_a_line(path: &Path) -> io::Result<bool> {
+    let (file, mut last) = (File::open(path)?, [b'\n']);
+    if let Some(at) = file.metadata()?.len().checked_sub(1) {
+        file.read_exact_at(&mut last, at)?;
+    }
+    Ok(last != [b'\n'])
+}
+
+struct Stream(File);
+
+impl Output for Stream {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes)
+    }
+}
+
+struct Rotated {
+    file: RotatingFile,
+    /// An earlier process has left half a line.
+    is_torn: bool,
+    warnings: Seldom,
+}
+
+impl Output for Rotated {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.append(bytes)
+    }
+
+    fn prepare(&mut self) -> io::Result<bool> {
+        let has_restarted = self.file.follow_path()?;
+        if self.is_torn && !has_restarted {
+            self.file.append(b"\n")?;
+        }
+        self.is_torn = false;
+        Ok(has_restarted)
+    }
+
+    fn make_room(&mut self, bytes: usize) {
+        // A file that is too long is better than a lost line.
+        if let Err(error) = self.file.make_room(bytes)
+            && self.warnings.is_due()
+        {
+            tracing::warn!(%error, "cannot rotate the audit log");
+        }
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.file.sync()
+    }
+}

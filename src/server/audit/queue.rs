@@ -1,0 +1,147 @@
+//! The lines between the threads of requests and the writer, and the bounds on them.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::metrics::Metrics;
+
+/// Bytes of unwritten lines above which further lines are dropped.
+pub(super) const BACKLOG_MAX: usize = 16 << 20;
+/// The same for a strict log to refuse requests. The rest is room for the lines of those under way.
+const STRICT_BACKLOG_MAX: usize = BACKLOG_MAX / 2;
+/// A strict log also refuses requests while a write has taken longer than this.
+const STRICT_WRITE_MAX: Duration = Duration::from_secs(5);
+/// Bytes of lines that end the writer's pause.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// Requests that have no line.
+#[derive(Clone, Copy)]
+pub(super) struct Gap {
+    pub(super) since: SystemTime,
+    pub(super) dropped: u64,
+    pub(super) refused: u64,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whole lines that the writer has not taken.
+    lines: Vec<u8>,
+    /// Lines that are not written, taken or not, and their bytes.
+    backlog_lines: usize,
+    backlog_bytes: usize,
+    gap: Option<Gap>,
+    /// When the writer took its lines. `None` between writes.
+    writing_since: Option<Instant>,
+    /// The writer's last attempt has failed.
+    is_failing: bool,
+    /// All lines are on disk, and the writer sleeps until the next one.
+    is_idle: bool,
+    is_flushing: bool,
+}
+
+impl State {
+    fn gap(&mut self) -> &mut Gap {
+        self.gap.get_or_insert_with(|| Gap { since: SystemTime::now(), dropped: 0, refused: 0 })
+    }
+}
+
+pub(super) struct Queue {
+    state: Mutex<State>,
+    wakes_writer: Condvar,
+    wakes_flush: Condvar,
+    metrics: &'static Metrics,
+}
+
+impl Queue {
+    pub(super) fn new(metrics: &'static Metrics) -> Self {
+        let (wakes_writer, wakes_flush) = Default::default();
+        Queue { state: Mutex::default(), wakes_writer, wakes_flush, metrics }
+    }
+
+    /// Whether a new line would be written soon. If not, counts a refused request.
+    pub(super) fn admit(&self) -> bool {
+        let mut state = self.state.lock();
+        let is_stalled = state.is_failing
+            || state.backlog_bytes > STRICT_BACKLOG_MAX
+            || state.writing_since.is_some_and(|since| since.elapsed() > STRICT_WRITE_MAX);
+        if is_stalled {
+            state.gap().refused += 1;
+            self.metrics.audit_refused.increment(1);
+        }
+        !is_stalled
+    }
+
+    /// Appends a line, or drops and counts it. Promised lines are bounded by the requests under way instead.
+    pub(super) fn push(&self, line: &[u8], is_promised: bool) {
+        let mut state = self.state.lock();
+        if !is_promised && state.backlog_bytes + line.len() > BACKLOG_MAX {
+            state.gap().dropped += 1;
+            return self.metrics.audit_dropped.increment(1);
+        }
+        let was_short = state.lines.len() < BATCH_BYTES;
+        state.lines.extend_from_slice(line);
+        state.backlog_lines += 1;
+        state.backlog_bytes += line.len();
+        if std::mem::take(&mut state.is_idle) || (was_short && state.lines.len() >= BATCH_BYTES) {
+            self.wakes_writer.notify_one();
+        }
+    }
+
+    /// Waits until all lines are on disk, and ends the writer's pauses for good. Answers how many are not written.
+    pub(super) fn flush(&self, timeout: Duration) -> usize {
+        let mut state = self.state.lock();
+        state.is_flushing = true;
+        self.wakes_writer.notify_one();
+        self.wakes_flush.wait_while_for(&mut state, |state| !state.is_idle, timeout);
+        state.backlog_lines
+    }
+}
+
+/// The writer's side.
+impl Queue {
+    /// Lets lines gather for `pause`. If there are none and `may_sleep`, waits for the next one.
+    pub(super) fn wait(&self, pause: Duration, may_sleep: bool) {
+        let mut state = self.state.lock();
+        let gathers = |state: &mut State| !state.is_flushing && state.lines.len() < BATCH_BYTES;
+        self.wakes_writer.wait_while_for(&mut state, gathers, pause);
+        if may_sleep && state.lines.is_empty() && state.gap.is_none() {
+            state.is_idle = true;
+            self.wakes_flush.notify_all();
+            self.wakes_writer.wait_while(&mut state, |state| state.is_idle);
+        }
+    }
+
+    /// Begins a write: exchanges the empty `batch` for the lines. Answers the gap behind them.
+    pub(super) fn take(&self, batch: &mut Vec<u8>) -> Option<Gap> {
+        let mut state = self.state.lock();
+        std::mem::swap(&mut state.lines, batch);
+        state.writing_since = Some(Instant::now());
+        state.gap.take()
+    }
+
+    pub(super) fn note_written(&self, lines: usize, bytes: usize) {
+        let mut state = self.state.lock();
+        state.backlog_lines -= lines;
+        state.backlog_bytes -= bytes;
+    }
+
+    pub(super) fn note_failure(&self) {
+        self.state.lock().is_failing = true;
+    }
+
+    /// Counts lines that were written, but that the disk may have lost.
+    pub(super) fn note_lost(&self, lines: u64) {
+        self.state.lock().gap().dropped += lines;
+        self.metrics.audit_dropped.increment(lines);
+    }
+
+    pub(super) fn end_write(&self, is_sound: bool) {
+        let mut state = self.state.lock();
+        (state.writing_since, state.is_failing) = (None, !is_sound);
+    }
+
+    pub(super) fn is_flushing(&self) -> bool {
+        self.state.lock().is_flushing
+    }
+}

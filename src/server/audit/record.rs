@@ -1,0 +1,159 @@
+//! The facts about a request, from its start until they become a line.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use super::line::Line;
+use super::{AuditLog, Subject};
+
+/// Decides when a request gets a line. One that is denied always does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Class {
+    /// Writes, logins and administrative calls: always.
+    Always,
+    /// With `--audit-log-reads`.
+    Read,
+    /// Keep-alives and health checks: never.
+    Routine,
+}
+
+/// The result of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Ok,
+    /// A stream has begun. A second line follows at its end.
+    Started,
+    /// Refused for its credentials or permissions.
+    Denied,
+    /// Any other error after which nothing was changed.
+    Failed,
+    /// The caller has left, or the time ran out. A write may still be applied.
+    Unknown,
+}
+
+impl Outcome {
+    fn name(self) -> &'static str {
+        match self {
+            Outcome::Ok => "ok",
+            Outcome::Started => "started",
+            Outcome::Denied => "denied",
+            Outcome::Failed => "failed",
+            Outcome::Unknown => "unknown",
+        }
+    }
+}
+
+/// The other end of a connection.
+#[derive(Clone, Default, Debug)]
+pub struct Client {
+    /// The Common Name of its verified certificate.
+    pub certificate: Option<Arc<str>>,
+    /// `None` for a unix socket.
+    pub address: Option<SocketAddr>,
+}
+
+/// A request under way. If it is dropped before [`Record::finish`], the caller has left, and the line says so.
+pub struct Record {
+    log: Arc<AuditLog>,
+    service: &'static str,
+    method: &'static str,
+    class: Class,
+    client: Client,
+    /// The user that the caller has proven to be.
+    pub user: Option<String>,
+    /// A step of another request, such as the transaction of a lock.
+    pub is_internal: bool,
+    pub subject: Subject,
+    /// Whether the request may have had an effect.
+    pub has_begun: bool,
+    /// The revision of the store before that.
+    pub revision_before: Option<i64>,
+    is_finished: bool,
+}
+
+impl Record {
+    pub fn new(
+        log: &Arc<AuditLog>,
+        (service, method): (&'static str, &'static str),
+        class: Class,
+        client: Client,
+        subject: Subject,
+    ) -> Self {
+        Record {
+            log: log.clone(),
+            service,
+            method,
+            class,
+            client,
+            user: None,
+            is_internal: false,
+            subject,
+            has_begun: false,
+            revision_before: None,
+            is_finished: false,
+        }
+    }
+
+    /// Whether the request gets a line whatever its result is.
+    pub fn is_logged(&self) -> bool {
+        self.class == Class::Always || (self.class == Class::Read && self.log.has_reads)
+    }
+
+    /// Whether the request may run. A strict log refuses it while its line could not be written, and only counts it.
+    /// The steps of a request that was admitted go on: they also clean up after it.
+    #[must_use]
+    pub fn admit(&mut self) -> bool {
+        let is_checked = self.log.is_strict && self.is_logged() && !self.is_internal;
+        self.is_finished = is_checked && !self.log.queue.admit();
+        !self.is_finished
+    }
+
+    /// Writes the first line of a stream.
+    pub fn start_stream(&mut self) {
+        self.has_begun = true;
+        self.write(Outcome::Started);
+    }
+
+    /// Writes the last line of the request, unless it has that already.
+    pub fn finish(&mut self, outcome: Outcome) {
+        if !std::mem::replace(&mut self.is_finished, true) {
+            self.write(outcome);
+        }
+    }
+
+    fn write(&self, outcome: Outcome) {
+        if !self.is_logged() && outcome != Outcome::Denied {
+            return;
+        }
+        let mut line = Line::new(&self.log.member, self.service, self.method);
+        line.field("result", outcome.name());
+        if let Some(user) = self.user.as_deref().filter(|user| !user.is_empty()) {
+            line.text("user", user);
+        }
+        if let Some(name) = &self.client.certificate {
+            line.text("certificate", name);
+        }
+        if let Some(address) = self.client.address {
+            line.field("address", &SocketAddr::new(address.ip().to_canonical(), address.port()));
+        }
+        if self.is_internal {
+            line.field("internal", &true);
+        }
+        if let Some(revision) = self.revision_before.filter(|_| outcome == Outcome::Unknown) {
+            line.field("revision_before", &revision);
+        }
+        self.subject.write(&mut line, self.log.has_reads || outcome == Outcome::Denied);
+        // A strict log has promised the line by admitting the request.
+        let is_promised = self.log.is_strict && self.is_logged();
+        self.log.queue.push(&line.end(), is_promised);
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.subject.text("error", "the caller has left, or the member stops");
+            self.finish(if self.has_begun { Outcome::Unknown } else { Outcome::Failed });
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The file: its settings, its rotation, its last lines, and a disk that hangs or is full.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+
+use futures_util::{StreamExt, stream};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::health::HealthCheckRequest;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::http::send;
+use super::{Log, api, lines_of, make_fifo, metric};
+use crate::page::wait_for;
+use crate::process::{Daemon, Setup};
+use crate::server::{Api, get, op, put_of};
+use crate::tmpfs::Tmpfs;
+
+/// Makes so many lines of some 48 KiB.
+async fn write_long_lines(api: &mut Api, lines: usize) {
+    let deletes = vec![op::delete(&"\0".repeat(1000), "", false); 8];
+    for _ in 0..lines {
+        api.txn(vec![], deletes.clone(), vec![]).await.unwrap();
+    }
+}
+
+/// Puts until the member refuses. Answers the number of puts before.
+async fn put_until_refused(api: &mut Api) -> usize {
+    let started = std::time::Instant::now();
+    for puts in 0.. {
+        if let Err(status) = api.kv.put(put_of("counted")).await {
+            assert_eq!(status.code(), Code::Unavailable);
+            assert!(status.message().contains("cannot write its audit log"), "{status}");
+            return puts;
+        }
+        assert!(started.elapsed().as_secs() < 120, "nothing is refused");
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    unreachable!("the loop ends by its time")
+}
+
+fn wait_until_written(daemon: &Daemon) {
+    wait_for(|| match metric(daemon, "quorate_audit_pending_since_timestamp_seconds") {
+        0.0 => Ok(()),
+        since => Err(format!("a write is pending since {since}")),
+    });
+}
+
+#[test]
+fn settings_that_would_leave_no_log_are_refused() {
+    for (flags, text) in [
+        (&["--audit-log-strict"][..], "it needs --audit-log"),
+        (&["--audit-log-reads"], "it needs --audit-log"),
+        (&["--audit-log=true"], "want the path of a file"),
+        (&["--audit-log=q.log", "--log-outputs=q.log"], "--log-outputs writes there too"),
+        (&["--audit-log=q.log", "--proxy=on"], "a proxy has no audit log"),
+        (&["--audit-log=."], "cannot open audit log .: Is a directory"),
+    ] {
+        let setup = Setup::new(flags);
+        let mut daemon = setup.spawn();
+        assert!(!daemon.wait().success());
+        assert!(daemon.log_text().contains(text), "{flags:?}: {}", daemon.log_text());
+    }
+}
+
+#[tokio::test]
+async fn a_stop_writes_the_last_lines_and_a_start_ends_a_torn_one() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let log = Log::new();
+    let setup = log.setup(&[]);
+    for _ in 0..2 {
+        let daemon = setup.start();
+        for key in ["a", "b"] {
+            assert_eq!(
+                send(&setup, "POST /v3/kv/put", "", &json!({"key": key.repeat(4)}).to_string())
+                    .await,
+                200
+            );
+        }
+        daemon.stop();
+        fs::write(&log.path, log.text() + "{\"torn").unwrap();
+    }
+    let is_whole = |line| serde_json::from_str::<Value>(line).is_ok();
+    let whole: Vec<bool> = log.text().lines().map(is_whole).collect();
+    assert_eq!(whole, [true, true, false, true, true, false]);
+    assert_eq!(fs::metadata(&log.path).unwrap().permissions().mode() & 0o777, 0o600);
+}
+
+#[tokio::test]
+async fn the_log_may_be_standard_output() {
+    let setup = Setup::new(&["--audit-log=stdout"]);
+    let mut daemon = setup.start();
+    assert_eq!(send(&setup, "POST /v3/kv/put", "", r#"{"key":"YQ=="}"#).await, 200);
+    daemon.signal(nix::sys::signal::Signal::SIGTERM);
+    daemon.wait();
+    assert_eq!(lines_of(&daemon.stdout())[0]["op"], "KV.Put");
+}
+
+#[tokio::test]
+async fn rotation_loses_and_tears_no_line() {
+    let log = Log::new();
+    let setup = log.setup(&["--audit-log-maxsize=1"]);
+    let daemon = setup.start();
+    let mut api = api(&setup);
+    write_long_lines(&mut api, 80).await;
+    api.put("last", "").await;
+    log.expect(json!({"op": "KV.Put"}));
+    let files = fs::read_dir(log.path.parent().unwrap()).unwrap();
+    let texts: Vec<_> =
+        files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
+    assert!(texts.len() >= 4 && texts.iter().all(|text| text.len() <= 1 << 20));
+    assert_eq!(texts.iter().map(|text| lines_of(text).len()).sum::<usize>(), 81);
+    wait_until_written(&daemon);
+    assert_eq!(metric(&daemon, "quorate_audit_lines_written_total"), 81.0);
+
+    // As logrotate does.
+    fs::rename(&log.path, log.path.with_extension("1")).unwrap();
+    api.delete("last").await;
+    log.expect(json!({"op": "KV.DeleteRange"}));
+}
+
+#[tokio::test]
+async fn a_disk_that_hangs_costs_lines_and_no_request() {
+    let log = Log::new();
+    make_fifo(&log.path);
+    let setup = log.setup(&[]);
+    let daemon = setup.start();
+    write_long_lines(&mut api(&setup), 400).await;
+    let dropped = metric(&daemon, "quorate_audit_lines_dropped_total") as usize;
+    assert!(dropped > 0);
+    assert!(metric(&daemon, "quorate_audit_pending_since_timestamp_seconds") > 0.0);
+
+    let lines = BufReader::new(fs::File::open(&log.path).unwrap()).lines().map(Result::unwrap);
+    let (kept, gap) = lines.enumerate().find(|(_, line)| line.contains("audit.Gap")).unwrap();
+    let gap: Value = serde_json::from_str(&gap).unwrap();
+    assert_eq!((kept + dropped, &gap["dropped"]), (400, &json!(dropped)));
+}
+
+#[tokio::test]
+async fn a_strict_member_refuses_writes_while_its_disk_hangs_and_keeps_leases() {
+    let log = Log::new();
+    make_fifo(&log.path);
+    let setup = log.setup(&["--audit-log-strict", "--enable-v2"]);
+    let daemon = setup.start();
+    let mut api = api(&setup);
+    let id = api.grant(600, 0).await.unwrap().id;
+    // More than a pipe holds.
+    write_long_lines(&mut api, 2).await;
+    let puts = put_until_refused(&mut api).await;
+    assert_eq!(send(&setup, "PUT /v2/keys/a", "", "value=b").await, 503);
+    assert_eq!(send(&setup, "POST /v3/kv/put", "", r#"{"key":"YQ=="}"#).await, 503);
+    assert_eq!(metric(&daemon, "quorate_audit_requests_refused_total"), 3.0);
+
+    let found = api.range(get("counted")).await.unwrap();
+    assert_eq!(found.header.unwrap().revision, 1 + puts as i64, "a refused put has no effect");
+    let renewals = stream::iter([pb::LeaseKeepAliveRequest { id }]);
+    let mut renewed = api.lease.lease_keep_alive(renewals).await.unwrap().into_inner();
+    assert_eq!(renewed.next().await.unwrap().unwrap().ttl, 600);
+    api.health.check(HealthCheckRequest::default()).await.unwrap();
+    for page in ["/health", "/livez", "/readyz"] {
+        assert_eq!(daemon.http(page).status, 200, "{page}");
+    }
+
+    let lines = BufReader::new(fs::File::open(&log.path).unwrap()).lines().map(Result::unwrap);
+    let (kept, gap) = lines.enumerate().find(|(_, line)| line.contains("audit.Gap")).unwrap();
+    assert_eq!(kept, 3 + puts);
+    assert!(gap.ends_with(r#""dropped":0,"refused":3}"#), "{gap}");
+    wait_until_written(&daemon);
+    api.put("again", "").await;
+}
+
+#[tokio::test]
+async fn a_strict_member_goes_on_when_its_full_disk_has_room_again() {
+    let log = Log::new();
+    let Some(disk) = Tmpfs::mount(log.path.parent().unwrap(), 1) else { return };
+    let setup = log.setup(&["--audit-log-strict"]);
+    let daemon = setup.start();
+    // The disk ends within a line.
+    fs::write(log.path.with_file_name("other"), vec![0; (1 << 20) - 8192]).unwrap();
+    let mut api = api(&setup);
+    write_long_lines(&mut api, 1).await;
+    let puts = put_until_refused(&mut api).await;
+    wait_for(|| daemon.logged("cannot write the audit log").ok_or_else(|| daemon.log_text()));
+    disk.resize(4);
+    log.expect(json!({"op": "audit.Gap", "dropped": 0, "refused": 1}));
+    assert_eq!(log.count(json!({"result": "ok"})), 1 + puts);
+}

@@ -1,0 +1,70 @@
+//! A prefix is deleted by mistake, on a cluster with mTLS and users.
+
+use quorate_proto::authpb::permission::Type;
+use serde_json::json;
+use tonic::transport::Endpoint;
+
+use super::Log;
+use crate::deck::{Deck, shows};
+use crate::login::{CHEAP, password, secure};
+use crate::pki::Leaf;
+use crate::rig::cluster::Cluster;
+use crate::rig::process::Program;
+use crate::rig::run;
+use crate::server::{Api, op};
+use crate::tls::etcdctl::etcdctl;
+
+const KEYS: usize = 10_000;
+
+#[test]
+fn the_log_says_who_deleted_a_prefix_and_at_which_revision() {
+    needs::require!(Etcd34);
+    run(async {
+        let (deck, logs) = (Deck::new(), [(); 3].map(|()| Log::new()));
+        let mut cluster = Cluster::prepare(Program::Quorate, 3, deck.options().with(&CHEAP));
+        for (node, log) in logs.iter().enumerate() {
+            cluster.members[node].args.push(log.flag());
+            cluster.run(node);
+        }
+        cluster.wait_ready().await;
+        let address = format!("127.0.0.1:{}", cluster.client_ports()[1]);
+        let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+        let mut api = Api::new(endpoint.connect_with_connector_lazy(deck.connector()));
+        for first in (0..KEYS).step_by(125) {
+            let puts = (first..first + 125).map(|n| op::put(&format!("/app/{n:05}"), "precious"));
+            api.txn(vec![], puts.collect(), vec![]).await.unwrap();
+        }
+        secure(api, &[("alice", &[(Type::Readwrite, "/app/", "/app0")]), ("bob", &[])]).await;
+
+        let url = format!("https://{address}");
+        let laptop = deck.write(&deck.signer.issue(&Leaf::client("laptop-7")), "laptop");
+        let as_user = |user: &str| {
+            [shows(&deck.ca, &laptop), vec![format!("--user={user}:{}", password(user))]].concat()
+        };
+        let delete = ["--command-timeout=60s", "--dial-timeout=60s", "del", "--prefix", "/app/"];
+        assert_eq!(etcdctl(&url, &as_user("bob"), &delete).code, 1);
+        let deleted = etcdctl(&url, &as_user("alice"), &delete);
+        assert_eq!(deleted.out, format!("{KEYS}\n"), "{deleted:?}");
+
+        let log = &logs[1];
+        let line = log.expect(json!({
+            "op": "KV.DeleteRange", "result": "ok", "user": "alice", "certificate": "laptop-7",
+            "keys": [{"op": "delete", "key": "/app/", "range_end": "/app0", "deleted": KEYS}],
+        }));
+        assert!(line["address"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
+        log.expect(json!({"op": "KV.DeleteRange", "result": "denied", "user": "bob"}));
+        log.expect(json!({"op": "Auth.Authenticate", "result": "ok", "user": "alice"}));
+        assert!(!log.text().contains("precious") && !log.text().contains("-secret"));
+        for other in [&logs[0], &logs[2]] {
+            assert_eq!(other.count(json!({"op": "KV.DeleteRange"})), 0);
+        }
+
+        let count_at = |revision: i64| {
+            let at = format!("--rev={revision}");
+            let get = [delete[0], delete[1], "get", "--prefix", "/app/", "--keys-only", &at];
+            etcdctl(&url, &as_user("alice"), &get).out.matches("/app/").count()
+        };
+        let revision = line["revision"].as_i64().unwrap();
+        assert_eq!([count_at(revision - 1), count_at(revision)], [KEYS, 0]);
+    });
+}
