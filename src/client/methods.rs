@@ -103,6 +103,10 @@ methods! {
     HEALTH_LIST: health::HealthListRequest => health::HealthListResponse, reading("/grpc.health.v1.Health/List");
     HEALTH_WATCH: health::HealthCheckRequest => health::HealthCheckResponse, reading("/grpc.health.v1.Health/Watch");
     TOP: quoratepb::TopRequest => quoratepb::TopResponse, reading("/quoratepb.Admin/Top");
+    SCOPE: quoratepb::ScopeRequest => quoratepb::ScopeResponse, reading("/quoratepb.Inspect/Scope");
+    LIST: quoratepb::ListRequest => quoratepb::ListResponse, reading("/quoratepb.Inspect/List");
+    SIZES: quoratepb::SizesRequest => quoratepb::SizesResponse, reading("/quoratepb.Inspect/Sizes");
+    VERSIONS: quoratepb::VersionsRequest => quoratepb::VersionsResponse, reading("/quoratepb.Inspect/Versions");
 }
 
 #[cfg(test)]

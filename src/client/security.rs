@@ -39,6 +39,13 @@ impl Default for Security {
     }
 }
 
+impl Security {
+    /// The user that the client's certificate names.
+    pub fn common_name(&self) -> Option<String> {
+        Pair { flag: "--cert", certificate: self.cert.clone(), key: self.key.clone() }.common_name()
+    }
+}
+
 /// [`Security`] with its files read.
 #[derive(Clone)]
 pub(super) struct Tls {

@@ -28,6 +28,7 @@ clients! {
     etcdserverpb::watch_client::WatchClient;
     health::health_client::HealthClient;
     quoratepb::admin_client::AdminClient;
+    quoratepb::inspect_client::InspectClient;
     v3electionpb::election_client::ElectionClient;
     v3lockpb::lock_client::LockClient;
 }

@@ -64,7 +64,7 @@ pub mod snappb {
     include!("generated/snappb.rs");
 }
 
-/// Quorate's own service for operators (`quoratepb`).
+/// Quorate's own services for operators (`quoratepb`).
 pub mod quoratepb {
     include!("generated/quoratepb.rs");
 }

@@ -123,6 +123,11 @@ impl Ranges {
         (range.end.is_empty() || key < &range.end[..]).then_some(&range.end)
     }
 
+    /// The first key and the end of each gapless part, in order. An empty end stands for none.
+    pub fn spans(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        self.merged.iter().map(|range| (&range.begin, &range.end))
+    }
+
     /// Whether a key is in the set. The empty key never is.
     pub fn has(&self, key: &[u8]) -> bool {
         self.end_from(key).is_some()

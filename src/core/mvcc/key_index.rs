@@ -301,6 +301,12 @@ impl KeyIndex {
         Some(KeyRevision { modified: self.all()[newest].revision(), created, version })
     }
 
+    /// The newest change up to main revision `at`, and whether it is a tombstone.
+    pub fn last_change(&self, at: i64) -> Option<(Revision, bool)> {
+        let all = self.all();
+        newest(all, at).map(|place| (all[place].revision(), all[place].is_tombstone()))
+    }
+
     /// Brings the newest change into the CPU cache. It may lie in two cache lines.
     pub(super) fn fetch_newest(&self) {
         std::hint::black_box(self.all().last().map(|newest| newest.main() ^ newest.version()));

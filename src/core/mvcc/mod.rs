@@ -38,7 +38,7 @@ use quorate_proto::KeyValueBytes;
 
 use self::arena::Arena;
 use self::encoding::{revision_key, revision_key_in};
-use self::index::Index;
+use self::index::{History, Index};
 use self::key_index::KeyRevision;
 use self::overlay::Overlay;
 use crate::types::Revision;
@@ -189,6 +189,21 @@ impl Snapshot {
     /// The change of `key` that a reader at main revision `at` sees.
     pub fn find(&self, key: &[u8], at: i64) -> Option<KeyRevision> {
         self.index.get(key)?.get(at.min(self.revision))
+    }
+
+    /// The newest change of `key` up to main revision `at`, and whether it is a tombstone. It may be one that a
+    /// compaction has yet to remove.
+    pub fn last_change(&self, key: &[u8], at: i64) -> Option<(Revision, bool)> {
+        let at = at.min(self.revision);
+        match self.index.get(key)? {
+            History::Single(only) => only.get(at).map(|found| (found.modified, false)),
+            History::Long(history) => history.last_change(at),
+        }
+    }
+
+    /// The keys, for scans that bound their work. To be asked only for revisions that can be read.
+    pub fn index(&self) -> &Index {
+        &self.index
     }
 
     /// The stored `KeyValue` of a change that [`Snapshot::find`] or a scan named.

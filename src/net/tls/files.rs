@@ -73,6 +73,11 @@ pub struct Pair {
 }
 
 impl Pair {
+    /// The common name of the certificate. `None` if it has none, or cannot be read.
+    pub fn common_name(&self) -> Option<String> {
+        super::common_name(&CertificateDer::from_pem_file(&self.certificate).ok()?)
+    }
+
     /// Whether the files can be used.
     ///
     /// # Errors

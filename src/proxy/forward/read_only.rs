@@ -47,6 +47,10 @@ fn is_read(path: &str) -> bool {
         methods::HEALTH_LIST.path(),
         methods::HEALTH_WATCH.path(),
         methods::TOP.path(),
+        methods::SCOPE.path(),
+        methods::LIST.path(),
+        methods::SIZES.path(),
+        methods::VERSIONS.path(),
     ]
     .contains(&path)
 }

@@ -305,6 +305,11 @@ impl Inner {
                 let text = "RangeStream is not supported by the gRPC proxy in a namespace";
                 return Err(Status::new(code::UNIMPLEMENTED, text));
             }
+            // Its clients then page with Range, as on etcd.
+            Handler::Inspect if !self.calls.namespace.is_all() => {
+                let text = "quoratepb.Inspect is not supported by the gRPC proxy in a namespace";
+                return Err(Status::new(code::UNIMPLEMENTED, text));
+            }
             Handler::PassStream | Handler::RangeStream => {
                 return Box::pin(pass_stream(route, headers, body, upstreams)).await;
             }

@@ -16,6 +16,8 @@ pub(crate) enum Handler {
     PassStream,
     Range,
     RangeStream,
+    /// By a member, as it came. It names keys, so a namespace refuses it.
+    Inspect,
     Put,
     Delete,
     Txn,
@@ -76,7 +78,7 @@ pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
             methods::HEALTH_LIST.into(),
             methods::TOP.into(),
         ];
-        let others: [(Route, Handler); 21] = [
+        let others: [(Route, Handler); 25] = [
             (methods::SNAPSHOT.into(), Handler::PassStream),
             (methods::OBSERVE.into(), Handler::PassStream),
             (methods::HEALTH_WATCH.into(), Handler::PassStream),
@@ -99,6 +101,10 @@ pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
             (methods::LEASE_KEEP_ALIVE.into(), Handler::KeepAlive),
             (methods::MEMBER_LIST.into(), Handler::Members),
             (methods::WATCH.into(), Handler::Watch),
+            (methods::SCOPE.into(), Handler::Inspect),
+            (methods::LIST.into(), Handler::Inspect),
+            (methods::SIZES.into(), Handler::Inspect),
+            (methods::VERSIONS.into(), Handler::Inspect),
         ];
         let passed = passed.into_iter().map(|route| (route, Handler::Pass));
         passed.chain(others).map(|(route, handler)| (route.path, (route, handler))).collect()

@@ -101,6 +101,10 @@ permissions! {
     pb::MoveLeaderRequest => |_| AuthorizeAt::Ingress(AccessRequest::MoveLeader);
     pb::DowngradeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Downgrade);
     quoratepb::TopRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::ScopeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
+    quoratepb::ListRequest => |_| AuthorizeAt::Read;
+    quoratepb::SizesRequest => |_| AuthorizeAt::Read;
+    quoratepb::VersionsRequest => |_| AuthorizeAt::Read;
     pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
     pb::AuthDisableRequest => |_| AuthorizeAt::Apply;
     pb::AuthStatusRequest => |_| AuthorizeAt::Token;

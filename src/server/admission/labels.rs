@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http::Extensions;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_proto::quoratepb;
 
 use super::memory_budget::Account;
 use crate::audit::Client;
@@ -54,6 +55,12 @@ pub fn first_key(request: &dyn Any) -> &[u8] {
         }
     } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
         &delete.key
+    } else if let Some(list) = request.downcast_ref::<quoratepb::ListRequest>() {
+        list.span.as_ref().map_or(&[], |span| &span.key)
+    } else if let Some(sizes) = request.downcast_ref::<quoratepb::SizesRequest>() {
+        sizes.span.as_ref().map_or(&[], |span| &span.key)
+    } else if let Some(versions) = request.downcast_ref::<quoratepb::VersionsRequest>() {
+        &versions.key
     } else {
         &[]
     }

@@ -136,13 +136,22 @@ methods! {
     "quoratepb.Admin" {
         Top = "Top" Unary,
     }
+    "quoratepb.Inspect" {
+        Scope = "Scope" Unary,
+        List = "List" Unary,
+        Sizes = "Sizes" Unary,
+        Versions = "Versions" Unary,
+    }
 }
 
 impl Method {
-    /// Whether the method's series are there from the start. Those of locks, elections and `Admin` appear with their
-    /// first call.
+    /// Whether the method's series are there from the start. Those of locks, elections and `quoratepb` appear with
+    /// their first call.
     pub fn shown_at_start(self) -> bool {
-        !matches!(self.parts().0, "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Admin")
+        !matches!(
+            self.parts().0,
+            "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Admin" | "quoratepb.Inspect"
+        )
     }
 
     /// Whether a call may wait for other clients. Then a long call is not a slow call.

@@ -9,6 +9,7 @@
 //! **Invariant**: every `match` over requests here names all requests, so the compiler asks for the need of a new
 //! request. A request that is not understood is refused.
 
+use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -125,6 +126,8 @@ pub enum AccessRequest<'a> {
     Downgrade,
     /// Any method of `quoratepb.Admin`.
     Admin,
+    /// What the caller may read and write.
+    Scope,
     AuthEnable,
     AuthDisable,
     AuthStatus,
@@ -181,6 +184,7 @@ pub fn need(asked: AccessRequest<'_>) -> RequiredPermission<'_> {
         AccessRequest::LeaseGrant
         | AccessRequest::LeaseTimeToLive { keys: false, .. }
         | AccessRequest::MemberList
+        | AccessRequest::Scope
         | AccessRequest::Status => RequiredPermission::User,
         AccessRequest::UserGet(get) => RequiredPermission::SelfOrRoot(&get.name),
         AccessRequest::RoleGet(get) => RequiredPermission::HolderOrRoot(&get.role),
@@ -374,6 +378,23 @@ impl AuthStore {
             },
             RequiredPermission::Denied => Err(AuthError::PermissionDenied),
         }
+    }
+
+    /// The keys for which `caller` may do `operation`, as [`Ranges::spans`](super::ranges::Ranges::spans) has them.
+    /// `None` for all keys.
+    ///
+    /// # Errors
+    /// As [`AuthStore::check`], for a request that names keys.
+    pub fn permitted_spans(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+    ) -> Result<Option<impl Iterator<Item = (&Bytes, &Bytes)>>, AuthError> {
+        if !self.enabled {
+            return Ok(None);
+        }
+        let permitted = self.check_user(caller)?;
+        Ok((!permitted.everything).then(|| permitted.ranges(operation).spans()))
     }
 
     /// Ignores the revision.

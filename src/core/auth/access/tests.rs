@@ -211,6 +211,7 @@ fn each_call_needs_what_the_table_says() {
         (AccessRequest::MemberPromote, "R"),
         (AccessRequest::MemberList, "uprwbR"),
         (AccessRequest::Status, "uprwbR"),
+        (AccessRequest::Scope, "uprwbR"),
         (AccessRequest::Alarm(&get), "uprwbR"),
         (AccessRequest::Alarm(&activate), "R"),
         (AccessRequest::Alarm(&deactivate), "R"),

@@ -190,6 +190,10 @@ mod tests {
         Method::HealthList,
         Method::HealthWatch,
         Method::Top,
+        Method::Scope,
+        Method::List,
+        Method::Sizes,
+        Method::Versions,
     ];
 
     #[test]

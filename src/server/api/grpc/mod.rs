@@ -15,6 +15,7 @@ mod concurrency;
 pub mod deadline;
 pub mod election;
 pub mod health;
+pub mod inspect;
 pub mod kv;
 pub mod lease;
 pub mod lock;

@@ -19,6 +19,7 @@ use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::etcdserverpb::watch_server::Watch;
 use quorate_proto::health::health_server::Health;
 use quorate_proto::quoratepb::admin_server::Admin;
+use quorate_proto::quoratepb::inspect_server::Inspect;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
 use tonic::body::Body;
@@ -29,7 +30,7 @@ use tower::service_fn;
 
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded, put_prefix};
-use super::{admin, auth, cluster, election, health, kv, lease, lock, maintenance, watch};
+use super::{admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, watch};
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
 use crate::metrics::Method;
@@ -48,6 +49,7 @@ pub struct TonicRoutes {
     pub election: election::Election,
     pub health: health::Health,
     pub admin: admin::Admin,
+    pub inspect: inspect::Inspect,
     /// The length of the longest request.
     pub receive_max: usize,
 }
@@ -75,6 +77,7 @@ impl TonicRoutes {
             election: election::Election(access.clone()),
             health: health::Health { access: access.clone(), stops_on_defrag },
             admin: admin::Admin(access.clone()),
+            inspect: inspect::Inspect(access.clone()),
             receive_max,
         }
     }
@@ -191,6 +194,11 @@ impl TonicRoutes {
             Resign => single election Election::resign;
 
             Top => single admin Admin::top;
+
+            Scope => single inspect Inspect::scope;
+            List => single inspect Inspect::list;
+            Sizes => single inspect Inspect::sizes;
+            Versions => single inspect Inspect::versions;
         }
     }
 }

@@ -1,0 +1,157 @@
+//! Compares two states of some keys.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use quorate_proto::KeyValue;
+
+use crate::reader::{Budget, Reader};
+use crate::scope::Scope;
+use crate::{Change, Diff, DiffRequest, Error, Inspector, Value, rows};
+
+/// A page ends once its values have so many bytes.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// Keys as they once were, from a source such as a backup. Their revisions need not be those of the cluster.
+pub struct Saved(Vec<KeyValue>);
+
+impl Saved {
+    /// `pairs` has to have all keys of the key or prefix that is compared, each once, in any order. Others are ignored.
+    pub fn new(mut pairs: Vec<KeyValue>) -> Self {
+        pairs.sort_by(|a, b| a.key.cmp(&b.key));
+        Saved(pairs)
+    }
+}
+
+impl Value {
+    /// With a copy of at most `bytes_max` of the value. A slice would keep a whole reply in memory.
+    pub(crate) fn of(pair: &KeyValue, bytes_max: usize) -> Value {
+        Value {
+            value: Bytes::copy_from_slice(&pair.value[..pair.value.len().min(bytes_max)]),
+            value_bytes: pair.value.len() as u64,
+            create_revision: pair.create_revision,
+            mod_revision: pair.mod_revision,
+            version: pair.version,
+            lease: pair.lease,
+        }
+    }
+}
+
+impl Change {
+    /// The bytes of the key and both values.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.len()
+            + self.before.iter().chain(&self.after).map(|it| it.value.len()).sum::<usize>()
+    }
+}
+
+/// A state, in the order of its keys.
+pub(crate) enum Side<'a> {
+    Live(Box<Reader<'a>>),
+    Saved(&'a [KeyValue], &'a Scope),
+}
+
+impl Side<'_> {
+    async fn peek(&mut self) -> Result<Option<&KeyValue>, Error> {
+        match self {
+            Side::Live(reader) => reader.peek().await,
+            Side::Saved(pairs, scope) => {
+                // The cluster does not show the other keys, so they would all seem deleted.
+                let hidden =
+                    pairs.iter().take_while(|it| !scope.readable.contains(&it.key)).count();
+                *pairs = &pairs[hidden..];
+                Ok(pairs.first())
+            }
+        }
+    }
+
+    fn pop(&mut self) -> Option<KeyValue> {
+        match self {
+            Side::Live(reader) => reader.pop(),
+            Side::Saved(pairs, _) => pairs.split_off_first().cloned(),
+        }
+    }
+
+    fn should_stop(&self, budget: &Budget) -> bool {
+        matches!(self, Side::Live(reader) if reader.should_stop(budget))
+    }
+}
+
+/// A key that at least one state has.
+pub(crate) struct Compared {
+    key: Bytes,
+    before: Option<KeyValue>,
+    after: Option<KeyValue>,
+}
+
+impl Compared {
+    pub async fn next(before: &mut Side<'_>, after: &mut Side<'_>) -> Result<Option<Self>, Error> {
+        let (order, key) = match (before.peek().await?, after.peek().await?) {
+            (None, None) => return Ok(None),
+            (Some(only), None) => (Ordering::Less, only.key.clone()),
+            (None, Some(only)) => (Ordering::Greater, only.key.clone()),
+            (Some(a), Some(b)) => (a.key.cmp(&b.key), (&a.key).min(&b.key).clone()),
+        };
+        let before = order.is_le().then(|| before.pop()).flatten();
+        Ok(Some(Compared { key, before, after: order.is_ge().then(|| after.pop()).flatten() }))
+    }
+
+    /// `None` if value and lease are equal.
+    pub fn change(&self) -> Option<Change> {
+        let sides = [&self.before, &self.after].map(Option::as_ref);
+        let [old, new] = sides.map(|side| side.map(|pair| (&pair.value, pair.lease)));
+        (old != new).then(|| {
+            let [before, after] = sides.map(|side| side.map(|pair| Value::of(pair, usize::MAX)));
+            Change { key: Bytes::copy_from_slice(&self.key), before, after }
+        })
+    }
+}
+
+impl Inspector {
+    /// The keys from `start` on: those of `saved`, or else those of `revision`.
+    pub(crate) async fn side<'a>(
+        &'a self,
+        scope: &'a Scope,
+        start: &Bytes,
+        revision: i64,
+        saved: Option<&'a Saved>,
+    ) -> Result<Side<'a>, Error> {
+        match saved {
+            Some(Saved(pairs)) => {
+                Ok(Side::Saved(&pairs[pairs.partition_point(|it| it.key < *start)..], scope))
+            }
+            None if revision == 0 => Err(Error::Invalid("no earlier revision is given".into())),
+            None => {
+                let revision = self.resolve(scope, revision).await?;
+                let spans = scope.readable.starting(start);
+                Ok(Side::Live(Box::new(Reader::new(self, spans, revision, !scope.is_quorate()))))
+            }
+        }
+    }
+
+    /// A page of the differences between two revisions, or between `old` and a revision.
+    ///
+    /// # Errors
+    /// If the request is wrong, a revision cannot be read, or a call fails.
+    pub async fn diff(&self, request: &DiffRequest, old: Option<&Saved>) -> Result<Diff, Error> {
+        let (budget, limit) = (Budget::start(), rows(request.limit));
+        let scope = self.scope(&request.keys).await?;
+        let to = self.resolve(&scope, request.to).await?;
+        let mut before = self.side(&scope, &request.start, request.from, old).await?;
+        let mut after = self.side(&scope, &request.start, to, None).await?;
+        let mut diff = Diff { to, changes: Vec::new(), next: None, restricted: scope.restricted };
+        let (mut bytes, mut has_begun) = (0, false);
+        while let Some(compared) = Compared::next(&mut before, &mut after).await? {
+            let is_late = has_begun && (before.should_stop(&budget) || after.should_stop(&budget));
+            let change = compared.change();
+            if is_late || change.is_some() && (diff.changes.len() >= limit || bytes >= PAGE_BYTES) {
+                diff.next = Some(compared.key);
+                break;
+            }
+            bytes += change.as_ref().map_or(0, Change::bytes);
+            diff.changes.extend(change);
+            has_begun = true;
+        }
+        Ok(diff)
+    }
+}

@@ -1,0 +1,72 @@
+//! Lists, measures, compares and reverts the keys of a cluster. `quorate ctl` and the console both show its results.
+//!
+//! On Quorate, lists, sizes and searches run in the server (`quoratepb.Inspect`). Any other server of etcd's v3 API is
+//! read page by page. Both ways fill their pages with [`page`], so their results are equal.
+//!
+//! A caller whose roles allow only some keys gets results for these keys. To drop a future cancels its work.
+
+mod diff;
+mod error;
+mod history;
+mod json;
+mod kubernetes;
+mod list;
+pub mod page;
+mod reader;
+mod replay;
+mod revert;
+mod scope;
+pub mod span;
+mod types;
+mod usage;
+
+use prost::Message;
+use quorate_client::{Client, Method};
+
+pub use diff::Saved;
+pub use error::Error;
+pub use types::*;
+
+/// Looks into a cluster with the credentials of its client. It is cheap to clone.
+#[derive(Clone)]
+pub struct Inspector {
+    client: Client,
+    user: Option<String>,
+}
+
+impl Inspector {
+    pub fn new(client: Client) -> Self {
+        Inspector { client, user: None }
+    }
+
+    /// Names the client's user. etcd tells what a user may read only to those who know the name.
+    #[must_use]
+    pub fn with_user(self, name: impl Into<String>) -> Self {
+        Inspector { user: Some(name.into()), ..self }
+    }
+
+    async fn call<Q: Message, R: Message + Default>(
+        &self,
+        method: Method<Q, R>,
+        request: &Q,
+    ) -> Result<R, Error> {
+        Ok(self.client.call(method, request).await?)
+    }
+
+    /// `None` if the server lacks the method. Each call may find this, because a cluster can have members of etcd.
+    async fn call_extension<Q: Message, R: Message + Default>(
+        &self,
+        method: Method<Q, R>,
+        request: &Q,
+    ) -> Result<Option<R>, Error> {
+        match self.call(method, request).await {
+            Err(error) if error.code() == error::UNIMPLEMENTED => Ok(None),
+            done => done.map(Some),
+        }
+    }
+}
+
+/// The rows that a request's `limit` stands for.
+fn rows(limit: u32) -> usize {
+    if limit == 0 { 100 } else { (limit as usize).min(page::ROWS_MAX) }
+}

@@ -1,0 +1,199 @@
+//! Reads keys with `Range`, page by page.
+//!
+//! etcd counts all keys up to the end of a range for each page, and has no admission control. So the pages name a near
+//! end, have about a megabyte, and leave etcd idle for half of the time.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_client::methods;
+use quorate_proto::KeyValue;
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use tokio::time::{Instant, sleep};
+
+use crate::page::{Need, Page};
+use crate::span::{Span, prefix_end, shared_length, successor};
+use crate::{Error, Inspector};
+
+/// Keys in a page. The first is short, because nothing is known about the sizes of values.
+const KEYS_FIRST: usize = 32;
+const KEYS_MAX: usize = 2000;
+const GROWTH: usize = 8;
+const PAGE_BYTES: usize = 1 << 20;
+/// Shorter pauses add up until they are worth a timer.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// When a result's page should end, so that a person sees progress.
+pub(crate) struct Budget(Instant);
+
+impl Budget {
+    const TIME: Duration = Duration::from_millis(300);
+    /// A reader's first call is its costliest, so it is not given up before it has read so many pages.
+    const CALLS_MIN: usize = 8;
+
+    pub fn start() -> Self {
+        Budget(Instant::now())
+    }
+
+    pub fn is_spent(&self) -> bool {
+        self.0.elapsed() >= Budget::TIME
+    }
+}
+
+pub(crate) struct Reader<'a> {
+    inspector: &'a Inspector,
+    /// The keys that are not read yet.
+    spans: VecDeque<Span>,
+    revision: i64,
+    keys_only: bool,
+    buffer: VecDeque<KeyValue>,
+    page_keys: usize,
+    /// The end of the next page's range, if it is to be nearer than the end of the span.
+    near_end: Option<Bytes>,
+    /// The pause before the next call. `None` for a server with admission control.
+    pause: Option<Duration>,
+    calls: usize,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(
+        inspector: &'a Inspector,
+        spans: impl IntoIterator<Item = Span>,
+        revision: i64,
+        pauses: bool,
+    ) -> Self {
+        Reader {
+            inspector,
+            spans: spans.into_iter().collect(),
+            revision,
+            keys_only: false,
+            buffer: VecDeque::new(),
+            page_keys: KEYS_FIRST,
+            near_end: None,
+            pause: pauses.then_some(Duration::ZERO),
+            calls: 0,
+        }
+    }
+
+    /// Reads values one by one, for a page that needs few of them.
+    pub fn keys_only(self, keys_only: bool) -> Self {
+        Reader { keys_only, ..self }
+    }
+
+    pub fn should_stop(&self, budget: &Budget) -> bool {
+        self.calls >= Budget::CALLS_MIN && budget.is_spent()
+    }
+
+    async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        if let Some(pause) = self.pause.as_mut().filter(|pause| **pause >= PAUSE_MIN) {
+            sleep(std::mem::take(pause).min(PAUSE_MAX)).await;
+        }
+        let started = Instant::now();
+        let reply = self.inspector.call(methods::RANGE, request).await?;
+        self.pause = self.pause.map(|pause| pause + started.elapsed());
+        self.calls += 1;
+        Ok(reply)
+    }
+
+    /// Goes on at `key` in the first span, or in the next span if that has no such key.
+    fn advance(&mut self, key: Option<Bytes>) {
+        match (self.spans.front_mut(), key) {
+            (Some(span), Some(key)) if span.contains(&key) => span.from = key,
+            _ => drop(self.spans.pop_front()),
+        }
+    }
+
+    async fn read_page(&mut self, mut span: Span) -> Result<(), Error> {
+        if let Some(end) =
+            self.near_end.as_ref().filter(|end| span.contains(end) && span.from < **end)
+        {
+            span.to = Some(end.clone());
+        }
+        let (limit, keys_only) = (self.page_keys as i64, self.keys_only);
+        let reply =
+            self.range(&RangeRequest { limit, keys_only, ..span.range(self.revision) }).await?;
+        self.buffer = reply.kvs.iter().map(|pair| pair.parse()).collect::<Result<_, _>>()?;
+        if !reply.more {
+            self.advance(span.to);
+            return Ok(());
+        }
+        let ends = self.buffer.front().zip(self.buffer.back());
+        let Some((first, last)) = ends.filter(|(_, last)| span.contains(&last.key)) else {
+            return Err(Error::Malformed("a page of a range has no key of that range".into()));
+        };
+        // The keys that share one byte less than those of this page fill some more pages.
+        let shared = shared_length(&first.key, &last.key);
+        self.near_end = prefix_end(&last.key[..shared.saturating_sub(1)]);
+        let bytes: usize = reply.kvs.iter().map(|pair| pair.0.len()).sum();
+        let fitting = PAGE_BYTES * reply.kvs.len() / bytes.max(1);
+        self.page_keys = fitting.clamp(1, KEYS_MAX.min(GROWTH * self.page_keys));
+        self.advance(Some(successor(&last.key)));
+        Ok(())
+    }
+
+    /// The next key, which stays the next.
+    pub async fn peek(&mut self) -> Result<Option<&KeyValue>, Error> {
+        while self.buffer.is_empty()
+            && let Some(span) = self.spans.front()
+        {
+            self.read_page(span.clone()).await?;
+        }
+        Ok(self.buffer.front())
+    }
+
+    /// Takes the key that [`Reader::peek`] has shown.
+    pub fn pop(&mut self) -> Option<KeyValue> {
+        self.buffer.pop_front()
+    }
+
+    /// Passes the next keys with `prefix`, and answers their number.
+    async fn skip(&mut self, prefix: &[u8]) -> Result<u64, Error> {
+        let buffered = self.buffer.partition_point(|pair| pair.key.starts_with(prefix));
+        self.buffer.drain(..buffered);
+        let rest = self.spans.front().and_then(|span| span.intersect(&Span::prefix(prefix)));
+        let Some(rest) = rest else { return Ok(buffered as u64) };
+        let count = RangeRequest { count_only: true, ..rest.range(self.revision) };
+        let count = self.range(&count).await?.count;
+        self.advance(rest.to);
+        self.page_keys = KEYS_FIRST;
+        Ok(buffered as u64 + count.max(0) as u64)
+    }
+
+    /// Fills `page` until it is full or `budget` is spent. Answers the key at which the next page begins.
+    pub async fn fill(
+        &mut self,
+        page: &mut (dyn Page + Send),
+        budget: Option<&Budget>,
+    ) -> Result<Option<Bytes>, Error> {
+        while let Some(pair) = self.peek().await?.cloned() {
+            if page.is_full() || budget.is_some_and(|budget| self.should_stop(budget)) {
+                return Ok(Some(pair.key));
+            }
+            match page.need(&pair.key) {
+                Need::Count(prefix) => {
+                    page.add_directory(prefix, self.skip(prefix).await?);
+                    continue;
+                }
+                Need::Value if self.keys_only => {
+                    if let Some(whole) = self.inspector.get(&pair.key, self.revision).await? {
+                        page.add(&whole);
+                    }
+                }
+                Need::Value => page.add(&pair),
+                Need::Nothing => {}
+            }
+            self.pop();
+        }
+        Ok(None)
+    }
+}
+
+impl Inspector {
+    pub(crate) async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
+        let request = RangeRequest { key: key.clone(), revision, ..Default::default() };
+        let reply = self.call(methods::RANGE, &request).await?;
+        Ok(reply.kvs.first().map(|pair| pair.parse()).transpose()?)
+    }
+}

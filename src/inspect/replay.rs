@@ -1,0 +1,150 @@
+//! Finds the newest changes of some keys with watches.
+//!
+//! A watch only goes forward. So the watches begin ever further back, until they have found enough.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use quorate_client::{CallError, methods};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use tokio::time::{Instant, timeout};
+
+use crate::reader::Budget;
+use crate::scope::Scope;
+use crate::span::Span;
+use crate::{Error, Inspector, Revision};
+
+/// The revisions of the first watch. Each further one has at least `GROWTH` times as many.
+const WINDOW_FIRST: i64 = 1000;
+const GROWTH: i64 = 8;
+const VALUE_BYTES_MAX: usize = 256;
+/// etcd ignores a request for progress while the watch is behind, so it is repeated.
+const PROGRESS_EVERY: Duration = Duration::from_millis(25);
+/// A watch that is silent for so long is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Old releases report progress before they have sent all events. Their watch counts as complete after this silence.
+const SILENCE_OF_OLD_RELEASES: Duration = Duration::from_secs(1);
+
+pub(crate) struct Replay<'a> {
+    pub inspector: &'a Inspector,
+    pub scope: &'a Scope,
+    /// The oldest revision that can have changes.
+    pub first: i64,
+}
+
+fn reports_progress_early(version: &str) -> bool {
+    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|it| it.parse().ok()).collect();
+    matches!(numbers[..], [3, ..=3, ..] | [3, 4, ..=30] | [3, 5, ..=12])
+}
+
+/// The newest revisions that were seen.
+struct Newest {
+    revisions: BTreeMap<i64, Revision>,
+    limit: usize,
+}
+
+impl Replay<'_> {
+    /// Up to `limit` revisions from `at` backwards, and the revision at which to go on. It finds at least one, if there
+    /// is one.
+    pub async fn newest(&self, mut at: i64, limit: usize) -> Result<(Vec<Revision>, i64), Error> {
+        let (budget, silence) = (Budget::start(), self.silence_at_end().await);
+        let (mut found, mut window) = (Newest { revisions: BTreeMap::new(), limit }, WINDOW_FIRST);
+        while at >= self.first {
+            let from = self.first.max(at - window + 1);
+            for span in &self.scope.readable.0 {
+                self.watch(span, from..=at, silence, &mut found).await?;
+            }
+            at = from - 1;
+            match found.revisions.first_key_value() {
+                Some((oldest, _)) if found.revisions.len() >= limit => at = oldest - 1,
+                Some(_) if budget.is_spent() => {}
+                _ => {
+                    // A watch may read up to the newest revision, so a shorter window would save nothing.
+                    window = window.saturating_mul(GROWTH).max(self.scope.newest - at);
+                    continue;
+                }
+            }
+            break;
+        }
+        Ok((found.revisions.into_values().rev().collect(), at))
+    }
+
+    async fn silence_at_end(&self) -> Duration {
+        if self.scope.is_quorate() {
+            return Duration::ZERO;
+        }
+        match self.inspector.call(methods::STATUS, &pb::StatusRequest {}).await {
+            Ok(status) if !reports_progress_early(&status.version) => Duration::ZERO,
+            // Some releases tell their version only to root.
+            _ => SILENCE_OF_OLD_RELEASES,
+        }
+    }
+
+    async fn watch(
+        &self,
+        span: &Span,
+        revisions: RangeInclusive<i64>,
+        silence: Duration,
+        found: &mut Newest,
+    ) -> Result<(), Error> {
+        let broken = |error: CallError| Error::Watch(error.to_string());
+        let request = |union| pb::WatchRequest { request_union: Some(union) };
+        let create = request(RequestUnion::CreateRequest(pb::WatchCreateRequest {
+            key: span.from.clone(),
+            range_end: span.range_end(),
+            start_revision: *revisions.start(),
+            fragment: true,
+            ..Default::default()
+        }));
+        let progress = request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+        let mut stream = self.inspector.client.stream(methods::WATCH).await?;
+        stream.send_message(&create).map_err(broken)?;
+        let mut heard = Instant::now();
+        while heard.elapsed() < SILENCE_MAX {
+            let Ok(reply) = timeout(PROGRESS_EVERY, stream.message()).await else {
+                stream.send_message(&progress).map_err(broken)?;
+                continue;
+            };
+            let reply = reply.and_then(|it| it.ok_or(CallError::Ended)).map_err(broken)?;
+            if reply.compact_revision > 0 {
+                let (revision, oldest) = (*revisions.start(), reply.compact_revision);
+                return Err(Error::Compacted { revision, oldest });
+            }
+            if reply.canceled {
+                return Err(Error::Watch(reply.cancel_reason));
+            }
+            if reply.events.is_empty() && !reply.created {
+                let reached = reply.header.map_or(0, |header| header.revision);
+                if reached >= *revisions.end() && heard.elapsed() >= silence {
+                    return Ok(());
+                }
+                continue;
+            }
+            heard = Instant::now();
+            for pair in reply.events.iter().filter_map(|event| event.kv.as_ref()) {
+                let pair = pair.parse()?;
+                if pair.mod_revision > *revisions.end() {
+                    return Ok(());
+                }
+                found.revisions.entry(pair.mod_revision).or_default().add(&pair, VALUE_BYTES_MAX);
+                if found.revisions.len() > found.limit {
+                    found.revisions.pop_first();
+                }
+            }
+        }
+        let advice = "if the endpoint is a proxy, ask a member";
+        Err(Error::Watch(format!("no progress notification within {SILENCE_MAX:?}; {advice}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_old_releases_report_progress_early() {
+        let versions = ["3.3.27", "3.4.30", "3.4.31", "3.5.12", "3.5.13", "3.6.0-rc.1", "3.7.1"];
+        let early = [true, true, false, true, false, false, false];
+        assert_eq!(versions.map(super::reports_progress_early), early);
+    }
+}

@@ -1,0 +1,223 @@
+//! Puts keys back as they were: a plan first, and then its writes in guarded transactions.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_client::{CallError, methods};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+
+use crate::diff::Compared;
+use crate::error::{INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED};
+use crate::{
+    Change, Error, Inspector, Outcome, Plan, Reason, RevertRequest, Saved, Skipped, Summary,
+};
+
+const PLAN_BYTES_DEFAULT: u64 = 1 << 30;
+/// Within the default limits of servers. A batch that is refused for its size is halved.
+const BATCH_KEYS: usize = 128;
+const BATCH_BYTES: usize = 1 << 20;
+
+impl Change {
+    /// The `mod_revision` that the key must still have. It is 0 for a key that does not exist.
+    fn guard(&self) -> i64 {
+        self.before.as_ref().map_or(0, |before| before.mod_revision)
+    }
+
+    /// About its share of a transaction, which names the key three times.
+    fn request_bytes(&self) -> usize {
+        48 + 3 * self.key.len() + self.after.as_ref().map_or(0, |after| after.value.len())
+    }
+
+    fn count(&self, [created, updated, deleted]: [&mut u64; 3]) {
+        match (&self.before, &self.after) {
+            (None, _) => *created += 1,
+            (_, Some(_)) => *updated += 1,
+            (_, None) => *deleted += 1,
+        }
+    }
+}
+
+/// Writes all of `batch`, or else reads which of its keys have changed.
+fn transaction(batch: &[&Change]) -> pb::TxnRequest {
+    let mut txn = pb::TxnRequest::default();
+    let op = |request| pb::RequestOp { request: Some(request) };
+    for change in batch {
+        let key = || change.key.clone();
+        txn.compare.push(pb::Compare {
+            key: key(),
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(change.guard())),
+            ..Default::default()
+        });
+        txn.success.push(op(match &change.after {
+            Some(after) => {
+                let value = after.value.clone();
+                Request::RequestPut(pb::PutRequest { key: key(), value, ..Default::default() })
+            }
+            None => Request::RequestDeleteRange(pb::DeleteRangeRequest {
+                key: key(),
+                ..Default::default()
+            }),
+        }));
+        let read = pb::RangeRequest { key: key(), keys_only: true, ..Default::default() };
+        txn.failure.push(op(Request::RequestRange(read)));
+    }
+    txn
+}
+
+/// For each key of `batch`, whether its guard has failed. `None` if the reply names no such key.
+fn failed_guards(batch: &[&Change], reply: &pb::TxnResponse) -> Option<Vec<bool>> {
+    let failed = batch.iter().zip(&reply.responses).map(|(change, read)| {
+        let Some(Response::ResponseRange(range)) = &read.response else { return None };
+        let now = range.kvs.first().map(|pair| pair.parse()).transpose().ok()?;
+        Some(now.map_or(0, |pair| pair.mod_revision) != change.guard())
+    });
+    let failed: Vec<bool> = failed.collect::<Option<_>>()?;
+    (failed.len() == batch.len() && failed.contains(&true)).then_some(failed)
+}
+
+fn is_too_large(error: &CallError) -> bool {
+    const TEXTS: [&str; 3] = [
+        "too many operations in txn request",
+        "request is too large",
+        "received message larger than max",
+    ];
+    matches!(error, CallError::Status { message, .. } if TEXTS.iter().any(|it| message.contains(it)))
+}
+
+/// Whether the transaction has certainly not been applied. That is not so for "database space exceeded": etcd may
+/// apply the write that crosses its quota.
+fn is_refusal(error: &CallError) -> bool {
+    error.is_before_execution()
+        || [INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED].contains(&error.code())
+        || error.message() == "etcdserver: too many requests"
+}
+
+fn keys<'a>(changes: impl IntoIterator<Item = &'a Change>) -> impl Iterator<Item = Bytes> {
+    changes.into_iter().map(|change| change.key.clone())
+}
+
+/// The number of changes at the front of `left` that make the next batch: at least one.
+fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usize {
+    let mut bytes = 0;
+    let fitting = left.iter().take(keys_max).take_while(|change| {
+        bytes += change.request_bytes();
+        bytes <= bytes_max
+    });
+    fitting.count().max(1)
+}
+
+impl Inspector {
+    /// The writes that put keys back as they were at a revision, or as they are in `wanted`. It changes nothing.
+    ///
+    /// # Errors
+    /// If the request is wrong, a revision cannot be read, the plan is too large, or a call fails.
+    pub async fn plan(
+        &self,
+        request: &RevertRequest,
+        wanted: Option<&Saved>,
+    ) -> Result<Plan, Error> {
+        let scope = self.scope(&request.keys).await?;
+        let base = self.resolve(&scope, request.base).await?;
+        let mut now = self.side(&scope, &Bytes::new(), base, None).await?;
+        let mut then = self.side(&scope, &Bytes::new(), request.revision, wanted).await?;
+        let max_bytes = if request.max_bytes == 0 { PLAN_BYTES_DEFAULT } else { request.max_bytes };
+        let (mut changes, mut skipped, mut sum) = (Vec::new(), Vec::new(), Summary::default());
+        let mut bytes = 0;
+        while let Some(compared) = Compared::next(&mut now, &mut then).await? {
+            let Some(change) = compared.change() else { continue };
+            // Without its lease, the key of a dead lock holder would stay for ever.
+            let skip = if change.before.iter().chain(&change.after).any(|it| it.lease != 0) {
+                Some((Reason::Leased, &mut sum.leased))
+            } else if change.after.is_none() && !request.delete_newer {
+                Some((Reason::Newer, &mut sum.newer))
+            } else if !scope.writable.contains(&change.key) {
+                Some((Reason::ReadOnly, &mut sum.read_only))
+            } else {
+                None
+            };
+            if let Some((reason, count)) = skip {
+                *count += 1;
+                bytes += size_of::<Skipped>() + change.key.len();
+                skipped.push(Skipped { key: change.key, reason });
+            } else {
+                change.count([&mut sum.create, &mut sum.update, &mut sum.delete]);
+                bytes += size_of::<Change>() + change.bytes();
+                changes.push(change);
+            }
+            if bytes as u64 > max_bytes {
+                return Err(Error::TooLarge { max_bytes });
+            }
+        }
+        Ok(Plan { base, summary: sum, changes, skipped, restricted: scope.restricted })
+    }
+
+    /// Makes the writes of `plan`, but for keys that have changed since. Before each transaction, `go_on` gets the
+    /// outcome so far and can end the revert. To drop the future loses the outcome.
+    pub async fn apply(
+        &self,
+        plan: &Plan,
+        mut go_on: impl FnMut(&Outcome) -> bool + Send,
+    ) -> Outcome {
+        let (mut left, mut done) = (VecDeque::from_iter(&plan.changes), Outcome::default());
+        let (mut keys_max, mut bytes_max) = (BATCH_KEYS, BATCH_BYTES);
+        while !left.is_empty() {
+            if !go_on(&done) {
+                done.error = Some("interrupted".into());
+                break;
+            }
+            let len = batch_len(&left, keys_max, bytes_max);
+            let batch: Vec<&Change> = left.range(..len).copied().collect();
+            match self.client.call(methods::TXN, &transaction(&batch)).await {
+                Ok(reply) if reply.succeeded => {
+                    for change in left.drain(..len) {
+                        change.count([&mut done.created, &mut done.updated, &mut done.deleted]);
+                    }
+                    done.applied += len as u64;
+                    done.batches += 1;
+                    done.revision = reply.header.map_or(0, |header| header.revision);
+                }
+                Ok(reply) => {
+                    let Some(failed) = failed_guards(&batch, &reply) else {
+                        done.error =
+                            Some("a guard has failed, but the server names no changed key".into());
+                        break;
+                    };
+                    left.drain(..len);
+                    for (change, has_failed) in batch.into_iter().zip(failed).rev() {
+                        match has_failed {
+                            true => done.conflicts.push(change.key.clone()),
+                            false => left.push_front(change),
+                        }
+                    }
+                }
+                Err(failed) if is_too_large(&failed.error) && len == 1 => {
+                    done.remaining.extend(keys(left.pop_front()));
+                    done.error = Some(format!("{failed}: raise the server's --max-request-bytes"));
+                }
+                Err(failed) if is_too_large(&failed.error) => {
+                    match failed.error.message().contains("operations") {
+                        true => keys_max = len / 2,
+                        false => {
+                            bytes_max = batch.iter().map(|it| it.request_bytes()).sum::<usize>() / 2
+                        }
+                    }
+                }
+                Err(failed) => {
+                    if !is_refusal(&failed.error) {
+                        done.uncertain.extend(keys(left.drain(..len)));
+                    }
+                    done.error = Some(failed.to_string());
+                    break;
+                }
+            }
+        }
+        done.conflicts.sort();
+        done.remaining.extend(keys(left));
+        done
+    }
+}

@@ -1,0 +1,142 @@
+//! Finds the keys and revisions that the caller can read. Every request begins with this.
+
+use bytes::Bytes;
+use quorate_client::methods;
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest, RangeRequest};
+use quorate_proto::quoratepb as pb;
+
+use crate::error::{OUT_OF_RANGE, PERMISSION_DENIED};
+use crate::span::{Span, Spans};
+use crate::{Error, Inspector, Keys, Revisions};
+
+pub(crate) struct Scope {
+    /// Never empty.
+    pub readable: Spans,
+    pub writable: Spans,
+    pub restricted: bool,
+    pub newest: i64,
+    /// Only Quorate tells it.
+    oldest: Option<i64>,
+}
+
+impl Scope {
+    /// Whether the server has `quoratepb.Inspect`, and admission control.
+    pub fn is_quorate(&self) -> bool {
+        self.oldest.is_some()
+    }
+}
+
+impl Keys {
+    /// The range of these keys.
+    ///
+    /// # Errors
+    /// For the empty key, which no store has.
+    pub fn span(&self) -> Result<Span, Error> {
+        match self {
+            Keys::Key(key) if key.is_empty() => Err(Error::Invalid("the key is empty".into())),
+            Keys::Key(key) => Ok(Span::new(key, &Bytes::new())),
+            Keys::Prefix(prefix) => Ok(Span::prefix(prefix)),
+        }
+    }
+}
+
+/// The cheapest read: whether a key exists.
+fn probe(key: &Bytes, revision: i64) -> RangeRequest {
+    RangeRequest { key: key.clone(), revision, count_only: true, ..Default::default() }
+}
+
+impl Inspector {
+    /// The revisions that can be read.
+    ///
+    /// # Errors
+    /// If a call fails, or the caller may read no key.
+    pub async fn revisions(&self) -> Result<Revisions, Error> {
+        let scope = self.scope(&Keys::default()).await?;
+        let oldest = self.oldest(&scope).await?;
+        Ok(Revisions { oldest, newest: scope.newest, server_side: scope.is_quorate() })
+    }
+
+    pub(crate) async fn scope(&self, keys: &Keys) -> Result<Scope, Error> {
+        let span = keys.span()?;
+        let request = pb::ScopeRequest { span: Some((&span).into()) };
+        let told = self.call_extension(methods::SCOPE, &request).await?;
+        let [readable, writable] = match &told {
+            Some(told) => [&told.readable, &told.writable]
+                .map(|spans| Spans::union(spans.iter().map(Span::from), &span)),
+            None => self.permitted(&span).await?,
+        };
+        let first = readable.0.first().ok_or(Error::Denied)?;
+        let header = match &told {
+            Some(told) => told.header,
+            None => self.call(methods::RANGE, &probe(&first.from, 0)).await?.header,
+        };
+        Ok(Scope {
+            restricted: *first != span,
+            readable,
+            writable,
+            newest: header.ok_or_else(|| Error::Malformed("no header".into()))?.revision,
+            oldest: told.map(|told| told.oldest_revision),
+        })
+    }
+
+    /// The readable and the writable part of `span` on etcd.
+    async fn permitted(&self, span: &Span) -> Result<[Spans; 2], Error> {
+        // etcd checks the permission before the revision, so this reads nothing.
+        let never = RangeRequest { count_only: true, ..span.range(i64::MAX) };
+        let name = match (self.call(methods::RANGE, &never).await, &self.user) {
+            (Err(error), Some(name)) if error.code() == PERMISSION_DENIED => name.clone(),
+            (Err(error), _) if error.code() != OUT_OF_RANGE => return Err(error),
+            // Keys that are not writable show at the first write.
+            _ => return Ok([(); 2].map(|()| Spans(vec![span.clone()]))),
+        };
+        let mut granted = Vec::new();
+        for role in self.call(methods::USER_GET, &AuthUserGetRequest { name }).await?.roles {
+            granted.extend(self.call(methods::ROLE_GET, &AuthRoleGetRequest { role }).await?.perm);
+        }
+        Ok([Type::Read, Type::Write].map(|wanted| {
+            let allows = |kind| kind == wanted as i32 || kind == Type::Readwrite as i32;
+            let granted = granted.iter().filter(|it| allows(it.perm_type));
+            Spans::union(granted.map(|it| Span::new(&it.key, &it.range_end)), span)
+        }))
+    }
+
+    async fn is_compacted(&self, scope: &Scope, revision: i64) -> Result<bool, Error> {
+        if let Some(oldest) = scope.oldest {
+            return Ok(revision < oldest);
+        }
+        match self.call(methods::RANGE, &probe(&scope.readable.0[0].from, revision)).await {
+            Err(error) if error.code() == OUT_OF_RANGE => Ok(true),
+            done => done.map(|_| false),
+        }
+    }
+
+    /// The oldest revision that can be read. No cheap call of etcd tells it, so it is found by bisection.
+    pub(crate) async fn oldest(&self, scope: &Scope) -> Result<i64, Error> {
+        if !self.is_compacted(scope, 1).await? {
+            return Ok(1);
+        }
+        let (mut compacted, mut readable) = (1, scope.newest);
+        while compacted + 1 < readable {
+            let middle = compacted.midpoint(readable);
+            match self.is_compacted(scope, middle).await? {
+                true => compacted = middle,
+                false => readable = middle,
+            }
+        }
+        Ok(readable)
+    }
+
+    /// The revision that a request's `revision` stands for, if it can be read.
+    pub(crate) async fn resolve(&self, scope: &Scope, revision: i64) -> Result<i64, Error> {
+        match revision {
+            0 => Ok(scope.newest),
+            ..0 => Err(Error::Invalid(format!("revision {revision} is negative"))),
+            _ if revision > scope.newest => Err(Error::Future { revision, newest: scope.newest }),
+            _ if self.is_compacted(scope, revision).await? => {
+                Err(Error::Compacted { revision, oldest: self.oldest(scope).await? })
+            }
+            _ => Ok(revision),
+        }
+    }
+}
