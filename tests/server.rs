@@ -66,6 +66,7 @@ mod engines;
 mod formats;
 mod gateway;
 mod http2;
+mod inspect;
 mod intermediaries;
 mod kubernetes;
 mod limits;

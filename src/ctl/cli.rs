@@ -14,6 +14,11 @@ use crate::concurrency::elect::ElectArgs;
 use crate::concurrency::lock::LockArgs;
 use crate::endpoint::EndpointArgs;
 use crate::globals::Globals;
+use crate::inspect::diff::DiffArgs;
+use crate::inspect::du::DuArgs;
+use crate::inspect::history::HistoryArgs;
+use crate::inspect::ls::LsArgs;
+use crate::inspect::revert::RevertArgs;
 use crate::kv::compaction::CompactionArgs;
 use crate::kv::del::DelArgs;
 use crate::kv::get::GetArgs;
@@ -37,8 +42,9 @@ pub struct Cli {
 }
 
 /// The commands under their headings in the help.
-pub const GROUPS: [(&str, &[&str]); 5] = [
+pub const GROUPS: [(&str, &[&str]); 6] = [
     ("Key-value commands", &["compaction", "del", "get", "lease", "put", "txn", "watch"]),
+    ("Inspection commands", &["diff", "du", "history", "ls", "revert"]),
     (
         "Cluster maintenance commands",
         &["alarm", "defrag", "downgrade", "endpoint", "member", "move-leader", "snapshot", "top"],
@@ -91,6 +97,35 @@ pub enum Command {
     /// ETCD_WATCH_VALUE in its environment.
     #[command(override_usage = "watch [flags] <key> [range_end] [-- command [arguments]]")]
     Watch(WatchArgs),
+
+    /// Show how a key or a prefix has changed since a revision, or a moment of a backup
+    ///
+    /// + marks a key that was added, - one that was deleted, and ~ one whose value or lease has changed.
+    #[command(
+        override_usage = "diff [flags] <key> (--rev <revision> | --from <backup> --at <time>)"
+    )]
+    Diff(DiffArgs),
+    /// Show which prefixes, keys or Kubernetes kinds take the space
+    ///
+    /// Sizes are the bytes of keys and values at one revision. The database also holds older revisions and free pages.
+    #[command(override_usage = "du [flags] [prefix]")]
+    Du(DuArgs),
+    /// List the revisions that changed a key or a prefix, the newest first
+    #[command(override_usage = "history [flags] <key>")]
+    History(HistoryArgs),
+    /// List the keys and directories below a prefix, or search them
+    #[command(override_usage = "ls [flags] [prefix]")]
+    Ls(LsArgs),
+    /// Put a key or a prefix back as it was at a revision, or at a moment of a backup
+    ///
+    /// It shows the difference and asks first. Then it writes in transactions of up to 128 keys, so the whole is not
+    /// atomic. Keys that had or have a lease are left out, and so are keys that change meanwhile.
+    ///
+    /// To undo revision 812, name revision 811.
+    #[command(
+        override_usage = "revert [flags] <key> (--rev <revision> | --from <backup> --at <time>)"
+    )]
+    Revert(RevertArgs),
 
     /// List and lift alarms
     #[command(subcommand)]

@@ -242,6 +242,16 @@ impl Globals {
         })
     }
 
+    /// The user that servers take this client for, if the flags tell.
+    pub fn user_name(&self) -> Option<String> {
+        match &*self.user {
+            _ if !self.auth_jwt_token.is_empty() => None,
+            "" => self.security().ok()?.common_name(),
+            user if self.password.is_empty() => user.split(':').next().map(str::to_owned),
+            user => Some(user.to_owned()),
+        }
+    }
+
     /// The settings that also count for another cluster than that of --endpoints.
     pub fn pace(&self) -> Options {
         let every = self.keepalive_time.max(PING_PAUSE_MIN);

@@ -5,6 +5,7 @@
 //! depends only on the reply and the flags.
 
 mod auth;
+mod backup;
 mod check;
 mod child;
 mod cli;
@@ -15,6 +16,7 @@ mod endpoint;
 mod failure;
 mod globals;
 mod help;
+mod inspect;
 mod kv;
 mod lease;
 mod member;
@@ -211,6 +213,11 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             Command::MoveLeader(args) => cluster::move_leader(args, globals).await,
             Command::Snapshot(command) => snapshot::run(command, globals).await,
             Command::Top(args) => top::run(args, globals).await,
+            Command::Ls(args) => inspect::ls::run(args, globals).await,
+            Command::Du(args) => inspect::du::run(args, globals).await,
+            Command::History(args) => inspect::history::run(args, globals).await,
+            Command::Diff(args) => inspect::diff::run(args, globals).await,
+            Command::Revert(args) => inspect::revert::run(args, globals).await,
             Command::Lock(args) => concurrency::lock::run(args, globals).await,
             Command::Elect(args) => concurrency::elect::run(args, globals).await,
             Command::Auth(command) => auth::switch::run(command, globals).await,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_client::{
     CallError, Client, ClientError, Dialer, Endpoint, Method, Options, Route, Stream, frame,
+    methods,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -191,6 +192,21 @@ impl Session {
                 }
                 done => return Ok(done?),
             }
+        }
+    }
+
+    /// The client, once a server answers. Its calls have the time limit of this session, and wait for no server.
+    ///
+    /// # Errors
+    /// If the login is refused, or no server can be reached in time.
+    pub async fn reached(&self) -> Result<Client, Failure> {
+        match self.call(methods::HEALTH_CHECK, &Default::default()).await {
+            Err(failure)
+                if failure.message == DEADLINE || failure.code == Exit::Connection as u8 =>
+            {
+                Err(failure)
+            }
+            _ => Ok(self.client.clone()),
         }
     }
 

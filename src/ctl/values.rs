@@ -47,12 +47,7 @@ pub fn argument(bytes: Vec<u8>) -> OsString {
 
 /// The end of the range of all keys that begin with `prefix`. The single byte 0 stands for no end.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let Some(last) = prefix.iter().rposition(|&byte| byte != 0xff) else {
-        return Bytes::from_static(b"\0");
-    };
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    end.into()
+    quorate_inspect::span::Span::prefix(prefix).range_end()
 }
 
 /// Sizes as people read them: `20 kB`, `2.1 GB`.

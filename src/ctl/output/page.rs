@@ -178,7 +178,7 @@ pub fn quoted(bytes: &[u8]) -> String {
 
 /// Letters, marks, numbers, punctuation, symbols and the space: the same set for Go and for Rust's `escape_debug`, which
 /// also escapes marks at the beginning of a text.
-fn is_printable(letter: char) -> bool {
+pub fn is_printable(letter: char) -> bool {
     let mut buffer = *b"a\0\0\0\0";
     let len = letter.encode_utf8(&mut buffer[1..]).len();
     let text = str::from_utf8(&buffer[..=len]).expect("two characters");

@@ -1,0 +1,158 @@
+//! Reads keys from a moment of a continuous backup, for `diff`, `revert` and the console.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use indicatif::{ProgressBar, ProgressStyle};
+use quorate_backup::error::BackupError;
+use quorate_backup::read::{BackupArgs, MomentArgs};
+use quorate_backup::time::Shown;
+use quorate_inspect::Keys;
+use quorate_inspect::span::Span;
+use quorate_proto::KeyValue;
+use quorate_storage::offline::job::{Job, Progress};
+
+use crate::failure::{Exit, Failure};
+use crate::output::tell;
+
+/// The most memory for the keys that are read.
+const BYTES_MAX: usize = 1 << 30;
+
+#[derive(Args, Clone, Debug)]
+pub struct BackupFlags {
+    /// Backup with earlier states, as in the members' --backup-to: file:///DIR or s3://BUCKET/PREFIX
+    // A string, because clap would repeat a refused URL, which may hold a secret.
+    #[arg(long, value_name = "string")]
+    pub from: Option<String>,
+    /// File with the private key of an encrypted backup; may be repeated
+    #[arg(long, value_name = "string")]
+    pub private_key: Vec<PathBuf>,
+    /// History of the backup, as `utl backup list` names it; by default the one that has the moment
+    #[arg(long, value_name = "string")]
+    pub history: Option<String>,
+    /// Directory with room for a copy of the backup's database; by default $TMPDIR or /var/tmp
+    #[arg(long, value_name = "string")]
+    pub temp_dir: Option<PathBuf>,
+}
+
+impl BackupFlags {
+    /// `None` without --from.
+    ///
+    /// # Errors
+    /// If a flag is wrong.
+    pub fn backup(&self) -> Result<Option<BackupArgs>, Failure> {
+        let BackupFlags { from, private_key, history, temp_dir } = self.clone();
+        let Some(from) = from else {
+            return match private_key.is_empty() && history.is_none() && temp_dir.is_none() {
+                true => Ok(None),
+                false => {
+                    Err(Failure::arguments("--private-key, --history and --temp-dir need --from"))
+                }
+            };
+        };
+        let wrong = |flag: &str, what: String| Failure::arguments(format!("--{flag}: {what}"));
+        let from = from.parse().map_err(|what| wrong("from", what))?;
+        let history =
+            history.map(|id| id.parse()).transpose().map_err(|what| wrong("history", what))?;
+        Ok(Some(BackupArgs { from, private_key, history, temp_dir }))
+    }
+}
+
+/// Some keys at a moment.
+pub struct Replayed {
+    pub pairs: Vec<KeyValue>,
+    /// The time and the revision of this state.
+    pub name: String,
+}
+
+/// Shows only at a terminal.
+struct Bar(ProgressBar);
+
+impl Progress for Bar {
+    fn step(&self, name: &'static str, bytes: u64) {
+        self.0.reset();
+        self.0.set_length(bytes);
+        self.0.set_prefix(name);
+    }
+
+    fn add(&self, bytes: u64) {
+        self.0.inc(bytes);
+    }
+
+    fn warn(&self, warning: String) {
+        self.0.suspend(|| tell(format_args!("warning: {warning}")));
+    }
+}
+
+fn replay(
+    args: &BackupArgs,
+    moment: MomentArgs,
+    span: &Span,
+    job: &Job<'_>,
+) -> Result<Replayed, BackupError> {
+    let (backup, moment) = (args.open(job)?, moment.moment());
+    let past = backup.past(backup.find(args.history.as_ref(), moment, job)?, moment, job)?;
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    for pair in past.range(&span.from, &span.range_end()) {
+        job.check()?;
+        let pair = pair?;
+        bytes += size_of::<KeyValue>() + pair.key.len() + pair.value.len();
+        if bytes > BYTES_MAX {
+            let error = quorate_inspect::Error::TooLarge { max_bytes: BYTES_MAX as u64 };
+            return Err(BackupError::Refused(error.to_string()));
+        }
+        // Slices could keep larger buffers of the replay in memory.
+        let [key, value] = [&pair.key, &pair.value].map(|bytes| Bytes::copy_from_slice(bytes));
+        pairs.push(KeyValue { key, value, ..pair });
+    }
+    Ok(Replayed { pairs, name: format!("the backup of {}", Shown(past.point())) })
+}
+
+/// Ends the replay when it is dropped.
+struct Cancel(Arc<AtomicBool>);
+
+impl Drop for Cancel {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Replays the backup on a thread. If `stop` comes first, it waits until the temporary files are removed. To drop the
+/// future also ends the replay, but does not wait.
+///
+/// # Errors
+/// Those of the backup, or the result of `stop`.
+pub async fn read(
+    backup: BackupArgs,
+    moment: MomentArgs,
+    keys: &Keys,
+    stop: impl Future<Output = Failure>,
+) -> Result<Replayed, Failure> {
+    let (span, is_cancelled) = (keys.span()?, Arc::new(AtomicBool::new(false)));
+    let cancel = Cancel(is_cancelled.clone());
+    let mut replaying = tokio::task::spawn_blocking(move || {
+        let style = ProgressStyle::with_template("{prefix:<12} {wide_bar} {bytes}/{total_bytes}");
+        let bar = Bar(ProgressBar::new(0).with_style(style.expect("the template is a constant")));
+        let interrupted = || is_cancelled.load(Ordering::Relaxed);
+        let job = Job { progress: &bar, interrupted: &interrupted, lock_timeout: Duration::ZERO };
+        let replayed = replay(&backup, moment, &span, &job).map_err(|error| error.to_string());
+        bar.0.finish_and_clear();
+        replayed
+    });
+    tokio::select! {
+        biased;
+        failure = stop => {
+            drop(cancel);
+            let _unwanted = replaying.await;
+            Err(failure)
+        }
+        done = &mut replaying => {
+            let replayed = done.unwrap_or_else(|error| Err(error.to_string()));
+            replayed.map_err(|why| Failure::new(Exit::Error, why))
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! `du`
+
+use clap::Args;
+use quorate_inspect::page::ROWS_MAX;
+use quorate_inspect::{Directory, Keys, Usage, UsageRequest};
+
+use super::text::escaped;
+use super::{TreeArgs, enter_directory, json, open, tell_if_restricted};
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::output::{Format, line, print};
+use crate::values::size;
+
+#[derive(Args, Debug)]
+pub struct DuArgs {
+    #[command(flatten)]
+    tree: TreeArgs,
+    /// Levels of directories, up to 16; 0 for only the total
+    #[arg(long, value_name = "int", default_value_t = 1)]
+    depth: u32,
+    /// Add up by Kubernetes kind
+    #[arg(long)]
+    kinds: bool,
+    /// List the largest keys
+    #[arg(long)]
+    largest: bool,
+    /// Most lines below a directory, or of --largest; up to 1000
+    #[arg(long, value_name = "int", default_value_t = 20)]
+    limit: u32,
+}
+
+struct Report {
+    text: String,
+    total_bytes: u64,
+    hex: bool,
+}
+
+impl Report {
+    fn columns(&mut self, [size, share, keys, name]: [&str; 4]) {
+        self.text += &format!("{size:>8}  {share:>6}  {keys:>9}  {name}\n");
+    }
+
+    fn heading(&mut self, name: &str) {
+        if !self.text.is_empty() {
+            self.text.push('\n');
+        }
+        self.columns(["SIZE", "SHARE", "KEYS", name]);
+    }
+
+    fn row(&mut self, keys: u64, bytes: u64, name: &str) {
+        let share = format!("{:.1}%", 100.0 * bytes as f64 / self.total_bytes.max(1) as f64);
+        self.columns([&size(bytes), &share, &keys.to_string(), name]);
+    }
+
+    /// A row for what `parts`, as keys and bytes, leave of `whole`.
+    fn rest(&mut self, whole: &Directory, parts: impl Iterator<Item = (u64, u64)>, name: &str) {
+        let (keys, bytes) = parts.fold((whole.keys, whole.bytes), |(keys, bytes), part| {
+            (keys.saturating_sub(part.0), bytes.saturating_sub(part.1))
+        });
+        if keys > 0 {
+            self.row(keys, bytes, name);
+        }
+    }
+
+    fn directory(&mut self, directory: &Directory, indent: &str) {
+        let name = match &directory.prefix[..] {
+            [] => "(all keys)".into(),
+            prefix => escaped(prefix, self.hex),
+        };
+        self.row(directory.keys, directory.bytes, &format!("{indent}{name}"));
+        let indent = format!("{indent}  ");
+        directory.children.iter().for_each(|child| self.directory(child, &indent));
+        let rest = match directory.omitted {
+            _ if directory.children.is_empty() => return,
+            0 => format!("{indent}(other keys)"),
+            omitted => format!("{indent}(other keys, with {omitted} more directories)"),
+        };
+        self.rest(directory, directory.children.iter().map(|it| (it.keys, it.bytes)), &rest);
+    }
+
+    fn of(usage: &Usage, args: &DuArgs, hex: bool) -> String {
+        let mut report = Report { text: String::new(), total_bytes: usage.total.bytes, hex };
+        report.heading("PREFIX");
+        report.directory(&usage.total, "");
+        if args.kinds {
+            report.heading("KIND");
+            for kind in &usage.kinds {
+                report.row(kind.keys, kind.bytes, &escaped(kind.name.as_bytes(), false));
+            }
+            let kinds = usage.kinds.iter().map(|it| (it.keys, it.bytes));
+            report.rest(&usage.total, kinds, "(not Kubernetes objects)");
+        }
+        if args.largest {
+            report.heading("KEY");
+            for key in &usage.largest {
+                report.row(1, key.key.len() as u64 + key.value_bytes, &escaped(&key.key, hex));
+            }
+        }
+        report.text
+    }
+}
+
+pub async fn run(args: DuArgs, globals: &Globals) -> Result<(), Failure> {
+    let mut level = args.tree.level("du")?;
+    if !(1..=ROWS_MAX).contains(&(args.limit as usize)) {
+        return Err(Failure::arguments(format!("--limit has to be from 1 to {ROWS_MAX}")));
+    }
+    let (format, inspector) = open(globals).await?;
+    enter_directory(&inspector, &mut level).await?;
+    let request = UsageRequest {
+        keys: Keys::Prefix(level.prefix),
+        delimiter: level.delimiter,
+        revision: level.revision,
+        depth: args.depth,
+        limit: args.limit,
+        kinds: args.kinds,
+    };
+    let usage = inspector.usage(&request).await?;
+    if format == Format::Json {
+        return line(json(&usage));
+    }
+    print(Report::of(&usage, &args, globals.hex).as_bytes())?;
+    tell_if_restricted(usage.restricted);
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! The flags that name an earlier state: a revision of the cluster, or a moment of a backup.
+
+use clap::Args;
+use quorate_backup::read::MomentArgs;
+use quorate_inspect::{Keys, Saved};
+
+use crate::backup::{self, BackupFlags};
+use crate::failure::Failure;
+use crate::signal::{Signal, interrupted};
+
+#[derive(Args, Debug)]
+pub struct SourceArgs {
+    /// Revision of the earlier state; with --from, a revision of the backup
+    #[arg(long, alias = "revision", value_name = "int")]
+    rev: Option<i64>,
+    /// With --from, time of the earlier state: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    #[arg(long, value_name = "string", value_parser = MomentArgs::past_time)]
+    at: Option<i64>,
+    #[command(flatten)]
+    backup: BackupFlags,
+}
+
+/// An earlier state.
+pub struct Source {
+    /// 0 if the state is not one of the cluster.
+    pub revision: i64,
+    pub saved: Option<Saved>,
+    /// For messages.
+    pub name: String,
+}
+
+async fn interruption() -> Failure {
+    interrupted().await.map_or_else(|failure| failure, Signal::failure)
+}
+
+impl SourceArgs {
+    pub async fn read(&self, keys: &Keys) -> Result<Source, Failure> {
+        match (self.backup.backup()?, self.rev, self.at) {
+            (None, Some(revision @ 1..), None) => {
+                Ok(Source { revision, saved: None, name: format!("revision {revision}") })
+            }
+            (Some(from), revision @ Some(1..), at @ None)
+            | (Some(from), revision @ None, at @ Some(_)) => {
+                let moment = MomentArgs { revision, at, index: None };
+                let replayed = backup::read(from, moment, keys, interruption()).await?;
+                Ok(Source {
+                    revision: 0,
+                    saved: Some(Saved::new(replayed.pairs)),
+                    name: replayed.name,
+                })
+            }
+            (None, _, Some(_)) => Err(Failure::arguments("--at needs a backup in --from")
+                .hint("a cluster knows revisions, but not their times")),
+            (None, ..) => Err(Failure::arguments("--rev has to name an earlier revision")
+                .hint("the command history lists them")),
+            (Some(_), ..) => Err(Failure::arguments("--from needs either --at or --rev")),
+        }
+    }
+}
+
+impl Source {
+    /// Does `work` until a signal comes. After the replay of a backup, signals no longer end the process by themselves.
+    pub async fn interruptible<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            failure = interruption(), if self.saved.is_some() => Err(failure),
+            done = work => done,
+        }
+    }
+}

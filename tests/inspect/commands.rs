@@ -1,0 +1,133 @@
+//! What the commands print.
+
+use super::{User, both, start};
+use crate::rig::cluster::Options;
+use crate::rig::process::Program;
+use crate::scenario::with_own_cluster;
+
+async fn check_texts(user: &User) {
+    user.put(b"/app/config", b"a: 1\nb: 2").await;
+    user.put(b"/app/pods/web", b"k8s\0\n\x09\n\x02v1\x12\x03Pod").await;
+    user.put(b"/app/\x1b[2J\n\xff", b"\x1b[31m").await;
+    user.put(b"/app/config", b"a: 1\nb: 3").await;
+    user.ok("del /app/ --prefix");
+    user.put(b"/app/config", b"new").await;
+
+    assert_eq!(user.ok("ls /app --rev 5"), "/app/\\x1b[2J\\x0a\\xff\n/app/config\n/app/pods/\n");
+    assert_eq!(user.ok("ls --rev 5 --search POD --in both --ignore-case"), "/app/pods/web\n");
+    assert_eq!(user.ok(r"ls --rev 5 --escaped --search \xff"), "/app/\\x1b[2J\\x0a\\xff\n");
+    let long = r"
+         SIZE    REVISION  VERSION             LEASE  KEY
+          5 B           4        1                 -  /app/\x1b[2J\x0a\xff
+          9 B           5        2                 -  /app/config
+        1 key           -        -                 -  /app/pods/
+";
+    assert_eq!(user.ok("ls -l /app/ --rev 5"), long[1..]);
+    let page = user.json("ls -r --rev 5 --limit 2");
+    assert_eq!((page["entries"].as_array().unwrap().len(), &page["more"]), (2, &true.into()));
+    assert_eq!(user.json("ls none")["entries"], serde_json::json!([]));
+
+    let du = "
+    SIZE   SHARE       KEYS  PREFIX
+    64 B  100.0%          3  /app/
+    28 B   43.8%          1    /app/pods/
+    36 B   56.2%          2    (other keys)
+
+    SIZE   SHARE       KEYS  KIND
+    28 B   43.8%          1  Pod
+    36 B   56.2%          2  (not Kubernetes objects)
+
+    SIZE   SHARE       KEYS  KEY
+    28 B   43.8%          1  /app/pods/web
+";
+    assert_eq!(user.ok("du /app --rev 5 --kinds --largest --limit 1"), du[1..]);
+
+    let of_key = r"
+  REVISION  CHANGE  VALUE
+         7  put     new  (version 1, 3 B)
+         6  delete
+         5  put     a: 1\x0ab: 3  (version 2, 9 B)
+         2  put     a: 1\x0ab: 2  (version 1, 9 B)
+";
+    assert_eq!(user.ok("history /app/config"), of_key[1..]);
+    let of_prefix = r"
+  REVISION  CHANGE  KEY
+         6  delete  /app/*  (3 keys)
+         5  put     /app/config  (9 B)
+         4  put     /app/\x1b[2J\x0a\xff  (5 B)
+";
+    let (out, errors) = user.run("history / --prefix --rev 6 --limit 3", "", 0);
+    assert_eq!((&*out, errors.contains("--rev 3")), (&of_prefix[1..], true));
+
+    let diff = r"
++ /app/\x1b[2J\x0a\xff  (5 B)
+    +\x1b[31m
+~ /app/config  (9 B -> 9 B)
+     a: 1
+    -b: 2
+    +b: 3
++ /app/pods/web  (15 B, binary)
+";
+    assert_eq!(user.ok("diff / --prefix --rev 2 --to-rev 5"), diff[1..]);
+    assert_eq!(
+        user.ok(r"diff --escaped /app/\x1b[2J\x0a\xff --rev 5 --keys-only"),
+        "- /app/\\x1b[2J\\x0a\\xff\n"
+    );
+    user.fails("diff /app --rev 2", 0, "--prefix names all keys");
+}
+
+#[test]
+fn quorate_and_etcd_give_the_same_harmless_text() {
+    with_own_cluster(async {
+        for cluster in both(Options::calm()).await {
+            let user = User::of(&cluster);
+            check_texts(&user).await;
+            user.ok("compaction 4 --physical");
+            for command in ["ls", "du", "history k", "diff k", "revert k"] {
+                user.fails(&format!("{command} --rev 3"), 1, "the oldest revision is 4");
+                user.fails(&format!("{command} --rev 8"), 1, "the newest revision is 7");
+            }
+            // Revision 4 still shows the version of revision 2.
+            let (out, errors) = user.run("history /app/config", "", 0);
+            assert_eq!((out.lines().count(), errors.contains("before revision 4")), (5, true));
+            user.ok("compaction 7");
+            assert_eq!(user.ok("history /app/config").lines().count(), 2);
+            assert_eq!(user.ok("history /app/pods/web"), "");
+        }
+    });
+}
+
+#[test]
+fn a_release_that_reports_progress_early_gives_the_whole_history() {
+    needs::require!(Etcd34);
+    with_own_cluster(async {
+        let cluster = start(Program::Etcd, Options::calm()).await;
+        check_texts(&User::of(&cluster)).await;
+    });
+}
+
+#[test]
+fn wrong_arguments_are_named() {
+    with_own_cluster(async {
+        let cluster = start(Program::Quorate, Options::calm()).await;
+        let user = User::of(&cluster);
+        let long = format!("ls --search {}", "x".repeat(5000));
+        for (line, code, words) in [
+            ("ls a b", 128, "at most one argument"),
+            ("ls --in values", 128, "need --search"),
+            ("ls --rev=-1", 128, "negative"),
+            (&long, 128, "may have 4096"),
+            (r"ls --escaped a\n", 128, "backslash"),
+            ("du --depth 17", 128, "may be 16"),
+            ("du --limit 1001", 128, "from 1 to 1000"),
+            ("history", 128, "needs one argument"),
+            ("revert k", 128, "--rev"),
+            ("revert k --rev 0", 128, "--rev"),
+            ("revert k --at 2020-01-01T00:00:00Z", 128, "needs a backup"),
+            ("revert k --rev 1 --private-key file", 128, "need --from"),
+            ("revert k --rev 1 -w protobuf", 4, "not supported"),
+        ] {
+            user.fails(line, code, words);
+        }
+    });
+}

@@ -1,0 +1,203 @@
+//! `revert`: what it writes, what it leaves, and what it reports.
+
+use std::io::{Read, Write};
+use std::process::{Child, Stdio};
+
+use quorate_inspect::{Error, Inspector, Keys, Outcome, RevertRequest};
+use serde_json::Value;
+
+use super::{User, both, numbered, start};
+use crate::deck::Deck;
+use crate::rig::cluster::Options;
+use crate::rig::process::Program;
+use crate::scenario::with_own_cluster;
+
+/// A revert that waits for its answer.
+struct Asking(Child);
+
+impl Asking {
+    fn start(user: &User, line: &str) -> Asking {
+        let mut command = user.command(&format!("{line} -w json"));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let (mut asking, mut told) = (Asking(command.spawn().unwrap()), Vec::new());
+        while !told.ends_with(b"[y/N] ") {
+            let mut byte = [0];
+            let read = asking.0.stderr.as_mut().unwrap().read_exact(&mut byte);
+            assert!(read.is_ok(), "{}", String::from_utf8_lossy(&told));
+            told.extend(byte);
+        }
+        asking
+    }
+
+    /// The outcome of a revert that is incomplete.
+    fn confirm(mut self) -> Outcome {
+        self.0.stdin.take().unwrap().write_all(b"y\n").unwrap();
+        let output = self.0.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        let mut report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        serde_json::from_value(report["outcome"].take()).unwrap()
+    }
+}
+
+#[test]
+fn ten_thousand_deleted_keys_are_back_by_one_command_with_tls_and_users() {
+    with_own_cluster(async {
+        let deck = Deck::new();
+        for cluster in both(deck.options().with(&["--bcrypt-cost=4"])).await {
+            let root = User::with_certificate(&cluster, &deck, "root");
+            let mut pairs = numbered("/app/", 10_000, 100);
+            pairs.push(("/other".into(), "stays".into()));
+            let before = root.put_all(&pairs, 128).await;
+            for line in [
+                "user add root:r",
+                "user add alice:a",
+                "role add app",
+                "role grant-permission app readwrite /app/ --prefix",
+                "user grant-role alice app",
+                "auth enable",
+            ] {
+                root.ok(line);
+            }
+            assert_eq!(root.ok("del /app/ --prefix --user alice:a"), "10000\n");
+            let history = root.ok("history /app/ --prefix --limit 1 --user alice:a");
+            assert!(
+                history.ends_with(&format!("{}  delete  /app/0*  (10000 keys)\n", before + 1)),
+                "{history}"
+            );
+
+            let revert = format!("revert /app/ --prefix --rev {before} --user alice:a");
+            for answer in ["", "\n", "n\n"] {
+                assert!(root.run(&revert, answer, 1).1.contains("nothing was changed"));
+            }
+            assert_eq!(root.pairs().await.len(), 1);
+            let (out, _) = root.run(&revert, "Yes\r\n", 0);
+            assert!(out.contains("+ /app/00000  (100 B)") && out.lines().count() < 50, "{out}");
+            assert!(out.contains("Reverted 10000 of 10000 keys"), "{out}");
+            assert!(root.pairs().await == pairs);
+            root.fails(&revert, 0, "Nothing differs");
+        }
+    });
+}
+
+#[test]
+fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
+    with_own_cluster(async {
+        for cluster in both(Options::calm()).await {
+            let user = User::of(&cluster);
+            let lease = user.ok("lease grant 600").split(' ').nth(1).unwrap().to_owned();
+            user.ok(&format!("put had-lease old --lease {lease}"));
+            let keys = ["deleted", "has-lease", "raced-create", "raced-update", "updated"];
+            let before = user.put_all(&keys.map(|key| (key.into(), "old".into())), 128).await;
+            user.ok(&format!("put has-lease new --lease {lease}"));
+            ["deleted", "had-lease", "raced-create"].map(|key| user.ok(&format!("del {key}")));
+            user.put_all(
+                &["newer", "raced-update", "updated"].map(|key| (key.into(), "new".into())),
+                128,
+            )
+            .await;
+            let state = async || {
+                let pairs = user.pairs().await.into_iter();
+                let pairs = pairs
+                    .map(|(key, value)| format!("{}={}", key.escape_ascii(), value.escape_ascii()));
+                pairs.collect::<Vec<_>>().join(" ")
+            };
+
+            let (revert, untouched) = (format!("revert  --prefix --rev {before}"), state().await);
+            let plan = user.ok(&format!("{revert} --dry-run --yes"));
+            assert!(
+                plan.contains(
+                    "2 to create, 2 to update, 0 to delete.\nLeft out: 2 leased, 1 newer"
+                ),
+                "{plan}"
+            );
+            assert_eq!(state().await, untouched);
+
+            let asking = Asking::start(&user, &revert);
+            user.put(b"raced-create", b"theirs").await;
+            user.put(b"raced-update", b"theirs").await;
+            let outcome = asking.confirm();
+            assert_eq!((outcome.applied, outcome.created, outcome.updated), (2, 1, 1));
+            assert_eq!(outcome.conflicts, ["raced-create", "raced-update"]);
+            let partly = "deleted=old has-lease=new newer=new raced-create=theirs raced-update=theirs updated=old";
+            assert_eq!(state().await, partly);
+
+            user.ok(&format!("{revert} --delete-newer -y"));
+            assert_eq!(
+                state().await,
+                "deleted=old has-lease=new raced-create=old raced-update=old updated=old"
+            );
+        }
+    });
+}
+
+#[test]
+fn batches_shrink_to_the_limits_of_the_server() {
+    with_own_cluster(async {
+        for cluster in
+            both(Options::calm().with(&["--max-txn-ops=5", "--max-request-bytes=30000"])).await
+        {
+            let user = User::of(&cluster);
+            // A put of this value fits, but not with its guard.
+            let (long_key, long_value) = ("a".repeat(1000), vec![0; 28_500]);
+            user.put(long_key.as_bytes(), &long_value).await;
+            let pairs = [numbered("large", 40, 20_000), numbered("small", 40, 1)].concat();
+            let before = user.put_all(&pairs, 1).await;
+            user.ok("del  --prefix");
+            let outcome =
+                Asking::start(&user, &format!("revert  --prefix --rev {before}")).confirm();
+            assert_eq!((outcome.applied, outcome.remaining), (80, vec![long_key.into()]));
+            assert!(outcome.error.unwrap().contains("--max-request-bytes"));
+            assert!(user.pairs().await == pairs);
+        }
+    });
+}
+
+#[test]
+fn a_revert_that_ends_early_tells_exactly_what_is_written() {
+    with_own_cluster(async {
+        let mut cluster = start(Program::Quorate, Options::calm()).await;
+        let (user, pairs) = (User::of(&cluster), numbered("k", 500, 1));
+        let revision = user.put_all(&pairs, 128).await;
+        user.ok("del k --prefix");
+        let keys =
+            |from: usize, to: usize| Vec::from_iter(pairs[from..to].iter().map(|it| it.0.clone()));
+        let inspector = Inspector::new(user.client.clone());
+        let request =
+            RevertRequest { keys: Keys::Prefix("k".into()), revision, ..Default::default() };
+        let small =
+            inspector.plan(&RevertRequest { max_bytes: 1000, ..request.clone() }, None).await;
+        assert!(matches!(small, Err(Error::TooLarge { .. })));
+
+        let plan = inspector.plan(&request, None).await.unwrap();
+        let outcome = inspector.apply(&plan, |so_far| so_far.batches == 0).await;
+        assert_eq!((outcome.applied, outcome.remaining), (128, keys(128, 500)));
+        assert_eq!(user.pairs().await, pairs[..128]);
+        let again = RevertRequest { base: plan.base, ..request.clone() };
+        assert_eq!(inspector.plan(&again, None).await.unwrap(), plan);
+
+        // The plan outlives its revision.
+        let plan = inspector.plan(&request, None).await.unwrap();
+        user.ok(&format!("compaction {} --physical", outcome.revision));
+        let call_timeout = Some(std::time::Duration::from_secs(3));
+        let dialer = quorate_client::Dialer::new(quorate_client::Options {
+            call_timeout,
+            ..Default::default()
+        });
+        let hasty = quorate_client::Client::new(
+            dialer.unwrap(),
+            user.client.endpoints().cloned().collect(),
+        );
+        let hasty = Inspector::new(hasty);
+        while hasty.revisions().await.is_err() {}
+        cluster.pause(0);
+        let outcome = hasty.apply(&plan, |_| true).await;
+        assert_eq!(
+            (outcome.applied, outcome.uncertain, outcome.remaining),
+            (0, keys(128, 256), keys(256, 500))
+        );
+        cluster.go_on(0);
+        let outcome = inspector.apply(&plan, |_| true).await;
+        assert!(outcome.conflicts.is_empty() || outcome.conflicts == keys(128, 256), "{outcome:?}");
+        assert_eq!(user.pairs().await, pairs);
+    });
+}

@@ -1,0 +1,85 @@
+//! A user sees what their roles allow, and nothing else.
+
+use quorate_client::methods;
+use quorate_inspect::{Inspector, RevertRequest, Saved};
+use quorate_proto::quoratepb as pb;
+
+use super::{User, both};
+use crate::deck::Deck;
+use crate::rig::process::Program;
+use crate::scenario::with_own_cluster;
+
+/// The calls themselves refuse, whatever a client makes of its scope.
+async fn check_calls_refuse(user: &User, code: u32) {
+    let span = Some(pb::Span { key: "/".into(), range_end: "0".into() });
+    let list = pb::ListRequest { span: span.clone(), ..Default::default() };
+    let sizes = pb::SizesRequest { span, ..Default::default() };
+    let versions = pb::VersionsRequest { key: "/secret".into(), ..Default::default() };
+    let refusals = [
+        user.client.call(methods::LIST, &list).await.unwrap_err(),
+        user.client.call(methods::SIZES, &sizes).await.unwrap_err(),
+        user.client.call(methods::VERSIONS, &versions).await.unwrap_err(),
+    ];
+    assert_eq!(refusals.map(|refusal| refusal.error.code()), [code; 3]);
+}
+
+#[test]
+fn a_user_gets_the_part_that_their_roles_allow() {
+    with_own_cluster(async {
+        let deck = Deck::new();
+        for cluster in both(deck.options().with(&["--bcrypt-cost=4"])).await {
+            let [root, alice, bob] =
+                ["root", "alice", "bob"].map(|name| User::with_certificate(&cluster, &deck, name));
+            let keys = ["/a/1", "/a/2", "/b/1", "/b/2", "/b/3", "/drop/1", "/secret"];
+            let before = root.put_all(&keys.map(|key| (key.into(), "needle".into())), 128).await;
+            for line in [
+                "user add root:r",
+                "user add alice:a",
+                "user add bob:b",
+                "role add one",
+                "role grant-permission one readwrite /a/ --prefix",
+                "role grant-permission one read /b/1",
+                "role add two",
+                "role grant-permission two read /b/3",
+                "role grant-permission two write /drop/ --prefix",
+                "user grant-role alice one",
+                "user grant-role alice two",
+                "auth enable",
+            ] {
+                root.ok(line);
+            }
+            let visible = "/a/1\n/a/2\n/b/1\n/b/3\n";
+            let (out, errors) = alice.run("ls -r", "", 0);
+            assert_eq!((&*out, errors.contains("only some of these keys")), (visible, true));
+            assert_eq!(bob.ok("ls --search needle --in values --user alice:a"), visible);
+            assert_eq!(alice.run("ls /a/", "", 0).1, "");
+            let level = alice.json("ls / --limit 2");
+            assert_eq!([0, 1].map(|at| level["entries"][at]["keys"].as_u64()), [Some(2); 2]);
+            assert_eq!(alice.json("du")["total"]["keys"], 4);
+            for line in ["ls /drop/", "du /secret", "history /secret", "diff /secret --rev 1"] {
+                alice.fails(line, 1, "permission denied");
+            }
+            bob.fails("ls", 1, "permission denied");
+            alice.fails("ls --user alice:wrong", 2, "authentication failed");
+            if cluster.program == Program::Quorate {
+                check_calls_refuse(&alice, 7).await;
+            }
+
+            let saved = Saved::new(root.state(0).await);
+            root.ok("del / --prefix");
+            let deletion = &alice.json("history / --prefix")["revisions"][0];
+            assert_eq!(deletion["deletes"], 4, "{deletion}");
+            let inspector = Inspector::new(alice.client.clone()).with_user("alice");
+            let plan = inspector.plan(&RevertRequest::default(), Some(&saved)).await.unwrap();
+            assert_eq!((plan.summary.create, plan.skipped.len()), (2, 2));
+            let out = alice.ok(&format!("revert / --prefix --rev {before} --yes"));
+            assert!(out.contains("2 read-only") && out.contains("Reverted 2 of 2"), "{out}");
+            assert_eq!(root.ok("ls -r"), "/a/1\n/a/2\n");
+
+            root.ok("user revoke-role alice one");
+            let outcome = inspector.apply(&plan, |_| true).await;
+            assert_eq!((outcome.remaining.len(), outcome.uncertain.len()), (2, 0));
+            assert!(outcome.error.unwrap().contains("permission denied"));
+        }
+    });
+}
