@@ -449,6 +449,9 @@ quorate:
   audit-log-maxage: 0
   # Compress rotated audit logs with gzip.
   audit-log-compress: false
+  # Serve the web console at /console/. If this is not set, it is on only if all listen URLs are loopback addresses or
+  # unix sockets. Risk: without authentication, everybody who reaches a client address can edit keys in a browser.
+  # enable-console: true
 
   # Threads that serve the connections of clients, at most 256. 0: one less than there are CPUs, from 1 to 8.
   # A thread for each CPU serves more reads. Risk: writes then take longer, and more CPU time.

@@ -502,7 +502,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
         ("initial-cluster-state: old", r#"unexpected clusterState "old""#),
         (
             "quorate: {engin: redb}",
-            "unknown key engin (known are enable-v2, engine, engine-options, quota-physical-bytes, \
+            "unknown key engin (known are enable-v2, enable-console, engine, engine-options, quota-physical-bytes, \
              auto-disarm-nospace, max-connection-age, max-connection-age-grace, transport-threads, discovery-service, \
              audit-log, audit-log-reads, audit-log-strict, audit-log-maxsize, audit-log-maxbackup, audit-log-maxage, \
              audit-log-compress, \
@@ -1004,9 +1004,9 @@ fn single_lists_every_supported_key_with_its_default() {
     let (config, listed) = sample("single.yml");
     assert_eq!(config, Config::default());
     // Without effect on a member that this release can serve; the engine, which a sample must not force upon a
-    // directory that holds another one; and what has another default with a certain kind of discovery.
+    // directory that holds another one; and what has another default with a certain kind of discovery, or other listen URLs.
     let idle =
-        |flag: &Flag| matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback");
+        |flag: &Flag| matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback" | "enable-console");
     let in_files_alone = FILE_ONLY.iter().map(|only| only.key);
     let supported: BTreeSet<String> = FLAGS
         .iter()

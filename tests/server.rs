@@ -55,6 +55,7 @@ mod client;
 mod clients;
 mod cluster;
 mod config;
+mod console;
 mod crash;
 #[path = "ctl/mod.rs"]
 mod ctl_tests;

@@ -18,7 +18,7 @@ use quorate_net::happy_eyeballs;
 use quorate_net::tls::{TlsError, reason};
 use quorate_net::write_coalescing::coalesce_writes;
 use quorate_proto::etcdserverpb::AuthenticateResponse;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -97,6 +97,9 @@ impl Default for Options {
     }
 }
 
+/// Connects to a server in this process.
+pub type Connector = Arc<dyn Fn() -> DuplexStream + Send + Sync>;
+
 /// Makes connections; a handle that is cheap to clone.
 #[derive(Clone)]
 pub struct Dialer(Arc<Inner>);
@@ -107,6 +110,7 @@ struct Inner {
     tls: Tls,
     windows: Windows,
     suspects: Option<Arc<EndpointHealth>>,
+    connector: Option<Connector>,
 }
 
 impl Dialer {
@@ -122,7 +126,7 @@ impl Dialer {
                 *limit = NO_LIMIT;
             }
         }
-        Ok(Dialer(Arc::new(Inner { options, tls, windows: FAST, suspects: None })))
+        Ok(Dialer(Arc::new(Inner { options, tls, windows: FAST, suspects: None, connector: None })))
     }
 
     /// The same for streams that are handed on to others, who may stop reading. Such a stream does not hold up the
@@ -137,6 +141,19 @@ impl Dialer {
         Dialer(Arc::new(Inner { suspects: Some(Arc::default()), ..Inner::clone(&self.0) }))
     }
 
+    /// The same with a token that was issued elsewhere, in place of any credentials.
+    pub fn with_token(&self, token: HeaderValue) -> Self {
+        let mut inner = Inner::clone(&self.0);
+        inner.options.credentials = None;
+        inner.options.headers.insert("token", token);
+        Dialer(Arc::new(inner))
+    }
+
+    /// The same for a server in this process. Calls go there whatever their endpoint is, and without TLS.
+    pub fn in_process(&self, connector: Connector) -> Self {
+        Dialer(Arc::new(Inner { connector: Some(connector), ..Inner::clone(&self.0) }))
+    }
+
     pub(super) fn suspects(&self) -> Option<&EndpointHealth> {
         self.0.suspects.as_deref()
     }
@@ -145,7 +162,7 @@ impl Dialer {
         &self.0.options
     }
 
-    pub(super) fn speaks_tls(&self, endpoint: &Endpoint) -> bool {
+    pub fn speaks_tls(&self, endpoint: &Endpoint) -> bool {
         self.0.tls.is_for(endpoint)
     }
 
@@ -176,6 +193,10 @@ impl Dialer {
         let failed =
             |reason: String| ConnectError { endpoint: endpoint.to_string(), reason, login: None };
         let attempt = async {
+            if let Some(connector) = &self.0.connector {
+                let begun = begin(connector(), windows, keep_alive, false).await;
+                return begun.map_err(|error| failed(error.to_string()));
+            }
             let stream = reach(endpoint).await;
             let stream = stream.map_err(|error| failed(error.to_string()))?;
             if !self.speaks_tls(endpoint) {
@@ -186,8 +207,10 @@ impl Dialer {
             let name = tls.name_of(endpoint).map_err(failed)?;
             let stream = tls.client.connect(name, stream).await;
             let stream = stream.map_err(|error| failed(reason(&error)))?;
+            let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let certificate = leaf.map(|leaf| Arc::new(leaf.to_vec()));
             let begun = begin(stream, windows, keep_alive, true).await;
-            begun.map_err(|error| failed(error.to_string()))
+            Ok(Http2Connection { certificate, ..begun.map_err(|error| failed(error.to_string()))? })
         };
         let late = |_| failed(format!("no answer within {} ms", limit.as_millis()));
         timeout(limit, attempt).await.map_err(late)?
@@ -216,6 +239,8 @@ pub(super) struct Http2Connection {
     pub(super) streams: Weak<()>,
     /// The task that drives the connection, and ends with it.
     driver: AbortHandle,
+    /// The certificate of the server, as DER.
+    certificate: Option<Arc<Vec<u8>>>,
 }
 
 /// Speaks HTTP/2 over `stream` from here on, and waits for the server's first message: the system also accepts the
@@ -270,7 +295,8 @@ where
             drop(flush_handle.sending(connection).await);
         }
     });
-    let open = Http2Connection { sender, streams, driver: driver.abort_handle() };
+    let open =
+        Http2Connection { sender, streams, driver: driver.abort_handle(), certificate: None };
     if let Some((keep_alive, pings)) = pings {
         // Not in the driver's task, which each call wakes.
         spawn(ping(keep_alive, pings, open.streams.clone(), driver));
@@ -350,6 +376,10 @@ impl Connection {
 
     pub(super) fn dialer(&self) -> &Dialer {
         &self.dialer
+    }
+
+    pub(super) fn certificate(&self) -> Option<Vec<u8>> {
+        self.live().open.certificate.as_deref().cloned()
     }
 
     /// Whether the connection still stands, as far as this side knows.
@@ -459,7 +489,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use http::{Request, Response};
-    use tokio::io::{DuplexStream, duplex};
+    use tokio::io::duplex;
     use tokio_util::io::InspectWriter;
 
     use super::*;

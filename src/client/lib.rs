@@ -41,7 +41,7 @@ mod tests;
 
 pub use channel::{Channel, RawCall};
 pub use client::{Client, ClientError, Route};
-pub use connection::{Connection, Dialer, KeepAlive, Options};
+pub use connection::{Connection, Connector, Dialer, KeepAlive, Options};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{CallError, ConnectError, is_unread};
 pub use frame::Malformed;

@@ -53,6 +53,10 @@ impl Credentials {
         Credentials { name: name.into(), password: password.into() }
     }
 
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// The header that logs in by HTTP Basic.
     pub(super) fn basic(&self) -> HeaderValue {
         let code = BASE64_STANDARD.encode(format!("{}:{}", self.name, self.password));

@@ -16,6 +16,7 @@ Usage:
   quorate engines                 list the storage engines and their options
   quorate bench                   measure servers and storage engines
   quorate ctl                     read, write and manage a cluster, as etcdctl does
+  quorate console                 serve a web console on loopback, for any cluster
   quorate utl                     check, restore, convert and inspect data directories and backups
   quorate --version               print versions
   quorate --help                  print all flags

@@ -90,6 +90,19 @@ impl Config {
         self.given.wal_direct_io && !self.storage.unsafe_no_fsync
     }
 
+    /// Whether the client ports serve the web console. By default they do if no other machine can reach the member.
+    pub fn console(&self) -> bool {
+        if self.given.is_console_set {
+            return self.given.enable_console;
+        }
+        let Listen { peer_urls, client_urls, client_http_urls, metrics_urls, .. } = &self.listen;
+        [peer_urls, client_urls, client_http_urls, metrics_urls].into_iter().flatten().all(|url| {
+            url.scheme().is_unix()
+                || url.host_name() == "localhost"
+                || url.ip().is_some_and(|ip| ip.to_canonical().is_loopback())
+        })
+    }
+
     /// Whether damaged or lost data is replaced by a copy from a peer.
     pub fn auto_repair(&self) -> bool {
         self.given.auto_repair
@@ -538,6 +551,9 @@ pub struct Given {
     pub engine: String,
     pub audit: Audit,
     pub wal_direct_io: bool,
+    pub enable_console: bool,
+    /// Otherwise the listen URLs decide.
+    pub is_console_set: bool,
     pub auto_repair: bool,
     pub scrub_interval: Duration,
     pub compare_interval: Duration,
@@ -723,6 +739,8 @@ impl Default for Config {
                 engine: String::new(),
                 audit: Audit::default(),
                 wal_direct_io: true,
+                enable_console: false,
+                is_console_set: false,
                 auto_repair: true,
                 scrub_interval: Duration::from_hours(24),
                 compare_interval: Duration::from_hours(1),

@@ -102,6 +102,14 @@ pub fn help(program: &str, path: &[&Command]) -> String {
     text
 }
 
+/// The help of a program without commands.
+pub fn single(program: &str, command: &Command) -> String {
+    let long = command.get_long_about().map_or_else(|| about(command), ToString::to_string);
+    let mut text = format!("{}\n\nUsage:\n  {program} [flags]\n\nFlags:\n", long.trim_end());
+    flag_lines(&mut text, command.get_opts(), Some(command.get_name()));
+    text + "\nThe variables of `quorate ctl`, such as ETCDCTL_ENDPOINTS, set its flags here too.\n"
+}
+
 /// The list of global flags.
 pub fn options(root: &Command) -> String {
     let mut text = "The following options can be passed to any command:\n\n".to_owned();

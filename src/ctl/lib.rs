@@ -31,6 +31,7 @@ mod top;
 mod v2;
 mod values;
 mod watch;
+mod web_console;
 
 use std::ffi::OsString;
 use std::pin::Pin;
@@ -49,6 +50,7 @@ use output::tell;
 pub use completion::script as completion;
 pub use output::drawn as table;
 pub use values::size;
+pub use web_console::command as console_command;
 
 /// The release whose output this is.
 const ETCD_VERSION: &str = "3.7.1";
@@ -63,13 +65,17 @@ pub fn run(program: &str, args: Vec<OsString>, utl: Utl) -> ExitCode {
         Ok("2") => Ok(v2::run(&args)),
         _ => start(program, &args, utl),
     };
-    match done {
-        Ok(code) => code,
-        Err(failure) => {
-            report(&failure);
-            ExitCode::from(failure.code)
-        }
-    }
+    done.unwrap_or_else(failed)
+}
+
+/// Runs `quorate console` with these flags.
+pub fn run_console(args: &[OsString]) -> ExitCode {
+    web_console::start(args).unwrap_or_else(failed)
+}
+
+fn failed(failure: Failure) -> ExitCode {
+    report(&failure);
+    ExitCode::from(failure.code)
 }
 
 /// The commands for the v3 API, and their flags.
@@ -184,12 +190,7 @@ fn warn_of_variables(root: &clap::Command) {
 
 /// Runs a command that talks to servers.
 fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::new(Exit::Error, format!("cannot start: {error}")))?;
-    // A runtime would compile this future, which has all commands in it, once for each way to run it.
-    let run: Pin<Box<dyn Future<Output = Result<(), Failure>>>> = Box::pin(async {
+    block_on(Box::pin(async {
         let globals = &globals.clone().discovered().await?;
         let asks_each = match &command {
             Command::Endpoint(args) => !args.cluster,
@@ -230,7 +231,17 @@ fn online(command: Command, globals: &Globals) -> Result<ExitCode, Failure> {
             }
         }?;
         if asks_each { globals.check_endpoints() } else { Ok(()) }
-    });
+    }))
+}
+
+/// `run` is boxed: a runtime would compile a future that has all commands in it once for each way to run it.
+fn block_on(
+    run: Pin<Box<dyn Future<Output = Result<(), Failure>> + '_>>,
+) -> Result<ExitCode, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::new(Exit::Error, format!("cannot start: {error}")))?;
     let done = runtime.block_on(run);
     // A thread may still wait for a child or for standard input.
     runtime.shutdown_background();

@@ -52,12 +52,19 @@ pub fn program(args: &[String]) -> Program<'_> {
     }
 }
 
-/// Runs the client of the API if `args` name it: by `ctl`, or by a link `etcdctl` to the binary. Its keys and values are
-/// bytes, and need not be text. `args` begin with the binary's own name.
+/// Runs the client of the API if `args` name it: by `ctl` or `console`, or by a link `etcdctl` to the binary. Its keys and
+/// values are bytes, and need not be text. `args` begin with the binary's own name.
 pub fn run_ctl(args: &[OsString]) -> Option<ExitCode> {
     let (own, rest) = args.split_first()?;
+    let name = Path::new(own).file_name()?;
     let (program, rest) = match rest {
-        _ if Path::new(own).file_name()? == "etcdctl" => ("etcdctl", rest),
+        _ if name == "etcdctl" => ("etcdctl", rest),
+        [first, rest @ ..]
+            if first == "console" && !name.to_str().is_some_and(crate::utl::is_link) =>
+        {
+            end_by_signals();
+            return Some(crate::ctl::run_console(rest));
+        }
         [first, rest @ ..] if first == "ctl" => ("quorate ctl", rest),
         _ => return None,
     };
@@ -80,6 +87,10 @@ pub fn called(args: &[String]) -> Program<'_> {
 pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode {
     end_by_signals();
     match called(args) {
+        // `Program` is released, and cannot get a variant for it.
+        Program::Serve([first, rest @ ..]) if first == "console" => {
+            crate::ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
+        }
         Program::Serve(flags) => start(args, flags, serve),
         Program::Bench(args) => crate::bench::run(args.iter().map(Into::into)),
         Program::LocalCluster(args) => crate::local_cluster::run(args),
@@ -173,13 +184,29 @@ fn install_log(args: &[String], config: &Config) -> Result<Logging, LogError> {
     if is_called_etcd(args) || !config.given.log_format.is_empty() {
         return Logging::install(&config.log);
     }
-    let greeting = format!(
+    let mut greeting = format!(
         "Point clients to {} (Quorate {}, data in {})\n",
         config::url::join(&config.cluster.advertise_client_urls),
         env!("CARGO_PKG_VERSION"),
         config.member.data_dir.display()
     );
+    if let Some(url) = console_url(config) {
+        greeting += &format!("The console is at {url}\n");
+    }
     Logging::install_for_people(&config.log, &greeting)
+}
+
+/// The address of the console for a browser on this machine. `None` if it is off, or only on unix sockets.
+fn console_url(config: &Config) -> Option<String> {
+    let listen = &config.listen;
+    let urls =
+        [&listen.client_http_urls, &listen.client_urls].into_iter().find(|it| !it.is_empty())?;
+    let url = urls.iter().find(|url| !url.scheme().is_unix()).filter(|_| config.console())?;
+    let scheme = if url.scheme().is_tls() { "https" } else { "http" };
+    Some(match url.ip() {
+        Some(ip) if ip.is_unspecified() => format!("{scheme}://localhost:{}/console/", url.port()),
+        _ => format!("{scheme}://{}/console/", url.host()),
+    })
 }
 
 /// Whether this program stands in for etcd by its name, and so has to look like etcd.

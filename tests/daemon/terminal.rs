@@ -58,6 +58,7 @@ fn a_terminal_shows_lines_for_people() {
     let version = env!("CARGO_PKG_VERSION");
     let greeting = format!("Point clients to http://{client} (Quorate {version}, data in ");
     assert!(lines[0].starts_with(&greeting), "{}", lines[0]);
+    assert_eq!(lines[1].trim_end(), format!("The console is at http://{client}/console/"));
     let last = lines.last().unwrap();
     assert!(last.contains(" INFO  ready to serve client requests took="), "{last}");
     assert!(!lines.iter().any(|line| line.starts_with('{') || line.contains('\x1b')), "{lines:#?}");

@@ -57,6 +57,7 @@ targets! {
     install 1000,
     json 1000,
     lmdb_head 1000,
+    metrics_page 1000,
     peer_response 1000,
     peer_snapshot 1000,
     peer_stream 1000,

@@ -328,6 +328,11 @@ impl Client {
         self.0.servers.iter().map(|server| &server.endpoint)
     }
 
+    /// The certificate, as DER, of the first server that the client has reached over TLS.
+    pub fn certificate(&self) -> Option<Vec<u8>> {
+        self.0.servers.iter().find_map(|server| server.link().connection.as_ref()?.certificate())
+    }
+
     /// Begins with the server whose turn it is, unless it is left out.
     fn tries(&self, repeatable: bool) -> RetryState<'_> {
         let client = &self.0;

@@ -7,6 +7,7 @@ use axum::Router;
 
 use super::error::StartError;
 use crate::access::Access;
+use crate::api::console;
 use crate::api::gateway::Gateway;
 use crate::api::http::audit::log_denials;
 use crate::api::http::page_source::HttpMember;
@@ -291,7 +292,7 @@ impl PortServices<'_> {
         Arc::new(HttpMember(self.access.member.clone()))
     }
 
-    /// The pages and the API as JSON, behind the rules for browsers.
+    /// The pages and the API as JSON, behind the rules for browsers, and the console with its own.
     fn client_http(&self) -> Router {
         let listen = &self.config.listen;
         let mut router = client_router(self.subject(), self.access.member.metrics());
@@ -312,7 +313,12 @@ impl PortServices<'_> {
         if self.agreement.is_some() {
             router = router.fallback(v2::elsewhere);
         }
-        log_denials(client_rules(listen, self.subject()).guard(router), self.access.audit())
+        let router = client_rules(listen, self.subject()).guard(router);
+        let router = match self.config.console() {
+            true => console::mount(self.config, self.services.clone(), router),
+            false => router,
+        };
+        log_denials(router, self.access.audit())
     }
 }
 

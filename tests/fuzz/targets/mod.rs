@@ -41,6 +41,6 @@ pub use rows::rows;
 pub use saved_index::saved_index;
 pub use snap::{snap, v2_store};
 pub use token::token;
-pub use tools::{command_line, ctl_line, dump, failpoint_request};
+pub use tools::{command_line, ctl_line, dump, failpoint_request, metrics_page};
 pub use v2::v2_request;
 pub use wal::{wal, wal_crash, wal_records};

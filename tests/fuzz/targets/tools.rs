@@ -65,3 +65,14 @@ pub fn failpoint_request(data: &[u8]) {
         }
     });
 }
+
+/// The page `/metrics` of a member, as the console reads it.
+pub fn metrics_page(data: &[u8]) {
+    let figures = quorate_console::fuzzing::metrics(&String::from_utf8_lossy(data));
+    let figures: serde_json::Value = serde_json::from_str(&figures).expect("the figures are JSON");
+    for histogram in figures["histograms"].as_object().expect("a map").values() {
+        let bounds = histogram["bounds"].as_array().expect("a list");
+        assert!(bounds.is_sorted_by(|a, b| a.as_f64() <= b.as_f64()), "{histogram}");
+        assert_eq!(Some(bounds.len()), histogram["counts"].as_array().map(Vec::len));
+    }
+}

@@ -40,7 +40,7 @@ const CAPACITY_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a connection's requests on the thread that the connection belongs to.
 #[derive(Clone, Copy)]
-struct LocalExecutor;
+pub struct LocalExecutor;
 
 impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
     fn execute(&self, future: F) {

@@ -25,6 +25,7 @@ use axum::Router;
 use tokio::sync::watch;
 
 pub use self::bind::{BindError, BoundSocket, bind};
+pub(super) use self::connection::LocalExecutor;
 pub use self::services::Services;
 use crate::actors::spawn::task;
 use crate::admission::memory_budget::{self, Account, Budget};

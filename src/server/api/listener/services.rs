@@ -42,7 +42,7 @@ impl Services {
     }
 
     /// Answers a gRPC request. `connection` has what the services may know about its connection.
-    pub(super) async fn call(
+    pub(in crate::api) async fn call(
         &self,
         request: Request<metered_body::MeteredRequest>,
         connection: &Extensions,

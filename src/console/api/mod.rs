@@ -1,0 +1,150 @@
+//! The routes below `api/`: JSON in, JSON out. web/src/api.ts has their types.
+
+mod history;
+mod keys;
+mod leases;
+mod session;
+mod tree;
+mod users;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::request::Parts;
+use http::{HeaderValue, Method, StatusCode};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::body::Body;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+pub use self::session::user_of_jwt;
+use crate::error::{Code, Error};
+use crate::host::{Host, Visitor};
+use crate::{BoxError, Response, cluster, json};
+
+/// Requests at work. Their JSON lies outside a member's memory budget, so their number is bounded. Others wait.
+const REQUESTS_MAX: usize = 16;
+/// Holds a value of 3 MiB as base64, twice the default of `--max-request-bytes`.
+const BODY_MAX: usize = 4 << 20;
+/// The time that a request has to get its turn, and then to send its body.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The calls that a request makes at the same time.
+const CALLS_AT_ONCE: usize = 8;
+
+pub struct Api {
+    host: Arc<dyn Host>,
+    requests: Semaphore,
+    watches: watch::Limits,
+}
+
+type Reply<'a> = BoxFuture<'a, Result<Response, Error>>;
+
+impl Api {
+    pub fn new(host: Arc<dyn Host>) -> Self {
+        Api { host, requests: Semaphore::new(REQUESTS_MAX), watches: watch::Limits::default() }
+    }
+
+    pub fn upgrade(&self, head: Parts) -> Result<Response, Error> {
+        watch::upgrade(self.host.clone(), &self.watches, head)
+    }
+
+    pub async fn call<B>(&self, route: &str, head: Parts, body: B) -> Result<Response, Error>
+    where
+        B: Body<Data = Bytes> + Send,
+        B::Error: Into<BoxError>,
+    {
+        check_form(&head)?;
+        let token = head.headers.get(AUTHORIZATION).and_then(bearer);
+        let _turn = timeout(WAIT_MAX, self.requests.acquire()).await.map_err(|_| {
+            Error::new(Code::Unavailable, "the console is busy with other requests")
+                .hint("Try again.")
+        })?;
+        let body = read(body).await?;
+        dispatch(route, &session::visitor(&*self.host, &head, token)?, &body)?.await
+    }
+}
+
+fn dispatch<'a>(route: &str, visitor: &'a Visitor, body: &[u8]) -> Result<Reply<'a>, Error> {
+    match route {
+        "session" => run(body, |request| session::session(visitor, request)),
+        "login" => run(body, |request| session::login(visitor, request)),
+        "cluster" => run(body, |json::Empty {}| cluster::overview(visitor)),
+        "top" => run(body, |request| cluster::top(visitor, request)),
+        "ls" => run(body, |request| tree::ls(visitor, request)),
+        "search" => run(body, |request| tree::search(visitor, request)),
+        "du" => run(body, |request| tree::du(visitor, request)),
+        "get" => run(body, |request| keys::get(visitor, request)),
+        "put" => run(body, |request| keys::put(visitor, request)),
+        "delete" => run(body, |request| keys::delete(visitor, request)),
+        "leases" => run(body, |request| leases::list(visitor, request)),
+        "lease" => run(body, |request| leases::one(visitor, request)),
+        "users" => run(body, |json::Empty {}| users::list(visitor)),
+        "history" => run(body, |request| history::history(visitor, request)),
+        "diff" => run(body, |request| history::diff(visitor, request)),
+        "revert/plan" => run(body, |request| history::plan(visitor, request)),
+        "revert/apply" => run(body, |request| history::apply(visitor, request)),
+        "backup/get" => run(body, |request| history::backup_get(visitor, request)),
+        _ => Err(Error::new(Code::NotFound, "the console's API has no such route")),
+    }
+}
+
+fn run<'a, Q: DeserializeOwned, R: Serialize, F>(
+    body: &[u8],
+    handler: impl FnOnce(Q) -> F,
+) -> Result<Reply<'a>, Error>
+where
+    F: Future<Output = Result<R, Error>> + Send + 'a,
+{
+    let work = handler(serde_json::from_slice(body).map_err(Error::invalid)?);
+    Ok(work.map(|reply| Ok(json::response(StatusCode::OK, &reply?))).boxed())
+}
+
+/// A browser sends a POST of JSON to another site only after a preflight, which the console never grants.
+fn check_form(head: &Parts) -> Result<(), Error> {
+    if head.method != Method::POST {
+        return Err(Error::invalid("the API takes POST").status(StatusCode::METHOD_NOT_ALLOWED));
+    }
+    let given = head.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let essence = given.and_then(|given| given.split(';').next()).unwrap_or_default();
+    if !essence.trim().eq_ignore_ascii_case("application/json") {
+        let error = Error::invalid("the API takes Content-Type: application/json");
+        return Err(error.status(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+    }
+    Ok(())
+}
+
+/// Other schemes are for a proxy in front of the console.
+fn bearer(authorization: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = authorization.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("Bearer").then_some(token)
+}
+
+async fn read<B>(body: B) -> Result<Bytes, Error>
+where
+    B: Body<Data = Bytes>,
+    B::Error: Into<BoxError>,
+{
+    let too_long = || {
+        Error::invalid(format!("the request is longer than {} MiB", BODY_MAX >> 20))
+            .hint("Write such a value with `quorate ctl put`.")
+            .status(StatusCode::PAYLOAD_TOO_LARGE)
+    };
+    if body.size_hint().lower() > BODY_MAX as u64 {
+        return Err(too_long());
+    }
+    match timeout(WAIT_MAX, Limited::new(body, BODY_MAX).collect()).await {
+        Ok(Ok(whole)) => Ok(whole.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_long()),
+        Ok(Err(error)) => Err(Error::invalid(format!("cannot read the request: {error}"))),
+        Err(_) => Err(Error::invalid("the request's body has not come in time")
+            .status(StatusCode::REQUEST_TIMEOUT)),
+    }
+}

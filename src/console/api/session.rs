@@ -1,0 +1,171 @@
+//! Who the visitor is, and the login.
+
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use http::HeaderValue;
+use http::request::Parts;
+use quorate_client::methods;
+use quorate_proto::etcdserverpb as pb;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::users::{Permission, ROOT, permissions_of, roles_of};
+use crate::error::{Code, Error};
+use crate::host::{Host, Mode, Visitor};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SessionRequest {
+    /// The owner of a token that is not from the route `login`.
+    user: Option<String>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Session {
+    mode: Mode,
+    version: &'static str,
+    auth_enabled: bool,
+    needs_login: bool,
+    user: Option<String>,
+    root: bool,
+    permissions: Vec<Permission>,
+    command: Vec<String>,
+    backup: Option<Value>,
+}
+
+/// What the cluster lets the visitor do.
+enum Standing {
+    /// Authentication is off.
+    Open,
+    Stranger,
+    Root,
+    User(Vec<Permission>),
+}
+
+pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Session, Error> {
+    let user = visitor.user.clone().or(request.user.filter(|_| visitor.token.is_some()));
+    let standing = match standing(visitor, user.as_deref()).await {
+        Err(error) if error.code == Code::Login => Standing::Stranger,
+        // A certificate without a name.
+        Err(error) if error.code == Code::Denied && user.is_none() => Standing::Stranger,
+        standing => standing?,
+    };
+    let user = user.filter(|_| matches!(standing, Standing::Root | Standing::User(_)));
+    let mut command = vec!["quorate".to_owned(), "ctl".to_owned()];
+    command.extend(visitor.flags.iter().cloned());
+    if visitor.token.is_some() || visitor.has_password {
+        command.extend(user.iter().map(|user| format!("--user={user}")));
+    }
+    Ok(Session {
+        mode: visitor.mode,
+        version: env!("CARGO_PKG_VERSION"),
+        auth_enabled: !matches!(standing, Standing::Open),
+        needs_login: matches!(standing, Standing::Stranger),
+        user,
+        root: matches!(standing, Standing::Open | Standing::Root),
+        permissions: match standing {
+            Standing::User(permissions) => permissions,
+            _ => Vec::new(),
+        },
+        command,
+        backup: (visitor.backup.as_ref())
+            .map(|backup| json!({ "location": backup.location, "flags": backup.flags })),
+    })
+}
+
+async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Error> {
+    let client = &visitor.client;
+    // Users are read through raft, but the page has to open without a quorum too: that is when it is needed most. This
+    // guess only shapes the page. The cluster still checks each call.
+    if client.call(methods::STATUS, &pb::StatusRequest {}).await?.leader == 0 {
+        return Ok(if user.is_some() { Standing::User(Vec::new()) } else { Standing::Open });
+    }
+    if !is_auth_enabled(visitor).await? {
+        return Ok(Standing::Open);
+    }
+    let Some(user) = user else {
+        return match client.call(methods::USER_LIST, &pb::AuthUserListRequest {}).await {
+            Ok(_) => Ok(Standing::Root),
+            Err(error) => match Error::from(error) {
+                error if error.code != Code::Denied => Err(error),
+                _ if visitor.token.is_some() => Ok(Standing::User(Vec::new())),
+                _ => Ok(Standing::Stranger),
+            },
+        };
+    };
+    let roles = match roles_of(client, user).await {
+        // The name in a certificate need not be a user.
+        Err(error) if error.message.contains("user name not found") => {
+            return Ok(Standing::Stranger);
+        }
+        roles => roles?,
+    };
+    if roles.iter().any(|role| role == ROOT) {
+        return Ok(Standing::Root);
+    }
+    let mut permissions = Vec::new();
+    for role in roles {
+        for permission in permissions_of(client, &role).await? {
+            if !permissions.contains(&permission) {
+                permissions.push(permission);
+            }
+        }
+    }
+    Ok(Standing::User(permissions))
+}
+
+pub(super) async fn is_auth_enabled(visitor: &Visitor) -> Result<bool, Error> {
+    let client = &visitor.client;
+    let error = match client.call(methods::AUTH_STATUS, &pb::AuthStatusRequest {}).await {
+        Ok(status) => return Ok(status.enabled),
+        Err(error) => Error::from(error),
+    };
+    match error.code {
+        // etcd 3.5 and 3.6 tell only root.
+        Code::Denied => Ok(true),
+        // etcd 3.4 lacks the call, but refuses a login in other words while authentication is off.
+        Code::Unsupported => {
+            let refused = client.call(methods::AUTHENTICATE, &Default::default()).await.err();
+            match refused.map(Error::from) {
+                Some(error) if error.message.contains("not enabled") => Ok(false),
+                Some(error) if error.code != Code::Login => Err(error),
+                _ => Ok(true),
+            }
+        }
+        _ => Err(error),
+    }
+}
+
+/// The user that a JWT names. It is not verified, and only shown.
+pub fn user_of_jwt(token: &HeaderValue) -> Option<String> {
+    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.to_str().ok()?.split('.').nth(1)?).ok()?;
+    Some(serde_json::from_slice::<Value>(&claims).ok()?["username"].as_str()?.to_owned())
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LoginRequest {
+    user: String,
+    password: String,
+}
+
+pub async fn login(visitor: &Visitor, request: LoginRequest) -> Result<Value, Error> {
+    let name = BASE64_URL_SAFE_NO_PAD.encode(&request.user);
+    let request = pb::AuthenticateRequest { name: request.user, password: request.password };
+    let token = visitor.client.call(methods::AUTHENTICATE, &request).await?.token;
+    // A simple token does not tell its user, and the roles of a user can only be read by name.
+    Ok(json!({ "token": format!("{name}:{token}") }))
+}
+
+/// The sender of a request. `shown` is a token from [`login`], or one of the cluster as it is.
+///
+/// The name in it gives no rights. The cluster goes by the token, and lets only root read another user's roles.
+pub fn visitor(host: &dyn Host, head: &Parts, shown: Option<&str>) -> Result<Visitor, Error> {
+    let Some(shown) = shown else { return Ok(host.visitor(head, None)) };
+    let (name, token) = shown.split_once(':').unwrap_or(("", shown));
+    let token = HeaderValue::from_str(token).ok().filter(|token| !token.is_empty());
+    let token = token.ok_or_else(|| Error::of_server(Code::Login, "invalid auth token"))?;
+    let name = BASE64_URL_SAFE_NO_PAD.decode(name).ok().and_then(|it| String::from_utf8(it).ok());
+    let user = name.filter(|name| !name.is_empty()).or_else(|| user_of_jwt(&token));
+    Ok(Visitor { user, ..host.visitor(head, Some(token)) })
+}

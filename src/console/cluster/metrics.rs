@@ -1,0 +1,215 @@
+//! The figures that the console takes from a member's `/metrics`. Nothing else of that page reaches the visitor.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::exposition::Page;
+use crate::json::Id;
+
+const COUNTERS: [(&str, &str); 11] = [
+    ("puts", "etcd_mvcc_put_total"),
+    ("deletes", "etcd_mvcc_delete_total"),
+    ("ranges", "etcd_mvcc_range_total"),
+    ("txns", "etcd_mvcc_txn_total"),
+    ("proposals", "etcd_server_proposals_committed_total"),
+    ("proposalsFailed", "etcd_server_proposals_failed_total"),
+    ("watchEvents", "etcd_debugging_mvcc_events_total"),
+    ("leaderChanges", "etcd_server_leader_changes_seen_total"),
+    ("cpuSeconds", "process_cpu_seconds_total"),
+    ("receivedBytes", "etcd_network_client_grpc_received_bytes_total"),
+    ("sentBytes", "etcd_network_client_grpc_sent_bytes_total"),
+];
+
+/// Of two metrics for a figure, the later one counts if the member has it.
+const GAUGES: [(&str, &str); 10] = [
+    ("keys", "etcd_debugging_mvcc_keys_total"),
+    ("watchers", "etcd_debugging_mvcc_watcher_total"),
+    ("slowWatchers", "etcd_debugging_mvcc_slow_watcher_total"),
+    ("proposalsPending", "etcd_server_proposals_pending"),
+    ("memoryBytes", "process_resident_memory_bytes"),
+    ("compactRevision", "etcd_debugging_mvcc_compact_revision"),
+    ("startTime", "process_start_time_seconds"),
+    ("quotaUsedBytes", "etcd_mvcc_db_total_size_in_bytes"),
+    ("quotaUsedBytes", "quorate_db_live_bytes"),
+    ("admissionWaiting", "quorate_admission_waiting"),
+];
+
+const HISTOGRAMS: [(&str, &str); 4] = [
+    ("walFsync", "etcd_disk_wal_fsync_duration_seconds"),
+    ("commit", "etcd_disk_backend_commit_duration_seconds"),
+    ("request", "etcd_server_request_duration_seconds"),
+    ("peerRoundTrip", "etcd_network_peer_round_trip_time_seconds"),
+];
+
+#[derive(Default, Serialize)]
+pub struct Metrics {
+    product: &'static str,
+    pub(super) engine: Option<String>,
+    counters: BTreeMap<&'static str, f64>,
+    pub(super) gauges: BTreeMap<&'static str, f64>,
+    histograms: BTreeMap<&'static str, Histogram>,
+    pub(super) certificates: Vec<Certificate>,
+    pub(super) backup: Option<Backup>,
+    pub(super) repair: Option<Repair>,
+    #[serde(skip)]
+    pub(super) signs: Signs,
+}
+
+/// What the page does not chart, but the overview draws conclusions from.
+#[derive(Default)]
+pub(super) struct Signs {
+    pub member: Option<Id>,
+    /// The peers that it has a connection to.
+    pub connected: Vec<Id>,
+    pub quota: Option<f64>,
+    /// The share of `--quota-physical-bytes` that is used.
+    pub physical_share: f64,
+    pub disk_stalled: bool,
+    pub data_differs: bool,
+    pub tls_files_unusable: bool,
+}
+
+#[derive(Serialize)]
+struct Histogram {
+    bounds: Vec<f64>,
+    counts: Vec<f64>,
+    count: f64,
+}
+
+#[derive(Serialize)]
+pub(super) struct Certificate {
+    pub side: String,
+    pub r#use: String,
+    pub expires: f64,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Backup {
+    pub enabled: bool,
+    pub shipping: bool,
+    pub unshipped_age_seconds: f64,
+    pub last_snapshot: Option<f64>,
+    pub gaps: f64,
+    pub failures: f64,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Repair {
+    pub in_progress: bool,
+    pub repairs: f64,
+    pub last: Option<f64>,
+    pub findings: f64,
+    pub last_scrub: Option<f64>,
+}
+
+impl Metrics {
+    pub fn read(text: &str) -> Self {
+        let page = Page::parse(text);
+        let sums = |names: &[(&'static str, &str)]| {
+            let mut sums = BTreeMap::new();
+            sums.extend(names.iter().filter_map(|&(name, metric)| Some((name, page.sum(metric)?))));
+            sums
+        };
+        let number = |name| page.sum(name).unwrap_or(0.0);
+        let positive = |name| page.sum(name).filter(|value| *value > 0.0);
+        let is_set = |name| positive(name).is_some();
+        let labels = |name, label: &'static str| {
+            let set = page.named(name).iter().filter(|sample| sample.value > 0.0);
+            set.filter_map(move |sample| sample.label(label))
+        };
+        let engine = labels("quorate_engine_info", "engine").next().map(str::to_owned);
+        let is_quorate = page.sum("quorate_db_live_bytes").is_some();
+        let certificates = page.named("quorate_tls_certificate_expiry_timestamp_seconds").iter();
+        let certificates = certificates.filter(|sample| sample.value > 0.0).map(|sample| {
+            let label = |name| sample.label(name).unwrap_or_default().to_owned();
+            Certificate { side: label("side"), r#use: label("use"), expires: sample.value }
+        });
+        let histograms = HISTOGRAMS.iter();
+        Metrics {
+            product: if is_quorate { "quorate" } else { "etcd" },
+            engine,
+            counters: sums(&COUNTERS),
+            gauges: sums(&GAUGES),
+            histograms: histograms
+                .filter_map(|&(name, of)| Some((name, histogram(&page, of)?)))
+                .collect(),
+            certificates: certificates.collect(),
+            backup: is_quorate.then(|| Backup {
+                enabled: is_set("quorate_backup_enabled"),
+                shipping: is_set("quorate_backup_shipping"),
+                unshipped_age_seconds: number("quorate_backup_unshipped_age_seconds"),
+                last_snapshot: positive("quorate_backup_last_snapshot_timestamp_seconds"),
+                gaps: number("quorate_backup_gaps_total"),
+                failures: number("quorate_backup_failures_total"),
+            }),
+            repair: is_quorate.then(|| Repair {
+                in_progress: is_set("quorate_repair_in_progress")
+                    || is_set("quorate_scrub_unrepaired"),
+                repairs: number("quorate_repairs_total"),
+                last: positive("quorate_repair_last_timestamp_seconds"),
+                findings: number("quorate_scrub_findings_total"),
+                last_scrub: positive("quorate_scrub_last_success_timestamp_seconds"),
+            }),
+            signs: Signs {
+                member: labels("etcd_server_id", "server_id").find_map(Id::parse),
+                connected: labels("etcd_network_active_peers", "Remote")
+                    .filter_map(Id::parse)
+                    .collect(),
+                quota: positive("etcd_server_quota_backend_bytes"),
+                physical_share: positive("quorate_quota_physical_bytes")
+                    .map_or(0.0, |quota| number("quorate_db_physical_bytes") / quota),
+                disk_stalled: is_set("quorate_disk_stalled"),
+                data_differs: is_set("quorate_member_diverged") || is_set("quorate_members_differ"),
+                tls_files_unusable: is_set("quorate_tls_files_unusable"),
+            },
+        }
+    }
+}
+
+/// The sum of a histogram over all its labels.
+fn histogram(page: &Page<'_>, name: &str) -> Option<Histogram> {
+    let count = page.sum(&format!("{name}_count"))?;
+    let samples = page.named(&format!("{name}_bucket")).iter();
+    let buckets =
+        samples.filter_map(|sample| Some((sample.label("le")?.parse().ok()?, sample.value)));
+    let mut buckets: Vec<(f64, f64)> =
+        buckets.filter(|(bound, _)| f64::is_finite(*bound)).collect();
+    buckets.sort_by(|a, b| a.0.total_cmp(&b.0));
+    let merged = buckets.chunk_by(|a, b| a.0 == b.0);
+    let (bounds, counts) =
+        merged.map(|same| (same[0].0, same.iter().map(|bucket| bucket.1).sum::<f64>())).unzip();
+    Some(Histogram { bounds, counts, count })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_histogram_is_summed_over_its_labels() {
+        let page = Page::parse(
+            "h_bucket{t=\"a\",le=\"10\"} 2\nh_bucket{t=\"a\",le=\"2\"} 1\nh_bucket{t=\"a\",le=\"+Inf\"} 3\n\
+             h_bucket{t=\"b\",le=\"2\"} 4\nh_bucket{t=\"b\",le=\"10\"} 4\nh_count{t=\"a\"} 3\nh_count{t=\"b\"} 4",
+        );
+        let wanted = json!({ "bounds": [2.0, 10.0], "counts": [5.0, 6.0], "count": 7.0 });
+        assert_eq!(json!(histogram(&page, "h")), wanted);
+    }
+
+    #[test]
+    fn the_backup_is_read_from_quorate_alone() {
+        let text = "quorate_db_live_bytes 1\nquorate_backup_enabled 1\nquorate_backup_shipping 0\n\
+                    quorate_backup_unshipped_age_seconds 2.5\nquorate_backup_gaps_total 3\n\
+                    quorate_backup_last_snapshot_timestamp_seconds 0\nquorate_backup_failures_total 4";
+        let wanted = json!({
+            "enabled": true, "shipping": false, "unshippedAgeSeconds": 2.5, "lastSnapshot": null,
+            "gaps": 3.0, "failures": 4.0,
+        });
+        assert_eq!(json!(Metrics::read(text).backup), wanted);
+        assert!(Metrics::read("etcd_mvcc_put_total 1").backup.is_none());
+    }
+}

@@ -1,0 +1,100 @@
+//! Connections to members, kept between requests: a handshake and a login for each poll would load the cluster.
+
+use std::time::{Duration, Instant};
+
+use http::{HeaderValue, Method};
+use parking_lot::Mutex;
+use quorate_client::{Client, Dialer, Endpoint, Options, TlsError, v2};
+
+const CLIENTS_MAX: usize = 64;
+/// A client is replaced at this age, so that a renewed certificate of its server is seen.
+const AGE_MAX: Duration = Duration::from_secs(300);
+
+/// A single server.
+#[derive(Clone)]
+pub struct Server {
+    pub client: Client,
+    pub metrics: MetricsPage,
+}
+
+/// Where a server's `/metrics` comes from.
+#[derive(Clone)]
+pub enum MetricsPage {
+    /// The server is this process.
+    Own(fn() -> String),
+    Http(v2::Client),
+}
+
+impl MetricsPage {
+    pub(crate) async fn read(&self) -> Result<String, String> {
+        match self {
+            MetricsPage::Own(render) => Ok(render()),
+            MetricsPage::Http(client) => {
+                let reply = client.send(&v2::Request::new(Method::GET, "/metrics")).await;
+                let reply = reply.and_then(v2::Reply::accepted).map_err(|why| why.to_string())?;
+                Ok(String::from_utf8_lossy(&reply.body).into_owned())
+            }
+        }
+    }
+}
+
+/// Clients by their token and endpoints.
+pub struct Connections {
+    dialer: Dialer,
+    http: v2::Client,
+    /// The oldest first.
+    kept: Mutex<Vec<Kept>>,
+}
+
+struct Kept {
+    token: Option<HeaderValue>,
+    client: Client,
+    since: Instant,
+}
+
+impl Connections {
+    /// # Errors
+    /// If a file for TLS is wrong.
+    pub fn new(options: Options) -> Result<Self, TlsError> {
+        let http = v2::Options {
+            security: options.security.clone(),
+            call_timeout: None,
+            ..v2::Options::default()
+        };
+        // Only its TLS settings are used: each server gets a copy with its own endpoint.
+        let unused = "localhost:0".parse().expect("a valid endpoint");
+        let http = v2::Client::new(&http, vec![unused])?;
+        Ok(Connections { dialer: Dialer::new(options)?, http, kept: Mutex::default() })
+    }
+
+    pub(crate) fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// A client that shows `token`, or without one the credentials of the options.
+    pub(crate) fn client(&self, token: Option<&HeaderValue>, endpoints: &[Endpoint]) -> Client {
+        let mut kept = self.kept.lock();
+        kept.retain(|kept| kept.since.elapsed() < AGE_MAX);
+        let fits = |it: &&Kept| it.token.as_ref() == token && it.client.endpoints().eq(endpoints);
+        if let Some(found) = kept.iter().find(fits) {
+            return found.client.clone();
+        }
+        if kept.len() == CLIENTS_MAX {
+            kept.remove(0);
+        }
+        let dialer = match token {
+            Some(token) => self.dialer.with_token(token.clone()),
+            None => self.dialer.clone(),
+        };
+        let client = Client::new(dialer, endpoints.to_vec());
+        kept.push(Kept { token: token.cloned(), client: client.clone(), since: Instant::now() });
+        client
+    }
+
+    pub(crate) fn server(&self, token: Option<&HeaderValue>, endpoint: &Endpoint) -> Server {
+        Server {
+            client: self.client(token, std::slice::from_ref(endpoint)),
+            metrics: MetricsPage::Http(self.http.with_endpoints(vec![endpoint.clone()])),
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Why a request fails, as the page gets it.
+
+use std::fmt::Display;
+
+use http::StatusCode;
+use quorate_client::{CallError, ClientError, ConnectError};
+use serde::Serialize;
+
+use crate::{Response, json};
+
+/// What the page decides by.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Code {
+    /// The visitor has to log in.
+    Login,
+    /// The visitor's roles do not allow it.
+    Denied,
+    /// The request has a foreign host name or origin.
+    Forbidden,
+    Invalid,
+    NotFound,
+    /// The key is no longer what the visitor has seen.
+    Changed,
+    Compacted,
+    Unsupported,
+    Unavailable,
+    Failed,
+}
+
+/// Marks the response to a request with a foreign host name or origin. The cluster has not seen that request.
+#[derive(Clone, Copy)]
+pub struct ForeignSite;
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Error {
+    pub code: Code,
+    pub message: String,
+    hint: Option<String>,
+    #[serde(skip)]
+    status: StatusCode,
+}
+
+/// Parts of the servers' messages. A watch and a login tell no gRPC code, and etcd's codes for these differ by release.
+const KNOWN: [(&str, Code, &str); 13] = [
+    ("user name is empty", Code::Login, "Log in."),
+    ("invalid auth token", Code::Login, "The session has expired. Log in again."),
+    ("revision of auth store is old", Code::Login, "Users or roles have changed. Log in again."),
+    ("authentication failed", Code::Login, "Check the user name and the password."),
+    ("authentication is not enabled", Code::Invalid, "No login is needed. Reload the page."),
+    ("permission denied", Code::Denied, "Ask an administrator for a role that allows this."),
+    ("has been compacted", Code::Compacted, "Choose a later revision, or use a backup."),
+    ("is a future revision", Code::Invalid, "Choose an earlier revision."),
+    ("lease not found", Code::NotFound, "The lease has expired or was revoked."),
+    ("database space exceeded", Code::Failed, "Delete keys, compact, and defragment."),
+    ("no leader", Code::Unavailable, "Start members until a majority runs."),
+    ("not supported for learner", Code::Unavailable, "Connect to a voting member."),
+    ("too many requests", Code::Unavailable, "The member is overloaded. Try again."),
+];
+
+impl Error {
+    pub fn new(code: Code, message: impl Display) -> Self {
+        let status = match code {
+            Code::Login => StatusCode::UNAUTHORIZED,
+            Code::Denied | Code::Forbidden => StatusCode::FORBIDDEN,
+            Code::Invalid => StatusCode::BAD_REQUEST,
+            Code::NotFound => StatusCode::NOT_FOUND,
+            Code::Changed => StatusCode::CONFLICT,
+            Code::Compacted => StatusCode::GONE,
+            Code::Unsupported => StatusCode::NOT_IMPLEMENTED,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Code::Failed => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Error { code, message: message.to_string(), hint: None, status }
+    }
+
+    pub fn invalid(message: impl Display) -> Self {
+        Error::new(Code::Invalid, message)
+    }
+
+    /// A reply that does not decode.
+    pub fn malformed(error: impl Display) -> Self {
+        Error::new(Code::Failed, format!("malformed reply: {error}"))
+    }
+
+    /// A server's message, with `code` unless the message tells more.
+    pub fn of_server(code: Code, message: &str) -> Self {
+        match KNOWN.iter().find(|(part, ..)| message.contains(part)) {
+            Some(&(_, code, hint)) => Error::new(code, message).hint(hint),
+            None => Error::new(code, message),
+        }
+    }
+
+    pub fn hint(self, hint: impl Into<String>) -> Self {
+        Error { hint: Some(hint.into()), ..self }
+    }
+
+    /// With another HTTP status than that of its code.
+    pub fn status(self, status: StatusCode) -> Self {
+        Error { status, ..self }
+    }
+
+    pub fn into_response(self) -> Response {
+        let mut response = json::response(self.status, &self);
+        if self.code == Code::Forbidden {
+            response.extensions_mut().insert(ForeignSite);
+        }
+        response
+    }
+}
+
+impl From<&CallError> for Error {
+    fn from(error: &CallError) -> Self {
+        match error {
+            CallError::Status { code, message } => {
+                let code = match quorate_proto::CODES.get(*code as usize).copied() {
+                    Some("InvalidArgument" | "OutOfRange") => Code::Invalid,
+                    Some("NotFound") => Code::NotFound,
+                    Some("PermissionDenied") => Code::Denied,
+                    Some("Unauthenticated") => Code::Login,
+                    Some("Unimplemented") => Code::Unsupported,
+                    Some("Unavailable" | "DeadlineExceeded") => Code::Unavailable,
+                    _ => Code::Failed,
+                };
+                Error::of_server(code, message)
+            }
+            CallError::Connect(ConnectError { login: Some(answer), .. }) => {
+                Error::of_server(Code::Login, answer)
+            }
+            CallError::Malformed(_) => Error::new(Code::Failed, error),
+            _ => Error::new(Code::Unavailable, error)
+                .hint("Check that the members run, and the console's endpoints and TLS flags."),
+        }
+    }
+}
+
+impl From<ClientError> for Error {
+    fn from(failed: ClientError) -> Self {
+        let error = Error::from(&failed.error);
+        match failed.error {
+            CallError::Status { .. } => error,
+            _ => Error { message: failed.to_string(), ..error },
+        }
+    }
+}
+
+impl From<quorate_inspect::Error> for Error {
+    fn from(error: quorate_inspect::Error) -> Self {
+        use quorate_inspect::Error as Inspect;
+        match error {
+            Inspect::Call(failed) => (*failed).into(),
+            Inspect::Denied => Error::of_server(Code::Denied, &error.to_string()),
+            Inspect::Watch(_) => Error::of_server(Code::Unavailable, &error.to_string()),
+            Inspect::Compacted { .. } => Error::new(Code::Compacted, error),
+            Inspect::Invalid(_) | Inspect::Future { .. } | Inspect::TooLarge { .. } => {
+                Error::invalid(error)
+            }
+            _ => Error::new(Code::Failed, error),
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The server of `quorate console`.
+//!
+//! It holds its user's credentials, and every account of the machine can reach a loopback port. So it answers only below a
+//! secret path. A cookie would not do: browsers send it to all ports of a host.
+
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use futures_util::future::BoxFuture;
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderValue, Request, StatusCode};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate_client::{Endpoint, Options, TlsError, spawn};
+use tokio::net::TcpListener;
+
+use crate::api::user_of_jwt;
+use crate::{Backup, Connections, Console, Host, Mode, Peers, Response, Visitor, guard};
+
+/// The pause after a failed accept, which mostly means that descriptors are short.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// The cluster that the command's flags name.
+pub struct Target {
+    connections: Arc<Connections>,
+    endpoints: Vec<Endpoint>,
+    user: Option<String>,
+    flags: Vec<String>,
+    backup: Option<Arc<Backup>>,
+}
+
+impl Target {
+    /// # Errors
+    /// If a file for TLS is wrong.
+    pub fn new(
+        options: Options,
+        endpoints: Vec<Endpoint>,
+        backup: Option<Backup>,
+    ) -> Result<Self, TlsError> {
+        let user = match (&options.credentials, options.headers.get("token")) {
+            (Some(credentials), _) => Some(credentials.name().to_owned()),
+            (None, Some(token)) => user_of_jwt(token),
+            (None, None) => options.security.common_name(),
+        };
+        let flags = flags(&options, &endpoints);
+        let connections = Arc::new(Connections::new(options)?);
+        Ok(Target { connections, endpoints, user, flags, backup: backup.map(Arc::new) })
+    }
+
+    /// A client with the credentials of the flags.
+    pub fn client(&self) -> quorate_client::Client {
+        self.connections.client(None, &self.endpoints)
+    }
+}
+
+/// The flags of a copied command. It may be pasted in any directory.
+fn flags(options: &Options, endpoints: &[Endpoint]) -> Vec<String> {
+    let endpoints: Vec<_> = endpoints.iter().map(ToString::to_string).collect();
+    let mut flags = vec![format!("--endpoints={}", endpoints.join(","))];
+    let tls = &options.security;
+    let files: [(_, &Path); 3] = [("cacert", &tls.cacert), ("cert", &tls.cert), ("key", &tls.key)];
+    for (flag, file) in files {
+        // An empty path, which is no file, has no absolute form.
+        if let Ok(file) = std::path::absolute(file) {
+            flags.push(format!("--{flag}={}", file.display()));
+        }
+    }
+    if let Some(domain) = &tls.server_name {
+        flags[0] = format!("--discovery-srv={domain}");
+        flags.push("--insecure-discovery=false".to_owned());
+    }
+    flags.extend(tls.insecure_skip_tls_verify.then(|| "--insecure-skip-tls-verify".to_owned()));
+    flags.extend((!tls.insecure_transport).then(|| "--insecure-transport=false".to_owned()));
+    flags
+}
+
+struct Command {
+    target: Target,
+    address: SocketAddr,
+}
+
+impl Host for Command {
+    fn check_name(&self, _: &Parts, name: &Authority) -> Result<(), String> {
+        let named = format!("{}:{}", name.host(), name.port_u16().unwrap_or(80));
+        match named.parse() == Ok(self.address) {
+            true => Ok(()),
+            false => Err("Open the address that `quorate console` has printed.".to_owned()),
+        }
+    }
+
+    fn is_tls(&self, _: &Parts) -> bool {
+        false
+    }
+
+    fn visitor(&self, _: &Parts, token: Option<HeaderValue>) -> Visitor {
+        let Target { connections, endpoints, user, flags, backup } = &self.target;
+        let dialer = connections.dialer();
+        let needs_tls = endpoints.iter().all(|endpoint| dialer.speaks_tls(endpoint));
+        Visitor {
+            mode: Mode::Command,
+            client: connections.client(token.as_ref(), endpoints),
+            servers: endpoints.iter().map(|at| connections.server(token.as_ref(), at)).collect(),
+            peers: Ok(Peers { connections: connections.clone(), needs_tls }),
+            patience: dialer.options().dial_timeout,
+            token,
+            user: user.clone(),
+            flags: flags.clone(),
+            has_password: dialer.options().credentials.is_some(),
+            backup: backup.clone(),
+        }
+    }
+
+    fn hold_socket(&self, _: &Parts) -> Option<BoxFuture<'static, ()>> {
+        Some(Box::pin(std::future::pending()))
+    }
+}
+
+/// A bound port with its secret.
+pub struct Listener {
+    socket: TcpListener,
+    address: SocketAddr,
+    secret: String,
+}
+
+impl Listener {
+    /// # Errors
+    /// If the address is no loopback address, or is taken.
+    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+        if !address.ip().is_loopback() {
+            return Err(io::Error::other("the console listens only on loopback"));
+        }
+        let socket = TcpListener::bind(address).await?;
+        let mut random = [0; 16];
+        aws_lc_rs::rand::fill(&mut random).map_err(|_| io::Error::other("no random numbers"))?;
+        let secret = format!("{:032x}", u128::from_be_bytes(random));
+        Ok(Listener { address: socket.local_addr()?, socket, secret })
+    }
+
+    /// The address of the page, with the secret.
+    pub fn url(&self) -> String {
+        format!("http://{}/{}/", self.address, self.secret)
+    }
+
+    pub async fn serve(self, target: Target) -> Infallible {
+        let console = Console::new(Arc::new(Command { target, address: self.address }));
+        let served = Arc::new((console, self.secret));
+        loop {
+            let Ok((stream, _)) = self.socket.accept().await else {
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            };
+            let served = served.clone();
+            let service = service_fn(move |request| {
+                let served = served.clone();
+                async move { Ok::<_, Infallible>(answer(&served.0, &served.1, request).await) }
+            });
+            spawn(async move {
+                stream.set_nodelay(true).ok();
+                let mut builder = http1::Builder::new();
+                // With a timer, hyper ends connections that send no request.
+                builder.timer(TokioTimer::new());
+                let connection = builder.serve_connection(TokioIo::new(stream), service);
+                // Browsers drop connections as they like.
+                connection.with_upgrades().await.ok();
+            });
+        }
+    }
+}
+
+async fn answer(console: &Console, secret: &str, request: Request<Incoming>) -> Response {
+    let uri = request.uri().clone();
+    let path = uri.path().strip_prefix('/').unwrap_or_default();
+    let (shown, rest) = path.split_at(path.find('/').unwrap_or(path.len()));
+    if verify_slices_are_equal(shown.as_bytes(), secret.as_bytes()).is_err() {
+        let text = "Open the whole address that `quorate console` has printed. It changes with each start.\n";
+        return guard::protected(crate::response(StatusCode::NOT_FOUND, "text/plain", text));
+    }
+    console.answer(rest, request).await
+}

@@ -1,0 +1,157 @@
+//! `quorate console`: serves the web console on loopback, for the cluster that the flags of `ctl` name.
+
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser};
+use quorate_backup::read::MomentArgs;
+use quorate_client::{CallError, Options, methods};
+use quorate_console::standalone::{Listener, Target};
+use quorate_console::{Backup, Replay};
+use quorate_flags::command::prepare;
+use quorate_proto::etcdserverpb::StatusRequest;
+
+use crate::backup::{self, BackupFlags};
+use crate::failure::{Exit, Failure};
+use crate::globals::Globals;
+use crate::output::{self, tell};
+use crate::{help, parser, signal};
+
+const PROGRAM: &str = "quorate console";
+
+/// Flags of `ctl` that are accepted, so that its variables and aliases work, but have no effect here.
+const IDLE: [&str; 5] = ["debug", "hex", "max_recv_bytes", "max_request_bytes", "write_out"];
+
+/// Serve a web console on loopback, for any cluster of Quorate or etcd
+///
+/// It prints the address to open, and runs until it is interrupted. The address holds a secret: whoever has it acts with the
+/// credentials of these flags.
+#[derive(Parser, Debug)]
+#[command(name = "console")]
+struct Cli {
+    #[command(flatten)]
+    globals: Globals,
+    /// Loopback address or port to serve on; port 0 takes a free one
+    #[arg(long, value_name = "string", value_parser = loopback, default_value = "127.0.0.1:0")]
+    listen: SocketAddr,
+    #[command(flatten)]
+    backup: BackupFlags,
+}
+
+fn loopback(text: &str) -> Result<SocketAddr, &'static str> {
+    let text = text.trim();
+    let text = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
+    let port = text.strip_prefix("localhost:").or(text.strip_prefix(':')).unwrap_or(text);
+    let address = match port.parse() {
+        Ok(port) => SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+        Err(_) => text.parse().map_err(|_| "want a port, or an address such as 127.0.0.1:8080")?,
+    };
+    match address.ip().is_loopback() {
+        true => Ok(address),
+        false => Err("the console listens only on loopback; from another machine, use ssh -L"),
+    }
+}
+
+/// The flags of `quorate console`.
+pub fn command() -> clap::Command {
+    let hide = |flag: clap::Arg| match IDLE.contains(&flag.get_id().as_str()) {
+        true => flag.hide(true),
+        false => flag,
+    };
+    parser::with_rules(Cli::command()).mut_args(hide)
+}
+
+pub fn start(args: &[OsString]) -> Result<ExitCode, Failure> {
+    let root = command();
+    let words = std::iter::once(OsString::from(PROGRAM)).chain(prepare(&root, args).1);
+    let matches = root.clone().try_get_matches_from(words);
+    let matches = matches.map_err(|error| parser::explain(&error, PROGRAM))?;
+    let cli = Cli::from_arg_matches(&matches)
+        .map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+    if cli.globals.help {
+        output::print(help::single(PROGRAM, &root).as_bytes())?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if let Some(word) = matches.get_one::<String>("ignored") {
+        let failure = Failure::arguments(format!("unexpected argument {word:?}"));
+        return Err(failure.hint("name the cluster with --endpoints"));
+    }
+    parser::check_variables(&root, &matches)?;
+    crate::warn_of_variables(&root);
+    crate::block_on(Box::pin(serve(cli)))
+}
+
+/// The backup that the flags name, if any.
+fn backup_of(given: &BackupFlags) -> Result<Option<Backup>, Failure> {
+    let Some(args) = given.backup()? else { return Ok(None) };
+    let location = args.from.to_string();
+    let mut flags = vec![format!("--from={location}")];
+    for key in &given.private_key {
+        let key = std::path::absolute(key).unwrap_or_else(|_| key.clone());
+        flags.push(format!("--private-key={}", key.display()));
+    }
+    flags.extend(given.history.iter().map(|history| format!("--history={history}")));
+    let replay: Replay = Box::new(move |moment, keys| {
+        let args = args.clone();
+        Box::pin(async move {
+            let moment =
+                MomentArgs { at: Some(MomentArgs::past_time(&moment)?), ..Default::default() };
+            let replayed = backup::read(args, moment, &keys, std::future::pending()).await;
+            replayed.map(|replayed| replayed.pairs).map_err(|failure| failure.message)
+        })
+    });
+    Ok(Some(Backup::new(location, flags, replay)))
+}
+
+async fn serve(Cli { globals, listen, backup }: Cli) -> Result<(), Failure> {
+    let backup = backup_of(&backup)?;
+    let globals = globals.discovered().await?;
+    let endpoints = globals.endpoints()?.into_iter().map(|server| server.endpoint).collect();
+    let options =
+        Options { call_timeout: Some(globals.command_timeout), ..globals.access()?.options };
+    let target = Target::new(options, endpoints, backup)
+        .map_err(|error| Failure::arguments(error.to_string()))?;
+    let listener = Listener::bind(listen).await.map_err(|error| {
+        Failure::new(Exit::Error, format!("cannot listen on {listen}: {error}"))
+            .hint("choose another port with --listen")
+    })?;
+    // A wrong password ends the command. A cluster that is down does not: the page shows when it is back.
+    match target.client().call(methods::STATUS, &StatusRequest {}).await {
+        Err(failed) if matches!(&failed.error, CallError::Connect(it) if it.login.is_some()) => {
+            return Err(failed.into());
+        }
+        Err(failed) if failed.error.is_of_endpoint() => {
+            tell(format_args!("{failed}; the console keeps trying"));
+        }
+        _ => {}
+    }
+    let url = listener.url();
+    let serve = async {
+        output::line(format_args!("{url}"))?;
+        tell("Open this address in a browser. It holds a secret. Ctrl-C ends the console.");
+        match listener.serve(target).await {}
+    };
+    // The handlers are in place before anybody learns the address.
+    tokio::select! {
+        biased;
+        signal = signal::interrupted() => signal.map(drop),
+        failed = serve => failed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_taken_as_people_write_it_but_only_on_loopback() {
+        for text in ["80", ":80", "localhost:80", "127.0.0.1:80", " http://localhost:80/"] {
+            assert_eq!(loopback(text).unwrap().to_string(), "127.0.0.1:80", "{text}");
+        }
+        assert!(loopback("[::1]:80").unwrap().is_ipv6());
+        for text in ["0.0.0.0:80", "[::]:80", "192.0.2.1:80", "localhost", "70000"] {
+            assert!(loopback(text).is_err(), "{text}");
+        }
+    }
+}

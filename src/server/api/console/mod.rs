@@ -1,0 +1,196 @@
+//! The web console at `/console/` of a client port. The crate `quorate-console` has the page and its API.
+//!
+//! The console calls this member's gRPC services within the process, as the visitor's own connection would. It never uses
+//! the member's certificates.
+
+mod transport;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use futures_util::future::BoxFuture;
+use http::header::{ACCEPT, HOST, LOCATION, VARY};
+use http::request::Parts;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use quorate_client::{Client, Dialer, Options, Security};
+use quorate_console::{
+    Connections, Console, ForeignSite, Host, MetricsPage, Mode, Peers, Server, Visitor,
+};
+use tower::ServiceExt;
+
+use super::http::audit::Denial;
+use super::listener::Services;
+use crate::admission::memory_budget::Account;
+use crate::auth::identity::ClientCert;
+use crate::config::Config;
+use crate::metrics::Metrics;
+use crate::socket::{ConnectionScoped, OverTls};
+
+const BASE: &str = "/console";
+/// How long the overview waits for a member.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The limit for each call that the console makes.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Headers by which a reverse proxy reveals itself.
+const PROXIED: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
+
+/// Puts the console before `rest`, which answers all other paths. The rules of `--cors` are those of `rest` alone.
+pub fn mount(config: &Config, services: Arc<Services>, rest: Router) -> Router {
+    let console = Arc::new(Console::new(Arc::new(MemberHost::new(config, services))));
+    Router::new()
+        .route(BASE, any(serve))
+        .route("/console/", any(serve))
+        .route("/console/{*path}", any(serve))
+        .with_state(console)
+        .route("/", any(root).with_state(rest.clone()))
+        .fallback_service(rest)
+}
+
+async fn serve(State(console): State<Arc<Console>>, request: Request) -> Response {
+    let path = request.uri().path().strip_prefix(BASE).unwrap_or_default().to_owned();
+    let mut response = console.answer(&path, request).await.map(Body::new);
+    if response.extensions().get::<ForeignSite>().is_some() {
+        response.extensions_mut().insert(Denial("foreign host name or origin"));
+    }
+    response
+}
+
+/// Sends a browser to the console. Every other client gets what etcd answers.
+async fn root(State(rest): State<Router>, request: Request) -> Response {
+    if matches!(*request.method(), Method::GET | Method::HEAD) && wants_html(request.headers()) {
+        return (StatusCode::FOUND, [(LOCATION, "/console/"), (VARY, "Accept")]).into_response();
+    }
+    rest.oneshot(request).await.into_response()
+}
+
+fn wants_html(headers: &HeaderMap) -> bool {
+    let lists = headers.get_all(ACCEPT).into_iter().filter_map(|list| list.to_str().ok());
+    let mut types = lists.flat_map(|list| list.split([',', ';']));
+    types.any(|name| name.trim().eq_ignore_ascii_case("text/html"))
+}
+
+struct MemberHost {
+    services: Arc<Services>,
+    /// `--host-whitelist`, if it restricts anything.
+    whitelist: Option<BTreeSet<String>>,
+    /// The names that the operator has given this member.
+    names: BTreeSet<String>,
+    /// Then the other members most likely do too, and would log a refused handshake at each poll.
+    demands_certificates: bool,
+    /// Made at the first visit, because they read the system's CAs.
+    dialers: OnceLock<(Dialer, Arc<Connections>)>,
+}
+
+impl MemberHost {
+    fn new(config: &Config, services: Arc<Services>) -> Self {
+        let lower = |name: &str| name.to_ascii_lowercase();
+        let listed: BTreeSet<_> = config.listen.host_whitelist.iter().map(|it| lower(it)).collect();
+        let advertised =
+            config.cluster.advertise_client_urls.iter().map(|url| lower(url.host_name()));
+        let tls = &config.client_tls;
+        MemberHost {
+            services,
+            names: advertised.chain(listed.iter().cloned()).chain([lower("localhost")]).collect(),
+            whitelist: Some(listed).filter(|names| !names.is_empty() && !names.contains("*")),
+            demands_certificates: tls.client_cert_auth
+                || !tls.trusted_ca_file.as_os_str().is_empty(),
+            dialers: OnceLock::new(),
+        }
+    }
+
+    fn dialers(&self) -> &(Dialer, Arc<Connections>) {
+        self.dialers.get_or_init(|| {
+            // No certificate and no password: the console has nothing to lend to a visitor.
+            let options = Options {
+                security: Security::default(),
+                call_timeout: Some(CALL_TIMEOUT),
+                ..Options::default()
+            };
+            let dialer = Dialer::new(options.clone()).expect("no file is read");
+            let connections = Connections::new(options).expect("no file is read");
+            (dialer.for_slow_readers(), Arc::new(connections))
+        })
+    }
+}
+
+impl Host for MemberHost {
+    /// Against DNS rebinding. Unlike etcd's routes, the console takes no unknown name by default.
+    fn check_name(&self, head: &Parts, name: &Authority) -> Result<(), String> {
+        let name = name.host().trim_matches(['[', ']']).to_ascii_lowercase();
+        let is_own = match &self.whitelist {
+            Some(whitelist) => whitelist.contains(&name),
+            None => name.parse::<IpAddr>().is_ok() || name != "*" && self.names.contains(&name),
+        };
+        // Over TLS, the browser has checked the name against this member's certificate.
+        match is_own || self.is_tls(head) {
+            true => Ok(()),
+            false => {
+                Err("Use an advertised client URL, or add this name to --host-whitelist."
+                    .to_owned())
+            }
+        }
+    }
+
+    fn is_tls(&self, head: &Parts) -> bool {
+        head.extensions.get::<OverTls>().is_some()
+    }
+
+    fn visitor(&self, head: &Parts, token: Option<HeaderValue>) -> Visitor {
+        let mut connection = head.extensions.clone();
+        // The certificate of a proxy is not its visitors'.
+        if PROXIED.iter().any(|name| head.headers.contains_key(*name)) {
+            connection.remove::<ClientCert>();
+        }
+        let user = connection.get::<ClientCert>().and_then(|cert| cert.common_name.clone());
+        let (dialer, connections) = self.dialers();
+        let mut dialer = dialer.in_process(transport::connector(self.services.clone(), connection));
+        if let Some(token) = &token {
+            dialer = dialer.with_token(token.clone());
+        }
+        let client = Client::new(dialer, vec!["localhost:0".parse().expect("a valid endpoint")]);
+        let metrics = MetricsPage::Own(|| Metrics::global().render());
+        let is_tls = self.is_tls(head);
+        let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+        let host = head.uri.authority().map(Authority::as_str).or(host).unwrap_or_default();
+        let scheme = if is_tls { "https" } else { "http" };
+        Visitor {
+            mode: Mode::Member,
+            servers: vec![Server { client: client.clone(), metrics }],
+            client,
+            peers: match self.demands_certificates {
+                true => Err(
+                    "it asks for a client certificate. Open its own console, or run `quorate console`",
+                ),
+                false => Ok(Peers { connections: connections.clone(), needs_tls: is_tls }),
+            },
+            patience: PATIENCE,
+            token,
+            user,
+            flags: vec![format!("--endpoints={scheme}://{host}")],
+            has_password: false,
+            backup: None,
+        }
+    }
+
+    fn hold_socket(&self, head: &Parts) -> Option<BoxFuture<'static, ()>> {
+        let account = head.extensions.get::<Arc<Account>>()?.clone();
+        let held = (account.call()?, head.extensions.get::<ConnectionScoped>().cloned());
+        let member = self.services.all().access.member.clone();
+        Some(Box::pin(async move {
+            let _held = held;
+            // The HTTP server no longer watches this connection.
+            tokio::select! {
+                () = member.stopped() => {}
+                _ = account.ended() => {}
+            }
+        }))
+    }
+}
