@@ -4,7 +4,7 @@ use std::fmt;
 
 use jiff::fmt::temporal::Pieces;
 use jiff::tz::TimeZone;
-use jiff::{Span, Timestamp, Zoned, civil};
+use jiff::{Span, Timestamp, ZonedDateTime, civil};
 use quorate_core::backup::{Point, UnixMs};
 
 /// The system's time.
@@ -17,10 +17,10 @@ pub fn now() -> UnixMs {
 /// # Errors
 /// What is wrong, and the forms that are known.
 pub fn parse(text: &str) -> Result<UnixMs, String> {
-    parse_at(text, &Zoned::now())
+    parse_at(text, &ZonedDateTime::now())
 }
 
-fn parse_at(text: &str, now: &Zoned) -> Result<UnixMs, String> {
+fn parse_at(text: &str, now: &ZonedDateTime) -> Result<UnixMs, String> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     let lower = text.to_lowercase();
     let unknown = || {
@@ -87,7 +87,7 @@ pub fn rfc3339(time: UnixMs) -> String {
 
 fn formatted(time: UnixMs, zone: TimeZone, form: &str) -> String {
     match Timestamp::from_millisecond(time) {
-        Ok(time) => time.to_zoned(zone).strftime(form).to_string(),
+        Ok(time) => time.to_zoned_datetime(zone).strftime(form).to_string(),
         Err(_) => format!("{time} ms after 1970"),
     }
 }
@@ -107,7 +107,7 @@ mod tests {
 
     fn read(text: &str) -> Result<String, String> {
         let berlin = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2026-12-24T19:00:00Z".parse::<Timestamp>().unwrap().to_zoned(berlin);
+        let now = "2026-12-24T19:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(berlin);
         parse_at(text, &now).map(rfc3339)
     }
 
