@@ -20,6 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_client::{Endpoint, Options, TlsError, spawn};
+use quorate_net::drain_body::DrainOnDrop;
 use tokio::net::TcpListener;
 
 use crate::api::user_of_jwt;
@@ -183,5 +184,6 @@ async fn answer(console: &Console, secret: &str, request: Request<Incoming>) -> 
         let text = "Open the whole address that `quorate console` has printed. It changes with each start.\n";
         return guard::protected(crate::response(StatusCode::NOT_FOUND, "text/plain", text));
     }
-    console.answer(rest, request).await
+    // A browser that is still sending would report a lost connection, and not why it is refused.
+    console.answer(rest, request.map(|body| DrainOnDrop::new(body, false))).await
 }

@@ -190,7 +190,7 @@ fn install_log(args: &[String], config: &Config) -> Result<Logging, LogError> {
         env!("CARGO_PKG_VERSION"),
         config.member.data_dir.display()
     );
-    if let Some(url) = console_url(config) {
+    if let Some(url) = console_url(config).filter(|_| config.proxy.mode == config::ProxyMode::Off) {
         greeting += &format!("The console is at {url}\n");
     }
     Logging::install_for_people(&config.log, &greeting)

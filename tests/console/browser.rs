@@ -196,9 +196,18 @@ impl Browser {
 
     /// Polls, as the page does, until the reply is as wanted.
     pub async fn until(&self, route: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+        self.poll(route, json!({}), is_wanted).await
+    }
+
+    pub async fn poll(
+        &self,
+        route: &str,
+        body: Value,
+        is_wanted: impl Fn(&Value) -> bool,
+    ) -> Value {
         let deadline = Instant::now() + PATIENCE;
         loop {
-            let (status, reply) = self.call(route, json!({})).await;
+            let (status, reply) = self.call(route, body.clone()).await;
             if status == 200 && is_wanted(&reply) {
                 return reply;
             }

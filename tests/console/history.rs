@@ -3,9 +3,9 @@
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
 use serde_json::{Value, json};
 
-use super::all_ways;
 use super::browser::{b64, column, texts};
-use crate::server::Member;
+use super::{Browser, all_ways};
+use crate::server::{Kind, Member};
 
 /// Writes `count` keys with a prefix. The value of each is its key.
 pub async fn fill(member: &Member, prefix: &str, count: usize) {
@@ -102,7 +102,43 @@ async fn a_revert_leaves_alone_what_has_changed_since_its_plan() {
             .unwrap();
         assert_eq!(page.refused("revert/plan", revert.clone()).await, "410 compacted");
         assert_eq!(page.ok("history", json!({ "key": b64("p/b") })).await["compacted"], last);
-        revert["to"] = json!({ "moment": "latest" });
+        revert["to"] = json!({ "moment": "now" });
         assert_eq!(page.refused("revert/plan", revert).await, "501 unsupported");
     }
+}
+
+#[tokio::test]
+async fn a_backup_brings_back_what_a_compaction_has_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let location = format!("file://{}", dir.path().display());
+    let member = Member::with_flags(Kind::Redb, &["--backup-to", &location]).await;
+    let flags = [format!("--endpoints={}", member.client_url()), format!("--from={location}")];
+    let page = Browser::on_command(&flags);
+    assert_eq!(page.ok("session", json!({})).await["backup"]["flags"], json!([flags[1]]));
+    let written = page.create("p/a", "precious").await;
+    let saved = json!({ "key": b64("p/a"), "moment": "now" });
+    page.poll("backup/get", saved, |reply| reply["entry"]["value"] == b64("precious")).await;
+    let backup = |cluster: &Value| cluster["members"][0]["metrics"]["backup"].clone();
+    let cluster = page.until("cluster", |it| backup(it)["lastSnapshot"].is_number()).await;
+    assert_eq!([&backup(&cluster)["enabled"], &backup(&cluster)["shipping"]], [true; 2]);
+
+    // A moment has whole milliseconds.
+    let now = time::OffsetDateTime::now_utc();
+    let (hour, minute, second, milli) = now.to_hms_milli();
+    let moment = format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", now.date());
+    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    page.ok("delete", json!({ "key": b64("p/a"), "modRevision": written })).await;
+    let revision = page.create("other", "").await;
+    member.api().kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+
+    let mut revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
+    let plan = page.ok("revert/plan", revert.clone()).await;
+    assert_eq!(texts(&plan["steps"], "key"), ["p/a"]);
+    revert["plannedAt"] = written.into();
+    assert_eq!(page.refused("revert/apply", revert.clone()).await, "409 changed");
+    revert["plannedAt"] = plan["plannedAt"].clone();
+    assert_eq!(page.ok("revert/apply", revert).await["created"], 1);
+    assert_eq!(page.entry("p/a").await["value"], b64("precious"));
+    let unknown = json!({ "key": b64("p/a"), "moment": "teatime" });
+    assert_eq!(page.refused("backup/get", unknown).await, "400 invalid");
 }

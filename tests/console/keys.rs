@@ -3,8 +3,9 @@
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use super::all_ways;
 use super::browser::{b64, column, texts};
+use super::{Browser, all_ways};
+use crate::server::{Kind, Member};
 
 #[tokio::test]
 async fn keys_are_listed_found_and_measured() {
@@ -170,8 +171,8 @@ async fn watches_share_a_socket_and_end_with_it() {
 
 #[tokio::test]
 async fn wrong_requests_are_refused_with_their_reason() {
-    let member = crate::server::Member::start(crate::server::Kind::Memory).await;
-    let page = super::Browser::on_member(member.client_port);
+    let member = Member::start(Kind::Memory).await;
+    let page = Browser::on_member(member.client_port);
     for (route, body, reason) in [
         ("get", json!({}), "missing field `key`"),
         ("get", json!({ "key": "" }), "cannot be empty"),
@@ -193,7 +194,10 @@ async fn wrong_requests_are_refused_with_their_reason() {
         assert!(status == 400 && reply["message"].as_str().unwrap().contains(reason), "{reply}");
     }
     assert_eq!(page.refused("nothing", json!({})).await, "404 not_found");
-    assert_eq!(page.send("POST", "/console/api/put", vec![b' '; 5 << 20]).await.status, 413);
+    for page in [&page, &Browser::on_command(&[format!("--endpoints={}", member.client_url())])] {
+        let path = format!("{}api/put", page.base);
+        assert_eq!(page.send("POST", &path, vec![b' '; 5 << 20]).await.status, 413);
+    }
 
     let mut socket = page.socket().await.unwrap();
     for id in 0..32 {

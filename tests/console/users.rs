@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 
 use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
-use crate::deck::{Deck, client_config, shows};
+use crate::deck::{Deck, client_config, flag, shows};
 use crate::login::{Session, User, password, secure};
 use crate::pki::Leaf;
+use crate::process::wait_for;
 use crate::server::{Kind, Member, newer_subjects};
 
 const USERS: &[User] = &[("alice", &[(Type::Readwrite, "/a/", "/a0"), (Type::Read, "/r", "")])];
@@ -131,6 +132,37 @@ async fn a_login_gives_the_roles_of_its_user_and_no_more() {
             assert_eq!(names(&top, "addresses"), ["127.0.0.1"]);
         }
     }
+}
+
+#[tokio::test]
+async fn the_audit_log_names_the_visitor() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = dir.path().join("audit.log");
+    let member = Member::with_flags(Kind::Memory, &[&flag("audit-log", &log)]).await;
+    prepare(&member).await;
+    let page = Browser::on_member(member.client_port).logged_in("alice").await;
+    page.refused("get", json!({ "key": b64("/secret/1") })).await;
+    page.with("origin", "http://other.test").refused("session", json!({})).await;
+    let revision = page.create("/a/2", "").await;
+
+    let lines = wait_for("the write's line", || {
+        let text = std::fs::read_to_string(&log).unwrap();
+        let lines: Vec<Value> = text.lines().filter_map(|line| line.parse().ok()).collect();
+        let is_there =
+            lines.iter().any(|line| line["op"] == "KV.Txn" && line["revision"] == revision);
+        if is_there { Ok(lines) } else { Err(text) }
+    });
+    let visit = &lines[lines.len() - 4..];
+    let told: Vec<_> =
+        visit.iter().map(|line| json!([line["op"], line["result"], line["user"]])).collect();
+    let wanted = json!([
+        ["Auth.Authenticate", "ok", "alice"],
+        ["KV.Range", "denied", "alice"],
+        ["http.POST", "denied", null],
+        ["KV.Txn", "ok", "alice"],
+    ]);
+    assert_eq!(json!(told), wanted);
+    assert!(visit.iter().all(|line| line["address"].as_str().unwrap().starts_with("127.0.0.1:")));
 }
 
 /// A member that demands certificates. Its own names root, so any use of it would show.
