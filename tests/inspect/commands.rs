@@ -3,7 +3,7 @@
 use super::{User, both, start};
 use crate::rig::cluster::Options;
 use crate::rig::process::Program;
-use crate::scenario::with_own_cluster;
+use crate::scenario::{page, with_own_cluster};
 
 async fn check_texts(user: &User) {
     user.put(b"/app/config", b"a: 1\nb: 2").await;
@@ -129,5 +129,27 @@ fn wrong_arguments_are_named() {
         ] {
             user.fails(line, code, words);
         }
+    });
+}
+
+#[test]
+fn sizes_and_searches_run_in_the_member_and_are_charged_to_their_prefix() {
+    with_own_cluster(async {
+        let cluster = start(Program::Quorate, Options::calm()).await;
+        let user = User::of(&cluster);
+        // A transaction counts for its first key.
+        user.put_all(&[numbered("/a/", 1, 0), numbered("/b/", 10, 100_000)].concat(), 128).await;
+        let ranges = r#"grpc_server_started_total{grpc_method="Range""#;
+        let count = async || {
+            let page = page(&cluster, 0, "/metrics").await.1;
+            page.lines().find(|line| line.starts_with(ranges)).unwrap().to_owned()
+        };
+        let before = count().await;
+        assert_eq!(user.json("du /b/")["total"]["keys"], 10);
+        assert_eq!(user.ok("ls /b/ --search 7- --in values"), "/b/00007\n");
+        assert_eq!(count().await, before);
+        let top = user.json("top --limit 0");
+        let row = top[0]["prefixes"].as_array().unwrap().iter().find(|row| row["name"] == "/b/");
+        assert_eq!(row.unwrap()["bytes"].as_u64().unwrap() / 1_000_000, 2, "{top}");
     });
 }

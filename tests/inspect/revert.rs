@@ -201,3 +201,45 @@ fn a_revert_that_ends_early_tells_exactly_what_is_written() {
         assert_eq!(user.pairs().await, pairs);
     });
 }
+
+#[test]
+fn a_backup_brings_compacted_keys_back_also_into_another_cluster() {
+    with_own_cluster(async {
+        let [store, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let url = format!("file://{}", store.path().display());
+        let options = Options::calm().with(&[&format!("--backup-to={url}")]);
+        let cluster = start(Program::Quorate, options).await;
+        let (user, pairs) = (User::of(&cluster), numbered("/app/", 300, 10));
+        let from = format!("--from {url} --temp-dir {}", scratch.path().display());
+        let is_shipped = async |revision: i64| {
+            let line = format!("diff k {from} --rev {revision}");
+            for _ in 0..600 {
+                if user.command(&line).output().unwrap().status.success() {
+                    return true;
+                }
+                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            }
+            false
+        };
+        user.put(b"/other", b"").await;
+        let before = user.put_all(&pairs, 128).await;
+        assert!(is_shipped(before).await);
+        user.ok("del / --prefix");
+        user.ok(&format!("compaction {}", before + 1));
+        user.fails(&format!("revert /app/ --prefix --rev {before}"), 1, "only a backup");
+
+        let source = format!("/app/ --prefix {from} --rev {before}");
+        assert_eq!(user.json(&format!("diff {source}"))["deleted"], 300);
+        user.ok(&format!("revert {source} --yes"));
+        assert_eq!(user.pairs().await, pairs);
+        user.fails(&format!("revert k {from}"), 128, "either --at or --rev");
+
+        for other in both(Options::calm()).await {
+            let other = User::of(&other);
+            other.put(b"/app/00007", b"theirs").await;
+            assert!(other.ok(&format!("revert {source} --yes")).contains("299 created, 1 updated"));
+            assert_eq!(other.pairs().await, pairs);
+        }
+        assert_eq!(scratch.path().read_dir().unwrap().count(), 0);
+    });
+}
