@@ -128,6 +128,12 @@ pub struct MemberArgs {
     pub initial_advertise_peer_urls: String,
 }
 
+impl MemberArgs {
+    pub fn data_dir(&self) -> PathBuf {
+        self.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", self.name).into())
+    }
+}
+
 #[derive(Args, Debug)]
 pub struct HashkvArgs {
     /// Backup, database file or data directory

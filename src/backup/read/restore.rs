@@ -52,7 +52,28 @@ pub struct Restoration {
     pub v2_nodes: usize,
 }
 
+impl Restoration {
+    /// The first revision of the new cluster.
+    pub fn revision(&self) -> i64 {
+        self.point.revision.saturating_add_unsigned(self.bump)
+    }
+}
+
 impl Backup {
+    /// What a restore would make.
+    ///
+    /// # Errors
+    /// Those of [`Backup::replay`].
+    pub fn rehearse(
+        &self,
+        history: &Listed,
+        moment: Moment,
+        bump: Bump,
+        job: &Job<'_>,
+    ) -> Result<Restoration, BackupError> {
+        self.past(history, moment, job)?.replica.renew(bump)
+    }
+
     /// The engine of the member that has taken the snapshot for `moment`, if it has files.
     ///
     /// # Errors

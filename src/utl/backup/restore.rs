@@ -45,6 +45,12 @@ pub struct RestoreArgs {
     /// Write a file for `snapshot restore` and etcdutl, instead of a data directory
     #[arg(long, value_name = "FILE", conflicts_with_all = ["MemberArgs", "engine", "new_history"])]
     snapshot_file: Option<PathBuf>,
+    /// Replay the backup but make nothing, and print the flags that restore this very state
+    #[arg(long)]
+    dry_run: bool,
+    /// Succeed without a restore if the data directory has a member, as for an init container
+    #[arg(long)]
+    skip_existing: bool,
     /// Without effect, as a raised revision always marks those below as compacted
     #[arg(long, hide = true)]
     mark_compacted: bool,
@@ -56,17 +62,35 @@ pub fn run(
     job: &Job<'_>,
     progress: &TerminalProgress,
 ) -> Result<(), UtlError> {
+    let data_dir = args.member.data_dir();
+    if args.skip_existing && data_dir.join("member").exists() {
+        tell(format_args!("{} has a member, so nothing is restored", data_dir.display()));
+        return Ok(());
+    }
     let (began, moment) = (Instant::now(), args.moment.moment());
     let backup = args.backup.open(job)?;
     let history = backup.find(args.backup.history.as_ref(), moment, job)?;
     let safe = Bump::To(safe_revision(&backup.spans(), time::now()));
     let bump = args.bump_revision.map_or(safe, Bump::By);
-    let (mut new_history, mut commands) = (None, Vec::new());
+    let named = args.new_history.clone();
+    let new_history = named.unwrap_or_else(|| HistoryId::new(time::now(), random() as u32));
+    // With these, a restore makes the same state, however the backup has grown meanwhile.
+    let pinned = |done: Restoration| {
+        flag_words([
+            ("history", history.span.id.to_string()),
+            ("index", done.point.index.to_string()),
+            ("bump-revision", done.bump.to_string()),
+            ("new-history", new_history.to_string()),
+        ])
+    };
+    let mut commands = Vec::new();
     let (made, done) = match &args.snapshot_file {
+        _ if args.dry_run => {
+            ("restored nothing".to_owned(), backup.rehearse(history, moment, bump, job)?)
+        }
         Some(path) => {
             let done = backup.restore_file(history, moment, path, bump, job)?;
-            let revision = done.point.revision + done.bump as i64;
-            (format!("wrote {}, revision {revision}", path.display()), done)
+            (format!("wrote {}, revision {}", path.display(), done.revision()), done)
         }
         None => {
             let engine = match &args.engine {
@@ -78,14 +102,12 @@ pub fn run(
             let source = source.unwrap_or_else(|| from.to_string().into());
             let plan =
                 member_plan(source, &args.member, crate::engine(engine, &args.engine_options)?)?;
-            let named = args.new_history.clone();
-            let id = named.unwrap_or_else(|| HistoryId::new(time::now(), random() as u32));
-            let renewal = Renewal { bump, history: new_history.insert(id).clone() };
+            let renewal = Renewal { bump, history: new_history.clone() };
             let (restored, done) = backup.restore(history, moment, &plan, &renewal, job)?;
             if args.new_history.is_none() {
                 let others = restored.members.iter().filter(|it| it.id != restored.member.0);
-                let command = |member| command(args, &plan, member, history, &renewal, done);
-                commands = others.map(command).collect();
+                commands =
+                    others.map(|member| command(args, &plan, member, pinned(done))).collect();
             }
             (restored.to_string(), done)
         }
@@ -103,14 +125,18 @@ pub fn run(
             "history": id,
             "point": point_json(point),
             "bump_revision": bump,
-            "revision": point.revision + bump as i64,
-            "new_history": new_history,
+            "revision": done.revision(),
+            "new_history": args.snapshot_file.is_none().then_some(&new_history),
             "keys": keys,
             "leases": leases,
             "v2_nodes": v2_nodes,
+            "flags": pinned(done),
             "commands": commands,
         });
         return print(&format!("{result}\n"));
+    }
+    if args.dry_run {
+        return print(&shell_line(&pinned(done)));
     }
     if !commands.is_empty() {
         tell(
@@ -146,14 +172,12 @@ fn notes(
     notes.into_iter().filter_map(|(applies, note)| applies.then_some(note))
 }
 
-/// The words that restore `member` to the same state, however the backup has grown meanwhile.
+/// The words that restore `member` to the state that `pinned` names.
 fn command(
     args: &RestoreArgs,
     plan: &Plan,
     member: &MemberRecord,
-    history: &Listed,
-    renewal: &Renewal,
-    done: Restoration,
+    pinned: Vec<String>,
 ) -> Vec<String> {
     // A path is often named after its member. Otherwise each machine has the same.
     let own = &args.member.name;
@@ -169,10 +193,6 @@ fn command(
     flags
         .extend(args.backup.private_key.iter().map(|it| ("private-key", it.display().to_string())));
     flags.extend([
-        ("history", history.span.id.to_string()),
-        ("index", done.point.index.to_string()),
-        ("bump-revision", done.bump.to_string()),
-        ("new-history", renewal.history.to_string()),
         ("engine", plan.engine.name().to_owned()),
         ("engine-options", args.engine_options.clone()),
         ("initial-cluster", args.member.initial_cluster.clone()),
@@ -183,8 +203,12 @@ fn command(
     ]);
     flags.extend(plan.wal_dir.iter().map(|dir| ("wal-dir", path(dir))));
     flags.retain(|(name, value)| !value.is_empty() || *name != "engine-options");
-    let flags = flags.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]);
-    ["quorate", "utl", "backup", "restore"].map(str::to_owned).into_iter().chain(flags).collect()
+    let program = ["quorate", "utl", "backup", "restore"].map(str::to_owned).into();
+    [program, pinned, flag_words(flags)].concat()
+}
+
+fn flag_words(flags: impl IntoIterator<Item = (&'static str, String)>) -> Vec<String> {
+    flags.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]).collect()
 }
 
 /// A line that a POSIX shell splits into these words.

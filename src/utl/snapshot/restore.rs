@@ -52,7 +52,7 @@ pub fn member_plan(
         skip_hash_check: false,
         member: own(&members, &args.name),
         members,
-        data_dir: args.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", args.name).into()),
+        data_dir: args.data_dir(),
         wal_dir: args.wal_dir.clone(),
         bump_revision: 0,
         engine,
