@@ -279,6 +279,52 @@ fn mtls_and_signed_tokens_reach_the_member() {
 }
 
 #[test]
+fn the_backup_reaches_the_members_and_a_restore_goes_before_them() {
+    needs::require!(Program("helm"));
+    let plain = Release::of(json!({}));
+    assert!(plain.variable("QUORATE_BACKUP_TO").is_null());
+    assert!(plain.pod()["spec"]["initContainers"].is_null());
+
+    let to = "s3://backups/prod?region=eu-west-1&profile=a";
+    let flags = "--history 20261224-170000-1a2b3c4d --index 9  --bump-revision 1000000000\n";
+    let restore = json!({"flags": flags, "privateKeySecret": "key"});
+    let backup = json!({"to": to, "retention": 0, "existingSecret": "s3", "restore": restore});
+    let release = Release::of(json!({ "backup": backup }));
+    assert_eq!(release.variable("QUORATE_BACKUP_TO")["value"], to);
+    assert_eq!(release.variable("QUORATE_BACKUP_RETENTION")["value"], "0");
+    let restore = &release.pod()["spec"]["initContainers"][0];
+    for container in [release.container(), restore] {
+        assert_eq!(container["envFrom"], json!([{"secretRef": {"name": "s3"}}]));
+    }
+    let words = ["command", "args"].map(|part| restore[part].as_array().unwrap().clone()).concat();
+    let words: Vec<&str> = words.iter().map(|word| word.as_str().unwrap()).collect();
+    quorate::utl::command().try_get_matches_from(&words[1..]).unwrap();
+    for (flag, variable) in [
+        ("initial-cluster", "ETCD_INITIAL_CLUSTER"),
+        ("initial-advertise-peer-urls", "ETCD_INITIAL_ADVERTISE_PEER_URLS"),
+        ("data-dir", "ETCD_DATA_DIR"),
+    ] {
+        let value = release.variable(variable)["value"].as_str().unwrap();
+        assert!(words.contains(&&*format!("--{flag}={value}")), "{flag} in {words:?}");
+    }
+    // Only the restore sees the private key.
+    assert!(!release.container().to_string().contains("backup-key"));
+
+    let shared = Release::set("backup.to=file:///backup/prod,backup.existingClaim=nfs");
+    assert_eq!(shared.pod()["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"], "nfs");
+    for (backup, named) in [
+        (json!({"to": "file:///backup/prod"}), "backup.to:"),
+        (json!({"to": "file:///var/lib/quorate/backup"}), "backup.to:"),
+        (json!({"publicKey": "key"}), "needs backup.to"),
+        (json!({"to": to, "publickey": "key"}), "backup.publickey:"),
+        (json!({"to": to, "restore": {"flags": "--revision 5"}}), "backup.restore.flags:"),
+    ] {
+        let error = Release::render(&json!({ "backup": backup }), &[]).err().unwrap();
+        assert!(error.contains(named), "{error}");
+    }
+}
+
+#[test]
 fn the_initial_state_changes_without_a_rolling_update() {
     needs::require!(Program("helm"));
     let (new, existing) = (Release::of(json!({})), Release::set("initialClusterState=existing"));

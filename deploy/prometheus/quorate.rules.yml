@@ -166,6 +166,30 @@ groups:
       summary: "{{ $labels.instance }} cannot keep up its audit log."
       description: "The disk of the audit log hangs or is full, or was in the last 15 minutes. The member drops lines, or with --audit-log-strict refuses requests."
       runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateauditlogfails
+  - alert: QuorateBackupBehind
+    # A follower learns of a segment a few seconds late. With a --backup-interval above 15s, raise the bound.
+    expr: quorate_backup_unshipped_age_seconds > 15
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "The backup lacks writes of {{ $labels.instance }}."
+      description: "The loss of the cluster would lose the writes of the last {{ $value | humanizeDuration }}."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebackupbehind
+  - alert: QuorateBackupGap
+    expr: increase(quorate_backup_gaps_total[1h]) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "The backup of {{ $labels.instance }} has a gap."
+      description: "The backup had to begin again with a snapshot. quorate utl backup list shows the time that cannot be restored."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebackupgap
+  - alert: QuorateBackupFails
+    expr: increase(quorate_backup_failures_total[5m]) > 0
+    for: 30m
+    labels: {severity: warning}
+    annotations:
+      summary: "The backup of {{ $labels.instance }} fails again and again."
+      description: "Requests to the store or snapshots have failed for 30 minutes. Restores may get slow, and the store may fill."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebackupfails
   - alert: QuorateCertificateExpires
     expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
     for: 1h

@@ -40,6 +40,9 @@ tests:
   - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="audit hangs"}', values: '0x55 3310x10'}
   - {series: 'quorate_audit_lines_dropped_total{instance="audit drops"}', values: '0x50 9x10'}
   - {series: 'quorate_audit_requests_refused_total{instance="audit refuses"}', values: '0x50 9x10'}
+  - {series: 'quorate_backup_unshipped_age_seconds{instance="store away"}', values: '0x50 30+60x10'}
+  - {series: 'quorate_backup_gaps_total{instance="backup gap"}', values: '0x50 1x10'}
+  - {series: 'quorate_backup_failures_total{instance="no deletes"}', values: '0+2x60'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="old certificate", side="peer", use="server"}', values: '500000x70'}
   - {series: 'quorate_tls_files_unusable{instance="bad file", side="client", file="certificate"}', values: '_x50 1x10'}
   - {series: 'quorate_repair_in_progress{instance="waits"}', values: '0x40 1x30'}
@@ -74,6 +77,9 @@ tests:
     - {labels: '{alertname="QuorateAuditLogFails", instance="audit hangs"}', value: 1}
     - {labels: '{alertname="QuorateAuditLogFails", instance="audit drops"}', value: 1}
     - {labels: '{alertname="QuorateAuditLogFails", instance="audit refuses"}', value: 1}
+    - {labels: '{alertname="QuorateBackupBehind", instance="store away"}', value: 1}
+    - {labels: '{alertname="QuorateBackupGap", instance="backup gap"}', value: 1}
+    - {labels: '{alertname="QuorateBackupFails", instance="no deletes"}', value: 1}
     - {labels: '{alertname="QuorateCertificateExpires", instance="old certificate"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead", instance="bad file"}', value: 1}
 
@@ -109,6 +115,10 @@ tests:
   - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="4.096"}', values: '0x600 200x839'}
   - {series: 'quorate_admission_wait_seconds_bucket{instance="well", queue="replies", le="+Inf"}', values: '0x600 200x839'}
   - {series: 'quorate_connections_closed_for_room_total{instance="well"}', values: '0x1440'}
+  # The store of the backup is away for half a minute.
+  - {series: 'quorate_backup_unshipped_age_seconds{instance="well"}', values: '3x99 30 3x1339'}
+  - {series: 'quorate_backup_failures_total{instance="well"}', values: '0x99 20x1340'}
+  - {series: 'quorate_backup_gaps_total{instance="well"}', values: '0x1440'}
   # A scrape meets a write of the audit log.
   - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999 0x1339'}
   - {series: 'quorate_audit_lines_dropped_total{instance="well"}', values: '0x1440'}
@@ -128,3 +138,5 @@ tests:
     - {labels: '{alertname="QuorateWatchBacklog"}', value: 1}
     - {labels: '{alertname="QuorateRequestsWait"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead"}', value: 1}
+    - {labels: '{alertname="QuorateBackupBehind"}', value: 1}
+    - {labels: '{alertname="QuorateBackupFails"}', value: 1}

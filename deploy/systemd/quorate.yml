@@ -11,3 +11,6 @@ advertise-client-urls: http://127.0.0.1:2379
 listen-peer-urls: http://127.0.0.1:2380
 initial-advertise-peer-urls: http://127.0.0.1:2380
 initial-cluster: m1=http://127.0.0.1:2380
+
+# Continuous backup: see /usr/share/doc/quorate/docs/backup.md. The credentials go into /etc/quorate/s3.env.
+# backup-to: s3://BUCKET/PREFIX?region=REGION

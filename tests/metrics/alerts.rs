@@ -52,6 +52,8 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("etcd-hangs", &["QuorateLogDiskHangs"]),
     ("etcd-clients", &["QuorateWatchBacklog", "QuorateConnectionsClosed"]),
     ("etcd-audit", &["QuorateAuditLogFails"]),
+    ("etcd-no-store", &["QuorateBackupBehind", "QuorateBackupFails"]),
+    ("etcd-gap", &["QuorateBackupGap"]),
     ("etcd-tls", &["QuorateCertificateExpires", "QuorateTlsFilesNotRead"]),
     (
         "etcd-down",
@@ -378,6 +380,9 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         for _ in 0..20 {
             audit.client(0).put(&"\0".repeat(1000), "").await.unwrap();
         }
+        let to = |path: &str| format!("--backup-to=file://{}", dir.path().join(path).display());
+        let no_store = member(&[&to("unmounted/backup")]).await;
+        let gap = member(&[&to("backup"), "--backup-interval=10ms"]).await;
 
         let jobs = BTreeMap::from([
             (HEALTHY, healthy.client_ports()),
@@ -390,6 +395,8 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             ("etcd-hangs", hangs.client_ports()),
             ("etcd-clients", clients.client_ports()),
             ("etcd-audit", audit.client_ports()),
+            ("etcd-no-store", no_store.client_ports()),
+            ("etcd-gap", gap.client_ports()),
             ("etcd-tls", vec![metrics.port()]),
             ("etcd-down", down.client_ports()),
         ]);
@@ -398,6 +405,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             tokio::task::spawn_local(write(healthy.client(node)));
         }
 
+        tokio::task::spawn_local(lose_backup(gap.client(0), dir.path().join("backup")));
         spoil(&certificate.cert, tls.client, metrics).await;
         disk.fail(0, "walBeforeSync", "sleep(700)").await;
         disk.fail(0, "afterCommit", "sleep(700)").await;
@@ -442,6 +450,18 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         let fired = prometheus.ask(&query).unwrap();
         assert!(fired.is_empty(), "healthy members have alerts: {fired:?}");
     });
+}
+
+/// Deletes the backup of a member that is written to, again and again.
+async fn lose_backup(client: Client, store: PathBuf) {
+    loop {
+        // The member may be adding an object.
+        fs::remove_dir_all(&store).ok();
+        for _ in 0..5 {
+            client.put("written", "").await.ok();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
 }
 
 /// A program that runs `first`, and then the binary under test in its place.

@@ -1,5 +1,5 @@
 # Where a value has the name of a value in Bitnami's chart for etcd, it also has the same meaning. Defaults may differ.
-# The chart fails on the values in files/unsupported.yaml and on unknown ones below `auth`. It ignores other unknown values.
+# The chart fails on the values in files/unsupported.yaml and on unknown ones below `auth` and `backup`. It ignores other unknown values.
 #
 # Templates such as {{ .Release.Name }} are rendered in extraEnvVars, resources, the names of secrets, the labels and
 # annotations of pods, service and volumes, and the values that place pods on machines.
@@ -91,6 +91,28 @@ auth:
       filename: jwt-token.pem
     signMethod: RS256
     ttl: 10m
+
+# Continuous backup: see docs/backup.md.
+backup:
+  # s3://BUCKET/PREFIX?region=REGION, or file:///backup/NAME with existingClaim. Empty: no backup.
+  to: ""
+  # Empty: 500ms and 7d.
+  interval: ""
+  retention: ""
+  # From `quorate utl backup keygen`. Empty: no encryption.
+  publicKey: ""
+  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # The account of the pods, if `to` has cloud-role=true.
+  serviceAccountName: ""
+  # A ReadWriteMany claim, which all members mount at /backup.
+  existingClaim: ""
+  # After the loss of all volumes: each member whose volume is empty is restored from `to`. Remove this afterwards.
+  restore:
+    # The flags that `quorate utl backup restore --dry-run` prints.
+    flags: ""
+    # A secret with the private key of an encrypted backup, under the name `key`.
+    privateKeySecret: ""
 
 containerPorts:
   client: 2379

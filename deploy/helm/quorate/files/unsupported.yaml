@@ -41,7 +41,7 @@
     - serviceAccount.annotations
     - serviceAccount.automountServiceAccountToken
     - automountServiceAccountToken
-  advice: the pods run under the account `default`, without its token
+  advice: the pods run under the account `default`, without its token; for a cloud role, see backup.serviceAccountName
 - set: [runtimeClassName, sidecars, initContainers, extraVolumes, extraVolumeMounts, extraVolumeClaimTemplates, extraDeploy]
   advice: add it with a post-renderer
 - set: [commonLabels, commonAnnotations]
@@ -50,5 +50,7 @@
   advice: use `helm --namespace`
 - set: [metrics.podMonitor.tlsConfig]
   advice: the metrics port has no TLS
-- set: [disasterRecovery.enabled, startFromSnapshot.enabled, defrag.enabled]
-  advice: run `etcdctl snapshot save`, `etcdutl snapshot restore` or `etcdctl defrag` in a job of your own
+- set: [disasterRecovery.enabled]
+  advice: set backup.to, for a continuous backup
+- set: [startFromSnapshot.enabled, defrag.enabled]
+  advice: run `etcdutl snapshot restore` or `etcdctl defrag` in a job of your own

@@ -25,11 +25,15 @@
 {{- end -}}
 
 {{- $auth := .Values.auth -}}
+{{- $backup := .Values.backup | default dict -}}
+{{- $restore := $backup.restore | default dict -}}
 {{- $unknown := dict
   "auth" (omit $auth "client" "peer" "token" "rbac")
   "auth.rbac" (omit ($auth.rbac | default dict) "create" "enabled" "rootPassword" "existingSecret" "existingSecretPasswordKey" "allowNoneAuthentication")
   "auth.token" (omit $auth.token "enabled" "type" "privateKey" "signMethod" "ttl")
-  "auth.token.privateKey" (omit $auth.token.privateKey "existingSecret" "filename") -}}
+  "auth.token.privateKey" (omit $auth.token.privateKey "existingSecret" "filename")
+  "backup" (omit $backup "to" "interval" "retention" "publicKey" "existingSecret" "serviceAccountName" "existingClaim" "restore")
+  "backup.restore" (omit $restore "flags" "privateKeySecret") -}}
 {{- range $side, $tls := pick $auth "client" "peer" -}}
   {{- $rest := omit $tls "secureTransport" "useAutoTLS" "existingSecret" "enableAuthentication" "certFilename" "certKeyFilename" "caFilename" -}}
   {{- $_ := set $unknown (print "auth." $side) $rest -}}
@@ -43,6 +47,17 @@
   {{- range $key, $_ := $rest -}}
     {{- $faults = append $faults (printf "%s.%s: there is no such value, see values.yaml" $section $key) -}}
   {{- end -}}
+{{- end -}}
+
+{{- $to := $backup.to | default "" -}}
+{{- if and (not $to) (or $backup.publicKey $backup.existingSecret $backup.existingClaim $restore.flags) -}}
+  {{- $faults = append $faults "backup: it needs backup.to" -}}
+{{- end -}}
+{{- if ne (hasPrefix "file:///backup" $to) (not (empty $backup.existingClaim)) | or (and $to (not (regexMatch "^(s3://|file:///backup(/|$))" $to))) -}}
+  {{- $faults = append $faults "backup.to: it is s3://BUCKET/PREFIX, or file:///backup/NAME with backup.existingClaim" -}}
+{{- end -}}
+{{- if and $restore.flags (not (and (contains "--history" $restore.flags) (contains "--bump-revision" $restore.flags))) -}}
+  {{- $faults = append $faults "backup.restore.flags: all members need the same state. Take the flags from `quorate utl backup restore --dry-run`" -}}
 {{- end -}}
 
 {{- $token := $auth.token -}}

@@ -10,6 +10,12 @@
 {{- range until (int .Values.replicaCount) }}
 {{- $members = append $members (printf "%s-%d=%s://%s-%d.%s:%d" $fullname . $peer $fullname . $domain (int $.Values.containerPorts.peer)) }}
 {{- end }}
+{{- /* An upgrade with --reuse-values may lack them. */}}
+{{- $backup := .Values.backup | default dict }}
+{{- $restore := $backup.restore | default dict }}
+{{- $image := printf "%s%s" $repository (ternary (print "@" .Values.image.digest) (print ":" (.Values.image.tag | default .Chart.AppVersion)) (not (empty .Values.image.digest))) }}
+{{- $pullPolicy := .Values.image.pullPolicy | default (ternary "Never" "IfNotPresent" (eq $repository "quorate")) }}
+{{- $peerUrl := printf "%s://$(ETCD_NAME).%s:%d" $peer $domain (int .Values.containerPorts.peer) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -34,7 +40,7 @@ spec:
       {{- end }}
     spec:
       # Without a name here, Kubernetes keeps the account of a release that is taken over, which Helm deletes.
-      serviceAccountName: default
+      serviceAccountName: {{ $backup.serviceAccountName | default "default" }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
@@ -71,10 +77,49 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "quorate.selector" . | nindent 20 }}
         {{- end }}
+      {{- with $restore.flags }}
+      initContainers:
+        - name: restore
+          image: {{ $image | quote }}
+          imagePullPolicy: {{ $pullPolicy }}
+          command: [quorate, utl, backup, restore, --skip-existing]
+          args:
+            - {{ print "--from=" $backup.to | quote }}
+            - --data-dir=/var/lib/quorate/data
+            - --name=$(ETCD_NAME)
+            - --initial-advertise-peer-urls={{ $peerUrl }}
+            - --initial-cluster={{ join "," $members }}
+            - {{ print "--initial-cluster-token=" $.Values.initialClusterToken | quote }}
+            {{- if $restore.privateKeySecret }}
+            - --private-key=/etc/quorate/backup/key
+            {{- end }}
+            {{- range regexSplit "\\s+" (trim .) -1 }}
+            - {{ quote . }}
+            {{- end }}
+          {{- with include "quorate.securityContext" (list $ $.Values.containerSecurityContext) }}
+          securityContext: {{- . | nindent 12 }}
+          {{- end }}
+          env:
+            - name: ETCD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          {{- with $backup.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ tpl . $ }}}
+          {{- end }}
+          resources: {{- include "quorate.render" (list $ $.Values.resources) | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/quorate}
+            {{- if $backup.existingClaim }}
+            - {name: backup, mountPath: /backup, readOnly: true}
+            {{- end }}
+            {{- if $restore.privateKeySecret }}
+            - {name: backup-key, mountPath: /etc/quorate/backup, readOnly: true}
+            {{- end }}
+      {{- end }}
       containers:
         - name: etcd
-          image: "{{ $repository }}{{ with .Values.image.digest }}@{{ . }}{{ else }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ end }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy | default (ternary "Never" "IfNotPresent" (eq $repository "quorate")) }}
+          image: {{ $image | quote }}
+          imagePullPolicy: {{ $pullPolicy }}
           command: [quorate]
           {{- with include "quorate.securityContext" (list . .Values.containerSecurityContext) }}
           securityContext: {{- . | nindent 12 }}
@@ -98,7 +143,7 @@ spec:
             - name: ETCD_LISTEN_PEER_URLS
               value: {{ printf "%s://0.0.0.0:%d" $peer (int .Values.containerPorts.peer) }}
             - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
-              value: {{ printf "%s://$(ETCD_NAME).%s:%d" $peer $domain (int .Values.containerPorts.peer) }}
+              value: {{ $peerUrl }}
             - name: ETCD_LISTEN_METRICS_URLS
               value: {{ printf "http://0.0.0.0:%d" (int .Values.containerPorts.metrics) }}
             - name: ETCD_INITIAL_CLUSTER
@@ -130,9 +175,20 @@ spec:
               value: {{ printf "jwt,priv-key=/etc/quorate/token/%s,sign-method=%s,ttl=%s" .privateKey.filename .signMethod .ttl }}
             {{- end }}
             {{- end }}
+            {{- range $name, $value := dict "TO" $backup.to "INTERVAL" $backup.interval "RETENTION" $backup.retention "PUBLIC_KEY" $backup.publicKey }}
+            {{- /* A retention of 0 is a value. */}}
+            {{- if not (has (toString $value) (list "" "<nil>")) }}
+            - name: QUORATE_BACKUP_{{ $name }}
+              value: {{ toString $value | quote }}
+            {{- end }}
+            {{- end }}
             {{- with .Values.extraEnvVars }}
             {{- include "quorate.render" (list $ .) | nindent 12 }}
             {{- end }}
+          {{- with $backup.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ tpl . $ }}}
+          {{- end }}
           ports:
             - {name: client, containerPort: {{ .Values.containerPorts.client }}}
             - {name: peer, containerPort: {{ .Values.containerPorts.peer }}}
@@ -164,7 +220,20 @@ spec:
             {{- if $jwt }}
             - {name: token-key, mountPath: /etc/quorate/token, readOnly: true}
             {{- end }}
+            {{- if $backup.existingClaim }}
+            - {name: backup, mountPath: /backup}
+            {{- end }}
       volumes:
+        {{- with $backup.existingClaim }}
+        - name: backup
+          persistentVolumeClaim: {claimName: {{ tpl . $ }}}
+        {{- end }}
+        {{- if and $restore.flags $restore.privateKeySecret }}
+        - name: backup-key
+          secret:
+            secretName: {{ tpl $restore.privateKeySecret . }}
+            defaultMode: 0400
+        {{- end }}
         {{- if not .Values.persistence.enabled }}
         - name: data
           emptyDir: {}
