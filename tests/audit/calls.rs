@@ -7,9 +7,10 @@ use quorate::metrics::{CallType, Method};
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_proto::quoratepb::inspect_client::InspectClient;
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3lockpb::lock_client::LockClient;
-use quorate_proto::{v3electionpb, v3lockpb};
+use quorate_proto::{quoratepb, v3electionpb, v3lockpb};
 use serde_json::json;
 use tonic::metadata::MetadataMap;
 
@@ -65,6 +66,8 @@ async fn reads_get_a_line_only_by_the_setting() {
         api.txn(vec![], vec![op::range(get("c"))], vec![]).await.unwrap();
         let create = pb::WatchCreateRequest { key: "d".into(), ..Default::default() };
         api.watching().created(create).await;
+        let versions = quoratepb::VersionsRequest { key: "e".into(), ..Default::default() };
+        InspectClient::new(api.channel.clone()).versions(versions).await.unwrap();
         let id = api.grant(60, 0).await.unwrap().id;
         let renewals = stream::iter([pb::LeaseKeepAliveRequest { id }]);
         api.lease.lease_keep_alive(renewals).await.unwrap().into_inner().next().await;
@@ -77,11 +80,12 @@ async fn reads_get_a_line_only_by_the_setting() {
         for (op, key) in [
             ("KV.Range", json!({"op": "get", "key": "a", "range_end": "b"})),
             ("KV.Txn", json!({"op": "get", "key": "c"})),
+            ("Inspect.Versions", json!({"op": "get", "key": "e"})),
             ("Watch.Watch", json!({"op": "watch", "key": "d"})),
         ] {
             assert_eq!(log.count(json!({"op": op, "result": "ok", "keys": [key]})), lines, "{op}");
         }
-        assert_eq!(log.lines().len(), 2 + 3 * lines);
+        assert_eq!(log.lines().len(), 2 + 4 * lines);
     }
 }
 

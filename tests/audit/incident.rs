@@ -1,5 +1,7 @@
 //! A prefix is deleted by mistake, on a cluster with mTLS and users.
 
+use std::process::Command;
+
 use quorate_proto::authpb::permission::Type;
 use serde_json::json;
 use tonic::transport::Endpoint;
@@ -15,9 +17,10 @@ use crate::server::{Api, op};
 use crate::tls::etcdctl::etcdctl;
 
 const KEYS: usize = 10_000;
+const PATIENT: [&str; 2] = ["--command-timeout=60s", "--dial-timeout=60s"];
 
 #[test]
-fn the_log_says_who_deleted_a_prefix_and_at_which_revision() {
+fn the_log_says_who_deleted_a_prefix_and_which_revision_brings_it_back() {
     needs::require!(Etcd34);
     run(async {
         let (deck, logs) = (Deck::new(), [(); 3].map(|()| Log::new()));
@@ -41,7 +44,7 @@ fn the_log_says_who_deleted_a_prefix_and_at_which_revision() {
         let as_user = |user: &str| {
             [shows(&deck.ca, &laptop), vec![format!("--user={user}:{}", password(user))]].concat()
         };
-        let delete = ["--command-timeout=60s", "--dial-timeout=60s", "del", "--prefix", "/app/"];
+        let delete = [&PATIENT[..], &["del", "--prefix", "/app/"]].concat();
         assert_eq!(etcdctl(&url, &as_user("bob"), &delete).code, 1);
         let deleted = etcdctl(&url, &as_user("alice"), &delete);
         assert_eq!(deleted.out, format!("{KEYS}\n"), "{deleted:?}");
@@ -59,12 +62,14 @@ fn the_log_says_who_deleted_a_prefix_and_at_which_revision() {
             assert_eq!(other.count(json!({"op": "KV.DeleteRange"})), 0);
         }
 
-        let count_at = |revision: i64| {
-            let at = format!("--rev={revision}");
-            let get = [delete[0], delete[1], "get", "--prefix", "/app/", "--keys-only", &at];
-            etcdctl(&url, &as_user("alice"), &get).out.matches("/app/").count()
-        };
-        let revision = line["revision"].as_i64().unwrap();
-        assert_eq!([count_at(revision - 1), count_at(revision)], [KEYS, 0]);
+        let before = format!("--rev={}", line["revision"].as_i64().unwrap() - 1);
+        let mut revert = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        revert.env_clear().args(["ctl", "--endpoints", &url]).args(PATIENT).args(as_user("alice"));
+        let reverted =
+            revert.args(["revert", "/app/", "--prefix", &before, "--yes"]).output().unwrap();
+        assert!(reverted.status.success(), "{}", String::from_utf8_lossy(&reverted.stderr));
+        let get = [&PATIENT[..], &["get", "--prefix", "/app/"]].concat();
+        assert_eq!(etcdctl(&url, &as_user("alice"), &get).out.matches("precious").count(), KEYS);
+        log.expect(json!({"op": "KV.Txn", "result": "ok", "user": "alice"}));
     });
 }

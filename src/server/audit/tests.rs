@@ -225,7 +225,8 @@ fn any_key_and_name_come_back_from_one_printable_line() {
         record.finish(Outcome::Ok);
         let text = rig.text();
         let text = text.strip_suffix('\n').unwrap();
-        prop_assert!(!text.contains(|c: char| c.is_control() || "\u{2028}\u{202e}".contains(c)));
+        let is_harmful = |c: char| c.is_control() || "\u{2028}\u{202e}".contains(c);
+        prop_assert!(!text.contains(is_harmful));
         let line: Value = serde_json::from_str(text).unwrap();
         let shown = match (line["keys"][0]["key"].as_str(), line["keys"][0]["key_base64"].as_str())
         {

@@ -5,7 +5,7 @@ use std::any::Any;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::{v3electionpb as election, v3lockpb as lock};
+use quorate_proto::{quoratepb, v3electionpb as election, v3lockpb as lock};
 
 use crate::access::Access;
 use crate::api::grpc::range_stream::ChunkedRange;
@@ -42,6 +42,7 @@ pub(super) fn of_request(access: &Access, request: &dyn Any) -> Subject {
             }
         },
         else {
+            of_inspection(it, request);
             of_locks(it, request);
             of_users(it, request);
             of_cluster(it, request);
@@ -80,6 +81,21 @@ fn txn(request: &pb::TxnRequest) -> Op {
         success: request.success.iter().map(op).collect(),
         failure: request.failure.iter().map(op).collect(),
     })
+}
+
+/// The text of a search may be a part of a value.
+fn of_inspection(it: &mut Subject, request: &dyn Any) {
+    let of_span = |span: &Option<quoratepb::Span>| {
+        span.as_ref().map(|span| KeyOp::new(Action::Get, &span.key, &span.range_end))
+    };
+    let read = by_type! { request,
+        quoratepb::ScopeRequest => |request| of_span(&request.span),
+        quoratepb::ListRequest => |request| of_span(&request.span),
+        quoratepb::SizesRequest => |request| of_span(&request.span),
+        quoratepb::VersionsRequest => |request| Some(KeyOp::new(Action::Get, &request.key, b"")),
+        else None
+    };
+    it.ops.extend(read.map(Op::Key));
 }
 
 fn of_locks(it: &mut Subject, request: &dyn Any) {
