@@ -1,6 +1,6 @@
 //! What the commands print.
 
-use super::{User, both, start};
+use super::{User, both, numbered, start};
 use crate::rig::cluster::Options;
 use crate::rig::process::Program;
 use crate::scenario::{page, with_own_cluster};
