@@ -134,10 +134,19 @@ impl History<'_> {
     }
 
     pub async fn head(self, origin: &Origin) -> Result<Head, BackupError> {
-        match self.newest_segment().await? {
-            Some(name) => Ok(self.last_segment(name).await?.head),
-            None => Ok(origin.start),
+        let mut newest = self.newest_segment().await?;
+        while let Some(name) = newest {
+            let read = self.last_segment(name).await;
+            if matches!(&read, Err(BackupError::Object(bad)) if bad.flaw == Flaw::Missing) {
+                // Others may have followed it since the listing, and it was merged.
+                newest = self.newest_segment().await?;
+                if newest > Some(name) {
+                    continue;
+                }
+            }
+            return Ok(read?.head);
         }
+        Ok(origin.start)
     }
 
     /// What the history holds, as far as its objects are sound. `None` if nothing tells.

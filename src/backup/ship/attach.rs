@@ -33,6 +33,8 @@ pub(super) struct Candidate {
     pub id: HistoryId,
     pub origin: Origin,
     pub head: Head,
+    /// Before the request that has shown `head`.
+    asked: Instant,
 }
 
 impl Shipper {
@@ -55,8 +57,9 @@ impl Shipper {
         let Some(origin) = origin.filter(|origin| origin.cluster == self.options.cluster) else {
             return Ok(None);
         };
+        let asked = Instant::now();
         let head = if_sound(self.history(&id).head(&origin).await)?;
-        Ok(head.map(|head| Candidate { id, origin, head }))
+        Ok(head.map(|head| Candidate { id, origin, head, asked }))
     }
 
     pub(super) async fn candidates(&self) -> Result<Vec<Candidate>, BackupError> {
@@ -79,7 +82,7 @@ impl Shipper {
     }
 
     async fn attach(&self, to: &Candidate) -> Result<(), BackupError> {
-        let Candidate { id, origin, head } = to;
+        let Candidate { id, origin, head, asked } = to;
         let before = self.attached().filter(|attached| attached.id == *id);
         let snapshot = match before.as_ref().and_then(|attached| attached.snapshot) {
             Some(snapshot) => Some(snapshot),
@@ -92,7 +95,7 @@ impl Shipper {
             self.source.forget_restore();
             tracing::info!(history = %id, revision = head.revision, "found this cluster's backup");
         }
-        let confirmed = Some(Instant::now());
+        let confirmed = Some(*asked);
         self.attached.replace(Some(Attached { id: id.clone(), head: *head, snapshot, confirmed }));
         self.update(|_| ());
         Ok(())
@@ -188,6 +191,7 @@ impl Shipper {
         let head = self.tap.backlog().newest();
         let origin = Origin { cluster: self.options.cluster, cause, parent, start: head };
         let object = self.encoder(&id).header(Content::Origin(origin.clone()));
+        let asked = Instant::now();
         if !self.create(&*self.store, &id, Name::Origin, object).await? {
             return Ok(false);
         }
@@ -207,7 +211,7 @@ impl Shipper {
                 "another cluster has continued this cluster's backup, so it begins again; give each its own --backup-to"
             ),
         }
-        self.attach(&Candidate { id, origin, head }).await?;
+        self.attach(&Candidate { id, origin, head, asked }).await?;
         Ok(true)
     }
 

@@ -59,7 +59,7 @@ impl Shipper {
         drop((entries, payload));
 
         // If the reply is lost, the next try finds the name taken, and reads what has arrived.
-        let name = LogName::segment(before.entry.index + 1);
+        let (name, asked) = (LogName::segment(before.entry.index + 1), Instant::now());
         if !self.create(&*self.store, id, Name::Log(name), object).await? {
             self.update(|attached| attached.confirmed = None);
             let winner = if_sound(self.history(id).last_segment(name).await)?;
@@ -69,20 +69,15 @@ impl Shipper {
             });
         }
         // During a pause, others may have shipped and merged so much that the name was free again.
-        let is_recent = attached.confirmed.is_some_and(|at| at.elapsed() < self.trusted_pause());
+        let is_recent = attached.confirmed.is_some_and(|at| at.elapsed() < self.merge_interval());
         if !is_recent {
             self.update(|attached| attached.confirmed = None);
             if self.history(id).newest_segment().await? != Some(name) {
                 return Ok(Shipped::Part);
             }
         }
-        self.update(|attached| (attached.head, attached.confirmed) = (head, Some(Instant::now())));
+        self.update(|attached| (attached.head, attached.confirmed) = (head, Some(asked)));
         Ok(if is_all { Shipped::All } else { Shipped::Part })
-    }
-
-    /// The time for which a segment keeps its name, unless a member catches up on a long backlog.
-    fn trusted_pause(&self) -> Duration {
-        self.options.interval * (self.options.thresholds.merge_objects as u32 / 2)
     }
 
     fn digests(&self, state: StateAt) -> StateDigests {

@@ -28,6 +28,10 @@ struct Upkeep {
     knows_snapshot: bool,
     expire_at: Instant,
     merge_at: Instant,
+    /// The first entry of the newest segment at the last listing for a merge.
+    listed: u64,
+    /// The segments up to this one are older than a merge interval. No later one may be deleted.
+    settled: u64,
     snapshot_at: Instant,
     /// The pause after the next failed snapshot.
     retry: Duration,
@@ -74,6 +78,8 @@ impl Shipper {
                 knows_snapshot: false,
                 expire_at: now + self.merge_interval().min(self.expiry_interval()),
                 merge_at: now + self.merge_interval(),
+                listed: 0,
+                settled: 0,
                 snapshot_at: now,
                 retry: FIRST_RETRY,
                 damaged: BTreeSet::new(),
@@ -99,7 +105,8 @@ impl Shipper {
         }
     }
 
-    fn merge_interval(&self) -> Duration {
+    /// A segment keeps its name for at least so long. Until then, a member that creates it knows that it was first.
+    pub(super) fn merge_interval(&self) -> Duration {
         self.options.interval * self.options.thresholds.merge_objects as u32 / 2
     }
 
@@ -200,9 +207,13 @@ impl Shipper {
         if !self.is_intact(&upkeep.id, &inventory) {
             return Ok(false);
         }
+        upkeep.merge_at = Instant::now() + self.merge_interval();
+        let newest = inventory.log.last().map_or(0, |(name, _)| name.first);
+        upkeep.settled = std::mem::replace(&mut upkeep.listed, newest);
         let superseded: Vec<Name> = inventory.superseded.iter().map(|it| Name::Log(*it)).collect();
         self.delete(&upkeep.id, &superseded).await?;
         while let Some(run) = inventory.next_merge(&upkeep.damaged, self.options.thresholds)
+            && run.iter().all(|name| name.first <= upkeep.settled)
             && self.shipping(&upkeep.id).is_some()
         {
             let (merged, bytes) = self.merge(history, &run, &mut upkeep.damaged).await?;
@@ -283,7 +294,10 @@ impl Shipper {
         upkeep.knows_snapshot = false;
         let Some(retention) = self.retention_ms() else { return Ok(true) };
         let cutoff = self.source.now().saturating_sub(retention);
-        self.delete(own, &inventory.expired(cutoff)).await?;
+        let mut expired = inventory.expired(cutoff);
+        // Whatever the date says, a young segment keeps its name.
+        expired.retain(|name| !matches!(name, Name::Log(log) if log.first > upkeep.settled));
+        self.delete(own, &expired).await?;
 
         let (mut spans, mut inventories) = (Vec::new(), Vec::new());
         for id in catalog::histories(store).await? {

@@ -1,5 +1,7 @@
 //! Finds the history that holds a moment.
 
+use std::collections::BTreeMap;
+
 use super::layout::HistoryId;
 use super::{Cause, Origin, Point, UnixMs};
 
@@ -60,8 +62,18 @@ impl Span {
 
     /// Whether the same cluster has gone on from `other` with this history.
     pub fn follows_gap_in(&self, other: &Span) -> bool {
-        let origin = self.origin.as_ref().filter(|origin| origin.cause == Cause::Gap);
-        origin.is_some_and(|origin| origin.parent.as_ref() == Some(&other.id))
+        self.before_gap() == Some(&other.id)
+    }
+
+    fn before_gap(&self) -> Option<&HistoryId> {
+        self.origin.as_ref().filter(|origin| origin.cause == Cause::Gap)?.parent.as_ref()
+    }
+
+    /// The earliest history that only gaps separate from this one. It may have expired.
+    fn before_gaps<'a>(&'a self, spans: &'a [Span]) -> &'a HistoryId {
+        let before = |id: &&HistoryId| spans.iter().find(|span| span.id == **id)?.before_gap();
+        let line = std::iter::successors(Some(&self.id), before);
+        line.take(spans.len() + 1).last().unwrap_or(&self.id)
     }
 
     fn holds(&self, moment: Moment) -> bool {
@@ -87,9 +99,16 @@ pub enum NoChoice {
 /// # Errors
 /// [`NoChoice`].
 pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
-    let holding: Vec<&Span> = spans.iter().filter(|span| span.holds(moment)).collect();
-    let is_continued = |span: &Span| holding.iter().any(|later| later.follows_gap_in(span));
-    let mut holding: Vec<&Span> = holding.iter().copied().filter(|it| !is_continued(it)).collect();
+    // Histories that gaps connect have one log. The latest need not be the longest: a member that still had the entries
+    // may have continued the one before.
+    let mut longest: BTreeMap<&HistoryId, &Span> = BTreeMap::new();
+    for span in spans.iter().filter(|span| span.holds(moment)) {
+        let best = longest.entry(span.before_gaps(spans)).or_insert(span);
+        if span.last.index >= best.last.index {
+            *best = span;
+        }
+    }
+    let mut holding: Vec<&Span> = longest.into_values().collect();
     let end = |span: &Span| match moment {
         Moment::Time(time) => span.last.time.min(time),
         _ => span.last.time,
@@ -177,8 +196,22 @@ pub(super) mod tests {
         assert!(ambiguous(chosen(&with_drill(Cause::Restore, 2 * HOUR), Moment::Time(HOUR + 1))));
         assert!(ambiguous(chosen(&with_drill(Cause::Restore, 9 * HOUR + 1), Moment::Newest)));
         assert!(ambiguous(chosen(&with_drill(Cause::Conflict, 9 * HOUR - 1), Moment::Newest)));
+    }
+
+    #[test]
+    fn across_gaps_the_longest_history_is_chosen() {
+        let mut spans = [
+            span(1, Cause::Founding, None, 0, 90),
+            span(2, Cause::Gap, Some(1), 30, 40),
+            span(3, Cause::Gap, Some(1), 35, 50),
+        ];
+        for moment in [Moment::Newest, Moment::Time(60), Moment::Revision(38)] {
+            assert_eq!(chosen(&spans, moment), Ok(id(1)), "{moment:?}");
+        }
+        assert_eq!(chosen(&spans[1..], Moment::Revision(38)), Ok(id(3)));
         // The clocks of two leaders differ.
-        assert_eq!(chosen(&with_drill(Cause::Gap, 9 * HOUR - 1), Moment::Newest), Ok(id(2)));
+        spans[1].last.index = 91;
+        assert_eq!(chosen(&spans, Moment::Newest), Ok(id(2)));
     }
 
     #[test]

@@ -29,7 +29,8 @@ async fn pass(State(log): State<Arc<AuditLog>>, request: Request, next: Next) ->
     let response = next.run(request).await;
     let (status, denial) = (response.status(), response.extensions().get::<Denial>());
     // The services write their own lines, which name the user and the keys.
-    let is_page = !["/v2/", "/v3/", "/v3beta/", "/console/"].iter().any(|api| uri.path().starts_with(api));
+    let is_page =
+        !["/v2/", "/v3/", "/v3beta/", "/console/"].iter().any(|api| uri.path().starts_with(api));
     let is_forbidden = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
     if denial.is_some() || (is_page && is_forbidden) {
         let mut subject = Subject::default();
