@@ -37,6 +37,8 @@ macro_rules! targets {
 // With as many mutations as take less than a second.
 targets! {
     apply 1000,
+    backup_frames 1000,
+    backup_time 1000,
     bbolt 1000,
     bbolt_checksums 100,
     bbolt_engine 100,

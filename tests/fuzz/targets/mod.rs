@@ -5,6 +5,7 @@
 //! decoded twice: as they are, and as the content of a valid envelope.
 
 mod apply;
+mod backup;
 mod bbolt;
 mod certificate;
 mod config;
@@ -27,6 +28,7 @@ mod v2;
 mod wal;
 
 pub use apply::apply;
+pub use backup::{backup_frames, backup_time};
 pub use bbolt::{bbolt, bbolt_checksums, bbolt_engine, install};
 pub use certificate::certificate;
 pub use config::{config_file, config_words};
