@@ -1005,8 +1005,9 @@ fn single_lists_every_supported_key_with_its_default() {
     assert_eq!(config, Config::default());
     // Without effect on a member that this release can serve; the engine, which a sample must not force upon a
     // directory that holds another one; and what has another default with a certain kind of discovery, or other listen URLs.
-    let idle =
-        |flag: &Flag| matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback" | "enable-console");
+    let idle = |flag: &Flag| {
+        matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback" | "enable-console")
+    };
     let in_files_alone = FILE_ONLY.iter().map(|only| only.key);
     let supported: BTreeSet<String> = FLAGS
         .iter()

@@ -335,7 +335,7 @@ impl History {
     }
 
     /// The pairs in a range as of a revision; `None` if part of the past was missed.
-    fn at(&self, key: &[u8], range_end: &[u8], at: i64) -> Option<BTreeMap<Bytes, KeyValue>> {
+    pub fn at(&self, key: &[u8], range_end: &[u8], at: i64) -> Option<BTreeMap<Bytes, KeyValue>> {
         if self.missed.iter().any(|missed| *missed <= at) {
             return None;
         }

@@ -9,6 +9,7 @@
 //! with a single history ([`history`]).
 
 pub mod audit;
+pub mod backup;
 pub mod client;
 pub mod damage;
 pub mod engine;

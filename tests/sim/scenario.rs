@@ -20,7 +20,7 @@ use crate::network::Weather;
 use crate::report::{Report, Violation};
 use crate::users::User;
 use crate::world::World;
-use crate::{Options, damage, leases, members, panics, users, v2};
+use crate::{Options, backup, damage, leases, members, panics, users, v2};
 
 /// Within this a cluster without faults has to serve everybody again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
@@ -105,7 +105,15 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         if size == 5 {
             world.count("five members");
         }
-        (world.clone(), life(world, random, *options))
+        let options = *options;
+        (world.clone(), async move {
+            let has_faults = options.power_lost_at.is_none();
+            let bucket = has_faults.then(|| backup::prepare(&world, seed, options.life)).flatten();
+            let serves = life(world.clone(), random, options).await;
+            if let Some(bucket) = bucket {
+                backup::judge(&bucket, serves).await;
+            }
+        })
     })
 }
 
@@ -141,7 +149,8 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
     })
 }
 
-async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
+/// Answers whether the cluster serves at the end. Damage may keep it out for good.
+async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> bool {
     let size = world.machines.borrow().len();
     if let Some(change) = options.power_lost_at {
         world.machines.borrow()[0].disk.fail_from(change, Fault::Io);
@@ -209,7 +218,7 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
         within(&world, "the members are replaced", changes).await;
     }
     if !damage::settle(&world).await {
-        return;
+        return false;
     }
     keeper.abort();
     recover(&world, &until, SUPERVISOR).await;
@@ -266,6 +275,7 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) {
         heal(&world);
         recover(&world, &until, SUPERVISOR + 1).await;
     }
+    true
 }
 
 /// Waits for what has to come while all is well.

@@ -68,7 +68,7 @@ impl Start {
             tokens: self.tokens(),
             index_changes: INDEX_CHANGES,
             watch_responses: WATCH_RESPONSES,
-            backup: None,
+            backup: self.backup.clone(),
         };
         let (has_resumed, hard_state) = (found.saved_index.is_some(), found.recovered.hard_state);
         let index = node.last_index();

@@ -29,6 +29,7 @@ pub use self::record::{Loss, Record};
 use self::start::Start;
 pub use self::start::{Event, StartError};
 pub use self::threads::Loop;
+use crate::backup::Target;
 use crate::engine::{Rows, Shelf};
 use crate::history::Seen;
 use crate::network::Network;
@@ -128,6 +129,8 @@ pub struct Machine {
     calendar: Calendar,
     /// Whether the machine has no battery for its clock, which then shows the same date at each start.
     pub forgets_date: bool,
+    /// Where its member ships a backup.
+    pub backup: Option<Target>,
 }
 
 /// The URL at which other members reach the machine's member.
@@ -177,6 +180,7 @@ impl Machine {
             removed: false,
             calendar: Calendar::today(),
             forgets_date: false,
+            backup: None,
         }
     }
 
@@ -185,6 +189,8 @@ impl Machine {
         let mut heir = Machine::new(name, members, true);
         heir.config.gates = self.config.gates;
         heir.config.given.scrub_interval = self.config.given.scrub_interval;
+        heir.config.given.backup = self.config.given.backup.clone();
+        heir.backup = self.backup.clone();
         heir
     }
 

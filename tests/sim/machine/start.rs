@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::actors::backup::Destination;
 use quorate::assembly::{self, DirectoryError, MemberStorage};
 use quorate::bootstrap::prior_run::InitialMember;
 use quorate::bootstrap::{BootstrapError, Plan, join, new_cluster};
@@ -73,6 +74,7 @@ pub(super) struct Start {
     pub(super) events: Rc<RefCell<Vec<Event>>>,
     pub(super) marks: Marks,
     pub(super) has_witnesses: bool,
+    pub(super) backup: Option<Destination>,
     disk: MemDisk,
     engines: Shelf,
     wal: WalOptions,
@@ -93,6 +95,7 @@ impl Start {
             events: machine.events.clone(),
             marks: Marks::new(shared(&machine.disk), Path::new(DATA_DIR)),
             has_witnesses: machine.has_witnesses,
+            backup: machine.backup.as_ref().map(|to| to.connect(at, machine.id.is_some())),
             disk: machine.disk.clone(),
             engines: machine.engines.clone(),
             wal: WalOptions {

@@ -1,12 +1,13 @@
 //! Runs some hundred seeds, and checks that a seed repeats. `quorate-sim --seeds 1000000` runs more.
 
+mod backup;
 mod repair;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_sim::report::Counts;
+use quorate_sim::report::{Counts, Report, Violation};
 use quorate_sim::{Options, run};
 
 /// At most so many. `SIM_SEEDS` overrides it, `SIM_FROM` the first one.
@@ -24,6 +25,14 @@ const EXPECTED: &[&str] = &[
     "all feature gates off",
     "all feature gates on",
     "authentication switched on",
+    "backup: encrypted",
+    "backup: gap",
+    "backup: newest state restored",
+    "backup: past revision restored",
+    "backup: segment lost its race",
+    "backup: segment shipped by a follower",
+    "backup: segments merged",
+    "backup: snapshot expired",
     "compaction",
     "crowd served",
     "damage found while running",
@@ -62,6 +71,13 @@ const EXPECTED: &[&str] = &[
     "fault: row unreadable",
     "fault: row value flipped",
     "fault: snapshot file damaged",
+    "fault: store away",
+    "fault: store away for one member",
+    "fault: store fails a request",
+    "fault: store loses a reply",
+    "fault: store slow",
+    "fault: store takes a request of the dead",
+    "fault: store takes a request that has failed",
     "fault: thread hangs",
     "fault: WAL bit flipped",
     "fault: WAL block zeroed",
@@ -122,6 +138,14 @@ fn log_if_asked() {
 
 /// Runs many seeds, on all CPUs, and answers what happened in them.
 fn run_all(seeds: &[u64], options: impl Fn(u64) -> Options + Sync) -> Counts {
+    live_all(seeds, |seed| {
+        let options = options(seed);
+        run(seed, &options).inspect_err(|_| println!("seed {seed} of {options:?}"))
+    })
+}
+
+/// Runs a life for each number, on all CPUs, and answers what happened in them.
+fn live_all(seeds: &[u64], life: impl Fn(u64) -> Result<Report, Violation> + Sync) -> Counts {
     log_if_asked();
     let (next, total) = (AtomicUsize::new(0), Mutex::new(Counts::default()));
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
@@ -129,10 +153,9 @@ fn run_all(seeds: &[u64], options: impl Fn(u64) -> Options + Sync) -> Counts {
         for _ in 0..cpus {
             scope.spawn(|| {
                 while let Some(&seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let options = options(seed);
-                    match run(seed, &options) {
+                    match life(seed) {
                         Ok(report) => total.lock().expect("nobody panics").merge(&report.counts),
-                        Err(violation) => panic!("{violation}\nseed {seed} of {options:?}"),
+                        Err(violation) => panic!("{violation}"),
                     }
                 }
             });

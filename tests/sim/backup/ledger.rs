@@ -1,0 +1,185 @@
+//! The promises of a backup that hold after each request: one chain of segments, no needless history, and no deletion
+//! of what the newest state needs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate::backup::frame::{Content, Frame};
+use quorate::backup::store::MemoryStore;
+use quorate::core::backup::layout::{HistoryId, LogName, Name};
+use quorate::core::backup::{Cause, Origin};
+
+use super::store::Caller;
+use crate::world::World;
+
+/// All that was ever written to the store.
+pub(super) struct Ledger {
+    /// For each history, its start and the ends of its segments.
+    ends: BTreeMap<HistoryId, BTreeSet<u64>>,
+    pub foundings: usize,
+    /// Manifests that arrived behind a later snapshot. Retention may have taken their parts and their log.
+    pub overtaken: BTreeSet<String>,
+    /// Whether a fault has given a member a reason to begin again.
+    may_have_gaps: bool,
+}
+
+/// The history of an object, and its name there.
+pub(super) fn parse(name: &str) -> (HistoryId, Name) {
+    let parsed =
+        name.split_once('/').and_then(|(id, it)| Some((id.parse().ok()?, Name::parse(it)?)));
+    parsed.unwrap_or_else(|| panic!("{name} is no name of a backup's object"))
+}
+
+fn contents(name: &str, object: &Bytes) -> impl Iterator<Item = Content> + use<> {
+    let frames = Frame::all(&parse(name).0, name, object.clone());
+    frames.unwrap_or_else(|bad| panic!("{bad}")).into_iter().map(|frame| frame.content)
+}
+
+/// For each history with a complete snapshot, the last entry that can be restored.
+pub(super) fn restorable(store: &MemoryStore) -> BTreeMap<HistoryId, u64> {
+    let objects = store.0.lock();
+    let (mut reached, mut segments) = (BTreeMap::<HistoryId, u64>::new(), BTreeSet::new());
+    for (name, object) in &*objects {
+        let (id, parsed) = parse(name);
+        for content in contents(name, object) {
+            match (parsed, content) {
+                (_, Content::Segment(it)) => {
+                    segments.insert((id.clone(), it.after.index, it.head.entry.index));
+                }
+                (Name::Snapshot(snapshot), Content::Snapshot(it))
+                    if (0..it.parts).all(|n| objects.contains_key(&snapshot.part(n).of(&id))) =>
+                {
+                    // The newest comes last.
+                    reached.insert(id.clone(), it.point.index);
+                }
+                _ => {}
+            }
+        }
+    }
+    for (id, after, last) in segments {
+        if let Some(index) = reached.get_mut(&id).filter(|index| after <= **index) {
+            *index = last.max(*index);
+        }
+    }
+    reached
+}
+
+/// Whether the members' dates may be years apart. Retention and the choice among unrelated histories go by dates.
+pub(super) fn has_wrong_dates(world: &World) -> bool {
+    let counts = world.counts.borrow();
+    ["fault: clock jumps", "fault: clocks begin anew"].iter().any(|it| counts.0.contains_key(it))
+}
+
+impl Ledger {
+    pub fn new(has_small_backlog: bool) -> Self {
+        let (ends, foundings, overtaken) = Default::default();
+        Ledger { ends, foundings, overtaken, may_have_gaps: has_small_backlog }
+    }
+
+    /// The number of histories that were begun.
+    pub fn histories(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Checks a put that has just been carried out.
+    pub fn put(
+        &mut self,
+        world: &World,
+        store: &MemoryStore,
+        from: Caller,
+        name: &str,
+        is_created: bool,
+    ) -> Result<(), String> {
+        let ((id, parsed), objects) = (parse(name), store.0.lock());
+        let is_segment = matches!(parsed, Name::Log(LogName { level: 0, .. }));
+        if !is_created {
+            if is_segment {
+                world.count("backup: segment lost its race");
+            }
+            return Ok(());
+        }
+        match contents(name, &objects[name]).next().expect("an object has a frame") {
+            Content::Origin(origin) => return self.begin(world, from, id, &origin),
+            Content::Segment(segment) if is_segment => {
+                let ends = self.ends.entry(id).or_default();
+                if ends.last() == Some(&segment.after.index) {
+                    ends.insert(segment.head.entry.index);
+                } else if ends.contains(&segment.after.index) {
+                    world.count("backup: segment took a merged name");
+                } else {
+                    return Err(format!(
+                        "{name} forks its history, whose segments end at {ends:?}"
+                    ));
+                }
+                let process = world.process(from.at);
+                if process.is_some_and(|process| !process.access.member.is_leading()) {
+                    world.count("backup: segment shipped by a follower");
+                }
+            }
+            Content::Segment(_) => world.count("backup: segments merged"),
+            Content::Snapshot(manifest) => {
+                world.count("backup: snapshot saved");
+                let index = manifest.point.index;
+                if self.ends.get(&id).and_then(BTreeSet::last).is_none_or(|end| *end < index) {
+                    return Err(format!("{name} is ahead of its history"));
+                }
+                let is_later = |other: &String| matches!(parse(other), (of, Name::Snapshot(it)) if of == id && it.point.index > index);
+                if objects.keys().any(is_later) {
+                    self.overtaken.insert(name.to_owned());
+                }
+            }
+            Content::Rows { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn begin(
+        &mut self,
+        world: &World,
+        from: Caller,
+        id: HistoryId,
+        origin: &Origin,
+    ) -> Result<(), String> {
+        // A probe may land after its history has expired.
+        if self.ends.contains_key(&id) {
+            return Ok(());
+        }
+        // A member has no entries from before its WAL, or from before a snapshot that it has received.
+        self.may_have_gaps |=
+            from.has_restarted || world.network.summary().0.0.contains_key("snapshot sent");
+        // A member cannot see an origin that is still on its way.
+        let is_first_seen = world.counts.borrow().0.keys().any(|it| it.starts_with("fault: store"));
+        match origin.cause {
+            Cause::Founding if self.ends.is_empty() || is_first_seen || self.may_have_gaps => {
+                self.foundings += 1;
+            }
+            Cause::Gap if self.may_have_gaps => world.count("backup: gap"),
+            _ => return Err(format!("no fault explains history {id}: {origin:?}")),
+        }
+        self.ends.insert(id, [origin.start.entry.index].into());
+        Ok(())
+    }
+
+    /// Checks a deletion that has just been carried out. `before` is what was [`restorable`].
+    pub fn deleted(
+        &self,
+        world: &World,
+        store: &MemoryStore,
+        names: &[String],
+        before: &BTreeMap<HistoryId, u64>,
+    ) -> Result<(), String> {
+        for name in names {
+            match parse(name).1 {
+                Name::Snapshot(_) => world.count("backup: snapshot expired"),
+                Name::Origin => world.count("backup: history expired"),
+                _ => {}
+            }
+        }
+        let after = restorable(store);
+        let is_excused = self.histories() > 1 && has_wrong_dates(world);
+        match after.values().max() >= before.values().max() || is_excused {
+            true => Ok(()),
+            false => Err(format!("deleting {names:?} leaves {after:?} of {before:?} to restore")),
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! The object store. It belongs to the world, so a request can outlive the member that has made it.
+
+use std::cell::{Cell, RefCell};
+use std::hash::BuildHasher;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use fastrand::Rng;
+use quorate::actors::backup::Destination;
+use quorate::backup::keys::{PrivateKey, PublicKey};
+use quorate::backup::store::{Listing, MemoryStore, Store, StoreError};
+use quorate::core::backup::upkeep::Thresholds;
+use rustc_hash::FxBuildHasher;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep};
+
+use super::ledger::{self, Ledger};
+use super::script::{self, Kill};
+use super::{SMALL_BACKLOG, Settings};
+use crate::scenario::{age, crash};
+use crate::world::World;
+
+#[derive(Hash)]
+pub(super) enum Call {
+    Create(String),
+    Get(String),
+    List(String),
+    Delete(Vec<String>),
+}
+
+/// The field that belongs to the call is set.
+#[derive(Default)]
+struct Answer {
+    is_created: bool,
+    object: Option<Bytes>,
+    listing: Listing,
+}
+
+/// The process that makes a request.
+#[derive(Clone, Copy)]
+pub(super) struct Caller {
+    pub at: usize,
+    pub has_restarted: bool,
+}
+
+struct Request {
+    from: Caller,
+    call: Call,
+    object: Bytes,
+    /// It is closed when the process ends.
+    reply: oneshot::Sender<Answer>,
+}
+
+/// What a machine needs to reach the store.
+#[derive(Clone)]
+pub struct Target {
+    requests: mpsc::UnboundedSender<Request>,
+    key: Option<PublicKey>,
+    thresholds: Thresholds,
+}
+
+impl Target {
+    /// The store of a new process on the machine `at`.
+    pub fn connect(&self, at: usize, has_restarted: bool) -> Destination {
+        let store = Connection(Caller { at, has_restarted }, self.requests.clone());
+        Destination { store: Arc::new(store), key: self.key.clone(), thresholds: self.thresholds }
+    }
+}
+
+struct Connection(Caller, mpsc::UnboundedSender<Request>);
+
+impl Connection {
+    async fn ask(&self, call: Call, object: Bytes) -> Result<Answer, StoreError> {
+        let (reply, answer) = oneshot::channel();
+        self.1.send(Request { from: self.0, call, object, reply }).ok();
+        answer.await.map_err(|_| StoreError { text: "no answer".to_owned(), is_transient: true })
+    }
+}
+
+#[async_trait]
+impl Store for Connection {
+    async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+        Ok(self.ask(Call::Create(name.to_owned()), object).await?.is_created)
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.ask(Call::Get(name.to_owned()), Bytes::new()).await?.object)
+    }
+
+    async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
+        Ok(self.ask(Call::List(folder.to_owned()), Bytes::new()).await?.listing)
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        self.ask(Call::Delete(names.to_vec()), Bytes::new()).await.map(drop)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Faults {
+    /// So many of the requests before `end` meet a fault.
+    Random {
+        percent: u32,
+        end: Instant,
+    },
+    Scripted(Option<Kill>),
+}
+
+/// The store of a life.
+pub struct Bucket {
+    pub(super) world: Rc<World>,
+    pub(super) objects: Arc<MemoryStore>,
+    pub(super) ledger: RefCell<Ledger>,
+    pub(super) key: Cell<Option<PrivateKey>>,
+    pub(super) faults: Cell<Faults>,
+    pub(super) random: RefCell<Rng>,
+    /// For each machine, the end of its outage.
+    away_until: RefCell<Vec<Instant>>,
+    requests: Cell<u64>,
+}
+
+impl Bucket {
+    /// Makes an empty store, and gives it to all machines.
+    pub(super) fn open(world: &Rc<World>, with: Settings, faults: Faults, random: Rng) -> Rc<Self> {
+        let (requests, mut received) = mpsc::unbounded_channel();
+        let key = with.key.as_ref().map(|key| key.public.clone());
+        let target = Target { requests, key, thresholds: with.thresholds };
+        for machine in &mut *world.machines.borrow_mut() {
+            let given = &mut machine.config.given.backup;
+            given.to = "s3://simulated".to_owned();
+            (given.interval, given.retention) = (with.interval, with.retention);
+            given.backlog_bytes = with.backlog_bytes;
+            machine.backup = Some(target.clone());
+        }
+        let bucket = Rc::new(Bucket {
+            world: world.clone(),
+            objects: Arc::default(),
+            ledger: RefCell::new(Ledger::new(with.backlog_bytes == SMALL_BACKLOG)),
+            key: Cell::new(with.key),
+            faults: Cell::new(faults),
+            random: RefCell::new(random),
+            away_until: RefCell::new(vec![Instant::now(); world.machines.borrow().len()]),
+            requests: Cell::new(0),
+        });
+        let serving = bucket.clone();
+        spawn_local(async move {
+            while let Some(request) = received.recv().await {
+                spawn_local(serving.clone().serve(request));
+            }
+        });
+        bucket
+    }
+
+    /// Fails the requests of a machine, or of all, for some time.
+    pub(super) fn go_away(&self, only: Option<usize>, time: Duration) {
+        for (at, until) in self.away_until.borrow_mut().iter_mut().enumerate() {
+            if only.is_none_or(|only| only == at) {
+                *until = (*until).max(Instant::now() + time);
+            }
+        }
+    }
+
+    async fn serve(self: Rc<Self>, request: Request) {
+        let Request { from, call, object, reply } = request;
+        let (world, mut random) = (&self.world, self.random.borrow_mut().fork());
+        let number = self.requests.replace(self.requests.get() + 1);
+        world.note(FxBuildHasher.hash_one((from.at, &call, age())));
+        sleep(Duration::from_millis(random.u64(1..10))).await;
+        if Instant::now() < self.away_until.borrow()[from.at] {
+            return;
+        }
+        let is_faulty = match self.faults.get() {
+            Faults::Random { percent, end } => {
+                Instant::now() < end && !world.calm.get() && random.u32(0..100) < percent
+            }
+            Faults::Scripted(kill) => {
+                world.count(script::REQUEST);
+                if let Some(kill) = kill.filter(|kill| kill.request == number) {
+                    world.count(script::step(&call));
+                    if kill.takes_effect {
+                        self.execute(from, &call, object).await;
+                    }
+                    return world.crash(from.at, random.bool());
+                }
+                false
+            }
+        };
+        let (is_write, delay) = (
+            matches!(call, Call::Create(_) | Call::Delete(_)),
+            Duration::from_millis(random.u64(10..2500)),
+        );
+        let mut reply = Some(reply);
+        match is_faulty.then(|| random.u32(0..10)) {
+            Some(0..3) => return world.count("fault: store fails a request"),
+            Some(3..6) => {
+                world.count("fault: store loses a reply");
+                // A deletion of several objects is not atomic.
+                let call = match call {
+                    Call::Delete(mut names) => {
+                        names.retain(|_| random.bool());
+                        Call::Delete(names)
+                    }
+                    call => call,
+                };
+                self.execute(from, &call, object).await;
+                return;
+            }
+            Some(6) if is_write => {
+                world.count("fault: store takes a request that has failed");
+                reply = None;
+                sleep(delay).await;
+            }
+            Some(7) if is_write && reply.as_ref().is_some_and(|reply| !reply.is_closed()) => {
+                let power = random.bool();
+                crash(world, &mut random, from.at, power);
+                sleep(delay).await;
+                world.count("fault: store takes a request of the dead");
+            }
+            Some(8) => {
+                world.count("fault: store slow");
+                sleep(delay).await;
+            }
+            Some(9) => {
+                let answer = self.execute(from, &call, object).await;
+                world.count("fault: store slow");
+                sleep(delay).await;
+                return drop(reply.map(|reply| reply.send(answer)));
+            }
+            _ => {}
+        }
+        let answer = self.execute(from, &call, object).await;
+        drop(reply.map(|reply| reply.send(answer)));
+    }
+
+    /// Lets a request take effect, and checks the effect.
+    async fn execute(&self, from: Caller, call: &Call, object: Bytes) -> Answer {
+        const SOUND: &str = "a store in memory does not fail";
+        let (world, objects, mut answer) = (&self.world, &*self.objects, Answer::default());
+        let checked = match call {
+            Call::Create(name) => {
+                answer.is_created = objects.create(name, object).await.expect(SOUND);
+                self.ledger.borrow_mut().put(world, objects, from, name, answer.is_created)
+            }
+            Call::Get(name) => {
+                answer.object = objects.get(name).await.expect(SOUND);
+                Ok(())
+            }
+            Call::List(folder) => {
+                answer.listing = objects.list(folder).await.expect(SOUND);
+                Ok(())
+            }
+            Call::Delete(names) => {
+                let before = ledger::restorable(objects);
+                objects.delete(names).await.expect(SOUND);
+                self.ledger.borrow().deleted(world, objects, names, &before)
+            }
+        };
+        if let Err(what) = checked {
+            world.violate(format!("backup: machine {}: {what}", from.at));
+        }
+        answer
+    }
+}
