@@ -89,7 +89,9 @@ fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
             let keys = ["deleted", "has-lease", "raced-create", "raced-update", "updated"];
             let before = user.put_all(&keys.map(|key| (key.into(), "old".into())), 128).await;
             user.ok(&format!("put has-lease new --lease {lease}"));
-            ["deleted", "had-lease", "raced-create"].map(|key| user.ok(&format!("del {key}")));
+            for key in ["deleted", "had-lease", "raced-create"] {
+                user.ok(&format!("del {key}"));
+            }
             user.put_all(
                 &["newer", "raced-update", "updated"].map(|key| (key.into(), "new".into())),
                 128,
