@@ -175,8 +175,9 @@ impl Frame {
         }
         let (text, stored) = (rest.slice(PREFIX_BYTES..header_end), rest.slice(header_end..end));
         rest.advance(end + CHECKSUM_BYTES);
-        let header: Header = serde_json::from_slice(&text)
-            .map_err(|error| damaged(&format!("has a header that does not parse: {error}")))?;
+        let header: Header = serde_json::from_slice(&text).map_err(|error| {
+            damaged(&format!("has a header that does not parse: {:?}", error.to_string()))
+        })?;
         if header.history != *history {
             return Err(Flaw::Foreign(format!("it belongs to history {}", header.history)));
         }

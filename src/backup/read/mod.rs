@@ -57,6 +57,8 @@ pub struct Backup {
     downloader: Downloader,
     /// Takes the engines that are only read.
     temp_dir: PathBuf,
+    /// Whether a replay goes on although the recorded digests differ, as those of a diverged member do.
+    pub skips_digests: bool,
     /// The oldest comes first.
     pub histories: Vec<Listed>,
 }
@@ -92,7 +94,7 @@ impl Backup {
                 "{shown} has no backup: give the URL that the members have in --backup-to"
             )));
         }
-        Ok(Backup { shown, store, keys, downloader, temp_dir, histories })
+        Ok(Backup { shown, store, keys, downloader, temp_dir, skips_digests: false, histories })
     }
 
     pub fn spans(&self) -> Vec<Span> {

@@ -48,6 +48,7 @@ pub struct Replica {
     /// The end of the last segment that was applied.
     end: Option<EntryId>,
     buffered_bytes: usize,
+    skips_digests: bool,
 }
 
 impl Backup {
@@ -125,6 +126,7 @@ impl Backup {
             comparisons: 0,
             end: None,
             buffered_bytes: 0,
+            skips_digests: self.skips_digests,
         };
         restored.unfinished.map_or(Ok(()), |at| replica.compact(at))?;
         Ok(replica)
@@ -271,6 +273,7 @@ impl Replica {
             let changes = digest::of_changes(&effects.events);
             if shipped
                 .changes
+                .filter(|_| !self.skips_digests)
                 .is_some_and(|it| (it, shipped.revision) != (changes, applied.revision))
             {
                 return Err(differs(format!("entry {index} has changed other keys")).into());
@@ -286,7 +289,10 @@ impl Replica {
             }
         }
         self.end = Some(head.entry);
-        self.compare(name, &payload.digests)?;
+        if !self.skips_digests {
+            // Any entry of the segment may be the cause.
+            self.compare(name, &payload.digests).inspect_err(|_| self.point = start)?;
+        }
         Ok(ControlFlow::Continue(()))
     }
 

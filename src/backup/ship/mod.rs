@@ -46,6 +46,8 @@ use crate::store::{Retrying, SharedStore, Store, StoreError};
 const POLL_MIN: Duration = Duration::from_secs(3);
 /// Bounds the rate of requests, whatever the store answers.
 const ROUND_MIN: Duration = Duration::from_millis(10);
+/// A follower takes the first snapshot of a history if it is still missing after so long.
+const FIRST_SNAPSHOT_MS: u64 = 300_000;
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// A failure that lasts is logged so often.
@@ -220,10 +222,13 @@ impl Shipper {
     }
 
     fn has_work(&self) -> bool {
-        let head = self.attached().map_or(0, |attached| attached.head.entry.index);
-        self.tap.backlog().is_due()
+        let head = self.attached().map(|attached| attached.head.entry.index);
+        // An idle cluster needs its first snapshot and its retention too.
+        let has_not_begun = head.is_none() || !self.is_shipping.get();
+        (has_not_begun && self.source.role() == Role::Leader)
+            || self.tap.backlog().is_due()
             || self.unprotected_since.get().is_some()
-            || self.wanted_index.get() > head
+            || self.wanted_index.get() > head.unwrap_or(0)
     }
 
     /// Answers whether the next round should follow at once.
@@ -279,7 +284,8 @@ impl Shipper {
         let candidates = self.candidates().await?;
         self.attach_to_best(&candidates).await?;
         *seen = Some(candidates.into_iter().map(|found| (found.id, found.head)).collect());
-        Ok(*seen == before && is_overdue())
+        let unprotected = self.unprotected_since.get().map(|time| self.source.now().abs_diff(time));
+        Ok(*seen == before && (is_overdue() || unprotected > Some(FIRST_SNAPSHOT_MS)))
     }
 
     fn set_shipping(&self, is_shipping: bool) {

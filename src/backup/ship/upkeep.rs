@@ -10,7 +10,7 @@ use quorate_core::backup::{EntryId, UnixMs};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Attached, Failures, Shipper, SnapshotWriter};
-use crate::catalog::{self, History};
+use crate::catalog::{self, History, if_sound};
 use crate::error::{BackupError, Flaw};
 use crate::frame::{Content, Manifest};
 use crate::store::Store;
@@ -27,6 +27,8 @@ struct Upkeep {
     /// Whether the newest snapshot was looked up. Another member may have taken it.
     knows_snapshot: bool,
     expire_at: Instant,
+    /// The time at the last pass of retention.
+    clock: (UnixMs, Instant),
     merge_at: Instant,
     /// The first entry of the newest segment at the last listing for a merge.
     listed: u64,
@@ -76,6 +78,7 @@ impl Shipper {
             let upkeep = upkeep.get_or_insert_with(|| Upkeep {
                 id,
                 knows_snapshot: false,
+                clock: (self.source.now(), now),
                 expire_at: now + self.merge_interval().min(self.expiry_interval()),
                 merge_at: now + self.merge_interval(),
                 listed: 0,
@@ -132,7 +135,9 @@ impl Shipper {
                 return Ok(false);
             }
             let is_taken = self.take_snapshot(&upkeep.id).await?;
-            upkeep.bypassed = upkeep.damaged.len();
+            if is_taken {
+                upkeep.bypassed = upkeep.damaged.len();
+            }
             Ok(is_taken)
         };
         let taken = taken.await;
@@ -210,8 +215,7 @@ impl Shipper {
         upkeep.merge_at = Instant::now() + self.merge_interval();
         let newest = inventory.log.last().map_or(0, |(name, _)| name.first);
         upkeep.settled = std::mem::replace(&mut upkeep.listed, newest);
-        let superseded: Vec<Name> = inventory.superseded.iter().map(|it| Name::Log(*it)).collect();
-        self.delete(&upkeep.id, &superseded).await?;
+        self.finish_merges(history, &inventory).await?;
         while let Some(run) = inventory.next_merge(&upkeep.damaged, self.options.thresholds)
             && run.iter().all(|name| name.first <= upkeep.settled)
             && self.shipping(&upkeep.id).is_some()
@@ -221,6 +225,27 @@ impl Shipper {
             inventory.log.splice(at..at + run.len(), [(merged, bytes)]);
         }
         Ok(true)
+    }
+
+    /// Deletes the sources of merges that were interrupted. If a copy is bad, it goes instead.
+    async fn finish_merges(
+        &self,
+        history: History<'_>,
+        inventory: &Inventory,
+    ) -> Result<(), BackupError> {
+        let copy_of = |source: &LogName| inventory.log_after(source.first - 1)[0].0;
+        for sources in inventory.superseded.chunk_by(|a, b| copy_of(a) == copy_of(b)) {
+            let copy = copy_of(&sources[0]);
+            if let Err(error) = history.last_segment(copy).await {
+                if matches!(error, BackupError::Object(_)) {
+                    self.delete(history.id, &[Name::Log(copy)]).await?;
+                }
+                return Err(error);
+            }
+            let sources: Vec<Name> = sources.iter().map(|name| Name::Log(*name)).collect();
+            self.delete(history.id, &sources).await?;
+        }
+        Ok(())
     }
 
     /// Joins objects as they are, and deletes them. A bad object joins `damaged`, which leads to a snapshot behind it.
@@ -262,11 +287,7 @@ impl Shipper {
         let bytes = joined.len() as u64;
         self.create(history.store, id, Name::Log(merged), joined).await?;
         // The copy is about to be the only one.
-        history.last_segment(merged).await.inspect_err(|error| {
-            if matches!(error, BackupError::Object(_)) {
-                damaged.extend(run);
-            }
-        })?;
+        history.last_segment(merged).await?;
         let sources: Vec<Name> = run.iter().map(|name| Name::Log(*name)).collect();
         self.delete(id, &sources).await?;
         Ok((merged, bytes))
@@ -287,13 +308,28 @@ impl Shipper {
         }
         upkeep.expire_at = Instant::now() + self.expiry_interval();
         let (own, store) = (&upkeep.id, &self.retrying);
-        let (inventory, _) = History { store, id: own }.list_all().await?;
+        let (mut inventory, _) = History { store, id: own }.list_all().await?;
         if !self.is_intact(own, &inventory) {
             return Ok(false);
         }
         upkeep.knows_snapshot = false;
         let Some(retention) = self.retention_ms() else { return Ok(true) };
-        let cutoff = self.source.now().saturating_sub(retention);
+        // A clock that jumps ahead counts only if it is still there at the next pass.
+        let now = (self.source.now(), Instant::now());
+        let (before, at) = std::mem::replace(&mut upkeep.clock, now);
+        let steady = before.saturating_add(at.elapsed().as_millis() as UnixMs);
+        let cutoff = now.0.min(steady).saturating_sub(retention);
+        // All before a snapshot goes only if that snapshot is whole.
+        while let Some(at) = inventory.snapshots.iter().rposition(|it| it.point.time <= cutoff) {
+            let base = inventory.snapshots[at];
+            let manifest = if_sound(History { store, id: own }.manifest(base).await)?;
+            let has_part =
+                |number| inventory.parts.iter().any(|(name, _)| *name == base.part(number));
+            if manifest.is_some_and(|manifest| (0..manifest.parts).all(has_part)) {
+                break;
+            }
+            inventory.snapshots.remove(at);
+        }
         let mut expired = inventory.expired(cutoff);
         // Whatever the date says, a young segment keeps its name.
         expired.retain(|name| !matches!(name, Name::Log(log) if log.first > upkeep.settled));

@@ -29,11 +29,15 @@ impl Directory {
         Directory { root: root.to_owned(), data_dir: data_dir.map(Path::to_owned) }
     }
 
-    /// `bytes` are about to be written.
-    async fn open(&self, bytes: usize) -> Result<Objects, StoreError> {
-        let this = self.clone();
-        let opening = tokio::task::spawn_blocking(move || this.open_blocking(bytes as u64));
-        let opened = opening.await.unwrap_or_else(|error| Err(error.into()));
+    /// `writing` has the name and the size of an object that is about to be written.
+    async fn open(&self, writing: Option<(&str, usize)>) -> Result<Objects, StoreError> {
+        let (this, writing) = (self.clone(), writing.map(|(name, bytes)| (name.to_owned(), bytes)));
+        let opening = tokio::task::spawn_blocking(move || {
+            let client = this.client()?;
+            writing.map_or(Ok(()), |(name, bytes)| this.prepare(&name, bytes as u64))?;
+            Ok(client)
+        });
+        let opened: io::Result<_> = opening.await.unwrap_or_else(|error| Err(error.into()));
         let shown = self.root.display().to_string();
         match opened {
             Ok(client) => {
@@ -47,46 +51,71 @@ impl Directory {
         }
     }
 
-    fn open_blocking(&self, bytes: u64) -> io::Result<LocalFileSystem> {
+    fn client(&self) -> io::Result<LocalFileSystem> {
         // Only the last name is made. If more is missing, a file system is probably not mounted.
-        if self.data_dir.is_some() && !self.root.try_exists()? {
-            match DirBuilder::new().mode(0o700).create(&self.root) {
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-                _ => fs::File::open(self.root.join(".."))?.sync_all()?,
-            }
+        if self.data_dir.is_some() {
+            create_private(&self.root)?;
         }
-        let root = fs::metadata(&self.root)?;
-        if !root.is_dir() {
+        if !fs::metadata(&self.root)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        let data_dir = self.data_dir.as_ref().and_then(|dir| fs::metadata(dir).ok());
-        if bytes > 0
-            && data_dir.is_some_and(|dir| dir.dev() == root.dev())
+        LocalFileSystem::new_with_prefix(&self.root).map_err(io::Error::other)
+    }
+
+    fn prepare(&self, name: &str, bytes: u64) -> io::Result<()> {
+        let device = |dir: &PathBuf| fs::metadata(dir).ok().map(|found| found.dev());
+        if self.data_dir.as_ref().and_then(device) == device(&self.root)
             && free_bytes(&self.root).is_some_and(|free| free < FREE_BYTES_MIN + bytes)
         {
             return Err(io::Error::other(
                 "it shares its disk with the member, and leaves the last GiB to it: make room, or choose another disk",
             ));
         }
-        LocalFileSystem::new_with_prefix(&self.root).map_err(io::Error::other)
+        // The root may be open to all users.
+        name.split_once('/').map_or(Ok(()), |(history, _)| create_private(&self.root.join(history)))
+    }
+}
+
+/// Makes a directory that only its owner can read, unless it exists.
+fn create_private(dir: &Path) -> io::Result<()> {
+    if dir.try_exists()? {
+        return Ok(());
+    }
+    match DirBuilder::new().mode(0o700).create(dir) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+        _ => fs::File::open(dir.join(".."))?.sync_all(),
     }
 }
 
 #[async_trait]
 impl Store for Directory {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
-        self.open(object.len()).await?.create(name, object).await
+        self.open(Some((name, object.len()))).await?.create(name, object).await
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        self.open(0).await?.get(name).await
+        self.open(None).await?.get(name).await
     }
 
     async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
-        self.open(0).await?.list(folder).await
+        self.open(None).await?.list(folder).await
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
-        self.open(0).await?.delete(names).await
+        self.open(None).await?.delete(names).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn other_users_cannot_read_a_history() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Directory::new(dir.path(), None);
+        assert!(store.create("history/log/1", "secret".into()).await.unwrap());
+        assert!(!store.create("history/log/1", "other".into()).await.unwrap());
+        assert_eq!(fs::metadata(dir.path().join("history")).unwrap().mode() & 0o077, 0);
     }
 }

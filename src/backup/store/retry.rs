@@ -36,7 +36,17 @@ where
 #[async_trait]
 impl Store for Retrying {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
-        retry(|| self.0.create(name, object.clone())).await
+        retry(|| async {
+            let is_created = self.0.create(name, object.clone()).await?;
+            // S3 also refuses a put while another one of that name is under way, which may still fail.
+            if !is_created && self.0.get(name).await?.is_none() {
+                let text =
+                    format!("cannot write {name}: it is refused as existing, and is not there");
+                return Err(StoreError { text, is_transient: true });
+            }
+            Ok(is_created)
+        })
+        .await
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
@@ -49,5 +59,44 @@ impl Store for Retrying {
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
         retry(|| self.0.delete(names)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::store::MemoryStore;
+
+    /// Refuses the first put, as if another one were under way.
+    #[derive(Default)]
+    struct Conflicting(MemoryStore, AtomicBool);
+
+    #[async_trait]
+    impl Store for Conflicting {
+        async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+            Ok(self.1.swap(true, Ordering::Relaxed) && self.0.create(name, object).await?)
+        }
+
+        async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+            self.0.get(name).await
+        }
+
+        async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
+            self.0.list(folder).await
+        }
+
+        async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+            self.0.delete(names).await
+        }
+    }
+
+    #[tokio::test]
+    async fn a_refused_put_counts_only_if_the_object_is_there() {
+        let store = Retrying(Arc::new(Conflicting::default()));
+        assert!(store.create("part", "rows".into()).await.unwrap());
+        assert!(!store.create("part", "rows".into()).await.unwrap());
     }
 }

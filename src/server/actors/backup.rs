@@ -11,7 +11,6 @@ use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
 use async_trait::async_trait;
-use engine_shared::ONE_AT_A_TIME;
 use futures_util::future::LocalBoxFuture;
 
 use crate::actors::applier::Applier;
@@ -179,7 +178,6 @@ impl Source for MemberSource {
         let (engine, dir) = (self.engine, self.spool_dir.clone());
         let taking =
             with_flushed(&self.deps.shared, &self.deps.applier, move |shared, now, is_wanted| {
-                let _turn = ONE_AT_A_TIME.lock();
                 let v2_at = |index| shared.v2_at(index);
                 let (snapshot, (revision, time)) =
                     write_snapshot(&*now.engine, &now.members, &v2_at, |view| {

@@ -51,6 +51,9 @@ pub struct RestoreArgs {
     /// Succeed without a restore if the data directory has a member, as for an init container
     #[arg(long)]
     skip_existing: bool,
+    /// Go on although the replay differs from the digests that the cluster has recorded; checksums still count
+    #[arg(long)]
+    skip_hash_check: bool,
     /// Without effect, as a raised revision always marks those below as compacted
     #[arg(long, hide = true)]
     mark_compacted: bool,
@@ -68,7 +71,8 @@ pub fn run(
         return Ok(());
     }
     let (began, moment) = (Instant::now(), args.moment.moment());
-    let backup = args.backup.open(job)?;
+    let mut backup = args.backup.open(job)?;
+    backup.skips_digests = args.skip_hash_check;
     let history = backup.find(args.backup.history.as_ref(), moment, job)?;
     let safe = Bump::To(safe_revision(&backup.spans(), time::now()));
     let bump = args.bump_revision.map_or(safe, Bump::By);
@@ -76,12 +80,14 @@ pub fn run(
     let new_history = named.unwrap_or_else(|| HistoryId::new(time::now(), random() as u32));
     // With these, a restore makes the same state, however the backup has grown meanwhile.
     let pinned = |done: Restoration| {
-        flag_words([
+        let flags = flag_words([
             ("history", history.span.id.to_string()),
             ("index", done.point.index.to_string()),
             ("bump-revision", done.bump.to_string()),
             ("new-history", new_history.to_string()),
-        ])
+        ]);
+        let lenient = args.skip_hash_check.then(|| "--skip-hash-check".to_owned());
+        flags.into_iter().chain(lenient).collect::<Vec<_>>()
     };
     let mut commands = Vec::new();
     let (made, done) = match &args.snapshot_file {
