@@ -34,6 +34,8 @@ mod raw;
 mod record;
 #[path = "kit/rig/mod.rs"]
 mod rig;
+#[path = "kit/s3.rs"]
+mod s3;
 #[path = "kit/scenario.rs"]
 mod scenario;
 #[path = "kit/server.rs"]
@@ -47,6 +49,7 @@ mod abuse;
 mod admission;
 mod audit;
 mod auth;
+mod backup;
 mod bench;
 mod bench_engines;
 mod bootstrap;

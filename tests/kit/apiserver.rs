@@ -153,10 +153,17 @@ impl ApiServer {
 
     /// Watches a collection for the changes after a resource version.
     pub async fn watch(&self, path: &str, version: &str) -> Watch {
+        self.try_watch(path, version).await.expect(path)
+    }
+
+    /// Like [`ApiServer::watch`], with the status of a refusal.
+    pub async fn try_watch(&self, path: &str, version: &str) -> Result<Watch, u16> {
         let path = format!("{path}?watch=1&resourceVersion={version}");
         let response = self.send("GET", &path, None).await;
-        assert_eq!(response.status(), 200, "{path}");
-        Watch { body: response.into_body(), unread: Vec::new() }
+        match response.status().as_u16() {
+            200 => Ok(Watch { body: response.into_body(), unread: Vec::new() }),
+            status => Err(status),
+        }
     }
 }
 

@@ -33,6 +33,8 @@ pub enum Need {
     Python,
     /// kube-apiserver, in a full run.
     KubeApiserver,
+    /// MinIO and SeaweedFS, and curl to make their buckets.
+    S3Servers,
     /// Any release of a program in `PATH`.
     Program(&'static str),
     /// A limit of so many open files. The soft limit is raised for it.
@@ -90,6 +92,11 @@ impl Need {
             Need::KubeApiserver => {
                 demand(is_set("TEST_FULL"), "kube-apiserver runs only in scripts/test --full")?;
                 Need::Program("kube-apiserver").probe()
+            }
+            Need::S3Servers => {
+                let why = "minio and weed are not in PATH (scripts/install-s3-servers)";
+                demand(find("minio").and(find("weed")).is_some(), why)?;
+                Need::Curl.probe()
             }
             Need::Program(name) => demand(find(name).is_some(), &format!("{name} is not in PATH")),
             Need::OpenFiles(count) => {

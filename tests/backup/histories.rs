@@ -1,0 +1,90 @@
+//! Two clusters with one ID, one past and one URL never write one history.
+
+use super::{OFTEN, Store, assert_has, destroy, id, keys, number, start, write};
+use crate::process::copy_dir;
+use crate::rig::cluster::{Cluster, Options};
+use crate::rig::wait_for;
+use crate::scenario::with_own_cluster;
+
+/// A place for a member with the name, the peer URL and so the IDs of the only member of `cluster`.
+fn twin(store: &Store, cluster: &Cluster) -> Cluster {
+    let mut twin = store.prepare(1, Options::brisk().with(&[OFTEN]));
+    twin.members[0].peer_url.clone_from(&cluster.members[0].peer_url);
+    twin.members[0].initial_cluster.clone_from(&cluster.members[0].initial_cluster);
+    twin
+}
+
+/// Lets both clusters make the same revisions with other keys. Each has to end up with a history of its own.
+async fn assert_kept_apart(store: &Store, mut pair: [Cluster; 2]) {
+    pair.iter_mut().for_each(Cluster::heal);
+    for cluster in &mut pair {
+        cluster.wait_ready().await;
+    }
+    let (clients, mut last) = (pair.each_ref().map(|cluster| cluster.client(0)), 0);
+    for n in 0..20 {
+        let keys = [format!("one/{n}"), format!("other/{n}")];
+        let (one, other) = tokio::join!(clients[0].put(&keys[0], ""), clients[1].put(&keys[1], ""));
+        last = one.unwrap();
+        assert_eq!(other.unwrap(), last);
+    }
+    let ids = wait_for("two complete histories", || async {
+        let mut all = store.histories();
+        all.retain(|it| !it["first"].is_null() && number(&it["last"]["revision"]) == last);
+        let ids: Vec<String> = all.iter().map(|history| id(history).to_owned()).collect();
+        <[String; 2]>::try_from(ids).map_err(|_| format!("{:?}", store.histories()))
+    })
+    .await;
+    let mut shown = ids.each_ref().map(|id| store.show(&["--history", id]));
+    shown.sort_by_key(|keys| keys.last().unwrap().key.clone());
+    assert_eq!(shown, [keys(&clients[0], 0).await, keys(&clients[1], 0).await]);
+    store.ok("verify", &[]);
+    for moment in [&[][..], &["--revision", &last.to_string()]] {
+        assert_has(&store.refused("restore", moment), &[&ids[0], &ids[1], "choose with --history"]);
+    }
+}
+
+#[test]
+fn two_clusters_that_one_command_has_restored_get_two_histories() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let (mut cluster, client) = store.member(&[OFTEN]).await;
+        store.wait_for(write(&client, 5).await).await;
+        destroy(&mut cluster);
+        let flags = store.ok("restore", &["--dry-run"]);
+        let flags: Vec<&str> = flags.split_whitespace().collect();
+        let pair = [twin(&store, &cluster), cluster];
+        for cluster in &pair {
+            store.restore(cluster, &flags);
+        }
+        assert_kept_apart(&store, pair).await;
+    });
+}
+
+#[test]
+fn a_copy_of_the_disks_gets_a_history_of_its_own() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let (mut cluster, _) = store.member(&[OFTEN]).await;
+        cluster.terminate(0).await;
+        let copy = twin(&store, &cluster);
+        copy_dir(&cluster.members[0].data, &copy.members[0].data);
+        assert_kept_apart(&store, [cluster, copy]).await;
+    });
+}
+
+#[test]
+fn a_cluster_that_is_founded_anew_by_mistake_leaves_the_old_data_restorable() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let (mut cluster, client) = store.member(&[OFTEN]).await;
+        let old = store.wait_for(write(&client, 5).await).await;
+        let state = keys(&client, 0).await;
+        destroy(&mut cluster);
+        start(&mut cluster).await;
+        let new = store.wait_for(write(&cluster.client(0), 20).await).await;
+        assert!(id(&new) != id(&old) && new["cluster_id"] == old["cluster_id"], "{new}");
+        assert_eq!(store.show(&["--history", id(&old)]), state);
+        let said = super::text(&store.tool("restore", &["--dry-run"]).stderr);
+        assert_has(&said, &["this history began with a new cluster"]);
+    });
+}

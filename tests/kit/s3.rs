@@ -1,0 +1,221 @@
+//! Real S3 servers on the loopback device, and a proxy before them that fails as stores and networks do.
+//!
+//! A test begins with `needs::require!(S3Servers)`. It gives [`CREDENTIALS`] to each program, in a cleared environment.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use crate::ports::{free_address, free_listener, free_port};
+use crate::process::{PATIENCE, wait_for};
+use crate::rig::process::Process;
+use crate::rig::random::Random;
+
+const KEY_ID: &str = "test-key-id";
+pub const SECRET: &str = "test-secret-0f3c9a71";
+pub const CREDENTIALS: [(&str, &str); 2] =
+    [("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];
+const BUCKET: &str = "backups";
+
+/// The URL of a prefix in the bucket of the server or proxy at `endpoint`.
+pub fn url(endpoint: SocketAddr, prefix: &str) -> String {
+    format!("s3://{BUCKET}/{prefix}?endpoint=http://{endpoint}&region=us-east-1")
+}
+
+/// A server with an empty bucket. It ends with this value.
+pub struct S3Server {
+    pub address: SocketAddr,
+    _process: Process,
+    _dir: TempDir,
+}
+
+impl S3Server {
+    pub fn minio() -> S3Server {
+        let (mut command, address) = (Command::new(needs::path("minio")), free_address());
+        command.env_clear().env("MINIO_ROOT_USER", KEY_ID).env("MINIO_ROOT_PASSWORD", SECRET);
+        let to_its_makers = ["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"];
+        command.envs(to_its_makers.map(|name| (name, "off")));
+        command.args(["server", "--quiet", "--certs-dir=certs", &format!("--address={address}")]);
+        command.arg("data");
+        S3Server::start(command, address)
+    }
+
+    pub fn seaweedfs() -> S3Server {
+        let (mut command, address) = (Command::new(needs::path("weed")), free_address());
+        command.env_clear().envs(CREDENTIALS).args(["-logtostderr", "server", "-dir=data", "-s3"]);
+        command.args(["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"]);
+        command.args(["-master.volumeSizeLimitMB=64", "-volume.max=100", "-s3.port.iceberg=0"]);
+        command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
+        command.arg(format!("-s3.port={}", address.port()));
+        for part in ["master", "volume", "filer"] {
+            command.arg(format!("-{part}.port={}", free_port()));
+        }
+        for part in ["master", "volume", "filer", "s3"] {
+            command.arg(format!("-{part}.port.grpc={}", free_port()));
+        }
+        S3Server::start(command, address)
+    }
+
+    fn start(mut command: Command, address: SocketAddr) -> S3Server {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("data")).unwrap();
+        command.current_dir(dir.path()).env("HOME", dir.path());
+        let log = dir.path().join("log");
+        let mut process = Process::spawn(command, &log);
+        wait_for("the S3 server to take an object", || {
+            let said = || std::fs::read_to_string(&log).unwrap();
+            assert_eq!(process.ended(), None, "{}", said());
+            TcpStream::connect(address).map_err(|error| format!("{error}: {}", said()))?;
+            // The bucket may be there from the last try.
+            put(address, BUCKET, "").ok();
+            put(address, &format!("{BUCKET}/ready"), "yes")
+        });
+        S3Server { address, _process: process, _dir: dir }
+    }
+}
+
+fn put(server: SocketAddr, path: &str, body: &str) -> Result<(), String> {
+    let mut curl = Command::new(needs::path("curl"));
+    curl.env_clear().args(["--disable", "--silent", "--fail-with-body", "--max-time", "20"]);
+    curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &format!("{KEY_ID}:{SECRET}")]);
+    curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--request", "PUT"]);
+    curl.args(["--header", "content-type: text/plain", "--data-binary", body]);
+    let output = curl.arg(format!("http://{server}/{path}")).output().unwrap();
+    output.status.success().then_some(()).ok_or(format!("{output:?}"))
+}
+
+/// What the proxy does with a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Fault {
+    None,
+    InternalError,
+    SlowDown,
+    AccessDenied,
+    /// The connection ends, and the store never sees the request.
+    CutRequest,
+    /// The store takes the request, and the connection ends without a reply.
+    LostReply,
+    /// The store takes the request, and the connection ends within the reply.
+    CutReply,
+    /// The store takes the request, and the client gets a 500.
+    ErrorAfterwards,
+    /// No reply, until the faults are set anew.
+    Hang,
+    /// A put succeeds although its condition has failed.
+    IgnoredCondition,
+}
+
+/// An HTTP proxy before an [`S3Server`]. Each connection carries one request.
+pub struct S3Proxy {
+    pub address: SocketAddr,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    faults: Vec<Fault>,
+    random: Random,
+    /// The method of each request so far, and its fault.
+    seen: Vec<(String, Fault)>,
+    hanging: Vec<TcpStream>,
+}
+
+impl S3Proxy {
+    pub fn before(server: &S3Server, seed: u64) -> S3Proxy {
+        let (listener, server) = (free_listener(), server.address);
+        let (faults, random) = (vec![Fault::None], Random::new(seed));
+        let state = State { faults, random, seen: Vec::new(), hanging: Vec::new() };
+        let (address, state) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(state)));
+        let shared = Arc::downgrade(&state);
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let Some(state) = shared.upgrade() else { return };
+                // A client that is killed breaks its connection.
+                std::thread::spawn(move || serve(client, server, &state).ok());
+            }
+        });
+        S3Proxy { address, state }
+    }
+
+    /// From now on, each request draws one of `faults`.
+    pub fn set(&self, faults: &[Fault]) {
+        let mut state = self.state.lock().unwrap();
+        (state.faults, state.hanging) = (faults.to_vec(), Vec::new());
+    }
+
+    /// The number of requests with `method` that have met `fault`.
+    pub fn count(&self, method: &str, fault: Fault) -> usize {
+        self.state
+            .lock()
+            .unwrap()
+            .seen
+            .iter()
+            .filter(|it| (&*it.0, it.1) == (method, fault))
+            .count()
+    }
+}
+
+impl Drop for S3Proxy {
+    /// Wakes the listener's thread, which ends.
+    fn drop(&mut self) {
+        TcpStream::connect_timeout(&self.address, Duration::from_secs(1)).ok();
+    }
+}
+
+fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io::Result<()> {
+    client.set_read_timeout(Some(PATIENCE))?;
+    let (mut from, mut head) = (BufReader::new(&client), String::new());
+    while !head.ends_with("\r\n\r\n") {
+        if from.read_line(&mut head)? == 0 {
+            return Ok(());
+        }
+    }
+    let mut body = vec![0; crate::page::body_length(&head).unwrap_or(0)];
+    from.read_exact(&mut body)?;
+    let ask = || {
+        let (mut store, mut reply) = (TcpStream::connect(server)?, Vec::new());
+        store.set_read_timeout(Some(PATIENCE))?;
+        let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
+        store.write_all(&[head.as_bytes(), &body].concat())?;
+        store.read_to_end(&mut reply).map(|_| reply)
+    };
+    let fault = {
+        let state = &mut *state.lock().unwrap();
+        let fault = *state.random.pick(&state.faults);
+        state.seen.push((head.split(' ').next().unwrap_or_default().to_owned(), fault));
+        if fault == Fault::Hang {
+            state.hanging.push(client);
+            return Ok(());
+        }
+        fault
+    };
+    // As AWS does for a wrong signature, an error repeats the request.
+    let error = |status, code: &str| {
+        let message = "<Message>injected</Message>";
+        let request = format!("<CanonicalRequest>{head}</CanonicalRequest>");
+        reply(status, &format!("<Error><Code>{code}</Code>{message}{request}</Error>"))
+    };
+    let internal_error = || error("500 Internal Server Error", "InternalError");
+    client.write_all(&match fault {
+        Fault::None => ask()?,
+        Fault::InternalError => internal_error(),
+        Fault::SlowDown => error("503 Slow Down", "SlowDown"),
+        Fault::AccessDenied => error("403 Forbidden", "AccessDenied"),
+        Fault::CutRequest | Fault::Hang => Vec::new(),
+        Fault::LostReply => ask().map(|_| Vec::new())?,
+        Fault::CutReply => ask().map(|whole| whole[..whole.len().saturating_sub(20)].to_vec())?,
+        Fault::ErrorAfterwards => ask().map(|_| internal_error())?,
+        Fault::IgnoredCondition => match ask()? {
+            refusal if refusal.starts_with(b"HTTP/1.1 412") => reply("200 OK", ""),
+            other => other,
+        },
+    })
+}
+
+fn reply(status: &str, body: &str) -> Vec<u8> {
+    let headers = format!("Connection: close\r\nETag: \"0\"\r\nContent-Length: {}", body.len());
+    format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}").into_bytes()
+}
