@@ -10,7 +10,7 @@ import { SessionContext } from "./session";
 import { href, type Params, type View } from "./url";
 import { AccessView } from "./views/Access";
 import { ClusterView } from "./views/cluster/Cluster";
-import { usePolling } from "./views/cluster/samples";
+import { leaderless, usePolling } from "./views/cluster/samples";
 import { DiffView } from "./views/history/Diff";
 import { HistoryView } from "./views/history/History";
 import { RevertView } from "./views/history/Revert";
@@ -67,7 +67,8 @@ function Console(): JSX.Element {
 
 export function App(): JSX.Element {
   const session = useLoad(token.value, (abort) => call("session", {}, abort));
-  useEffect(() => void (session.data && session.reload()), [refusals.value]);
+  // Without a leader, the server can only guess what the user may do.
+  useEffect(() => void (session.data && session.reload()), [refusals.value, leaderless.value]);
   if (!session.data) {
     return (
       <main class="centered">

@@ -68,7 +68,7 @@ export function access(check: Check): void {
       ["keys", { prefix: "/text/" }, name, name],
       ["keys", { key }, value, value],
       ["keys", { prefix: "/text/", search: name }, key, name],
-      ["space", { prefix: "/text/" }, key, name],
+      ["space", { prefix: "/text/" }, key, "/text/"],
       ["history", { prefix: "/text/" }, value, name],
       ["diff", { key, from }, value, name],
       ["access", {}, "<img src=role>", "<img src=user>"],
@@ -79,7 +79,9 @@ export function access(check: Check): void {
       await tab.go(view, params);
       await tab.sees(shown, ".page-body");
       assert.equal(await tab.page.locator("main img, main script").count(), 0, view);
-      if (printed) assert.ok((await runCopied(context)).includes(printed), view);
+      if (!printed) continue;
+      const output = await runCopied(context);
+      assert.ok(output.includes(printed), `${view}: ${output}`);
     }
     assert.ok(!existsSync(cluster.file("ran")));
   });

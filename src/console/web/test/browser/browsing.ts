@@ -4,27 +4,31 @@ import { secret } from "../kit/kubernetes";
 import type { Check } from "../kit/suite";
 
 export function browsing(check: Check): void {
-  check("the keyboard leads through the tree to a binary key, and its URL leads back", async ({ tab, cluster }) => {
-    const { page } = tab;
-    await cluster.putAll([
-      ["/tree/a/\x00\xff", '{"id":18446744073709551615}'],
-      ["/tree/b", "b"],
-    ]);
-    await tab.go("keys", { prefix: "/tree/" });
-    await tab.sees("a/", "[role=tree]");
-    await page.getByRole("tree").focus();
-    await page.keyboard.press("ArrowDown");
-    await page.keyboard.press("ArrowRight");
-    await tab.sees(String.raw`\x00\xff`, "[role=tree]");
-    await page.keyboard.press("ArrowDown");
-    await page.keyboard.press("Enter");
-    await tab.sees('"id": 18446744073709551615');
-    assert.ok(page.url().endsWith("#/keys?key=/tree/a/%00%FF"), page.url());
-    await page.reload();
-    await tab.sees('"id": 18446744073709551615');
-    await page.goBack();
-    await tab.sees("1 key", ".pane");
-  });
+  check(
+    "the keyboard leads through the tree to a binary key, and its URL leads back",
+    async ({ tab, cluster }) => {
+      const { page } = tab;
+      await cluster.putAll([
+        ["/tree/a/\x00\xff", '{"id":18446744073709551615}'],
+        ["/tree/b", "b"],
+      ]);
+      await tab.go("keys", { prefix: "/tree/" });
+      await tab.sees("a/", "[role=tree]");
+      await page.getByRole("tree").focus();
+      await page.keyboard.press("ArrowDown");
+      await page.keyboard.press("ArrowRight");
+      await tab.sees(String.raw`\x00\xff`, "[role=tree]");
+      await page.keyboard.press("ArrowDown");
+      await page.keyboard.press("Enter");
+      await tab.sees('"id": 18446744073709551615');
+      assert.ok(page.url().endsWith("#/keys?key=/tree/a/%00%FF"), page.url());
+      await page.reload();
+      await tab.sees('"id": 18446744073709551615');
+      await page.goBack();
+      await tab.sees("1 key", ".pane");
+    },
+    { once: true },
+  );
 
   check("a long folder comes in pages, and a search finds keys and values", async ({ tab, cluster }) => {
     await cluster.putAll(Array.from({ length: 260 }, (_, i) => [`/long/k${1000 + i}`, i === 7 ? "a Needle" : "hay"]));
@@ -109,6 +113,6 @@ export function browsing(check: Check): void {
       await tab.button("Light theme").click();
       assert.notEqual(await background(), dark);
     },
-    { viewport: { width: 360, height: 740 }, colorScheme: "dark" },
+    { viewport: { width: 360, height: 740 }, colorScheme: "dark", once: true },
   );
 }

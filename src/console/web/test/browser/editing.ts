@@ -12,34 +12,38 @@ async function type(tab: Tab, text: string): Promise<void> {
 }
 
 export function editing(check: Check): void {
-  check("saving alters no byte that was not edited", async ({ tab, cluster }) => {
-    const cases = [
-      ["crlf", "a\r\nb\r\n", "X\nY", "aX\r\nY\r\nb\r\n"],
-      ["mixed", "a\nb\r\nc\rd \t\n\n", "X", "aX\nb\r\nc\rd \t\n\n"],
-      [
-        "same-line",
-        fromText("\ufeffa\r\u2028\u00a0e\u0301\x1b  z"),
-        "X",
-        fromText("\ufeffa\r\u2028\u00a0e\u0301\x1b  zX"),
-      ],
-      ["json", '{"b":1.0,\n"a" :12345678901234567890}', '"c":0,', '{"b":1.0,"c":0,\n"a" :12345678901234567890}'],
-      ["compact", '{"b":1.0,"b":"x  \\u0041\\" y"}', '"c": 0,', '{"c":0,"b":1.0,"b":"x  \\u0041\\" y"}'],
-      ["binary", "\x00\xff\xc3", " 0d", "\x00\xff\xc3\r"],
-    ] as const;
-    await cluster.putAll(cases.map(([name, value]) => [`/edit/${name}`, value]));
-    await tab.go("keys", { key: "/edit/crlf" });
-    await type(tab, "read-only");
-    assert.equal(await tab.button("Save").or(tab.page.locator(".code").getByText("read-only")).count(), 0);
-    await tab.button("Edit").click();
-    for (const [name, , typed, expected] of cases) {
-      await tab.go("keys", { key: `/edit/${name}` });
-      await tab.sees(/^Editing the/);
-      await type(tab, typed);
-      await tab.button("Save").click();
-      await tab.sees("Saved at revision");
-      assert.equal(await cluster.get(`/edit/${name}`), expected);
-    }
-  });
+  check(
+    "saving alters no byte that was not edited",
+    async ({ tab, cluster }) => {
+      const cases = [
+        ["crlf", "a\r\nb\r\n", "X\nY", "aX\r\nY\r\nb\r\n"],
+        ["mixed", "a\nb\r\nc\rd \t\n\n", "X", "aX\nb\r\nc\rd \t\n\n"],
+        [
+          "same-line",
+          fromText("\ufeffa\r\u2028\u00a0e\u0301\x1b  z"),
+          "X",
+          fromText("\ufeffa\r\u2028\u00a0e\u0301\x1b  zX"),
+        ],
+        ["json", '{"b":1.0,\n"a" :12345678901234567890}', '"c":0,', '{"b":1.0,"c":0,\n"a" :12345678901234567890}'],
+        ["compact", '{"b":1.0,"b":"x  \\u0041\\" y"}', '"c": 0,', '{"c":0,"b":1.0,"b":"x  \\u0041\\" y"}'],
+        ["binary", "\x00\xff\xc3", " 0d", "\x00\xff\xc3\r"],
+      ] as const;
+      await cluster.putAll(cases.map(([name, value]) => [`/edit/${name}`, value]));
+      await tab.go("keys", { key: "/edit/crlf" });
+      await type(tab, "read-only");
+      assert.equal(await tab.button("Save").or(tab.page.locator(".code").getByText("read-only")).count(), 0);
+      await tab.button("Edit").click();
+      for (const [name, , typed, expected] of cases) {
+        await tab.go("keys", { key: `/edit/${name}` });
+        await tab.sees(/^Editing the/);
+        await type(tab, typed);
+        await tab.button("Save").click();
+        await tab.sees("Saved at revision");
+        assert.equal(await cluster.get(`/edit/${name}`), expected);
+      }
+    },
+    { once: true },
+  );
 
   check("saving fails if the key has changed, and keeps the text", async ({ tab, cluster }) => {
     await cluster.put("/race", "first");

@@ -50,17 +50,26 @@ export interface Context {
   etcd: boolean;
 }
 
-export type Check = (
-  name: string,
-  body: (context: Context) => Promise<void>,
-  options?: BrowserContextOptions & { visitor?: boolean },
-) => void;
+interface Options extends BrowserContextOptions {
+  /** The test begins at the login. */
+  visitor?: boolean;
+  /** What it checks does not depend on the server, so one door is enough. */
+  once?: boolean;
+}
 
-/** Gives the enclosing suite a cluster of three with users. Each test gets a new tab, and fails if the tab has a fault. */
+export type Check = (name: string, body: (context: Context) => Promise<void>, options?: Options) => void;
+
+const checked = new Set<string>();
+
+/**
+ * Gives the enclosing suite a cluster of three with users. A test begins read-only at the view of the cluster, and fails
+ * if its tab has a fault. Opening a tab costs more than most tests, so they share one unless they ask for another kind.
+ */
 export function checksThrough(door: Door): Check {
   let browser: Browser;
   let cluster: Cluster;
   let addresses: { root: string; visitor: string };
+  let shared: Tab | null = null;
   before(async () => {
     browser = await launchBrowser();
     cluster = await Cluster.start({ ...door, size: 3 });
@@ -70,21 +79,40 @@ export function checksThrough(door: Door): Check {
   });
   after(() => Promise.all([browser?.close(), cluster?.stop()]));
 
-  return (name, body, { visitor, ...options } = {}) =>
+  const openAsRoot = async (options: BrowserContextOptions): Promise<Tab> => {
+    const tab = await Tab.open(browser, addresses.root, options);
+    if (addresses.root === addresses.visitor) await tab.logIn("root");
+    await tab.link("Keys").waitFor();
+    return tab;
+  };
+  const reset = async (tab: Tab): Promise<void> => {
+    await tab.go("revert");
+    await tab.sees("Enter the revision to go back to");
+    if (await tab.button("Stop editing").isVisible()) await tab.button("Stop editing").click();
+    await tab.go("cluster");
+  };
+
+  return (name, body, { visitor, once, ...options } = {}) => {
+    if (once && checked.has(name)) return;
+    checked.add(name);
     void test(name, async () => {
-      const tab = await Tab.open(browser, visitor ? addresses.visitor : addresses.root, options);
+      const shares = !visitor && Object.keys(options).length === 0;
+      const tab = visitor
+        ? await Tab.open(browser, addresses.visitor)
+        : (shares && shared) || (await openAsRoot(options));
+      if (shares) shared = null;
       try {
-        if (!visitor && addresses.root === addresses.visitor) await tab.logIn("root");
-        if (!visitor) await tab.link("Keys").waitFor();
         await body({ tab, cluster, etcd: door.program === ETCD });
         assert.deepEqual(tab.faults, []);
+        if (shares) await reset(tab);
+        if (shares) shared = tab;
       } catch (error) {
-        console.log(
-          `${tab.faults.join("\n")}\nThe page shows:\n${(await tab.page.locator("body").innerText()).slice(0, 1500)}`,
-        );
+        const text = await tab.page.locator("body").innerText();
+        console.log(`${tab.faults.join("\n")}\nThe page shows: ${text.replace(/\s+/g, " ").slice(0, 1500)}`);
         throw error;
       } finally {
-        await tab.page.context().close();
+        if (tab !== shared) await tab.page.context().close();
       }
     });
+  };
 }

@@ -1,5 +1,5 @@
 // Polls the cluster in every view, so that the charts have a past when they are opened.
-import { signal } from "@preact/signals";
+import { computed, signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import type { Cluster, Member } from "../../api";
 import { call, Failure } from "../../client";
@@ -8,6 +8,7 @@ const KEPT_MS = 15 * 60_000;
 
 /** Oldest first. */
 export const samples = signal<Cluster[]>([]);
+export const leaderless = computed(() => samples.value.at(-1)?.leader === null);
 /** Why the last poll has failed. */
 export const pollError = signal<Failure | null>(null);
 
