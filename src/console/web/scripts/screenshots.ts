@@ -10,10 +10,10 @@ import { CONFIG, DEPLOYMENT, startDemo } from "./demo";
 const demo = await startDemo((folder) => [`--backup-to=file://${folder}/backup`]);
 const browser = await launchBrowser();
 try {
-  const tab = await Tab.open(browser, demo.address, { viewport: { width: 1360, height: 960 } });
+  const tab = await Tab.open(browser, demo.address, { viewport: { width: 1360, height: 926 } });
   const shoot = async (name: string, shows: string): Promise<void> => {
     await tab.sees(shows);
-    await tab.page.locator(".loading").waitFor({ state: "detached" });
+    await tab.page.locator(".loading, [data-kind=more]").first().waitFor({ state: "detached" });
     await tab.page.screenshot({ path: join(REPOSITORY, `docs/images/${name}.png`), animations: "disabled" });
   };
   await sleep(70_000);

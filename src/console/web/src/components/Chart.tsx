@@ -10,8 +10,15 @@ const COLORS = ["#5b6cf0", "#12a594", "#e8912d", "#d6569b", "#3aa5dc", "#8e6bd9"
 export const seriesColor = (index: number): string => COLORS[index % COLORS.length] ?? "gray";
 
 const HEIGHT = 132;
+const AXIS_WIDTH = 58;
 const MIN_SPAN_SECONDS = 60;
 const POWERS_OF_TWO = Array.from({ length: 44 }, (_, power) => 2 ** power);
+
+/** From the samples themselves: uPlot widens the range of a single one to years. */
+function span({ data: [times] }: uPlot): [number, number] {
+  const last = times[times.length - 1] ?? 0;
+  return [Math.min(times[0] ?? 0, last - MIN_SPAN_SECONDS), last];
+}
 
 /** The points between two gaps, which no line would show. */
 function isolated(chart: uPlot, series: number): number[] {
@@ -52,7 +59,7 @@ export function Chart({ title, unit, times, series, format, whole }: Props): JSX
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false }, sync: { key: "cluster" } },
       scales: {
-        x: { range: (_, min, max) => [Math.min(min, max - MIN_SPAN_SECONDS), max] },
+        x: { range: span },
         y: { range: (_, __, max) => [0, max > 0 ? max * 1.2 : 1] },
       },
       axes: [
@@ -61,11 +68,13 @@ export function Chart({ title, unit, times, series, format, whole }: Props): JSX
           size: 24,
           space: 80,
           grid: { show: false },
-          values: (_, ticks) => ticks.map((t) => clock(t * 1000)),
+          // A label at the right edge would be cut off.
+          values: (chart, ticks) =>
+            ticks.map((t) => (chart.valToPos(t, "x") > width - AXIS_WIDTH - 26 ? "" : clock(t * 1000))),
         },
         {
           ...axis,
-          size: 58,
+          size: AXIS_WIDTH,
           space: 28,
           grid: { stroke: dark.value ? "#ffffff12" : "#11182712", width: 1 },
           values: (_, ticks) => ticks.map(format),

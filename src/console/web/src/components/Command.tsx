@@ -54,7 +54,7 @@ export function Command({ words }: { words: Binary[] }): JSX.Element {
             </span>
             {commandLine(words)}
           </code>
-          <CopyButton text={line} label="Copy command" />
+          <CopyButton key={line} text={line} label="Copy command" />
         </>
       )}
     </div>

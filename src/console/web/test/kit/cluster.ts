@@ -87,23 +87,28 @@ export class Cluster {
     const name = (i: number): string => `node-${i + 1}`;
     this.members = this.urls.map(
       (url, i) =>
-        new Process(program, [
-          `--name=${name(i)}`,
-          `--data-dir=${this.file(name(i))}`,
-          `--listen-client-urls=${url}`,
-          `--advertise-client-urls=${url}`,
-          `--listen-peer-urls=${peers[i]}`,
-          `--initial-advertise-peer-urls=${peers[i]}`,
-          `--initial-cluster=${peers.map((peer, j) => `${name(j)}=${peer}`)}`,
-          `--cert-file=${this.file("leaf.crt")}`,
-          `--key-file=${this.file("leaf.key")}`,
-          "--bcrypt-cost=4",
-          "--auth-token-ttl=3600",
-          // A busy machine must not cause elections.
-          "--election-timeout=5000",
-          ...(mutual ? ["--client-cert-auth", `--trusted-ca-file=${this.file("ca.crt")}`] : []),
-          ...(flags?.(this.folder) ?? []),
-        ]),
+        new Process(
+          program,
+          [
+            `--name=${name(i)}`,
+            `--data-dir=${this.file(name(i))}`,
+            `--listen-client-urls=${url}`,
+            `--advertise-client-urls=${url}`,
+            `--listen-peer-urls=${peers[i]}`,
+            `--initial-advertise-peer-urls=${peers[i]}`,
+            `--initial-cluster=${peers.map((peer, j) => `${name(j)}=${peer}`)}`,
+            `--cert-file=${this.file("leaf.crt")}`,
+            `--key-file=${this.file("leaf.key")}`,
+            "--bcrypt-cost=4",
+            "--auth-token-ttl=3600",
+            // A busy machine must not cause elections.
+            "--election-timeout=5000",
+            ...(mutual ? ["--client-cert-auth", `--trusted-ca-file=${this.file("ca.crt")}`] : []),
+            ...(flags?.(this.folder) ?? []),
+          ],
+          // A member's console verifies the other members by the system's CAs.
+          { SSL_CERT_FILE: this.file("ca.crt") },
+        ),
     );
     for (const member of this.urls.keys()) {
       await until("a member that serves", () => {

@@ -2,7 +2,7 @@
 import type { Browser, BrowserContextOptions, Locator, Page } from "playwright-core";
 import { href, type LinkParams, type View } from "../../src/url";
 import { PASSWORD } from "./cluster";
-import { PATIENCE_MS } from "./programs";
+import { PATIENCE_MS, until } from "./programs";
 
 export class Tab {
   readonly page: Page;
@@ -51,6 +51,8 @@ export class Tab {
 
   async go(view: View, params: LinkParams = {}): Promise<void> {
     await this.page.goto(this.base + href(view, params));
+    // The page follows its URL in a later task.
+    await this.page.evaluate("new Promise((done) => setTimeout(done))");
   }
 
   button(name: string): Locator {
@@ -67,8 +69,8 @@ export class Tab {
   }
 
   async copiedCommand(): Promise<string> {
+    await this.page.evaluate(() => navigator.clipboard.writeText(""));
     await this.page.locator("footer").getByRole("button").click();
-    await this.sees("Copied", "footer");
-    return this.page.evaluate(() => navigator.clipboard.readText());
+    return until("the copy", () => this.page.evaluate(() => navigator.clipboard.readText()));
   }
 }

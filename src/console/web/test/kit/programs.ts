@@ -39,11 +39,11 @@ export class Process {
   /** Its end, for the message of a failure. */
   stderr = "";
 
-  /** The environment is empty, because the caller's settings may name a real cluster. */
-  constructor(program: string, args: string[]) {
+  /** It inherits no environment, because the caller's settings may name a real cluster. */
+  constructor(program: string, args: string[], env: Record<string, string> = {}) {
     if (!existsSync(program)) throw new Error(`${program} does not exist`);
     const { QUORATE_CONSOLE_DIR } = process.env;
-    this.#child = spawn(program, args, { env: { QUORATE_CONSOLE_DIR }, stdio: ["ignore", "pipe", "pipe"] });
+    this.#child = spawn(program, args, { env: { ...env, QUORATE_CONSOLE_DIR }, stdio: ["ignore", "pipe", "pipe"] });
     running.add(this.#child);
     this.#child.on("exit", () => running.delete(this.#child));
     this.#child.stdout?.on("data", (data) => {

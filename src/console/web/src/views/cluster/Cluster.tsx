@@ -28,6 +28,7 @@ function Summary({ cluster }: { cluster: Cluster }): JSX.Element {
     .filter(({ status }) => status)
     .map(space)
     .sort((a, b) => b.share - a.share);
+  const up = members.filter(({ state }) => state === "up").length;
   const unknown = members.filter(({ state }) => state === "unknown").length;
   return (
     <div class="card stats">
@@ -36,9 +37,9 @@ function Summary({ cluster }: { cluster: Cluster }): JSX.Element {
           ? `Alarm: ${[...new Set(cluster.alarms.map(({ alarm }) => alarm))].join(", ")}`
           : "No alarms"}
       </Stat>
-      <Stat label="Members up" value={`${members.filter(({ state }) => state === "up").length} of ${members.length}`}>
+      <Stat label="Members up" value={`${unknown > 0 ? `${up} to ${up + unknown}` : up} of ${members.length}`}>
         {leader ? `${nameOf(leader)} is the leader` : "No leader"}
-        {unknown > 0 && `, ${unknown} not asked`}
+        {unknown > 0 && `, ${unknown} unknown`}
       </Stat>
       <Stat label="Keys" value={gauges?.keys === undefined ? "–" : count(gauges.keys)}>
         {members.some(({ metrics }) => metrics) &&

@@ -15,7 +15,7 @@ export function sourceOf(revision: Binary | undefined, moment: Binary | undefine
 }
 
 export const describe = (source: Source): string =>
-  "moment" in source ? `backup at ${source.moment}` : `revision ${count(source.revision)}`;
+  "moment" in source ? `the backup at ${source.moment}` : `revision ${count(source.revision)}`;
 
 export function MomentField({ value }: { value: Binary | undefined }): JSX.Element | null {
   return (
