@@ -217,7 +217,8 @@ fn is_called_etcd(args: &[String]) -> bool {
 fn log_args(args: &[String]) {
     // A password on the command line is no secret to this machine, but the log may leave it.
     let mut hidden = false;
-    let is_secret = |name: &str| crate::config::flags::find(name).is_some_and(|flag| flag.is_secret());
+    let is_secret =
+        |name: &str| crate::config::flags::find(name).is_some_and(|flag| flag.is_secret());
     let shown = args.iter().map(|arg| {
         let name = arg.trim_start_matches('-');
         if std::mem::take(&mut hidden) {

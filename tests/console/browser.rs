@@ -190,7 +190,15 @@ impl Browser {
 
     /// The status and the code of a call that has to fail, such as `403 denied`.
     pub async fn refused(&self, route: &str, body: Value) -> String {
-        let (status, reply) = self.call(route, body).await;
+        let deadline = Instant::now() + PATIENCE;
+        let (status, reply) = loop {
+            let answer = self.call(route, body.clone()).await;
+            // A member's overview waits only briefly, which a busy machine may exceed.
+            let is_late = answer.0 == 503 && ["cluster", "top"].contains(&route);
+            if !is_late || Instant::now() > deadline {
+                break answer;
+            }
+        };
         format!("{status} {}", reply["code"].as_str().unwrap_or_else(|| panic!("{route}: {reply}")))
     }
 
