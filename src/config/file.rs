@@ -85,7 +85,10 @@ pub(super) fn parse(
             Refusal::Negative(value) => negative_duration(setting.key, value),
         })?;
         if let Some(flag) = setting.flag {
-            sources.set.insert(flag);
+            // A key without a value must not open the console to the network.
+            if flag != "enable-console" || !value.is_null() {
+                sources.set.insert(flag);
+            }
             sources.renamed.record_new(flag, value);
         }
     }

@@ -320,7 +320,7 @@ pub const FLAGS: &[Flag] = &[
     flag("config-file", Group::Process, Key::None, |c| Slot::Text(&mut c.given.config_file), "File with all settings; every other flag and variable is then without effect."),
     flag("version", Group::Process, Key::None, |c| Slot::Bool(&mut c.given.version), "Print the version and end."),
     flag("enable-v2", Group::Own, Key::Same, |c| Slot::Bool(&mut c.listen.v2), "Serve the v2 API of etcd 3.5 and older below /v2/, with users of its own."),
-    flag("enable-console", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.enable_console), "Serve the web console at /console/. If this is not set, it is on only if all listen URLs are loopback addresses or unix sockets."),
+    flag("enable-console", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.enable_console), "Serve the web console at /console/. The default holds only if all listen URLs are loopback addresses or unix sockets; otherwise the console is off unless this is set."),
     flag("engine", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.engine), "Storage engine; `quorate engines` lists the engines. Empty: the engine that made the data directory, or the default for a new directory."),
     flag("engine-options", Group::Own, Key::Same, |c| Slot::Options(&mut c.storage.engine_options), "Settings of the engine, which `quorate engines` lists."),
     flag("quota-physical-bytes", Group::Own, Key::Same, |c| Slot::Int(&mut c.given.quota_physical_bytes), "Bytes of disk at which writes are refused as well; 0 stands for twice --quota-backend-bytes and at least 1 GiB more, less than 0 for no limit."),

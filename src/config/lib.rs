@@ -92,9 +92,11 @@ impl Config {
 
     /// Whether the client ports serve the web console. By default they do if no other machine can reach the member.
     pub fn console(&self) -> bool {
-        if self.given.is_console_set {
-            return self.given.enable_console;
-        }
+        self.given.enable_console && (self.given.console_beyond_loopback || self.is_on_loopback())
+    }
+
+    /// Whether all listen URLs are loopback addresses or unix sockets.
+    pub(crate) fn is_on_loopback(&self) -> bool {
         let Listen { peer_urls, client_urls, client_http_urls, metrics_urls, .. } = &self.listen;
         [peer_urls, client_urls, client_http_urls, metrics_urls].into_iter().flatten().all(|url| {
             url.scheme().is_unix()
@@ -552,8 +554,8 @@ pub struct Given {
     pub audit: Audit,
     pub wal_direct_io: bool,
     pub enable_console: bool,
-    /// Otherwise the listen URLs decide.
-    pub is_console_set: bool,
+    /// Whether `enable-console` was given although other machines can reach the member.
+    pub console_beyond_loopback: bool,
     pub auto_repair: bool,
     pub scrub_interval: Duration,
     pub compare_interval: Duration,
@@ -739,8 +741,8 @@ impl Default for Config {
                 engine: String::new(),
                 audit: Audit::default(),
                 wal_direct_io: true,
-                enable_console: false,
-                is_console_set: false,
+                enable_console: true,
+                console_beyond_loopback: false,
                 auto_repair: true,
                 scrub_interval: Duration::from_hours(24),
                 compare_interval: Duration::from_hours(1),

@@ -78,7 +78,8 @@ fn load_with(
         file::read(Path::new(&path), &mut config, sources)?;
         sources.notices.push(Notice::FileUsed { path: path.into() });
     }
-    config.given.is_console_set = sources.set.contains("enable-console");
+    config.given.console_beyond_loopback =
+        sources.set.contains("enable-console") && !config.is_on_loopback();
     sources.renamed.apply(&mut config, &mut sources.notices);
     for &(flag, text) in flags::DEPRECATED {
         if sources.set.contains(flag) {
