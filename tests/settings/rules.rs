@@ -14,7 +14,11 @@ use crate::config::{flags, load};
 
 /// `command` without required arguments, so that each flag can be given alone.
 fn optional(command: Command) -> Command {
-    command
+    let groups: Vec<Id> = command.get_groups().map(|group| group.get_id().clone()).collect();
+    let relax = |command: Command, id| command.mut_group(id, |group| group.required(false));
+    groups
+        .into_iter()
+        .fold(command, relax)
         .mut_args(|arg| arg.required(false).requires(Resettable::<Id>::Reset))
         .mut_subcommands(optional)
 }
@@ -45,7 +49,8 @@ fn check(root: &Command, names: &[&str], flag: &Arg) {
         return expect(&["T", "0"], &["0"]);
     }
     let possible = flag.get_possible_values();
-    let mut samples = possible.iter().map(|value| value.get_name()).chain(["128", "1s", "a:1"]);
+    let forms = ["128", "1s", "a:1", "now", "/a", "20261224-170000-1a2b3c4d"];
+    let mut samples = possible.iter().map(|value| value.get_name()).chain(forms);
     let sample = samples.find(|sample| read(&[sample]).is_some()).expect(&place);
     let is_list = matches!(flag.get_action(), ArgAction::Append);
     expect(&[sample, sample], &[sample, sample][..1 + usize::from(is_list)]);
@@ -58,7 +63,8 @@ fn check(root: &Command, names: &[&str], flag: &Arg) {
     {
         assert_eq!(read(&[""]), None, "{place}");
     } else if kind == TypeId::of::<PathBuf>() {
-        assert_eq!(read(&[sample, ""]), read(&[]), "{place}");
+        // An empty path unsets a flag, and adds nothing to a list.
+        assert_eq!(read(&[sample, ""]), read(&[sample][..usize::from(is_list)]), "{place}");
     } else if sample == "128" && read(&["1.5"]).is_none() {
         expect(&["0x8_0"], &["128"]);
     }
