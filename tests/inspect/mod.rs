@@ -131,6 +131,10 @@ impl User {
 
 /// `count` keys in order, with values of at least `value_bytes`.
 fn numbered(prefix: &str, count: usize, value_bytes: usize) -> Vec<(Bytes, Bytes)> {
-    let pair = |n| (format!("{prefix}{n:05}").into(), format!("{n:-<value_bytes$}").into());
+    let pair = |n: usize| {
+        let mut value = n.to_string().into_bytes();
+        value.resize(value_bytes.max(value.len()), b'-');
+        (format!("{prefix}{n:05}").into(), value.into())
+    };
     (0..count).map(pair).collect()
 }
