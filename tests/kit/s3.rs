@@ -8,7 +8,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tempfile::TempDir;
+use tempfile::{TempDir, TempPath};
 
 use crate::ports::{free_address, free_listener, free_port};
 use crate::process::{PATIENCE, wait_for};
@@ -31,6 +31,8 @@ pub struct S3Server {
     pub address: SocketAddr,
     _process: Process,
     _dir: TempDir,
+    /// No flag moves these files of SeaweedFS, and a kill leaves them.
+    _sockets: Vec<TempPath>,
 }
 
 impl S3Server {
@@ -54,10 +56,12 @@ impl S3Server {
         for part in ["master", "volume", "filer"] {
             command.arg(format!("-{part}.port={}", free_port()));
         }
-        for part in ["master", "volume", "filer", "s3"] {
-            command.arg(format!("-{part}.port.grpc={}", free_port()));
-        }
-        S3Server::start(command, address)
+        let sockets = ["master", "volume", "filer", "s3"].map(|part| {
+            let port = free_port();
+            command.arg(format!("-{part}.port.grpc={port}"));
+            TempPath::try_from_path(format!("/tmp/seaweedfs-{part}-grpc-{port}.sock")).unwrap()
+        });
+        S3Server { _sockets: sockets.into(), ..S3Server::start(command, address) }
     }
 
     fn start(mut command: Command, address: SocketAddr) -> S3Server {
@@ -74,7 +78,7 @@ impl S3Server {
             put(address, BUCKET, "").ok();
             put(address, &format!("{BUCKET}/ready"), "yes")
         });
-        S3Server { address, _process: process, _dir: dir }
+        S3Server { address, _process: process, _dir: dir, _sockets: Vec::new() }
     }
 }
 
