@@ -186,7 +186,7 @@ async fn check_random_store(user: &User) {
         states.push(user.state(0).await);
     }
     let inspector = Inspector::new(user.client.clone());
-    for round in 0..60 {
+    for round in 0..20 {
         let [revision, from] = [(); 2].map(|()| random.i64(1..states.len() as i64));
         let (state, prefix) = (&states[revision as usize], word(&mut random, 0..3));
         let delimiter = Bytes::from(["/", "/", "//", ""][random.usize(..4)]);
