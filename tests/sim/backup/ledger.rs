@@ -9,7 +9,7 @@ use quorate::backup::store::MemoryStore;
 use quorate::core::backup::layout::{HistoryId, LogName, Name};
 use quorate::core::backup::{Cause, Origin};
 
-use super::store::Caller;
+use crate::machine::connection::Caller;
 use crate::world::World;
 
 /// All that was ever written to the store.

@@ -18,8 +18,8 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
 pub use self::judge::judge;
+pub use self::store::Bucket;
 use self::store::Faults;
-pub use self::store::{Bucket, Target};
 use crate::world::World;
 
 /// A backlog that no life fills, and one that holds some 50 entries.

@@ -10,10 +10,11 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::ledger::parse;
-use super::store::{Call, Faults};
+use super::store::Faults;
 use super::{Bucket, LARGE_BACKLOG, Settings, judge};
 use crate::client::{Client, SUPERVISOR};
 use crate::machine::Machine;
+use crate::machine::connection::Call;
 use crate::report::{Report, Violation};
 use crate::scenario::{heal, recover, restart, simulate};
 use crate::world::World;
@@ -23,8 +24,8 @@ pub const REQUEST: &str = "backup: request";
 /// Counts the deaths at requests that change nothing.
 pub const AT_A_READ: &str = "fault: killed at a read of the store";
 
-/// With these, a life reaches merges of merges, and retention.
-const PUTS: usize = 28;
+/// The puts end once retention has deleted a snapshot, and after so many at the latest.
+const PUTS_MAX: usize = 60;
 const PUT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The member that makes a request dies before it has the answer.
@@ -85,11 +86,15 @@ pub fn run(seed: u64, kill: Option<Kill>) -> Result<Report, Violation> {
             while world.leader().is_none() {
                 sleep(PUT_INTERVAL).await;
             }
-            for name in 0..PUTS {
+            for name in 0..PUTS_MAX {
+                let is_last = world.counts.borrow().0.contains_key("backup: snapshot expired");
                 // Each on its own: a put that a dead leader has taken waits for long.
                 let mut client = Client::new(&world, name);
                 spawn_local(async move { client.put_at(name % 3).await });
                 sleep(PUT_INTERVAL).await;
+                if is_last {
+                    break;
+                }
             }
             bucket.faults.set(Faults::Random { percent: 0, end: tokio::time::Instant::now() });
             recover(&world, &Cell::new(0), SUPERVISOR).await;

@@ -1,5 +1,6 @@
 //! A machine: a disk, and at times a member that runs on it, with all of its actors.
 
+pub mod connection;
 mod launch;
 mod record;
 mod start;
@@ -25,11 +26,11 @@ use quorate::storage::disk::MemDisk;
 use quorate_proto::raftpb;
 use tokio::time::Instant;
 
+use self::connection::Target;
 pub use self::record::{Loss, Record};
 use self::start::Start;
 pub use self::start::{Event, StartError};
 pub use self::threads::Loop;
-use crate::backup::Target;
 use crate::engine::{Rows, Shelf};
 use crate::history::Seen;
 use crate::network::Network;
