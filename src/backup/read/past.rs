@@ -93,7 +93,8 @@ impl Replica {
     ) -> impl Iterator<Item = Result<KeyValue, BackupError>> + use<'a> {
         let after = |key: &[u8]| [key, &[0]].concat();
         let to = KeyRange::of(key, range_end).map_or(Some(after(key)), |it| it.to.map(Vec::from));
-        let mut from = Some(key.to_vec());
+        // A restore raises the revision by a row with an empty key, which no client sees.
+        let mut from = Some(key.max(&[0][..]).to_vec());
         let store = self.machine.store.now();
         let pages = std::iter::from_fn(move || {
             let first = from.take()?;

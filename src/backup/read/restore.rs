@@ -198,7 +198,7 @@ impl Replica {
         Ok(Restoration {
             point: self.point,
             bump,
-            keys: machine.store.now().live_keys(),
+            keys: machine.store.now().keys_in(&[0], &[0]),
             leases: machine.leases.len(),
             v2_nodes: machine.v2.tree().used(),
         })
