@@ -1,4 +1,4 @@
-//! Real S3 servers, behind a proxy that fails every third request.
+//! Real S3 servers, behind a proxy that injects errors, throttling and cut replies.
 
 use super::{OFTEN, Store, destroy, keys, start, write};
 use crate::rig::cluster::Options;
@@ -22,23 +22,26 @@ async fn survives_faults(server: S3Server) {
     let proxy = S3Proxy::before(&server, seed);
     let prefix = "prod/etcd%20main";
     let [store, direct] = [proxy.address, server.address].map(|at| Store::at(s3::url(at, prefix)));
-    proxy.set(&[&FAULTS[..], &[Fault::None; 12]].concat());
+    // A member begins a round anew after each failure, so it gets fewer than the tools.
+    proxy.set(&[&FAULTS[..], &[Fault::None; 54]].concat());
+    proxy.set_for_puts(&[Fault::LostReply]);
     let mut cluster = store.prepare(1, Options::brisk().with(&[OFTEN]));
     start(&mut cluster).await;
     let client = cluster.client(0);
     fill(&client, 100, 10_000).await;
     direct.wait_for(1).await;
+    proxy.set_for_puts(FAULTS.map(|fault| [fault, Fault::None]).as_flattened());
     let last = wait_for("each fault to meet a put", || async {
-        let revision = write(&client, 1).await;
-        let unmet = FAULTS.iter().find(|fault| proxy.count("PUT", **fault) == 0);
-        unmet.map_or(Ok(revision), |fault| Err(format!("{fault:?}")))
+        let (revision, left) = (write(&client, 1).await, proxy.faults_left());
+        (left == 0).then_some(revision).ok_or(format!("{left} are left"))
     })
     .await;
     direct.assert_has_all(&client).await;
-    assert_eq!(direct.histories().len(), 1);
+    assert_eq!(direct.histories().len(), 1, "{}", direct.ok("list", &[]));
 
     let state = keys(&client, 0).await;
     destroy(&mut cluster);
+    proxy.set(&[&FAULTS[..], &[Fault::None; 12]].concat());
     assert_eq!(store.restore(&cluster, &[]), last);
     proxy.set(&[Fault::None]);
     cluster.options = Options::brisk().with(&[OFTEN, "--backup-retention=1s"]);

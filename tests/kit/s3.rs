@@ -122,8 +122,8 @@ pub struct S3Proxy {
 struct State {
     faults: Vec<Fault>,
     random: Random,
-    /// The method of each request so far, and its fault.
-    seen: Vec<(String, Fault)>,
+    /// The faults of the next puts, the first at the end.
+    next_puts: Vec<Fault>,
     hanging: Vec<TcpStream>,
 }
 
@@ -131,7 +131,7 @@ impl S3Proxy {
     pub fn before(server: &S3Server, seed: u64) -> S3Proxy {
         let (listener, server) = (free_listener(), server.address);
         let (faults, random) = (vec![Fault::None], Random::new(seed));
-        let state = State { faults, random, seen: Vec::new(), hanging: Vec::new() };
+        let state = State { faults, random, next_puts: Vec::new(), hanging: Vec::new() };
         let (address, state) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(state)));
         let shared = Arc::downgrade(&state);
         std::thread::spawn(move || {
@@ -150,15 +150,14 @@ impl S3Proxy {
         (state.faults, state.hanging) = (faults.to_vec(), Vec::new());
     }
 
-    /// The number of requests with `method` that have met `fault`.
-    pub fn count(&self, method: &str, fault: Fault) -> usize {
-        self.state
-            .lock()
-            .unwrap()
-            .seen
-            .iter()
-            .filter(|it| (&*it.0, it.1) == (method, fault))
-            .count()
+    /// The next puts meet these faults in turn, instead of drawing one.
+    pub fn set_for_puts(&self, faults: &[Fault]) {
+        self.state.lock().unwrap().next_puts = faults.iter().rev().copied().collect();
+    }
+
+    /// How many of those faults have met no put yet.
+    pub fn faults_left(&self) -> usize {
+        self.state.lock().unwrap().next_puts.len()
     }
 }
 
@@ -188,8 +187,8 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
     };
     let fault = {
         let state = &mut *state.lock().unwrap();
-        let fault = *state.random.pick(&state.faults);
-        state.seen.push((head.split(' ').next().unwrap_or_default().to_owned(), fault));
+        let planned = state.next_puts.pop_if(|_| head.starts_with("PUT "));
+        let fault = planned.unwrap_or_else(|| *state.random.pick(&state.faults));
         if fault == Fault::Hang {
             state.hanging.push(client);
             return Ok(());
