@@ -93,6 +93,7 @@ impl Shipper {
             let is_news = is_gap && origin.start.time >= self.started;
             self.metrics.backup_gaps.increment(is_news.into());
             self.source.forget_restore();
+            self.unanswered.set(None);
             tracing::info!(history = %id, revision = head.revision, "found this cluster's backup");
         }
         let confirmed = Some(*asked);
@@ -167,7 +168,8 @@ impl Shipper {
 
     /// Begins a history behind the newest entry. Answers false if another member has just taken its name.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
-        let mut id = HistoryId::new(self.source.now(), self.source.random());
+        let new = || HistoryId::new(self.source.now(), self.source.random());
+        let mut id = self.unanswered.take().unwrap_or_else(new);
         let may_be_own = |it: &&Candidate| {
             matches!(self.relation(&it.head), Relation::Same | Relation::Forgotten)
         };
@@ -192,7 +194,8 @@ impl Shipper {
         let origin = Origin { cluster: self.options.cluster, cause, parent, start: head };
         let object = self.encoder(&id).header(Content::Origin(origin.clone()));
         let asked = Instant::now();
-        if !self.create(&*self.store, &id, Name::Origin, object).await? {
+        let created = self.create(&*self.store, &id, Name::Origin, object).await;
+        if !created.inspect_err(|_| self.unanswered.set(Some(id.clone())))? {
             return Ok(false);
         }
         let (history, revision) = (id.to_string(), head.revision);

@@ -130,6 +130,8 @@ pub struct Shipper {
     is_shipping: Cell<bool>,
     /// Whether the store has refused to overwrite an object.
     is_probed: Cell<bool>,
+    /// The history whose origin was put without an answer. It may still arrive, so the next try takes the same name.
+    unanswered: Cell<Option<HistoryId>>,
     /// A snapshot waits until the history has this entry.
     wanted_index: Cell<u64>,
     /// The time of the oldest write that has left the backlog for a history without a snapshot.
@@ -169,6 +171,7 @@ impl Shipper {
             attached: RefCell::new(None),
             is_shipping: Cell::new(false),
             is_probed: Cell::new(false),
+            unanswered: Cell::new(None),
             wanted_index: Cell::new(0),
             unprotected_since: Cell::new(None),
             digested: Cell::new(None),
