@@ -120,10 +120,13 @@ extern "C" fn on_signal(number: libc::c_int, info: *mut libc::siginfo_t, _: *mut
         return;
     };
     let default = SigAction::new(SigHandler::SigDfl, SaFlags::empty(), SigSet::empty());
-    // SAFETY: a handler may make both calls. A fault repeats when it returns.
+    // SAFETY: a handler may make these calls. A fault repeats when it returns.
     unsafe {
         sigaction(SIGNALS[at], PREVIOUS[at].get().filter(|_| is_fault).unwrap_or(&default)).ok();
-        if !is_fault {
+        if is_fault {
+            // Rust aborts on a stack overflow. With large CPU registers, its signal stack has no room for a second handler.
+            sigaction(Signal::SIGABRT, &default).ok();
+        } else {
             libc::raise(number);
         }
     }
