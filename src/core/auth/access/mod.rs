@@ -380,7 +380,7 @@ impl AuthStore {
         }
     }
 
-    /// The keys for which `caller` may do `operation`, as [`Ranges::spans`](super::ranges::Ranges::spans) has them.
+    /// The keys for which `caller` may do `operation`, as `Ranges::spans` has them.
     /// `None` for all keys.
     ///
     /// # Errors
