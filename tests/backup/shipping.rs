@@ -79,6 +79,16 @@ fn a_stop_ships_the_last_writes_and_a_start_those_that_a_kill_has_left() {
 }
 
 #[test]
+fn a_long_interval_does_not_delay_the_first_snapshot() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let mut cluster = store.prepare(3, Options::brisk().with(&["--backup-interval=1h"]));
+        start(&mut cluster).await;
+        store.wait_for(1).await;
+    });
+}
+
+#[test]
 fn changes_of_leader_keep_one_history() {
     with_own_cluster(async {
         let store = Store::directory();

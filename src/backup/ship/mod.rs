@@ -46,6 +46,8 @@ use crate::store::{Retrying, SharedStore, Store, StoreError};
 const POLL_MIN: Duration = Duration::from_secs(3);
 /// Bounds the rate of requests, whatever the store answers.
 const ROUND_MIN: Duration = Duration::from_millis(10);
+/// The most that the beginning of a history, or a snapshot, waits for a long interval.
+const URGENT_PAUSE: Duration = Duration::from_secs(1);
 /// A follower takes the first snapshot of a history if it is still missing after so long.
 const FIRST_SNAPSHOT_MS: u64 = 300_000;
 const FIRST_RETRY: Duration = Duration::from_millis(50);
@@ -213,7 +215,7 @@ impl Shipper {
                     failures.end();
                     retry = FIRST_RETRY;
                     let pause = if has_more { ROUND_MIN } else { self.options.interval };
-                    sleep_until(began + pause).await;
+                    self.pause_until(began + pause).await;
                 }
                 Err(error) => {
                     failures.add(&error);
@@ -224,14 +226,25 @@ impl Shipper {
         }
     }
 
-    fn has_work(&self) -> bool {
+    async fn pause_until(&self, end: Instant) {
+        loop {
+            sleep_until(end.min(Instant::now() + URGENT_PAUSE)).await;
+            if Instant::now() >= end || self.is_urgent() {
+                return;
+            }
+        }
+    }
+
+    /// Whether a leader has yet to begin, or a snapshot waits for its entry. An idle cluster has such work too.
+    fn is_urgent(&self) -> bool {
         let head = self.attached().map(|attached| attached.head.entry.index);
-        // An idle cluster needs its first snapshot and its retention too.
         let has_not_begun = head.is_none() || !self.is_shipping.get();
         (has_not_begun && self.source.role() == Role::Leader)
-            || self.tap.backlog().is_due()
-            || self.unprotected_since.get().is_some()
             || self.wanted_index.get() > head.unwrap_or(0)
+    }
+
+    fn has_work(&self) -> bool {
+        self.is_urgent() || self.tap.backlog().is_due() || self.unprotected_since.get().is_some()
     }
 
     /// Answers whether the next round should follow at once.
