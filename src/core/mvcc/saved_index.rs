@@ -89,6 +89,7 @@ enum Record<'a> {
     End,
 }
 
+#[expect(clippy::disallowed_methods, reason = "a start rebuilds this file from the engine")]
 fn options() -> impl Options {
     bincode::DefaultOptions::new()
 }
