@@ -1079,7 +1079,7 @@ fn the_process_ends_as_etcd_does() {
     assert!(err.starts_with("cannot open log file /nonexistent/q.log: "), "{err}");
 }
 
-/// The space that docs/operations.md asks for, in the section "Sizing".
+/// The space that docs/operations/setup.md, "Sizing" asks for.
 #[test]
 fn a_volume_of_the_chart_has_room_for_the_default_quota() {
     let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/helm/quorate");

@@ -46,9 +46,9 @@ pub fn wait_healthy(server: SocketAddr) {
     });
 }
 
-/// Sets the number of members for the token `t`, by the command of docs/operations.md that has the words `example`.
+/// Sets the number of members for the token `t`, by the manual's command that has the words `example`.
 fn set_size(service: SocketAddr, example: &str, size: &str) {
-    const SECTION: &str = "Founding a cluster without a list of members";
+    const SECTION: &str = "Discovery";
     let server = service.to_string();
     let changes = [(example, size), ("HOST:2379", &*server), ("TOKEN", "t")];
     let command = command(SECTION, example, &changes);

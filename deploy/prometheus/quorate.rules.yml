@@ -3,7 +3,7 @@
 #
 #   promtool test rules quorate.test.yml
 #
-# docs/operations.md, "Alerts" has a runbook entry for each alert.
+# docs/operations/alerts.md has a runbook entry for each alert.
 groups:
 - name: quorate-engine
   rules:
@@ -14,7 +14,7 @@ groups:
     annotations:
       summary: "The engine of {{ $labels.instance }} keeps nothing on disk."
       description: "{{ $labels.instance }} runs the engine memory. Each start replays the whole log, and the log grows without end."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateenginenotdurable
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateenginenotdurable
   - alert: QuorateMemberRestarts
     expr: |-
       changes(process_start_time_seconds[30m]) > 2
@@ -23,7 +23,7 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} ends again and again."
       description: "{{ $labels.instance }} has started {{ $value }} times in 30 minutes. A member ends itself when its storage engine or its log fails."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratememberrestarts
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratememberrestarts
   - alert: QuorateEngineStuck
     expr: |-
       quorate_overlay_writes > 0
@@ -33,7 +33,7 @@ groups:
     annotations:
       summary: "The storage engine of {{ $labels.instance }} commits nothing."
       description: "{{ $value }} writes of {{ $labels.instance }} have waited for a commit of the storage engine for minutes. The log holds them."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateenginestuck
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateenginestuck
   - alert: QuorateBatchesWait
     expr: quorate_overlay_writes > 50000
     for: 5m
@@ -41,7 +41,7 @@ groups:
     annotations:
       summary: "The storage engine of {{ $labels.instance }} is slower than the writes."
       description: "{{ $value }} writes of {{ $labels.instance }} wait for a commit. At ten batches (backend-batch-limit), the member stops applying."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebatcheswait
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebatcheswait
   - alert: QuorateApplyBehind
     expr: quorate_applier_queue > 1000
     for: 2m
@@ -49,7 +49,7 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} applies entries more slowly than the cluster commits them."
       description: "{{ $value }} committed entries wait to be applied on {{ $labels.instance }}. Above 4000, the member delays writes."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateapplybehind
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateapplybehind
 - name: quorate-space
   rules:
   - alert: QuorateLiveBytesNearQuota
@@ -59,7 +59,7 @@ groups:
     annotations:
       summary: "The data of {{ $labels.instance }} comes near its quota."
       description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of quota-backend-bytes. At 100 %, the cluster refuses writes."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratelivebytesnearquota
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelivebytesnearquota
   - alert: QuoratePhysicalBytesNearBound
     expr: quorate_db_physical_bytes / (quorate_quota_physical_bytes > 0) > 0.85
     for: 10m
@@ -67,7 +67,7 @@ groups:
     annotations:
       summary: "The files of {{ $labels.instance }} come near their bound."
       description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of quota-physical-bytes. At 100 %, the cluster refuses writes."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratephysicalbytesnearbound
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratephysicalbytesnearbound
   - alert: QuorateNoSpace
     expr: 'max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) == 1'
     for: 1m
@@ -75,7 +75,7 @@ groups:
     annotations:
       summary: "The cluster refuses writes, because member {{ $labels.server_id }} has no space."
       description: "The alarm NOSPACE of member {{ $labels.server_id }} is in force."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratenospace
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratenospace
 - name: quorate-disk
   rules:
   - alert: QuorateLogDiskHangs
@@ -85,21 +85,21 @@ groups:
     annotations:
       summary: "The disk under the log of {{ $labels.instance }} hangs."
       description: "The log of {{ $labels.instance }} has waited for its disk for more than a minute. The other members go on without this member."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratelogdiskhangs
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelogdiskhangs
   - alert: QuorateLogDiskStalls
     expr: increase(quorate_disk_stalls_total[1h]) > 3
     labels: {severity: warning}
     annotations:
       summary: "The disk under the log of {{ $labels.instance }} stalls often."
       description: "The log of {{ $labels.instance }} waited for its disk longer than an election timeout {{ $value | printf \"%.0f\" }} times in the last hour."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratelogdiskstalls
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelogdiskstalls
   - alert: QuorateCorrupt
     expr: 'max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) == 1'
     labels: {severity: critical}
     annotations:
       summary: "The data of member {{ $labels.server_id }} differs from the data of the other members."
       description: "The alarm CORRUPT of member {{ $labels.server_id }} is in force. The cluster refuses reads and writes of keys."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratecorrupt
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecorrupt
   - alert: QuorateMemberDamaged
     expr: quorate_repair_in_progress == 1 or quorate_scrub_unrepaired == 1
     for: 5m
@@ -107,21 +107,21 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} has damaged files, and is not repaired yet."
       description: "The member has known of the damage for 5 minutes. Its log says what the repair waits for."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratememberdamaged
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratememberdamaged
   - alert: QuorateMemberRepaired
     expr: time() - (quorate_repair_last_timestamp_seconds > 0) < 3600 or increase(quorate_scrub_findings_total[1h]) > 0
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} had damaged or lost data."
       description: "The member has needed a repair in the last hour. Its disk may be failing."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratememberrepaired
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratememberrepaired
   - alert: QuorateMembersDiffer
     expr: quorate_member_diverged == 1 or quorate_members_differ == 1
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.instance }} has found that members hold different data."
       description: "No checksum shows which data is wrong, so no member is overwritten. The cluster goes on serving."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratemembersdiffer
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratemembersdiffer
 - name: quorate-clients
   rules:
   - alert: QuorateWatchBacklog
@@ -131,7 +131,7 @@ groups:
     annotations:
       summary: "Watchers of {{ $labels.instance }} are behind."
       description: "Watchers of {{ $labels.instance }} have been behind the store's revision for 15 minutes. Their number is {{ $value }}."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratewatchbacklog
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratewatchbacklog
   - alert: QuorateAnswersSlowly
     expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_server_request_duration_seconds_bucket[5m]))) > 0.5
     for: 10m
@@ -139,7 +139,7 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} answers slowly."
       description: "1 % of the requests to {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateanswersslowly
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateanswersslowly
   - alert: QuorateRequestsWait
     # QuorateWatchBacklog covers watchers.
     expr: 'histogram_quantile(0.9, rate(quorate_admission_wait_seconds_bucket{queue!="watch"}[5m])) > 1'
@@ -148,14 +148,14 @@ groups:
     annotations:
       summary: "Requests wait long for admission on {{ $labels.instance }}."
       description: "10 % of the requests in the queue {{ $labels.queue }} of {{ $labels.instance }} wait longer than {{ $value | humanizeDuration }}. quorate ctl top shows who causes the load."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoraterequestswait
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoraterequestswait
   - alert: QuorateConnectionsClosed
     expr: increase(quorate_connections_closed_for_room_total[15m]) > 0
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} closes connections to make room."
       description: "{{ $labels.instance }} closed {{ $value | printf \"%.0f\" }} client connections in 15 minutes, because clients tied up too much memory, too many calls or too many descriptors."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateconnectionsclosed
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateconnectionsclosed
   - alert: QuorateAuditLogFails
     expr: >-
       timestamp(quorate_audit_pending_since_timestamp_seconds) - (quorate_audit_pending_since_timestamp_seconds > 0) > 10
@@ -165,7 +165,7 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} cannot keep up its audit log."
       description: "The disk of the audit log hangs or is full, or was in the last 15 minutes. The member drops lines, or with --audit-log-strict refuses requests."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quorateauditlogfails
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateauditlogfails
   - alert: QuorateBackupBehind
     # A follower learns of a segment a few seconds late. With a --backup-interval above 15s, raise the bound.
     expr: quorate_backup_unshipped_age_seconds > 15
@@ -174,14 +174,14 @@ groups:
     annotations:
       summary: "The backup lacks writes of {{ $labels.instance }}."
       description: "The loss of the cluster would lose the writes of the last {{ $value | humanizeDuration }}."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebackupbehind
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupbehind
   - alert: QuorateBackupGap
     expr: increase(quorate_backup_gaps_total[1h]) > 0
     labels: {severity: warning}
     annotations:
       summary: "The backup of {{ $labels.instance }} has a gap."
       description: "The backup had to begin again with a snapshot. quorate utl backup list shows the time that cannot be restored."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebackupgap
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupgap
   - alert: QuorateBackupFails
     expr: increase(quorate_backup_failures_total[5m]) > 0
     for: 30m
@@ -189,7 +189,7 @@ groups:
     annotations:
       summary: "The backup of {{ $labels.instance }} fails again and again."
       description: "Requests to the store or snapshots have failed for 30 minutes. Restores may get slow, and the store may fill."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratebackupfails
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupfails
   - alert: QuorateCertificateExpires
     expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
     for: 1h
@@ -197,7 +197,7 @@ groups:
     annotations:
       summary: "A certificate of {{ $labels.instance }} expires soon."
       description: "The {{ $labels.use }} certificate of {{ $labels.instance }} for the {{ $labels.side }} side is valid for {{ $value | humanizeDuration }} more."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratecertificateexpires
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecertificateexpires
   - alert: QuorateTlsFilesNotRead
     expr: quorate_tls_files_unusable > 0
     # A new certificate does not fit to the key until the key is written, too.
@@ -206,4 +206,4 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} cannot read a changed TLS file."
       description: "{{ $labels.instance }} has not been able to use the changed {{ $labels.file }} for the {{ $labels.side }} side for 5 minutes."
-      runbook_url: file:///usr/share/doc/quorate/docs/operations.md#quoratetlsfilesnotread
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratetlsfilesnotread

@@ -1,4 +1,4 @@
-//! The procedures of docs/operations.md, carried out with the commands that stand there.
+//! The procedures of docs/operations/, carried out with the commands that stand there.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ async fn id(cluster: &Cluster, node: Node) -> String {
 
 /// Adds a member as the page says, and returns it when it votes.
 async fn add_member(cluster: &mut Cluster) -> Node {
-    const SECTION: &str = "Number of members";
+    const SECTION: &str = "Adding a member";
     let node = cluster.place_joining(&cluster.running());
     let (name, url) = (cluster.members[node].name.clone(), cluster.members[node].peer_url.clone());
     let changes = [("m4", &*name), ("http://10.0.0.4:2380", &*url)];
@@ -142,7 +142,7 @@ async fn restored(mut old: Cluster, backup: &str) -> Cluster {
             ("http://10.0.0.1:2380", &member.peer_url),
             ("$CLUSTER", &initial),
         ];
-        let restore = command("Backup and restore", "--bump-revision 1", &changes);
+        let restore = command("Restoring a snapshot", "--bump-revision 1", &changes);
         run(&old, &restore).unwrap();
     }
     (0..3).for_each(|node| cluster.run(node));
@@ -171,7 +171,7 @@ fn a_lost_member_is_replaced() {
 #[test]
 fn a_member_moves_with_its_data() {
     with_own_cluster(async {
-        const SECTION: &str = "Replacing a member";
+        const SECTION: &str = "Moving a member";
         let mut cluster = three().await;
         cluster.let_lead(0).await;
         let (own, next) = (id(&cluster, 0).await, id(&cluster, 1).await);
@@ -216,7 +216,7 @@ fn a_member_alone_founds_the_cluster_anew() {
 #[test]
 fn a_backup_becomes_a_new_cluster() {
     with_own_cluster(async {
-        const SECTION: &str = "Backup and restore";
+        const SECTION: &str = "Saving a snapshot";
         let cluster = three().await;
         run(&cluster, &command(SECTION, "snapshot save", &[])).unwrap();
         let status = run(&cluster, &command(SECTION, "snapshot status", &[])).unwrap();
@@ -235,7 +235,7 @@ fn all_members_are_lost_and_restored() {
     with_own_cluster(async {
         let old = three().await;
         let before = old.client(0).revision().await.unwrap();
-        run(&old, &command("Backup and restore", "snapshot save", &[])).unwrap();
+        run(&old, &command("Saving a snapshot", "snapshot save", &[])).unwrap();
         let new = restored(old, "backup.db").await;
         all_hold_the_data(&new).await;
         // Clients that know an old revision notice the gap.

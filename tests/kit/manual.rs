@@ -1,11 +1,21 @@
-//! The commands that docs/operations.md names, so that tests carry out its procedures as an operator does.
+//! The commands that the pages in docs/operations/ name, so that tests carry out their procedures as an operator does.
 
-const PAGE: &str = include_str!("../../docs/operations.md");
+const PAGES: [&str; 8] = [
+    include_str!("../../docs/operations/members.md"),
+    include_str!("../../docs/operations/migration.md"),
+    include_str!("../../docs/operations/network.md"),
+    include_str!("../../docs/operations/recovery.md"),
+    include_str!("../../docs/operations/setup.md"),
+    include_str!("../../docs/operations/snapshots.md"),
+    include_str!("../../docs/operations/space.md"),
+    include_str!("../../docs/operations/upgrade.md"),
+];
 
 /// The command of a section that contains `words`, without its comment. `changes` replace the page's examples.
 pub fn command(section: &str, words: &str, changes: &[(&str, &str)]) -> String {
-    let mut sections = PAGE.split("\n## ");
-    let section = sections.find(|text| text.lines().next() == Some(section)).expect("a section");
+    let sections = PAGES.iter().flat_map(|page| page.split("\n## "));
+    let found: Vec<_> = sections.filter(|text| text.lines().next() == Some(section)).collect();
+    let [section] = found[..] else { panic!("{} sections are named {section:?}", found.len()) };
     // A command may continue on the next line.
     let section = section.replace("\\\n", "");
     let at = section.find(words).unwrap_or_else(|| panic!("no {words:?} in {section}"));

@@ -7,7 +7,7 @@ use std::process::Command;
 
 /// The table of all metrics.
 const TABLE: &str = include_str!("../../src/telemetry/metrics/mod.rs");
-const RUNBOOK: &str = include_str!("../../docs/operations.md");
+const RUNBOOK: &str = include_str!("../../docs/operations/alerts.md");
 const PREFIXES: [&str; 7] = ["etcd_", "quorate_", "grpc_", "process_", "os_", "go_", "promhttp_"];
 
 pub fn deploy() -> PathBuf {
@@ -50,8 +50,8 @@ fn every_alert_is_tested_and_has_an_entry_in_the_runbook() {
     assert!(!alerts.is_empty());
     for alert in alerts {
         assert!(tests.contains(&format!("alertname=\"{alert}\", ")), "{alert} is not tested");
-        assert!(RUNBOOK.contains(&format!("\n### {alert}\n")), "the runbook has no {alert}");
-        let link = format!("operations.md#{}\n", alert.to_lowercase());
+        assert!(RUNBOOK.contains(&format!("\n## {alert}\n")), "the runbook has no {alert}");
+        let link = format!("operations/alerts.md#{}\n", alert.to_lowercase());
         assert!(rules.contains(&link), "{alert} has no link to its entry");
     }
 }

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Installs, uses, upgrades and removes the Debian package $2 on a copy of this machine that runs systemd, below the new
 # folder $1. The upgrade begins at the package $3. Without $3, it begins at the same content with a lower version. Each
-# step prints the seconds since its begin. Commands that docs/operations.md has are taken from there.
+# step prints the seconds since its begin. Commands that the pages in docs/operations/ have are taken from there.
 #
 # $PROGRAM is a file that the copy has as /opt/program. The copy has no network but its own loopback device.
 set -euo pipefail
 folder=$1 package=$2 older=${3:-}
-page=$(dirname "$0")/../../docs/operations.md
+pages=$(dirname "$0")/../../docs/operations
 
 mkdir "$folder"
 mount -t tmpfs -o size=2g tmpfs "$folder"
@@ -46,14 +46,14 @@ else
     sed -i 's/^Version: .*/Version: 0.0.1/' "$folder/older/DEBIAN/control"
     dpkg-deb --root-owner-group -Znone --build "$folder/older" "$folder/root/packages/older.deb" >/dev/null
 fi
-grep --only-matching --max-count=1 'apt install ./quorate_VERSION_amd64.deb' "$page" |
+grep --only-matching --max-count=1 'apt install ./quorate_VERSION_amd64.deb' "$pages/upgrade.md" |
     sed 's/_VERSION_amd64//' >"$folder/root/packages/upgrade"
-# The first commands behind the line that begins with these words.
-commands() { sed "1,/^$1/d" "$page" | sed '1,/^```sh$/d; /^```$/,$d'; }
-commands '\*\*Scheduled backups' >"$folder/root/packages/backup"
-commands 'The Debian package has this command' >"$folder/root/packages/proxy"
-commands '\*\*With the unit of etcd' >"$folder/root/packages/unit"
-commands '\*\*With the Debian package' >"$folder/root/packages/takeover"
+# The first commands of page $1 behind the line that begins with $2. Fails if there are none.
+commands() { sed "1,/^$2/d" "$pages/$1" | sed '1,/^```sh$/d; /^```$/,$d' | grep .; }
+commands snapshots.md '## Scheduled snapshots' >"$folder/root/packages/backup"
+commands network.md 'The Debian package has this command' >"$folder/root/packages/proxy"
+commands migration.md '\*\*With the unit of etcd' >"$folder/root/packages/unit"
+commands migration.md '\*\*With the Debian package' >"$folder/root/packages/takeover"
 systemd-nspawn --quiet --directory="$folder/root" --boot --private-network --register=no --keep-unit --machine=quorate-test \
     --console=pipe ${PROGRAM:+--bind-ro="$PROGRAM:/opt/program"} </dev/null >"$folder/console" 2>&1 &
 machine=$!

@@ -210,7 +210,7 @@ pub fn der(issued: &Issued) -> CertificateDer<'static> {
     CertificateDer::from_pem_slice(issued.chain.as_bytes()).unwrap()
 }
 
-/// Carries out the command of docs/operations.md that contains `words`, on the files of the members.
+/// Carries out the manual's command that contains `words`, on the files of the members.
 fn replace(deck: &Deck, words: &str, changes: &[(&str, &str)]) -> String {
     let command = command("Certificates", words, changes);
     let output =

@@ -41,7 +41,7 @@ selectorLabels: {}
 # OrderedReady is only for taking over a release that has it: members that all start at once need Parallel.
 podManagementPolicy: Parallel
 
-# Members: 1, 3 or 5. To change the number, see docs/operations.md, "Number of members".
+# Members: 1, 3 or 5. To change the number, see deploy/README.md, "Helm".
 replicaCount: 3
 
 # `existing` for members that join a cluster that runs. Only a member with an empty volume reads it, and a change restarts
@@ -134,7 +134,7 @@ persistence:
   # Empty: the default class of the cluster. "-": none.
   storageClass: ""
   accessModes: [ReadWriteOnce]
-  # Empty: 10Gi, which is enough for the default quota (docs/operations.md, "Sizing"). Kubernetes refuses another size in an
+  # Empty: 10Gi, which is enough for the default quota (docs/operations/setup.md, "Sizing"). Kubernetes refuses another size in an
   # upgrade, so a release keeps its size. `helm template`, and tools that use it, cannot look that up: for a release with
   # volumes of another size, write the size here.
   size: ""
@@ -186,5 +186,5 @@ metrics:
   prometheusRule:
     enabled: false
     labels: {}
-    # Where you serve docs/operations.md, for the links of the alerts. Empty: the file of the Debian package.
+    # Where you serve docs/operations/alerts.md, for the links of the alerts. Empty: the file of the Debian package.
     runbookUrl: ""

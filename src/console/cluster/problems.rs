@@ -1,4 +1,4 @@
-//! What is wrong with a cluster, and what to do. Thresholds and advice follow the alerts in docs/operations.md.
+//! What is wrong with a cluster, and what to do. Thresholds and advice follow docs/operations/alerts.md.
 
 use serde::Serialize;
 
@@ -85,7 +85,7 @@ fn of_quorum(cluster: &Cluster) -> Option<Problem> {
             "The cluster has no quorum, or no leader",
             format!(
                 "Writes and linearizable reads fail. {quorum} of the {all} voters have to run and reach \
-                 each other. If they are lost for good, see \"Lost quorum\" in docs/operations.md."
+                 each other. If they are lost for good, see docs/operations/recovery.md."
             ),
         ));
     }
@@ -191,7 +191,8 @@ fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>)
     if signs.data_differs {
         found.push(critical(
             format!("{name} has found that members hold different data"),
-            "Save a snapshot from each side, and see QuorateMembersDiffer in docs/operations.md.",
+            "Save a snapshot from each side, and see QuorateMembersDiffer in \
+             docs/operations/alerts.md.",
         ));
     }
     if signs.tls_files_unusable {

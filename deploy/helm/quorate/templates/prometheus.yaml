@@ -22,7 +22,7 @@ metadata:
   labels:
     {{- include "quorate.labels" . | nindent 4 }}
     {{- with .Values.metrics.prometheusRule.labels }}{{ toYaml . | nindent 4 }}{{ end }}
-{{- $installed := "file:///usr/share/doc/quorate/docs/operations.md" }}
+{{- $installed := "file:///usr/share/doc/quorate/docs/operations/alerts.md" }}
 {{- $runbook := .Values.metrics.prometheusRule.runbookUrl | default $installed }}
 spec: {{- .Files.Get "files/quorate.rules.yml" | replace $installed $runbook | fromYaml | toYaml | nindent 2 }}
 {{- end }}
