@@ -8,6 +8,9 @@
 //! is open. A closed engine can go back to an earlier commit as a whole, as it does in a crash.
 //!
 //! The wrapper has no thread and reads no clock, so the simulator can run it.
+//!
+//! Existing data gets its tree without a rewrite of the rows. `bbolt` is not wrapped: its file must
+//! hold only etcd's rows, so it has page checksums in a second file.
 
 mod format;
 mod guard;

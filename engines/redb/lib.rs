@@ -17,6 +17,9 @@
 //! Freed pages are reused only after a durable commit, so a long run of buffered commits grows the file. Views between
 //! two commits share a read transaction. An open view keeps the pages that later commits free from being reused, so the
 //! file grows while a view is open.
+//!
+//! The reported `size` is the space that the files occupy. `data.redb` may be longer, because redb
+//! doubles its length when it grows.
 
 mod block_sums;
 mod disk;

@@ -6,6 +6,9 @@
 //!
 //! A purge of the log removes several files at once. A single thread frees all files of the process in turn, so a
 //! sync waits for one piece, and not for a piece of each file. Files that cannot wait for their turn are freed at once.
+//!
+//! A piece has 1 MiB, and 1 MiB more for every two files that wait. Files are freed at once if more
+//! than 100 wait, or if they hold more space than their disk had left at their removal.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};

@@ -2,6 +2,8 @@
 //!
 //! Engines trust their own files, so damage can make them panic or follow a bad pointer. A panic hook or a signal handler
 //! asks [`Scope::current`] to tell this from a bug elsewhere.
+//!
+//! The wrapper that sets the scope has to forward each method of the engine trait.
 
 use std::cell::Cell;
 use std::ops::{Bound, ControlFlow};

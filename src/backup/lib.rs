@@ -13,6 +13,14 @@
 //!
 //! **Invariant**: objects are created, never changed. A segment is named by its first entry and written by a
 //! conditional put. So of all who continue a history from one head, one wins, whatever each believes about who leads.
+//!
+//! Applied entries are shipped from memory, not from WAL files. So the store never holds up a purge
+//! or fills the disk, and each entry carries its revision, its time and a digest of its changes.
+//! The price: an outage beyond the backlog is a gap. A gap begins a new history, so that replay,
+//! merges and retention know only unbroken chains.
+//!
+//! A restore replays with the members' own state machine. So every later release has to apply old
+//! entries alike, as it does for old WALs.
 
 pub mod catalog;
 pub mod error;

@@ -1,7 +1,7 @@
 //! The table of all flags: names, forms, places, help. Parsing, `--help`, the variables and the keys of the
 //! configuration file follow from it.
 //!
-//! ARCHITECTURE.md lists the files to change for a new flag.
+//! CONTRIBUTING.md, "A flag", lists the files to change for a new flag.
 
 use super::Config;
 use super::renamed::{self, Form};

@@ -6,6 +6,8 @@
 //!
 //! An older etcd leaves wrong tables. In 3.5.1 to 3.5.19, they still call a promoted member a learner. A database that
 //! etcdctl 3.4 has restored lists the members of the cluster that it was saved from.
+//!
+//! A vote that is lost this way can lose acknowledged writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

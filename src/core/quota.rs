@@ -1,4 +1,13 @@
 //! The space quota: the cost of a request, and the limits at which requests are refused.
+//!
+//! The quota counts live bytes (`size_in_use`), so deleting and compacting make room without a
+//! defragmentation. The committer measures the engine after each commit, so a check costs two
+//! loads. `dbSizeInUse` is another figure, `size_after_reclaim`: it adds the padding that no
+//! defragmentation frees.
+//!
+//! A member lifts the NOSPACE alarm that it raised, once both sizes are below 90 % of their limits.
+//! This module decides, and the monitor proposes it. An alarm that somebody else raised in the
+//! member's name stays.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;

@@ -4,6 +4,9 @@
 //! read page by page. Both ways fill their pages with [`page`], so their results are equal.
 //!
 //! A caller whose roles allow only some keys gets results for these keys. To drop a future cancels its work.
+//!
+//! The calls to the server are bounded pages, not streams, so they pin no revision and pass
+//! proxies. The price: a compaction past their revision ends a scan.
 
 mod diff;
 mod error;

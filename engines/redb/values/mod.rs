@@ -8,6 +8,9 @@
 //!
 //! - Values are written before the commit with their pointers, and synced before this commit becomes durable.
 //! - The space of a removed value is reused only when the removal is durable, and no view from before it is open.
+//!
+//! The price: each read of a large value takes a system call and a checksum, and neither file can
+//! use the free space of the other.
 
 mod file;
 mod pointer;

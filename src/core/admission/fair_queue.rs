@@ -5,6 +5,9 @@
 //!
 //! If the chosen request does not fit, no other is chosen in its place: small requests would starve it. A request above
 //! the capacity is granted when nothing else is held.
+//!
+//! Fairness goes by what a client holds, because the cost of a read is known only afterwards.
+//! Slices cost about the same, so turns are fair in CPU time too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

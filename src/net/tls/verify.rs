@@ -1,4 +1,7 @@
 //! Verifies a certificate: the chain, the allowed names, the revocation list.
+//!
+//! rustls checks signatures and handshakes, but does not judge certificates. Its verifier accepts
+//! any certificate as a CA, and refuses certificates that ordinary tools make.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
 //! Executes this program again in the same process. That ends every thread and closes every damaged file, whatever state
 //! they are in, and a supervisor sees no exit.
+//!
+//! The main thread performs the restart, so it must not read the engine of a serving member.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::io;

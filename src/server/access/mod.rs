@@ -3,6 +3,13 @@
 //! Reads are checked against the same published state that they are read from, so that no change of users or roles
 //! comes in between. Every member checks a command when it applies the command. The check at ingress only refuses a command without
 //! a credential, so that strangers cannot fill the log.
+//!
+//! A method cannot be served unless its request names the place of its check (`AuthorizeAt`). The
+//! check at apply goes by the user name and auth revision in the entry. It is exactly etcd's,
+//! because members that decide differently would hold different data.
+//!
+//! Permissions are merged into intervals when users or roles change, so the check of a put
+//! allocates nothing. With authentication off, it is a single branch.
 
 mod denial_log;
 mod login;

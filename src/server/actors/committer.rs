@@ -5,6 +5,9 @@
 //!
 //! The committer is alone on its thread, because an engine commit blocks. Between commits, it adds checksums to an
 //! engine that lacks them.
+//!
+//! Its thread keeps the normal priority, because under overload writes are throttled to its speed.
+//! So on busy CPUs, a WAL sync may wait for the committer's time slice.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;

@@ -6,6 +6,10 @@
 //! Before the first slice of a compaction, the revisions that it covers are hashed, unless the store is large.
 //! Compactions run one after the other, so nothing is dropped meanwhile, and the entries to hash are history.
 //! So the hash is computed beside all writes, slice by slice, on a thread that may block.
+//!
+//! A slice has at most `compaction-batch-limit` revisions and about 0.2 ms of the applier's time,
+//! and is followed by a pause to match. A longer history is cut, oldest revisions first. No slice
+//! runs while the deletes of ten batches wait for the engine.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -6,6 +6,14 @@
 //!
 //! A keep-alive never enters the log. The thread that receives it puts the deadline off by itself, see [`renew_now`].
 //! Only the keep-alives of unknown, expired and checkpointed leases come to this actor.
+//!
+//! A keep-alive also becomes a message while this actor holds the deadlines. The actor answers
+//! after it has heard of every change that was answered before. With the gate `LeaseCheckpoint`, a
+//! long lease counts as checkpointed after a restart. A follower passes its keep-alives to the
+//! leader (`peer/renewals.rs`).
+//!
+//! The revoke of an expired lease is proposed as the user `root`, because this entry needs a
+//! permission. A member's other own proposals carry no user.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,11 @@
 //! A start with a saved index reads few pages of the engine. Each of the first requests would then wait for the disk, and
 //! slow the reading ahead down. So a sole voter waits a while for it, and reads the rest while it serves. Any other member
 //! starts at once: its cluster may need its vote.
+//!
+//! The wait comes before raft runs, because a leader's leases would expire while no client can
+//! reach it. Files are read in the order of their bytes: a scan of the rows would wait for the disk
+//! at each page. At most half of the available memory is filled, or large files would evict their
+//! own first pages.
 
 use std::path::PathBuf;
 use std::time::Duration;

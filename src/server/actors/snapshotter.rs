@@ -9,6 +9,12 @@
 //!
 //! It also purges old files, at start and every 30 s. Segments of the log also go after each release, because large
 //! values fill gigabytes in 30 s.
+//!
+//! The index of the recorded snapshot bounds a purge. File locks alone would not, because they end
+//! when the WAL is closed.
+//!
+//! With the engine `memory`, a member takes no snapshots. It keeps its whole WAL, and a restart
+//! replays all of it.
 
 use std::error::Error;
 use std::path::PathBuf;

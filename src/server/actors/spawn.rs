@@ -5,6 +5,9 @@
 //!
 //! Actors that send to each other need addresses before they exist. A [`Mailbox`] is an address without an actor, so no
 //! actor needs a link that is set after its construction.
+//!
+//! Work that may block goes through this module, so that the simulator can run it
+//! deterministically. Tasks are boxed, so that their generic code is compiled once.
 
 use std::any::Any;
 use std::cell::Cell;

@@ -3,6 +3,9 @@
 //! A client may send [`STREAM_WINDOW`] bytes on each stream unasked, so these are only charged. A longer request is not
 //! read further until all of its memory is reserved. Reserving as the bytes come would deadlock: a client that interleaves
 //! its streams would fill the pool with halves of requests.
+//!
+//! Streams have a small HTTP/2 window and the connection a large one, so requests that wait do not
+//! block those that are admitted.
 
 use std::pin::Pin;
 use std::sync::Arc;

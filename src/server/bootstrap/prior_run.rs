@@ -7,6 +7,11 @@
 //! The logs of all founders are alike, whichever backup they have, or none. So they also compare their revisions.
 //!
 //! A cluster may have grown from a single founder, as with kubeadm. This founder knows no peer to ask, but they dial it.
+//!
+//! Until a quorum confirms that a founder is new, it is in quarantine: its raft node drops all
+//! messages and does not campaign. So its WAL stays in term 1, and a restart repeats the check
+//! without further state on disk. The first start of a single founder waits 0.3 s for a dial from a
+//! member that it has forgotten.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

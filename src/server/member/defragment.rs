@@ -1,4 +1,9 @@
 //! Defragmentations. The member serves all other requests meanwhile.
+//!
+//! The engine is copied beside the commits, which wait only while the files change places. In fjall
+//! it is a compaction. The pace of the copy leaves room for calls, and rises until the work is
+//! done, so that it ends while etcdctl still waits. A stop cancels it, and so does a snapshot that
+//! replaces the engine.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

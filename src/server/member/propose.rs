@@ -4,6 +4,10 @@
 //! that is ready to run, and the flush hands all of them to the raft actor together. A hop to another thread costs more
 //! than a put, so a turn pays for it once at most: commands go into a queue, and the actor gets a message only if it
 //! would not look there by itself. The answers come back in the same way: see actors/reply_batching.rs.
+//!
+//! A command is encoded once, and the WAL and all members use these bytes. The entry of a put of
+//! more than 16 KiB is built around the value, in the request's own memory. While the leader's WAL
+//! is syncing, transport threads wake raft only if 1 MiB waits.
 
 use std::cell::RefCell;
 use std::pin::Pin;

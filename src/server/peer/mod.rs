@@ -2,6 +2,18 @@
 //!
 //! [`network`] has a [`peer`] for every other member; all of them share [`context`]. [`stream`], [`pipeline`] and
 //! [`snapshot`] carry messages to a peer, [`codec`] makes their bytes. [`raft_routes`] takes the messages of the others.
+//!
+//! # The path of a message
+//!
+//! 1. The raft actor hands all messages of a `drive` to the network as one `Send`.
+//! 2. The network gives each peer its share.
+//! 3. The peer writes them into the response body of an HTTP stream. As in etcd, the receiver
+//!    dials. Without a stream, the messages are posted.
+//! 4. The receiver passes all messages of a socket read to its raft actor as one `Step`.
+//! 5. `src/core/raft/validate.rs` checks each message before the `raft` crate sees it.
+//!
+//! A full queue or a broken connection drops messages, and raft is informed. A follower's *answers*
+//! wait for its disk. Its questions and proposals for the leader do not.
 
 pub mod auto_promote;
 pub mod client;

@@ -5,6 +5,10 @@
 //!
 //! The network, its peers and their sockets run on raft's thread, so a message between raft and a socket wakes no other
 //! thread.
+//!
+//! A write to a follower crosses between raft and the network some ten times, and a wake-up costs
+//! more than the work behind it. Heartbeats pass both in any case, so a separate thread would not
+//! make them safer. Files are read, written and hashed on other threads.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

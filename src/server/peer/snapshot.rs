@@ -3,6 +3,23 @@
 //!
 //! No database is ever in memory as a whole. The sender reads it from a file while it sends, the receiver writes it to a
 //! file while it arrives. Both do so on threads that may block.
+//!
+//! # The path of a snapshot
+//!
+//! A follower gets a snapshot when it needs entries that the leader no longer holds in memory.
+//!
+//! 1. The leader's peer receives a `MsgSnap` from raft.
+//! 2. The applier commits all applied entries to the engine (`actors/snapshot_export.rs`). A single
+//!    view of the engine is written as a bbolt file. It may be newer than raft's offer.
+//! 3. The receiver stores the file as `INDEX.snap.db`, and passes the message to raft.
+//! 4. If raft accepts it, the WAL writer writes the `.snap` file, the WAL record and the hard
+//!    state, and syncs each in this order.
+//! 5. The applier fills a new engine beside the old one (`actors/applier/install.rs`). It informs
+//!    the lease manager, publishes store and engine together, and informs the watch hub and the
+//!    compactor. Readers get both as a pair, so they never mix old and new.
+//!
+//! After a crash at any step, `assembly/directory/` repairs the data directory at the next start:
+//! the WAL record says which `.snap.db` the engine has to hold.
 
 use std::collections::HashSet;
 use std::pin::Pin;

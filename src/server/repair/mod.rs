@@ -2,6 +2,13 @@
 //!
 //! [`Repair`] is the damaged side: `cluster.rs` finds a donor, `fetch.rs` gets the copy through `port.rs`, and
 //! `storage::repair` puts it in place. [`donor`] is the other side. `core::repair` decides.
+//!
+//! Every repair from a peer is part of a start: a running member that finds damage executes itself
+//! again (`src/quorate/daemon/reexec.rs`). So a failed checksum, a panic in an engine and a wiped
+//! directory take one path, and no actor has a half-repaired state.
+//!
+//! A barrier entry makes up for a lost WAL. The alternative, to learn the term of every voter,
+//! would need all of them up, and an election.
 
 mod cluster;
 pub mod donor;

@@ -1,4 +1,7 @@
 //! Makes the next segment, on a thread of its own, while the current segment is written.
+//!
+//! It is filled with zeros only as fast as the current segment fills. Zeroing it in one run would
+//! keep the disk busy while the WAL waits for it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

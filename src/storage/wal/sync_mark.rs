@@ -3,6 +3,10 @@
 //! The mark is written after each sync of the log, before anything is acknowledged, but only into the page cache. So it
 //! costs no second sync, and it is never ahead of the log. It is exact after the end of the process. After a power
 //! loss it is as old as the kernel's last writeback.
+//!
+//! The mark tells a hole in the WAL from a torn tail. The bytes alone cannot, because the sectors
+//! of an unsynced write reach the disk in any order. A start checks the mark before it opens any
+//! file for writing.
 
 use std::io;
 use std::path::{Path, PathBuf};

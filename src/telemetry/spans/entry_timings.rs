@@ -2,6 +2,9 @@
 //!
 //! The raft actor and the applier tell of all entries that they handle. It is kept only while a traced call waits for an
 //! entry.
+//!
+//! A traced call asks for these times afterwards. So no message between actors carries a trace, and
+//! without tracing each actor has a single branch for it.
 
 use std::collections::VecDeque;
 

@@ -12,6 +12,10 @@
 //!
 //! **Invariant**: a creation or a deletion changes no node and no history that a clone shares. So each node knows the
 //! number of its live keys (`summary.rs`).
+//!
+//! A leaf is a single allocation with some 100 short keys, or some 30 with histories. A map with an
+//! allocation for each key would take several times the memory, and copy more for each write. Each
+//! node also knows its last creation or deletion, so a count skips whole subtrees.
 
 mod block;
 pub mod bulk_load;

@@ -3,6 +3,20 @@
 //! The committer has a single batch at a time. Further batches are cut while it is busy, so that each is short: applied
 //! entries may have to wait for the end of a batch. Most batches are only buffered. A snapshot waits for a batch that
 //! is on disk, because the log before the snapshot may be removed.
+//!
+//! A batch is cut after 100 ms, 10,000 changes or 4 MiB. It need not be durable, because the WAL
+//! is. It is durable:
+//!
+//! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
+//! - 10 s after the first buffered commit
+//! - for a defragmentation, `etcdctl snapshot save`, the call `Hash`, and a compaction with
+//!   `--physical`
+//! - at shutdown
+//! - always with the engine `bbolt`, because other tools read its file
+//!
+//! Until a value is in the engine, reads find it in the MVCC snapshot's overlay. From 16 MiB there,
+//! the applier slows down to the speed of the engine (`src/core/write_throttle.rs`). At 64 MiB it
+//! stops. A small memory budget lowers both limits.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -16,6 +16,11 @@
 //!
 //! The actor never waits for a disk. The node gives out a committed entry only after `Persisted` has confirmed that
 //! this member's log holds the entry.
+//!
+//! A commit index that moved alone is not written at once, but with the next entries, after a whole
+//! tick without entries, or at a stop. etcd does not sync it either. So a put by a single client
+//! wakes the WAL writer once, not twice. The commit of a membership change is synced at once,
+//! because a start follows only committed changes.
 
 mod disk_stall;
 mod messages;

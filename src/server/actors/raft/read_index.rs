@@ -3,6 +3,12 @@
 //! Such a read waits for two events. First, the leader confirms in a read-index round that it still leads, and names
 //! the index of the last committed entry. Then, this member applies the entries up to this index. All reads that wait
 //! when a round begins share the round.
+//!
+//! A sole voter needs no round. **Invariant**: while `Node::decides_alone`, the actor publishes the
+//! index of each commit to its own readers before it sends a message about this commit. A removed
+//! member, or a learner that was just promoted, may apply an entry first and acknowledge it; the
+//! next read on this member still finds the entry. No other member can lead without this member's
+//! vote, and before the vote leaves, this member publishes that it no longer decides alone.
 
 use std::time::Duration;
 

@@ -2,7 +2,48 @@
 //!
 //! [`PublishedState`] is the replicated state, which the applier replaces after each batch of entries. `raft_state.rs` has the
 //! state of the raft node, `space.rs` the sizes of the engine, `clock.rs` the time, and `history.rs` the reads of the
-//! watch hub. "Shared state" in ARCHITECTURE.md says why each part is no message.
+//! watch hub.
+//!
+//! # What does not travel in messages
+//!
+//! Actors own their state and exchange messages. These parts are the exceptions. As messages, most
+//! would cost each request the wake-up of another thread. A name without a path is a field of
+//! [`Shared`], whose other fields never change after the start.
+//!
+//! | part | writer | readers | reason |
+//! | --- | --- | --- | --- |
+//! | `published`: MVCC snapshot, engine, leases, users, members, alarms, v2 tree | applier | all threads | A read passes no mailbox. Each version is immutable, and replaced atomically |
+//! | the value cache (`actors/value_cache.rs`) | committer, reader threads | all threads | A revision's value never changes, so one cache serves all |
+//! | `raft`: leader, term, commit index, whether this member is the sole voter, fenced or in quarantine | raft | transport, other actors | Every request checks them. A sole voter answers linearizable reads by them |
+//! | `raft`: last tick, WAL progress, disk stall | raft | health checks, lease calls | They need an answer while raft or the disk hangs |
+//! | `raft.proposals` (`actors/raft/proposal_queue.rs`) | transport | raft | Proposals queue up during an fsync. A mailbox would wake raft for each of them in vain |
+//! | `raft.progress`: the applied index | applier | raft | Saves a wake-up for each batch. Raft asks for a message if something waits |
+//! | `deadlines` of leases, under a mutex | lease manager; transport renews | the same | A keep-alive stays on its thread. If the mutex is taken, it becomes a message |
+//! | `scheduler`: pools and read queues, under a mutex each | transport, watch hub, reader threads | the same | Work that fits is admitted without a thread switch |
+//! | `pins`, under a mutex | long reads, watch hub | compactor | A revision has to be pinned before it is read |
+//! | `watch_deliveries`, and each stream's `Outbox` | transport, watch hub | the same | A delivery wakes the hub only if it waits for room |
+//! | the backup's backlog (`src/backup/ship/tap.rs`), under a mutex | applier adds, the shipper releases | shipper | Its bound holds while the shipper waits for the store, and a write wakes no further thread |
+//! | `has_streams` | watch hub | applier | Without watch streams, a write does not wake the hub |
+//! | `hub_backlog`, and its like for each v2 watcher (`actors/v2_watchers.rs`) | applier adds, the receiver subtracts | applier | Backpressure without an acknowledgement for each message |
+//! | `sizes`, `measured`, `lifted_live`: engine size and quota | committer, applier, monitor, defragmentation | transport, applier, monitor | Every write checks the quota |
+//! | `nospace_raised` | transport and applier set it, the monitor clears it | the same | Of many writes over the quota, only the first logs. The monitor learns that the alarm is this member's own |
+//! | `reachable` | peer network; transport notes who applies v2 | transport, raft | Every v2 request checks it, and so does raft right before it proposes a membership change |
+//! | `compaction_hashes` | compactor | `HashKV`, corruption check | Read with `published`, on threads without a mailbox |
+//! | `snapshot`, `lowered` | snapshotter, applier | transport, monitor, raft | With `published`, they give the storage version. Raft trims its log by `lowered` |
+//! | `snapshot_asked` | applier | snapshotter | It overtakes the mailbox, so that outdated large snapshots are skipped |
+//! | `v2_batches` | applier | snapshot export | The export needs the v2 tree at the index of an engine view, which it learns on its own thread |
+//! | `v2_gets` | transport | applier | Counts reads that never reach the applier |
+//! | `reclaiming`, a mutex | defragmentation, applier, committer | | A defragmentation and a received snapshot replace the same files. The migration to checksums pauses meanwhile |
+//! | `witnessed`, under a mutex | peer port | peer network, donor | Each connection to a peer begins with what this member has witnessed of it |
+//! | `diverged` | comparison | donor, auto-promotion, snapshot export | They are tasks without a mailbox |
+//! | `snapshot_refused` | snapshot export | comparison | The same |
+//! | `next_request` | all threads | | A request needs its ID before it is encoded |
+//! | `tracer` | raft, applier | transport | Messages carry no trace, so calls without tracing do not pay for it |
+//! | tokens (`auth/token/`) | applier; transport extends their lifetime | transport | Every request looks its token up, and a token is valid before its login is answered |
+//! | `exit`: the failure flags and the worst finding (`actors/exit.rs`) | any part that fails | actors | It overtakes all mailboxes, so nothing is acknowledged after a failure |
+//!
+//! Metrics are atomic counters. Transport threads also share limits and caches among themselves,
+//! which no actor sees.
 
 mod clock;
 mod history;

@@ -3,6 +3,19 @@
 //! in:  `Events` from actors/applier/mod.rs, while there are streams; `StreamRequest`, `Close` from member/watch.rs;
 //!      `Open`, `Delivered` from `outbox.rs`
 //! out: responses into each stream's [`Outbox`]; scans of history and long encodings to the reader threads (`jobs.rs`)
+//!
+//! # The path of an event
+//!
+//! 1. The applier sends `Events` with every changed key and its encoded value.
+//! 2. The hub (`src/core/watch/`) finds the watchers of a key in a hash map, and those of ranges in
+//!    an interval tree. It makes a response for each revision. Watchers with the same changes share
+//!    their encoding. Reader threads encode what is large or needs the engine.
+//! 3. The response goes through the stream's `Outbox` to `api/grpc/watch.rs`, where each watcher
+//!    gets a message of its own. Messages that are ready leave together.
+//!
+//! A stream's window is a quarter of the memory that is free for responses, from 64 KiB to 16 MiB.
+//! Beyond that, its watchers read the missed changes from history, in slices, and lose nothing. All
+//! watchers do so when a quarter of the memory share `watch` waits for the hub.
 
 mod backlog;
 mod jobs;

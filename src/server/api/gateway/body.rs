@@ -37,7 +37,7 @@ pub struct JsonValues {
     begun: BytesMut,
     /// Accounts for the current value.
     charge: Option<RequestCharge>,
-    /// The bytes that a long value reserves.
+    /// The bytes that a large value reserves.
     length_max: usize,
     scanner: Scanner,
     bytes_max: usize,

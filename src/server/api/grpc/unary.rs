@@ -5,6 +5,8 @@
 //! copy, and the response is encoded into its own memory.
 //!
 //! All calls that [`UnaryServices::handles`] does not name go through tonic.
+//!
+//! This fast path saves CPU time only. Its calls pass hyper and the same checks as all others.
 
 use std::pin::Pin;
 use std::sync::Arc;

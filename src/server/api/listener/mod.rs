@@ -7,6 +7,10 @@
 //! is a single-threaded runtime that serves its connections to the end, so a request never changes threads before it
 //! is handed to an actor. (SO_REUSEPORT would spread connections by a hash: few connections unevenly, and a second
 //! server on the same port would start without an error.)
+//!
+//! By default there is one transport thread less than there are CPUs, which leaves a CPU to the
+//! actors. On two CPUs, a second thread would halve the batch of each loop turn, and would have to
+//! be woken for each batch of answers.
 
 mod bind;
 mod connection;

@@ -3,6 +3,9 @@
 //! Engine and log are written separately, so a crash or a restored backup leaves the engine or the log ahead of the
 //! other. If the engine is behind, entries of the log are applied again, or a database that came with a snapshot takes
 //! the engine's place. An engine that is ahead of the log is refused.
+//!
+//! The newest `.snap` file is read while the WAL is. The result is used only if the WAL then names
+//! this file, and its checksum is right.
 
 mod log;
 mod v2_state;

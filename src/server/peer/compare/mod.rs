@@ -2,6 +2,9 @@
 //!
 //! Each member compares itself with all others, so none has to trust another's verdict. Nothing goes into the raft log.
 //! `round.rs` gathers the digests, `wire.rs` carries them, and core/compare decides.
+//!
+//! A vote on digests overwrites nothing, because a snapshot can spread old damage to a majority.
+//! Only a member's own checksums start its repair.
 
 mod round;
 mod wire;

@@ -5,6 +5,9 @@
 //! revision: neither a snapshot nor an engine view.
 //!
 //! **Invariant**: a read holds no reservation while it waits for one.
+//!
+//! A slow client would keep a snapshot or a view from being freed. Sizes in the index would save
+//! the size pass, but cost memory for every revision.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};

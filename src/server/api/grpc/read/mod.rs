@@ -1,6 +1,22 @@
 //! Runs a client's read where its cost allows: on the transport thread, on a thread for small reads, or in bulk slices.
 //!
 //! `bulk.rs` reads in slices, `answer.rs` encodes replies, and `layout.rs` has the bytes around the rows of a long one.
+//!
+//! # The path of a read
+//!
+//! 1. `Kv::range` (`grpc/kv.rs`) checks the request. A serializable read goes on with step 4.
+//! 2. So does a read on a sole voter that has applied all commits. Otherwise `Member::read_index`
+//!    adds the read to the `Requests` of this loop turn.
+//! 3. All waiting reads share a read-index round (`actors/raft/read_index.rs`). The raft actor
+//!    answers when the applier has published that index.
+//! 4. The transport thread loads the published MVCC snapshot, and checks the permission against it.
+//! 5. The index gives the key's revision. The value is in the overlay or in the value cache.
+//!    Otherwise a reader thread repeats steps 4 and 5, with an engine view that it opens *after* it
+//!    has taken the snapshot.
+//!
+//! If a compaction has removed the value in between, the read starts again from the newest
+//! snapshot. A small read from memory waits for no mailbox and no lock. A read above `Cost::SMALL`
+//! goes on in slices.
 
 mod answer;
 mod bulk;
