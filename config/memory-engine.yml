@@ -1,6 +1,6 @@
 # A member that keeps its keys in memory: for tests, and to measure the cost of an engine.
-# The write-ahead log is still on disk, and the keys are rebuilt from it after a restart.
-# Risk: memory grows with the data; a restart reads the whole log.
+# The WAL is still on disk, and the keys are rebuilt from it after a restart.
+# Risk: memory grows with the data; a restart replays the whole WAL.
 
 name: memory
 data-dir: /tmp/quorate-memory

@@ -9,7 +9,7 @@ data-dir: /var/lib/quorate
 
 listen-metrics-urls: http://127.0.0.1:2381
 
-# Adds the time of each gRPC method, which makes some hundred more series.
+# Adds a latency histogram for each gRPC method: some hundred more series.
 metrics: extensive
 
 # Requests slower than 100 ms are logged (in nanoseconds).

@@ -11,5 +11,5 @@ listen-client-urls: http://0.0.0.0:2379
 # The address that the cluster names to clients. Put the machine's own address here.
 advertise-client-urls: http://10.0.0.1:2379
 
-# Keep eight hours of history, so that the backend does not grow until its quota.
+# Keep eight hours of MVCC history, so that the backend does not grow until its quota.
 auto-compaction-retention: "8"

@@ -1,5 +1,5 @@
-# A member of a cluster of three machines, with TLS everywhere. Clients and members show certificates of
-# the cluster's authorities.
+# A member of a cluster of three machines, with mTLS everywhere. Clients and members present certificates
+# signed by the cluster's CAs.
 #
 #   etcdctl --endpoints https://10.0.0.1:2379 --cacert ca.crt --cert user.crt --key user.key put k v
 #
@@ -30,5 +30,5 @@ peer-transport-security:
   key-file: /etc/quorate/member.key
   trusted-ca-file: /etc/quorate/peer-ca.crt
   client-cert-auth: true
-  # Other certificates of this authority are not accepted.
+  # Other certificates of this CA are not accepted.
   allowed-cn: [member]

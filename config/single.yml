@@ -1,4 +1,4 @@
-# Quorate: a cluster of one member, with every setting this release supports at its default.
+# Quorate: a single-node cluster, with every setting this release supports at its default.
 #
 #   quorate --config-file config/single.yml
 #
@@ -9,14 +9,14 @@
 
 # --- Member and storage ---------------------------------------------------------------------------
 
-# Name of this member, for people. Members of a cluster need different names.
+# Human-readable name of this member. Members of a cluster need different names.
 name: default
 
 # Directory for everything the member keeps. Empty: <name>.etcd in the working directory.
 # Risk: a member that starts with an empty or wrong directory is a new member.
 data-dir: ""
 
-# Directory for the write-ahead log alone. Each write waits for this log, so it is best on a disk of its own.
+# Separate directory for the WAL (write-ahead log). Every write waits for its fsync, so a dedicated disk is best.
 # Empty: member/wal below data-dir. Do not change it while there is data.
 wal-dir: ""
 
@@ -25,7 +25,7 @@ wal-dir: ""
 snapshot-count: 10000
 
 # Raft log entries kept in memory for members that lag. A member that is further behind gets a snapshot.
-# A member without others keeps at most 64 KiB. 0: the default.
+# A single-node cluster keeps at most 64 KiB. 0: the default.
 snapshot-catchup-entries: 5000
 
 # Milliseconds (not nanoseconds) between heartbeats: about the round trip between members.
@@ -38,7 +38,7 @@ election-timeout: 1000
 # Skip most of the first election wait after a start.
 initial-election-tick-advance: true
 
-# Ask whether an election could be won before standing for it. Off: a member that was cut off
+# Run raft's pre-vote phase. Off: a member that was partitioned
 # disturbs the cluster when it returns.
 pre-vote: true
 
@@ -58,17 +58,17 @@ listen-metrics-urls: ""
 # Raft snapshot files kept. 0: all. The key is deprecated: leave it out, or the log has a warning.
 max-snapshots: 5
 
-# Write-ahead log files kept. 0: all.
+# WAL files kept. 0: all.
 max-wals: 5
 
-# Live bytes of the engine at which writes are refused with NOSPACE. To make room, delete keys and compact.
+# Live bytes of the engine at which writes are refused with NOSPACE. To free space, delete keys and compact.
 # 0: the default (2 GiB). Less than 0: no limit. Risk: without a limit, the disk can fill up.
 quota-backend-bytes: 2147483648
 
-# Without effect: map and array are two ways in which etcd keeps the free pages of its file in memory.
+# No effect: map and array are two ways in which etcd keeps the free pages of its file in memory.
 backend-bbolt-freelist-type: map
 
-# Nanoseconds until applied writes are committed to the engine. The log already has them on disk. 0: the
+# Nanoseconds until applied writes are committed to the engine. They are already durable in the WAL. 0: the
 # default (100 ms).
 backend-batch-interval: 100000000
 
@@ -82,7 +82,7 @@ memory-mlock: false
 # Operations in a transaction.
 max-txn-ops: 128
 
-# Bytes of a request. Large requests delay the requests of others.
+# Bytes of a request. Raise it for large values. Risk: large requests delay the requests of others.
 max-request-bytes: 1572864
 
 # HTTP/2 streams in one connection of a client. This number, etcd's "no limit", stands for 16384.
@@ -119,11 +119,11 @@ initial-advertise-peer-urls: http://localhost:2380
 # of its URLs. The same text for all members.
 initial-cluster: default=http://localhost:2380
 
-# new founds a cluster; existing joins a running cluster, after `etcdctl member add`.
-# Risk: new instead of existing founds a second cluster beside the first.
+# new bootstraps a cluster; existing joins a running cluster, after `etcdctl member add`.
+# Risk: new instead of existing bootstraps a second cluster beside the first.
 initial-cluster-state: new
 
-# Keeps clusters apart that are founded with the same addresses. Each cluster needs its own.
+# Keeps clusters apart that are bootstrapped with the same addresses. Each cluster needs its own.
 initial-cluster-token: etcd-cluster
 
 # Client addresses of this member, for clients that ask the cluster for its members.
@@ -183,7 +183,7 @@ discovery-proxy: ""
 # The unit of auto-compaction-retention: periodic (time) or revision (a count).
 auto-compaction-mode: periodic
 
-# History to keep when compacting automatically, as text: "8" (hours), "30m", or with revision
+# MVCC history to keep when compacting automatically, as text: "8" (hours), "30m", or with revision
 # "10000". "0": nothing is compacted, and history grows until the quota stops writes.
 auto-compaction-retention: "0"
 
@@ -225,50 +225,50 @@ auth-token: simple
 # Seconds (not nanoseconds) after which an unused simple token ends. 0: the default.
 auth-token-ttl: 300
 
-# Work in hashing a password, 4 to 31; each step doubles it.
+# Cost of hashing a password, 4 to 31; each step doubles the CPU time.
 bcrypt-cost: 10
 
 # --- TLS ------------------------------------------------------------------------------------------
 
-# Certificates, keys, authorities and revocation lists are PEM files (a revocation list may be DER).
-# Changed files are read within a second. If a changed certificate, key or authority is damaged, the old file
+# Certificates, keys, CA certificates and revocation lists (CRLs) are PEM files (a revocation list may be DER).
+# Changed files are read within a second. If a changed certificate, key or CA file is damaged, the old file
 # stays in force, and the log says so. config/secure.yml is an example.
 
 # Between clients and this member: for listen-client-urls, listen-client-http-urls and
 # listen-metrics-urls with https (or unixs). An address may be listed with http too.
 client-transport-security:
-  # The certificate of the member, with the certificates between it and the authority; and its key.
+  # The certificate of the member, with its intermediate certificates; and its key.
   cert-file: ""
   key-file: ""
   # The certificate for calls of the member to itself. Empty: the certificate above.
   client-cert-file: ""
   client-key-file: ""
-  # Demand a certificate of clients. With authentication its common name is the user's name.
+  # Require client certificates (mTLS). With authentication its common name is the user's name.
   client-cert-auth: false
-  # Authorities that sign the certificates of clients. If it is set, clients need a certificate. Empty: the
-  # authorities of the system.
+  # CA certificates that verify clients. If it is set, clients need a certificate. Empty: the
+  # system's CAs.
   trusted-ca-file: ""
   # A client's certificate must have one of these names: as common name, or as host. Set only one of the lists.
   allowed-cn: []
   allowed-hostname: []
-  # Serve with a certificate that the member makes for itself. Risk: clients cannot verify the member.
+  # Serve with a self-signed certificate. Risk: clients cannot verify the member.
   auto-tls: false
   # On metrics listeners: do not compare a client's certificate with the address that it comes from.
   skip-client-san-verification: false
 
 # Between members: for listen-peer-urls with https, and for dialling members by such URLs.
 peer-transport-security:
-  # The certificate that the member shows to members that dial it; and its key.
+  # The certificate that the member presents to members that dial it; and its key.
   cert-file: ""
   key-file: ""
-  # The certificate that the member shows when it dials. Empty: the certificate above, which then has to be
+  # The certificate that the member presents when it dials. Empty: the certificate above, which then has to be
   # valid for clients as well.
   client-cert-file: ""
   client-key-file: ""
-  # Demand a certificate of members that dial this member.
+  # Require certificates from members that dial this member (mTLS).
   client-cert-auth: false
-  # Authorities that sign the certificates of members. If it is set, members need a certificate. Empty: the
-  # authorities of the system.
+  # CA certificates that verify members. If it is set, members need a certificate. Empty: the
+  # system's CAs.
   trusted-ca-file: ""
   # A member's certificate must have one of these names: as common name, or as host.
   allowed-cn: []
@@ -276,7 +276,7 @@ peer-transport-security:
   # Do not compare the host names and addresses in a certificate with the address that its holder
   # dials from. Set it where members dial through a proxy or translated addresses.
   skip-client-san-verification: false
-  # Make a certificate at the start. The traffic is encrypted, but the members do not verify each other.
+  # Use a self-signed certificate. The traffic is encrypted, but the members do not verify each other.
   # Risk: any program that reaches the port can act as a member.
   auto-tls: false
 
@@ -287,16 +287,16 @@ tls-max-version: ""
 # Cipher suites of TLS 1.2 by their names in Go. Weak suites are refused. []: all others.
 cipher-suites: []
 
-# Years (not nanoseconds) for which certificates made at the start are valid. They are not renewed:
+# Years (not nanoseconds) for which self-signed certificates are valid. They are not renewed:
 # remove fixtures below data-dir and restart.
 self-signed-cert-validity: 1
 
 # --- Logging, metrics, tracing --------------------------------------------------------------------
 
-# basic, or extensive for the time of every gRPC method (more series to store).
+# basic, or extensive for a latency histogram of every gRPC method (more series to store).
 metrics: basic
 
-# Serve profiles of the running process at /debug/pprof/. Risk: any program that reaches a client address can
+# Serve CPU profiles of the running process at /debug/pprof/. Risk: any program that reaches a client address can
 # read them.
 enable-pprof: false
 
@@ -309,7 +309,7 @@ log-outputs: [default]
 # Least severe lines written: debug, info, warn, error, dpanic, panic or fatal.
 log-level: info
 
-# json, or console for lines in columns. Empty: json, but at a terminal lines for people (not if the program is called
+# json, or console for lines in columns. Empty: json, but human-readable at a terminal (not if the program is called
 # etcd).
 log-format: ""
 
@@ -339,24 +339,24 @@ distributed-tracing-sampling-rate: 0
 
 # --- Compaction, watching, unsafe -----------------------------------------------------------------
 
-# Revisions that a compaction drops in a slice. More: faster, but other requests wait longer.
+# MVCC revisions that a compaction deletes in one batch. More: faster, but other requests wait longer.
 compaction-batch-limit: 1000
 
-# Nanoseconds between such slices (10 ms). 0: the default.
+# Nanoseconds between such batches (10 ms). 0: the default.
 compaction-sleep-interval: 10000000
 
-# Nanoseconds between progress notices to an idle watch that asked for them (10 min). 0: the default.
+# Nanoseconds between progress notifications to an idle watch that asked for them (10 min). 0: the default.
 watch-progress-notify-interval: 600000000000
 
-# Reclaim space before serving if so many MiB are free in the backend. 0: never. A start takes longer.
+# Defragment at startup if this many MiB are free in the backend. 0: never. A start takes longer.
 bootstrap-defrag-threshold-megabytes: 0
 
-# Make this member the only member of its cluster: the last resort when most members are lost for good.
+# Turn this member into a single-node cluster: the last resort when most members are lost for good.
 # Only a start with data reads this key. Leave it out again afterwards.
 # Risk: members that still run form a cluster of their own with the same identity; stop them first.
 force-new-cluster: false
 
-# Never wait for the disk. Risk: a crash of the machine loses acknowledged writes. For tests only.
+# Skip every fsync, also of the WAL. Risk: a crash of the machine loses acknowledged writes. For tests only.
 unsafe-no-fsync: false
 
 # Nanoseconds between comparisons of all members' data by the leader. 0: never. A member whose data differs
@@ -385,9 +385,9 @@ quorate:
   # more. Negative: no limit. The value of quota-backend-bytes gives etcd's own rule. Risk: at this limit, deleting
   # and compacting do not help. The member has to be defragmented.
   quota-physical-bytes: 0
-  # A member lifts the NOSPACE alarm that it raised, when both sizes are below 90% of their limits.
+  # A member disarms the NOSPACE alarm that it raised, when both sizes are below 90% of their limits.
   # The leader does the same for a removed member.
-  # false: an operator has to lift it, as with etcd.
+  # false: an operator has to disarm it, as with etcd.
   auto-disarm-nospace: true
 
   # Write the WAL with direct I/O (O_DIRECT) where the file system supports it, which saves CPU and page cache.
@@ -436,7 +436,7 @@ quorate:
   # File that gets a JSON line for each write, administrative call, login and refusal; or stdout. Empty: no audit log.
   # Risk: it shows the names of keys and users. On the disk of the WAL, it competes with the WAL.
   audit-log: ""
-  # Also write a line for each read and each new watcher. Risk: the log grows, and is rotated away, much faster.
+  # Also write a line for each read and each new watcher. Risk: the audit log grows, and is rotated away, much faster.
   audit-log-reads: false
   # Refuse requests while the audit log cannot be written. false drops their lines and counts them.
   # Risk: a full or hanging disk then stops this member's writes and logins.
@@ -454,7 +454,7 @@ quorate:
   # enable-console: true
 
   # Threads that serve the connections of clients, at most 256. 0: one less than there are CPUs, from 1 to 8.
-  # A thread for each CPU serves more reads. Risk: writes then take longer, and more CPU time.
+  # A thread for each CPU raises read throughput. Risk: writes then have a higher latency, and take more CPU time.
   transport-threads: 0
 
   # Nanoseconds after which the member ends a client's connection, give or take a tenth. 0: never. Clients
@@ -464,5 +464,6 @@ quorate:
   max-connection-age-grace: 0
 
   # Bytes of memory for requests, replies, watch backlogs, proposals and caches; at least 67108864. 0: a quarter of the
-  # cgroup's limit or of RAM, at most 1 GiB. The index comes on top. Risk: with little, lists and large writes wait longer.
+  # cgroup's limit or of RAM, at most 1 GiB. The index comes on top. When it is used up, requests wait (backpressure).
+  # Risk: with little, lists and large writes wait longer.
   memory-budget-bytes: 0

@@ -321,7 +321,7 @@ fn a_founder_whose_data_is_lost_is_refused() {
     let refusal = setup.quorate(&[&cluster, "--auto-repair=false"]).refusal();
     // The log may also be in another place, and the engine's files may be here.
     let known = format!(
-        "member {own:x} has already been bootstrapped: the cluster knows it, but its write-ahead log is not here"
+        "member {own:x} has already been bootstrapped: the cluster knows it, but its WAL is not here"
     );
     assert!(refusal.starts_with(&known), "{refusal}");
     assert!(refusal.contains("--wal-dir"), "{refusal}");
@@ -529,7 +529,7 @@ fn who_waits_for_the_log_of_its_cluster_says_so() {
     let process = setup.quorate(&[&initial, "--initial-cluster-state=existing"]);
     process.line(&[
         "failed to publish local member to cluster through raft",
-        "no leader has sent the part of the log that adds this member",
+        "no leader has sent the part of the raft log that adds this member",
     ]);
 }
 

@@ -347,7 +347,7 @@ fn a_log_stays_open_while_a_member_that_stops_waits_for_its_collector() {
     daemon.wait();
     let log = daemon.log_text();
     assert!(log.contains("stopped without sending the last spans"), "{log}");
-    assert!(!log.contains("the disk under the write-ahead log does not answer"), "{log}");
+    assert!(!log.contains("the disk under the WAL does not answer"), "{log}");
 }
 
 /// The spans of etcd's own scope have the same names and attributes.

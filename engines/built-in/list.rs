@@ -96,9 +96,9 @@ fn table() -> String {
         text.push('\n');
     }
     text.push_str(
-        "A commit is buffered until the next durable commit. The write-ahead log keeps every\n\
+        "A commit is buffered until the next durable commit. The WAL keeps every\n\
          acknowledged write until it is durable in the engine. So no engine loses such a write, but a\n\
-         start may have to read more of the log.\n",
+         start may have to replay more of the WAL.\n",
     );
     text
 }

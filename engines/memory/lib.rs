@@ -18,7 +18,7 @@ use imbl::OrdMap;
 /// The promises of the engine.
 pub const ABOUT: About = About {
     name: "memory",
-    summary: "everything in memory, rebuilt from the log at each start; for tests and comparisons",
+    summary: "everything in memory, rebuilt from the WAL at each start; for tests and comparisons",
     buffered_survives: Survives::Nothing,
     durable_survives: Survives::Nothing,
     reclaim: Reclaim::Needless,

@@ -59,7 +59,7 @@ const CACHE_BYTES: &str = "cache-bytes";
 /// The promises and options of the engine.
 pub const ABOUT: About = About {
     name: "redb",
-    summary: "copy-on-write B-tree, with long values beside it; the default",
+    summary: "copy-on-write B-tree, with large values beside it; the default",
     buffered_survives: Survives::OrderlyEnd,
     durable_survives: Survives::PowerLoss,
     reclaim: Reclaim::Online,
@@ -257,7 +257,7 @@ impl Engine for Redb {
 /// A new engine would overwrite values whose redb file may only have been moved away.
 fn refuse_lone_values(dir: &Path) -> Result<(), EngineError> {
     let Some(path) = values::any_filled(dir)? else { return Ok(()) };
-    let what = format!("the file is missing, but {} has its long values", path.display());
+    let what = format!("the file is missing, but {} has its large values", path.display());
     Err(EngineError::Corrupt { at: dir.join(DATA).display().to_string(), what })
 }
 

@@ -13,13 +13,13 @@ pub struct Access {
     /// User to log in as, on every connection
     #[arg(long, value_name = "NAME:PASSWORD")]
     pub user: Option<Credentials>,
-    /// Authorities that vouch for servers, for TLS [default: those of the system]
+    /// CA certificates that verify servers [default: those of the system]
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
-    /// Certificate to show to servers, for TLS
+    /// Client certificate, for mTLS
     #[arg(long, value_name = "FILE", requires = "key_file")]
     pub cert: Option<PathBuf>,
-    /// Key of that certificate
+    /// Private key of --cert
     // `range` has an argument `key`, and clap wants different names.
     #[arg(long = "key", value_name = "FILE", requires = "cert")]
     pub key_file: Option<PathBuf>,

@@ -37,7 +37,7 @@ pub enum FromLogError {
     )]
     Unknown { index: Index, id: MemberId },
     #[error(
-        "at entry {index} the engine has {engine}, but snapshot and log make {log}, and nothing explains the difference"
+        "at entry {index} the engine has {engine}, but snapshot and WAL give {log}, and nothing explains the difference"
     )]
     Unexplained { index: Index, engine: Votes, log: Votes },
 }
@@ -409,7 +409,7 @@ mod tests {
             let other = stored(3, term, &one, &[]);
             assert_eq!(
                 said(&other, keeps_members, &begin),
-                "at entry 3 the engine has voters [1] and learners [], but snapshot and log make voters [1, 2] \
+                "at entry 3 the engine has voters [1] and learners [], but snapshot and WAL give voters [1, 2] \
                  and learners [], and nothing explains the difference"
             );
         }

@@ -127,7 +127,7 @@ pub enum Command {
     )]
     Revert(RevertArgs),
 
-    /// List and lift alarms
+    /// List and disarm alarms
     #[command(subcommand)]
     Alarm(AlarmCommand),
     /// Give the free space of members back to their disks

@@ -19,7 +19,7 @@ use crate::values::{GoDuration, unsigned};
 
 #[derive(Subcommand, Debug)]
 pub enum AlarmCommand {
-    /// Lift all alarms
+    /// Disarm all alarms
     #[command(override_usage = "disarm [flags]")]
     Disarm { args: Vec<OsString> },
     /// List the alarms

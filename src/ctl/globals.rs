@@ -68,13 +68,13 @@ pub struct Globals {
     /// Trust every server's certificate: an attacker on the network can read and change everything
     #[arg(long, global = true)]
     pub insecure_skip_tls_verify: bool,
-    /// File of the certificate that is shown to servers
+    /// File with the client certificate, for mTLS
     #[arg(long, global = true, value_name = "string", value_parser = value_parser!(OsString))]
     pub cert: Option<OsString>,
-    /// File of its key
+    /// File with the private key of --cert
     #[arg(long, global = true, value_name = "string", value_parser = value_parser!(OsString))]
     pub key: Option<OsString>,
-    /// File with the authorities that vouch for servers
+    /// File with the CA certificates that verify servers
     #[arg(long, global = true, value_name = "string", value_parser = value_parser!(OsString))]
     pub cacert: Option<OsString>,
     /// Token to send instead of a user and a password

@@ -47,13 +47,13 @@ pub struct MirrorArgs {
     /// Put nothing in the place of --prefix
     #[arg(long)]
     no_dest_prefix: bool,
-    /// File of the certificate that is shown to the destination
+    /// File with the client certificate for the destination (mTLS)
     #[arg(long, value_name = "string", value_parser = value_parser!(OsString))]
     dest_cert: Option<OsString>,
-    /// File of its key
+    /// File with the private key of --dest-cert
     #[arg(long, value_name = "string", value_parser = value_parser!(OsString))]
     dest_key: Option<OsString>,
-    /// File with the authorities that vouch for the destination
+    /// File with the CA certificates that verify the destination
     #[arg(long, value_name = "string", value_parser = value_parser!(OsString))]
     dest_cacert: Option<OsString>,
     /// Speak without TLS to a destination that has no scheme, unless another flag for its TLS is set

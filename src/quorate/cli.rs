@@ -260,7 +260,7 @@ fn refuse(args: &[String], error: &ConfigError, notices: &[Notice]) -> ExitCode 
                     );
                 }
                 _ if error.telling() == Telling::Panic => {
-                    tracing::error!(target: logging::PANIC, %error, "failed to set up the log");
+                    tracing::error!(target: logging::PANIC, %error, "failed to set up logging");
                 }
                 _ => {
                     log_args(args);

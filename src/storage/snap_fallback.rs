@@ -59,7 +59,7 @@ pub fn find(
 /// The way out if the newest snapshot file is lost, and nothing can take its place.
 pub fn lost_snapshot_remedy() -> String {
     format!(
-        "It has no sound copy, and the write-ahead log does not reach back to an older one. Keys of the v2 API were only \
+        "It has no sound copy, and the WAL does not reach back to an older one. Keys of the v2 API were only \
          there. If the cluster has no such keys, start this member once with --v2-deprecation={DROP_V2}. Otherwise copy \
          the file from a backup, or {REPLACE_MEMBER}"
     )

@@ -42,7 +42,7 @@ pub enum Task {
     Migrate(MigrateArgs),
     /// Read all of a data directory, and say what is damaged and what to do
     Check(CheckArgs),
-    /// Show the write-ahead log of a data directory
+    /// Show the WAL (write-ahead log) of a data directory
     ///
     /// With -w json, each entry is a JSON object in a line of its own, with its keys and values in base64. Passwords are
     /// left out.
@@ -111,7 +111,7 @@ pub struct MemberArgs {
     /// Data directory to make; by default the member's name and .etcd
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Directory of the log, if the member will be started with --wal-dir
+    /// WAL directory, if the member will be started with --wal-dir
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     /// Name of this member
@@ -159,7 +159,7 @@ pub struct MigrateArgs {
     /// Release whose version the directory gets, 3.5 or later
     #[arg(long, value_name = "X.Y")]
     pub target_version: String,
-    /// Set the version also if the log has entries that the release does not know
+    /// Set the version even if the WAL has entries that the release does not know
     #[arg(long)]
     pub force: bool,
 }
@@ -169,7 +169,7 @@ pub struct CheckArgs {
     /// Data directory of a member that does not run
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Directory of its log, if the member was started with --wal-dir
+    /// WAL directory, if the member was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
 }
@@ -184,7 +184,7 @@ pub struct CompletionArgs {
 pub enum EngineTask {
     /// Copy the data directory of a stopped member into another engine
     ///
-    /// The source is only read. The new directory also gets the log and the snapshots, so that the
+    /// The source is only read. The new directory also gets the WAL and the snapshots, so that the
     /// member can continue on it. At the end, every row of both engines is read and compared, and both
     /// must have the same HashKV. If the command is interrupted at any point, run it again.
     Convert(ConvertArgs),
@@ -195,7 +195,7 @@ pub struct ConvertArgs {
     /// Data directory to read; its member must not run
     #[arg(long, value_name = "DIR")]
     pub from_dir: PathBuf,
-    /// Directory of its log, if the member was started with --wal-dir
+    /// WAL directory, if the member was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     pub from_wal_dir: Option<PathBuf>,
     /// Options without which the engine of the source refuses its files

@@ -165,8 +165,8 @@ fn a_member_alone_whose_disk_hangs_is_alive_and_not_ready() {
         let hangs = Duration::from_secs(4);
         let tells = async |hung: Instant| -> Result<(), String> {
             for (path, reason) in [
-                ("/readyz", "[-]linearizable_read failed: the disk under the write-ahead log"),
-                ("/health", "\"reason\":\"DISK STALLED:the disk under the write-ahead log"),
+                ("/readyz", "[-]linearizable_read failed: the disk under the WAL"),
+                ("/health", "\"reason\":\"DISK STALLED:the disk under the WAL"),
             ] {
                 while let Err(ready) = is(path, 503).await {
                     if hung.elapsed() >= hangs {

@@ -116,7 +116,7 @@ fn a_torn_tail_is_repaired_and_a_copy_kept() {
     torn[end + 8..end + 700].fill(b'?');
     std::fs::write(&path, &torn).unwrap();
     let mut daemon = setup.start();
-    let line = daemon.wait_logged("repaired a write-ahead log that a crash had cut short");
+    let line = daemon.wait_logged("repaired a WAL that a crash had cut short");
     assert_eq!(line["offset"], end, "{line}");
     assert_eq!(line["path"], path.display().to_string(), "{line}");
     daemon.stop();
@@ -134,7 +134,7 @@ fn a_torn_tail_is_repaired_and_a_copy_kept() {
     torn.extend_from_slice(&[b'?'; 100]);
     std::fs::write(&path, &torn).unwrap();
     let mut daemon = setup.start();
-    daemon.wait_logged("repaired a write-ahead log that a crash had cut short");
+    daemon.wait_logged("repaired a WAL that a crash had cut short");
     daemon.stop();
     serves_all(&setup);
 }
@@ -183,10 +183,7 @@ fn an_engine_whose_log_is_gone_is_not_started() {
     let aside = setup.temp.path().join("wal");
     std::fs::rename(setup.wal_dir(), &aside).unwrap();
     let wal_dir = setup.wal_dir().display().to_string();
-    refuses(
-        &setup,
-        &["there is no write-ahead log in", &wal_dir, "--wal-dir", "etcdctl member add"],
-    );
+    refuses(&setup, &["there is no WAL in", &wal_dir, "--wal-dir", "etcdctl member add"]);
     assert!(!setup.wal_dir().exists());
     std::fs::rename(&aside, setup.wal_dir()).unwrap();
     serves_all(&setup);

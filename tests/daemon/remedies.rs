@@ -104,7 +104,7 @@ fn check_and_start_agree_about_a_lost_snapshot_file() {
             fs::remove_file(snap.with_extension("copy")).ok();
         }
     };
-    for (has_copy, note) in [(true, "from its copy"), (false, "reads the log from index 0")] {
+    for (has_copy, note) in [(true, "from its copy"), (false, "replays the WAL from index 0")] {
         damage(has_copy);
         let (is_sound, report) = utl(&["check"], &setup.data);
         assert!(is_sound && report.contains(note), "{report}");

@@ -217,7 +217,7 @@ fn a_log_that_is_elsewhere_is_found() {
     setup.args.push(format!("--wal-dir={}", wal.display()));
     fill(&setup);
     let to = setup.temp.path().join("to");
-    let said = ["no write-ahead log", "--from-wal-dir"];
+    let said = ["no WAL", "--from-wal-dir"];
     refused(&mut convert(&setup.data, &to, DEFAULT.name()), &setup.data, &to, &said);
     let mut command = convert(&setup.data, &to, DEFAULT.name());
     let output = command.arg("--from-wal-dir").arg(&wal).output().unwrap();
@@ -236,7 +236,7 @@ fn what_cannot_be_converted_is_refused_with_the_reason() {
         let memory = with_engine(engine);
         fill(&memory);
         let to = memory.temp.path().join("to");
-        let said = ["none of the engines", "filled from the log"];
+        let said = ["none of the engines", "filled from the WAL"];
         refused(&mut convert(&memory.data, &to, DEFAULT.name()), &memory.data, &to, &said);
     }
     let known = quorate::engines::names();

@@ -73,7 +73,7 @@ impl ValueFile {
         let path = path(dir, number);
         let is_new = !exists(&path)?;
         if is_new && end > 0 {
-            return Err(corrupt(&path, "the file is missing, and with it all long values".into()));
+            return Err(corrupt(&path, "the file is missing, and with it all large values".into()));
         }
         // No crash leaves this, but a person who has exchanged one of the two files.
         if is_new

@@ -149,7 +149,7 @@ fn unused_sectors(
 }
 
 fn misplaced(offset: u64, length: u64, place: &DbPath) -> EngineError {
-    place.corrupt(format!("a long value of {length} bytes cannot lie at {offset}"))
+    place.corrupt(format!("a large value of {length} bytes cannot lie at {offset}"))
 }
 
 /// The values that a commit adds and removes. If the commit fails, their space stays taken until the next opening.

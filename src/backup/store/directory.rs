@@ -68,7 +68,7 @@ impl Directory {
             && free_bytes(&self.root).is_some_and(|free| free < FREE_BYTES_MIN + bytes)
         {
             return Err(io::Error::other(
-                "it shares its disk with the member, and leaves the last GiB to it: make room, or choose another disk",
+                "it shares its disk with the member, and leaves the last GiB to it: free some space, or choose another disk",
             ));
         }
         // The root may be open to all users.

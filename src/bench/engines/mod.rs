@@ -307,7 +307,7 @@ fn notes(limit: Duration) -> Vec<String> {
             .to_owned(),
         "Durability: a durable batch is on the disk when the call returns. Buffered batches are made durable \
          after every 10 s and once at the end of the workload, inside its time, as the server does it: there the \
-         write-ahead log holds what the engine may lose."
+         WAL holds what the engine may lose."
             .to_owned(),
         "Cold: the database was closed, its files were synced and dropped from the page cache by \
          posix_fadvise(POSIX_FADV_DONTNEED), which needs no privilege and does not empty the disk's own \

@@ -146,7 +146,7 @@ fn figures(page: &mut String, set: &Set) {
 /// The unit of a figure's chart.
 fn unit(figure: &Figure) -> String {
     match figure {
-        Figure::Rate { unit, .. } => format!("{unit} per second, more is better"),
+        Figure::Rate { unit, .. } => format!("Throughput in {unit} per second, more is better"),
         Figure::Bytes { .. } => "bytes, less is better".to_owned(),
         Figure::Seconds { .. } => "time, less is better".to_owned(),
     }
@@ -227,7 +227,7 @@ fn figure_table(
     }
     let mut caption = "Figures".to_owned();
     if cpu {
-        caption.push_str("; CPU: processor time for one");
+        caption.push_str("; CPU: CPU time per operation");
     }
     if written {
         caption.push_str("; Written: bytes to the disk for each byte of data");
@@ -414,7 +414,7 @@ mod tests {
         for part in [
             "<title>Measurements</title>",
             "In short: 1 000 keys, values of 256 B",
-            "Title of load, rows per second, more is better",
+            "Title of load, Throughput in rows per second, more is better",
             "<small>durable; warm page cache</small>",
             "alpha &amp; &lt;more&gt;",
             "row 5 is &lt;gone&gt;",

@@ -163,7 +163,7 @@ impl Contender {
             Ok(survey) => self.measures.push(measure(
                 "space-data-dir",
                 Group::Space,
-                "Data directory at the end, log included",
+                "Data directory at the end, WAL included",
                 Figure::Bytes { bytes: survey.occupied },
             )),
             Err(error) => self.failed = Some(format!("cannot examine its files: {error}")),

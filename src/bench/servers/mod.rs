@@ -324,12 +324,12 @@ fn notes(rounds: u32) -> Vec<String> {
             "All servers run at the same time and one is loaded at a time: each workload is cut into {rounds} \
              rounds, and every round begins with another server, so that what else the machine does falls on all."
         ),
-        "Every server is a single member. A put is answered when the write-ahead log has it on the disk. Clients \
+        "Every server is a single-node cluster. A put is answered when the WAL has it on the disk. Clients \
          share the machine with the servers; each sends its next request when it has the reply to the last."
             .to_owned(),
         "Keys are read and written at random, and all exist before the first workload; values are random bytes."
             .to_owned(),
-        "CPU is processor time of the server's process for one request (for events: for one event), while it was \
+        "CPU is the CPU time of the server's process per request (for events: per event), while it was \
          the one under load: what it puts off beyond its turn is not counted."
             .to_owned(),
         "Checked at the end: all keys are there, and each has a value that was written. Servers of this program \

@@ -98,7 +98,7 @@ pub(super) enum BadSignature {
     Algorithm(String),
     #[error(transparent)]
     Key(#[from] WeakKey),
-    #[error("x509: the signature is not by that authority")]
+    #[error("x509: the signature is not by that CA")]
     Wrong,
 }
 

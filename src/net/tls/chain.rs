@@ -47,7 +47,7 @@ pub(super) enum VerifyError {
         "x509: a root or intermediate certificate is not authorized to sign for this name: {0}"
     )]
     Name(String),
-    #[error("x509: authority {0:?} demands explicit policies, which are not supported")]
+    #[error("x509: CA {0:?} requires explicit policies, which are not supported")]
     Policies(String),
     #[error("x509: certificate is valid for {}, not {host}", or_nobody(names))]
     Host { host: String, names: Vec<String> },
@@ -76,13 +76,13 @@ impl VerifyError {
 /// Why a CA that has the right name does not vouch for a certificate.
 #[derive(thiserror::Error, Debug)]
 enum IssuerError {
-    #[error("it is no authority (CA:TRUE is missing)")]
+    #[error("it is not a CA (CA:TRUE is missing)")]
     NotCa,
     #[error("its key usage does not include signing certificates")]
     MayNotSign,
     #[error("{0}")]
     Invalid(#[from] VerifyError),
-    #[error("it vouches for at most {0} authorities below it")]
+    #[error("its path length allows at most {0} CAs below it")]
     TooDeep(u64),
     #[error("{0}")]
     Signature(#[from] BadSignature),
@@ -255,7 +255,7 @@ impl<'a> ChainBuilder<'a> {
             }
             if let Err(why) = self.check_issuer(parent, is_trusted, chain) {
                 let subject = || parent.shown_subject();
-                let hint = || format!("; authority {:?} does not count: {why}", subject());
+                let hint = || format!("; CA {:?} does not count: {why}", subject());
                 self.hint.get_or_insert_with(|| (hint(), why.alert(parent)));
                 continue;
             }

@@ -192,7 +192,7 @@ impl Roots {
     pub(super) fn system() -> Self {
         let found = rustls_native_certs::load_native_certs();
         for error in &found.errors {
-            tracing::warn!(%error, "cannot read some of the system's certificate authorities");
+            tracing::warn!(%error, "cannot read some of the system's CA certificates");
         }
         Roots { all: found.certs.iter().filter_map(|der| Certificate::parse(der).ok()).collect() }
     }
@@ -206,10 +206,10 @@ impl Roots {
             if !certificate.is_ca() {
                 tracing::info!(
                     subject,
-                    "a trusted certificate is no authority: it is accepted itself"
+                    "a trusted certificate is not a CA: only that certificate itself is accepted"
                 );
             } else if let Err(error) = certificate.check_now(now.as_secs() as i64) {
-                tracing::warn!(subject, %error, "a trusted authority vouches for nobody now");
+                tracing::warn!(subject, %error, "a trusted CA cannot verify any certificate now");
             }
         }
     }

@@ -68,7 +68,7 @@ pub enum TlsError {
         cipher_suites::names().collect::<Vec<_>>().join(", ")
     )]
     WeakSuite { name: String },
-    #[error("{flag} is not set, and the system has no certificate authorities to verify {whom} by")]
+    #[error("{flag} is not set, and the system has no CA certificates to verify {whom} with")]
     NobodyTrusted { flag: &'static str, whom: &'static str },
     #[error(transparent)]
     Auto(#[from] AutoError),

@@ -155,7 +155,7 @@ impl ClientVerifier {
             None => roots.clone(),
         };
         if ca_certs.all.is_empty() && !roots.all.is_empty() {
-            tracing::warn!("all trusted authorities are revoked: they vouch for no client");
+            tracing::warn!("all trusted CAs are revoked: no client can be verified");
         }
         ClientVerifier {
             hints: roots.subjects(),

@@ -51,10 +51,10 @@ pub struct Options {
     /// Directory for the certificate of --auto-tls
     #[arg(long, value_name = "DIR", default_value = "default.proxy")]
     pub data_dir: PathBuf,
-    /// Longest request to members, in bytes; 0 stands for 2 MiB
+    /// Largest request to members, in bytes; 0 stands for 2 MiB
     #[arg(long, value_name = "BYTES", value_parser = size_limit, default_value_t = 1_572_864)]
     pub max_send_bytes: usize,
-    /// Longest reply of members, in bytes; 0 stands for the default
+    /// Largest reply of members, in bytes; 0 stands for the default
     #[arg(long, value_name = "BYTES", value_parser = size_limit, default_value_t = 2_147_483_647)]
     pub max_recv_bytes: usize,
     /// Time between pings to members with open streams; 0: no pings
@@ -103,13 +103,13 @@ pub struct Options {
 /// TLS to members.
 #[derive(clap::Args, Clone, Debug)]
 pub struct MemberTls {
-    /// Certificate to show to members. It must have no common name, which members could take for a user
+    /// Client certificate for members (mTLS). It must have no common name, which members could take for a user
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cert: PathBuf,
-    /// Its key
+    /// Private key of --cert
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub key: PathBuf,
-    /// Authorities that vouch for members
+    /// CA certificates that verify members
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cacert: PathBuf,
     /// Trust every member. For tests only
@@ -120,19 +120,19 @@ pub struct MemberTls {
 /// TLS to clients.
 #[derive(clap::Args, Clone, Debug)]
 pub struct ClientTls {
-    /// Certificate to show to clients
+    /// TLS server certificate for client connections
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cert_file: PathBuf,
-    /// Its key
+    /// Private key of --cert-file
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub key_file: PathBuf,
-    /// Authorities that vouch for clients. With them, clients need a certificate
+    /// CA certificates that verify clients. Setting it requires client certificates (mTLS)
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub trusted_ca_file: PathBuf,
-    /// Show a certificate that the proxy makes itself
+    /// Serve TLS with a self-signed certificate
     #[arg(long)]
     pub auto_tls: bool,
-    /// Certificates of clients that are revoked
+    /// Certificate revocation list (CRL) for clients
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub client_crl_file: PathBuf,
     /// Cipher suites for TLS 1.2, by Go's names

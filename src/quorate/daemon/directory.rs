@@ -105,10 +105,10 @@ fn several_engines(config: &Config, present: &[&BuiltIn]) -> StartError {
         let home = engine.home(data_dir).expect("an engine that is present has files");
         let verdict = match (applied_index(engine, &home.dir), &logged) {
             (Ok(applied), Some(logged)) if logged.contains(&applied) => {
-                format!("is at entry {applied} and fits the write-ahead log")
+                format!("is at entry {applied} and fits the WAL")
             }
             (Ok(applied), Some(_)) => {
-                format!("is at entry {applied} and does not fit the write-ahead log")
+                format!("is at entry {applied} and does not fit the WAL")
             }
             (Ok(applied), None) => format!("is at entry {applied}"),
             (Err(error), _) => format!("cannot be read ({error})"),

@@ -242,7 +242,9 @@ impl Daemon {
         match tokio::time::timeout(request_timeout, self.member.checkpoint()).await {
             Ok(Ok(index)) => tracing::info!("applied-index" = index.0, "engine is on disk"),
             _ => {
-                tracing::warn!("engine was not brought to disk; the log is replayed at next start")
+                tracing::warn!(
+                    "engine was not synced to disk; the WAL is replayed at the next start"
+                )
             }
         }
         let (reply, saved) = oneshot::channel();
@@ -253,7 +255,7 @@ impl Daemon {
         // A start does not need it, but tools read the commit index in the log.
         tokio::time::timeout(request_timeout, self.actors.raft.send(SaveCommit)).await.ok();
         if self.wal.send(Close).await.is_err() {
-            tracing::warn!("write-ahead log was closed already");
+            tracing::warn!("WAL was closed already");
         }
         self.peer_ports.stop();
         for arbiter in self.arbiters.0.drain(..) {

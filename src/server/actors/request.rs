@@ -54,7 +54,7 @@ pub enum RequestError {
     NotApplied,
     #[error("too many entries are committed but not applied")]
     TooManyRequests,
-    #[error("request is larger than the log takes")]
+    #[error("request is larger than a raft entry may be")]
     TooLarge,
     #[error("member is stopping")]
     Stopped,

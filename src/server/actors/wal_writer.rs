@@ -186,7 +186,7 @@ impl WalWriter {
             return;
         }
         if let Err(error) = work(self) {
-            self.exit.fail("write-ahead log", &error);
+            self.exit.fail("WAL", &error);
         }
     }
 }

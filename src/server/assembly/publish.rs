@@ -59,7 +59,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
                 "local-member-id" = %member.id(),
                 "local-member-attributes" = attributes,
                 "publish-timeout" = %timeout,
-                error = "no leader has sent the part of the log that adds this member",
+                error = "no leader has sent the part of the raft log that adds this member",
                 "failed to publish local member to cluster through raft"
             );
         }

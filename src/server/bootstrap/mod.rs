@@ -41,7 +41,7 @@ pub enum BootstrapError {
     #[error(transparent)]
     MemberId(#[from] MemberIdError),
     #[error(
-        "member {0} has already been bootstrapped: the cluster knows it, but its write-ahead log is not here. \
+        "member {0} has already been bootstrapped: the cluster knows it, but its WAL is not here. \
          It is lost, or --data-dir or --wal-dir is wrong"
     )]
     AlreadyBootstrapped(MemberId),

@@ -80,7 +80,7 @@ impl Remedies<'_> {
                 )
             }
             Refusal::Disk(_) => {
-                format!("Mend or replace the disk and start the member again, or {replace}")
+                format!("Repair or replace the disk and start the member again, or {replace}")
             }
             Refusal::Removed => format!("To bring it back, {}", self.add()),
             Refusal::Peers(Obstacle::Alone) => format!(

@@ -106,7 +106,7 @@ impl fmt::Display for Converted {
             let entries = self.log_entries;
             write!(
                 f,
-                "; the log, copied as well, holds {entries} more entries for the first start"
+                "; the WAL, copied as well, holds {entries} more entries for the first start"
             )?;
         }
         write!(f, "; {:.1} s", self.seconds)
@@ -122,7 +122,7 @@ pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
     if plan.engine.home_in(Path::new("")).is_none() {
         return Err(OfflineError::Refused(format!(
             "engine {0} has no files, so nothing can be converted to it: start a member with --engine \
-             {0} in an empty directory, or on a log that is whole",
+             {0} in an empty directory, or on a complete WAL",
             plan.engine.name()
         )));
     }
@@ -254,7 +254,7 @@ fn settle(
         committed.map_err(|error| old.failed(error))?;
     }
     let mended = agreed.mended.map(|(before, after)| {
-        format!("the engine had {before}; the copy has {after}, as snapshot and log make them")
+        format!("the engine had {before}; the copy has {after}, as snapshot and WAL give them")
     });
     Ok((agreed.waiting, mended))
 }

@@ -69,17 +69,17 @@ pub enum WalError {
         path.display(), synced.segment, synced.offset
     )]
     Truncated { path: PathBuf, at: u64, synced: SyncMark },
-    #[error("no write-ahead log in {}", dir.display())]
+    #[error("no WAL in {}", dir.display())]
     Missing { dir: PathBuf },
-    #[error("{} already holds a write-ahead log", dir.display())]
+    #[error("{} already holds a WAL", dir.display())]
     Exists { dir: PathBuf },
-    #[error("write-ahead log in {}: {source}", dir.display())]
+    #[error("WAL in {}: {source}", dir.display())]
     Segments {
         dir: PathBuf,
         #[source]
         source: SegmentsError,
     },
-    #[error("{} is locked: another process uses this log", path.display())]
+    #[error("{} is locked: another process uses this WAL", path.display())]
     Locked { path: PathBuf },
 }
 

@@ -29,7 +29,7 @@ pub use process::{OpenFiles, anonymous_bytes, resident_bytes};
 pub use registry::{CounterVec, FloatCounter, GaugeVec, HistogramVec};
 pub use space::Space;
 
-use registry::{Registry, exponential};
+use registry::{Instrument, Registry, exponential};
 
 /// The metrics that stay at zero, and why. They are on the page because etcd has them, and dashboards may ask for them.
 pub const AT_ZERO: &[(&str, &str)] = &[
@@ -46,15 +46,34 @@ const PROXY: &str = "a member is no gRPC proxy, in etcd neither";
 const PHASES: &str =
     "engines have no such steps; etcd_disk_backend_commit_duration_seconds has the whole";
 
+/// A line of the table.
+pub struct Description {
+    pub name: &'static str,
+    /// `counter`, `gauge` or `histogram`.
+    pub kind: &'static str,
+    pub labels: &'static [&'static str],
+    pub help: &'static str,
+}
+
 /// Takes the table; makes the struct of handles and the function that registers them all.
 macro_rules! catalogue {
-    ($($(#[$doc:meta])*
-       $field:ident: $type:ty = $name:literal, [$($label:literal),*], $bounds:expr, $help:literal;)*
+    ($([$group:literal] $($(#[$doc:meta])*
+       $field:ident: $type:ty = $name:literal, [$($label:literal),*], $bounds:expr, $help:literal;)*)*
     ) => {
+        /// The table by group, from which docs/reference/metrics.md is generated.
+        pub const CATALOGUE: &[(&str, &[Description])] = &[$(
+            ($group, &[$(Description {
+                name: $name,
+                kind: <$type as Instrument>::KIND.name(),
+                labels: &[$($label),*],
+                help: $help,
+            },)*]),
+        )*];
+
         /// The handles, one per line of the table. Units are in the names; labels are given in the
         /// order of the table.
         pub struct Metrics {
-            $(#[doc = concat!("`", $name, "`: ", $help)] $(#[$doc])* pub $field: $type,)*
+            $($(#[doc = concat!("`", $name, "`: ", $help)] $(#[$doc])* pub $field: $type,)*)*
             registry: Registry,
             requests: KindTable,
             applies: KindTable,
@@ -68,7 +87,7 @@ macro_rules! catalogue {
             fn registered() -> Self {
                 let registry = Registry::default();
                 Metrics {
-                    $($field: registry.register($name, &[$($label),*], &$bounds, $help),)*
+                    $($($field: registry.register($name, &[$($label),*], &$bounds, $help),)*)*
                     registry,
                     requests: KindTable::default(),
                     applies: KindTable::default(),
@@ -100,7 +119,7 @@ fn transfer() -> Vec<f64> {
 }
 
 catalogue! {
-    // The member itself.
+    ["Member"]
     cluster_version: GaugeVec = "etcd_cluster_version", ["cluster_version"], NONE,
         "1 for the version that the cluster runs at (major.minor), 0 for earlier ones.";
     server_version: GaugeVec = "etcd_server_version", ["server_version"], NONE,
@@ -110,7 +129,7 @@ catalogue! {
     feature_enabled: GaugeVec = "etcd_server_feature_enabled", ["name", "stage"], NONE,
         "Whether a feature gate is on (1) or off (0).";
 
-    // Raft.
+    ["Raft"]
     has_leader: Gauge = "etcd_server_has_leader", [], NONE,
         "1 while this member knows a leader, else 0.";
     is_leader: Gauge = "etcd_server_is_leader", [], NONE,
@@ -128,9 +147,9 @@ catalogue! {
     snapshot_apply_in_progress: Gauge = "etcd_server_snapshot_apply_in_progress_total", [], NONE,
         "Snapshots being applied now: 0 or 1.";
     proposals_committed: Gauge = "etcd_server_proposals_committed_total", [], NONE,
-        "Index of the last committed log entry.";
+        "Index of the last committed raft entry.";
     proposals_applied: Gauge = "etcd_server_proposals_applied_total", [], NONE,
-        "Index of the last applied log entry.";
+        "Index of the last applied raft entry.";
     proposals_pending: Gauge = "etcd_server_proposals_pending", [], NONE,
         "Proposals that wait for their result.";
     proposals_failed: Counter = "etcd_server_proposals_failed_total", [], NONE,
@@ -140,7 +159,8 @@ catalogue! {
     read_indexes_failed: Counter = "etcd_server_read_indexes_failed_total", [], NONE,
         "Read index rounds that failed.";
 
-    // Requests. The histograms with a request's kind are reached by request_seconds, apply_seconds
+    ["Requests and health checks"]
+    // The histograms with a request's kind are reached by request_seconds, apply_seconds
     // and range_seconds.
     request_duration: HistogramVec = "etcd_server_request_duration_seconds", ["type", "success"],
         exponential(0.001, 2.0, 14),
@@ -166,7 +186,8 @@ catalogue! {
     healthchecks: CounterVec = "etcd_server_healthchecks_total", ["type", "name", "status"], NONE,
         "Runs of livez and readyz checks by result.";
 
-    // Peers. The series of one peer are reached by peer.
+    ["Network"]
+    // The series of one peer are reached by peer.
     known_peers: GaugeVec = "etcd_network_known_peers", ["Local", "Remote"], NONE,
         "1 for each member of the cluster, 0 for a removed one.";
     active_peers: GaugeVec = "etcd_network_active_peers", ["Local", "Remote"], NONE,
@@ -207,7 +228,7 @@ catalogue! {
     stream_failures: CounterVec = "etcd_network_server_stream_failures_total", ["Type", "API"],
         NONE, "Failures to send or receive on a stream of the watch or lease-keepalive API.";
 
-    // Disk.
+    ["WAL and disk"]
     wal_fsync_seconds: Histogram = "etcd_disk_wal_fsync_duration_seconds", [], disk(),
         "Time of a WAL fdatasync, with the writes that it covers.";
     wal_write_seconds: Histogram = "etcd_disk_wal_write_duration_seconds", [], disk(),
@@ -240,7 +261,7 @@ catalogue! {
     commit_write_seconds: Histogram = "etcd_debugging_disk_backend_commit_write_duration_seconds",
         [], disk(), "Time that a commit spends writing pages; always 0 here.";
 
-    // The store.
+    ["MVCC store"]
     mvcc_range: Counter = "etcd_mvcc_range_total", [], NONE, "Ranges read.";
     mvcc_put: Counter = "etcd_mvcc_put_total", [], NONE, "Keys put.";
     mvcc_delete: Counter = "etcd_mvcc_delete_total", [], NONE, "Ranges deleted.";
@@ -270,17 +291,17 @@ catalogue! {
         exponential(0.5, 2.0, 14), "Pause that compaction of the key index causes.";
     db_compaction_pause_ms: Histogram =
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", [],
-        exponential(1.0, 2.0, 13), "Pause that one slice of a compaction causes.";
+        exponential(1.0, 2.0, 13), "Pause that one batch of a compaction causes.";
     db_compaction_ms: Histogram = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
         [], exponential(100.0, 2.0, 14), "Time of a whole compaction.";
     db_compaction_last: Gauge = "etcd_debugging_mvcc_db_compaction_last", [], NONE,
         "Unix time of the last compaction, 0 if there was none since the start.";
     db_compaction_keys: Counter = "etcd_debugging_mvcc_db_compaction_keys_total", [], NONE,
-        "Revisions that compaction removed.";
+        "MVCC revisions that compaction removed.";
     current_revision: Gauge = "etcd_debugging_mvcc_current_revision", [], NONE,
-        "Revision of the store.";
+        "Current MVCC revision.";
     compact_revision: Gauge = "etcd_debugging_mvcc_compact_revision", [], NONE,
-        "Revision up to which the store is compacted, -1 if it never was.";
+        "MVCC revision up to which the store is compacted, -1 if it never was.";
     total_put_size: Gauge = "etcd_debugging_mvcc_total_put_size_in_bytes", [], NONE,
         "Bytes of all keys and values put.";
     auth_revision: Gauge = "etcd_debugging_auth_revision", [], NONE,
@@ -288,7 +309,7 @@ catalogue! {
     alarms: GaugeVec = "etcd_debugging_server_alarms", ["server_id", "alarm_type"], NONE,
         "1 for an active alarm.";
 
-    // Leases and watch streams.
+    ["Leases and watch streams"]
     lease_granted: Counter = "etcd_debugging_lease_granted_total", [], NONE, "Leases granted.";
     lease_revoked: Counter = "etcd_debugging_lease_revoked_total", [], NONE, "Leases revoked.";
     lease_renewed: Counter = "etcd_debugging_lease_renewed_total", [], NONE,
@@ -310,15 +331,16 @@ catalogue! {
         "etcd_debugging_server_watch_send_loop_progress_duration_seconds", [], disk(),
         "Time to send one progress notification.";
 
-    // The v2 API over HTTP: on the page of etcd up to 3.5.
+    ["v2 API"]
+    // Over HTTP: on the page of etcd up to 3.5.
     http_received: CounterVec = "etcd_http_received_total", ["method"], NONE,
         "Requests for keys of the v2 API that were well formed and permitted, without watches.";
     http_failed: CounterVec = "etcd_http_failed_total", ["method", "code"], NONE,
-        "Such requests that failed, by HTTP status.";
+        "Requests for keys of the v2 API that failed, by HTTP status.";
     http_seconds: HistogramVec = "etcd_http_successful_duration_seconds", ["method"],
-        exponential(0.0005, 2.0, 13), "Time to answer such requests that succeeded.";
+        exponential(0.0005, 2.0, 13), "Time to answer requests for keys of the v2 API that succeeded.";
 
-    // The store of the v2 API, and the proxy: on the page of every etcd.
+    // Its store, and the proxy below: on the page of every etcd.
     store_reads: CounterVec = "etcd_debugging_store_reads_total", ["action"], NONE,
         "Reads of the v2 store.";
     store_writes: CounterVec = "etcd_debugging_store_writes_total", ["action"], NONE,
@@ -329,6 +351,8 @@ catalogue! {
         "Watches of the v2 store that were asked for.";
     store_watchers: Gauge = "etcd_debugging_store_watchers", [], NONE,
         "Watchers of the v2 store.";
+
+    ["gRPC proxy"]
     proxy_watchers_coalescing: Gauge = "etcd_grpc_proxy_watchers_coalescing_total", [], NONE,
         "Watchers of the gRPC proxy that share a stream.";
     proxy_events_coalescing: Counter = "etcd_grpc_proxy_events_coalescing_total", [], NONE,
@@ -340,7 +364,8 @@ catalogue! {
     proxy_cache_misses: Gauge = "etcd_grpc_proxy_cache_misses_total", [], NONE,
         "Requests that the gRPC proxy's cache could not answer.";
 
-    // gRPC. One call is counted by GrpcCall.
+    ["gRPC"]
+    // One call is counted by GrpcCall.
     grpc_started: CounterVec = "grpc_server_started_total",
         ["grpc_type", "grpc_service", "grpc_method"], NONE, "Calls started.";
     grpc_handled: CounterVec = "grpc_server_handled_total",
@@ -354,13 +379,14 @@ catalogue! {
         ["grpc_type", "grpc_service", "grpc_method"], GRPC_SECONDS,
         "Time from the start of a call to its end (metrics=extensive).";
 
-    // The scrape itself.
+    ["Scrapes"]
     scrapes: CounterVec = "promhttp_metric_handler_requests_total", ["code"], NONE,
         "Scrapes by HTTP status.";
     scrapes_in_flight: Gauge = "promhttp_metric_handler_requests_in_flight", [], NONE,
         "Scrapes being answered now.";
 
-    // The process; read from the system by render.
+    ["Process"]
+    // Read from the system by render.
     fd_used: Gauge = "os_fd_used", [], NONE, "Open file descriptors.";
     fd_limit: Gauge = "os_fd_limit", [], NONE, "File descriptors that may be open.";
     process_cpu_seconds: FloatCounter = "process_cpu_seconds_total", [], NONE,
@@ -368,7 +394,7 @@ catalogue! {
     process_open_fds: Gauge = "process_open_fds", [], NONE, "Open file descriptors.";
     process_max_fds: Gauge = "process_max_fds", [], NONE, "File descriptors that may be open.";
     process_resident_bytes: Gauge = "process_resident_memory_bytes", [], NONE,
-        "Memory in RAM.";
+        "Resident memory (RSS).";
     process_virtual_bytes: Gauge = "process_virtual_memory_bytes", [], NONE,
         "Address space in use.";
     process_virtual_max_bytes: Gauge = "process_virtual_memory_max_bytes", [], NONE,
@@ -381,11 +407,11 @@ catalogue! {
         "Bytes that the network namespace of the process sent over IP.";
     threads: Gauge = "go_threads", [], NONE, "Threads of the operating system.";
     cpus: Gauge = "go_sched_gomaxprocs_threads", [], NONE,
-        "Processors that the process may use.";
+        "CPUs that the process may use.";
 
-    // Ours.
+    ["Quorate: storage"]
     db_live_bytes: Gauge = "quorate_db_live_bytes", [], NONE,
-        "Bytes of the storage engine that hold data.";
+        "Bytes of the storage engine that hold data, MVCC history included.";
     db_physical_bytes: Gauge = "quorate_db_physical_bytes", [], NONE,
         "Bytes that the storage engine takes from the disk.";
     quota_live_bytes: Gauge = "quorate_quota_live_bytes", [], NONE,
@@ -393,7 +419,21 @@ catalogue! {
     quota_physical_bytes: Gauge = "quorate_quota_physical_bytes", [], NONE,
         "Physical bytes at which the store takes no more writes; -1 without a limit.";
     wal_batch_entries: Histogram = "quorate_wal_batch_entries", [], exponential(1.0, 2.0, 14),
-        "Entries that one WAL fdatasync made durable.";
+        "Size of a group commit: entries that one WAL fdatasync made durable.";
+    disk_stalled: Gauge = "quorate_disk_stalled", [], NONE,
+        "1 while the WAL has waited for the disk longer than an election timeout, else 0.";
+    disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
+        "Times that the WAL waited for the disk longer than an election timeout.";
+    overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
+        "Writes that are applied but not yet in a commit of the storage engine.";
+    applier_queue: Gauge = "quorate_applier_queue", [], NONE,
+        "Committed entries that wait to be applied.";
+    engine_info: GaugeVec = "quorate_engine_info", ["engine"], NONE,
+        "1 for the storage engine in use.";
+    engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,
+        "1 if checksums cover all data of the storage engine; 0 while they are added, and for the engine memory.";
+
+    ["Quorate: scrubs and repair"]
     last_scrub: Gauge = "quorate_scrub_last_success_timestamp_seconds", [], NONE,
         "Unix time at which the last scrub ended with all files sound; 0 if there was none.";
     scrub_bytes: CounterVec = "quorate_scrub_read_bytes_total", ["part"], NONE,
@@ -402,10 +442,6 @@ catalogue! {
         "Damaged files that scrubs have found; part is engine, wal or snapshot.";
     scrub_unrepaired: Gauge = "quorate_scrub_unrepaired", [], NONE,
         "1 while this member runs with files that a scrub has found damaged, else 0.";
-    disk_stalled: Gauge = "quorate_disk_stalled", [], NONE,
-        "1 while the write-ahead log has waited for the disk longer than an election timeout, else 0.";
-    disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
-        "Times that the write-ahead log waited for the disk longer than an election timeout.";
     member_diverged: Gauge = "quorate_member_diverged", [], NONE,
         "1 while a majority of the voters has other data than this member, else 0.";
     members_differ: Gauge = "quorate_members_differ", [], NONE,
@@ -420,6 +456,8 @@ catalogue! {
         "Unix time of the last repair of this data directory; 0 if there was none.";
     repair_copies: CounterVec = "quorate_repair_copies_sent_total", ["result"], NONE,
         "Copies of the data that damaged peers asked for; result is done or failed.";
+
+    ["Quorate: backup"]
     backup_enabled: Gauge = "quorate_backup_enabled", [], NONE,
         "1 if this member has --backup-to, else 0.";
     backup_shipping: Gauge = "quorate_backup_shipping", [], NONE,
@@ -436,6 +474,8 @@ catalogue! {
         "Times that the backup had to begin a new history, after a gap or a conflict with another cluster.";
     backup_failures: Counter = "quorate_backup_failures_total", [], NONE,
         "Attempts to ship, to take a snapshot, to merge or to delete that have failed.";
+
+    ["Quorate: audit log"]
     audit_written: Counter = "quorate_audit_lines_written_total", [], NONE,
         "Lines written to the audit log.";
     audit_dropped: Counter = "quorate_audit_lines_dropped_total", [], NONE,
@@ -444,32 +484,28 @@ catalogue! {
         "Requests refused because the audit log could not be written (audit-log-strict).";
     audit_pending_since: Gauge = "quorate_audit_pending_since_timestamp_seconds", [], NONE,
         "Unix time since which a write to the audit log hangs or fails; 0 between writes.";
-    overlay_writes: Gauge = "quorate_overlay_writes", [], NONE,
-        "Writes that are applied but not yet in a commit of the storage engine.";
-    engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,
-        "1 if checksums cover all data of the storage engine; 0 while they are added, and for the engine memory.";
-    applier_queue: Gauge = "quorate_applier_queue", [], NONE,
-        "Committed entries that wait to be applied.";
+
+    ["Quorate: memory and backpressure"]
     memory_budget: GaugeVec = "quorate_memory_budget_bytes", ["share"], NONE,
-        "The shares of the memory budget.";
+        "Size of each share of the memory budget.";
     memory_used: GaugeVec = "quorate_memory_used_bytes", ["share"], NONE,
         "Bytes in use of each share of the memory budget.";
     admission_waiting: GaugeVec = "quorate_admission_waiting", ["queue"], NONE,
-        "Requests that wait for memory or for a reader thread.";
+        "Requests under backpressure: they wait for memory or for a reader thread.";
     admission_wait_seconds: HistogramVec = "quorate_admission_wait_seconds", ["queue"], exponential(0.001, 4.0, 9),
-        "Time in the queue, of requests that were queued.";
+        "Time that requests under backpressure waited in the queue.";
     connections_closed_for_room: Counter = "quorate_connections_closed_for_room_total", [], NONE,
         "Client connections closed because they held up memory, calls or descriptors that others needed.";
-    engine_info: GaugeVec = "quorate_engine_info", ["engine"], NONE,
-        "1 for the storage engine in use.";
+
+    ["Quorate: TLS"]
     tls_certificate_expiry: GaugeVec = "quorate_tls_certificate_expiry_timestamp_seconds",
         ["side", "use"], NONE,
-        "Unix time at which a certificate of this member ends; side is client or peer, use is server \
-         for the certificate shown to clients that connect, client for the certificate shown when dialling.";
+        "Unix time at which a certificate of this member expires; side is client or peer, use is server \
+         for the certificate of incoming connections, client for that of outgoing connections.";
     tls_reloads: CounterVec = "quorate_tls_reloads_total", ["side", "file", "result"], NONE,
-        "Files of TLS that changed and were read again; result is done or failed.";
+        "TLS files that changed and were reloaded; result is done or failed.";
     tls_files_unusable: GaugeVec = "quorate_tls_files_unusable", ["side", "file"], NONE,
-        "Files of TLS that have changed and cannot be used; the old content is used instead.";
+        "TLS files that have changed and cannot be used; the old content is used instead.";
     tls_handshakes: CounterVec = "quorate_tls_handshakes_total", ["side", "result"], NONE,
         "TLS handshakes of incoming connections; result is done, failed or cut_off.";
 }

@@ -33,7 +33,7 @@ pub struct LogsArgs {
     /// Data directory
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Directory of the log, if the member was started with --wal-dir
+    /// WAL directory, if the member was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     /// Name of the .snap file to begin behind; without it, the newest
@@ -52,7 +52,7 @@ pub struct LogsArgs {
     /// Program that explains the data of entries: it gets a line of hexadecimal digits for each, and answers STATUS|TEXT
     #[arg(long, value_name = "COMMAND", default_value = "")]
     stream_decoder: String,
-    /// Show every record of the log, also records that later records have replaced
+    /// Show every record of the WAL, also records that later records have replaced
     #[arg(long)]
     raw: bool,
 }

@@ -22,7 +22,7 @@ impl RaftActor {
                     logger = "raft",
                     "local-member-id" = %self.shared.member_id,
                     leading = self.node.is_leader(),
-                    "the disk under the write-ahead log does not answer: if the other members can, they go on \
+                    "the disk under the WAL does not answer: if the other members can, they go on \
                      without this one, which takes part again by itself; look for errors and overload of \
                      the disk, and replace the member if it stays so"
                 );
@@ -34,7 +34,7 @@ impl RaftActor {
                     logger = "raft",
                     "local-member-id" = %self.shared.member_id,
                     took = %GoDuration::from(since.elapsed()),
-                    "the disk under the write-ahead log answers again, and this member takes part again"
+                    "the disk under the WAL answers again, and this member takes part again"
                 );
             }
             (true, Some(_)) | (false, None) => {}

@@ -148,7 +148,7 @@ impl RaftActor {
             tracing::warn!(
                 "limit-bytes" = bytes_max,
                 remedy = "if this repeats, raise --memory-budget-bytes above the limit, or write less meanwhile",
-                "the log outgrew its limit during a snapshot, whose receiver may need another"
+                "the raft log outgrew its limit during a snapshot, whose receiver may need another"
             );
         }
         self.node.compact_to_bytes(bytes_max);

@@ -85,7 +85,7 @@ impl PageSource for HttpMember {
         Box::pin(async move {
             match member.log_is_on_disk().await {
                 true => Ok(()),
-                false => Err("the disk under the write-ahead log does not answer".into()),
+                false => Err("the disk under the WAL does not answer".into()),
             }
         })
     }

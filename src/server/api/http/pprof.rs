@@ -31,7 +31,7 @@ const QUESTION_MAX: usize = 1 << 20;
 
 /// The pages, with their descriptions in the index.
 const PAGES: [(&str, &str); 6] = [
-    ("profile", "Processor time by function, for ?seconds=30. Read it with: go tool pprof URL"),
+    ("profile", "CPU time by function, for ?seconds=30. Read it with: go tool pprof URL"),
     ("goroutine", "Where each thread is now. Add ?debug=2 for text."),
     ("threadcreate", "How many threads there are, by name."),
     ("heap", "How much memory the process holds. Nothing notes which function asked for it."),

@@ -24,7 +24,7 @@ pub(super) fn check_engine_is_there(
     let index = newest.start.index();
     if index > 0 && !member_storage.installer.has_received(index)? {
         let cause = format!(
-            "database file ({}) of the backend is missing, but the write-ahead log in {} goes on \
+            "database file ({}) of the backend is missing, but the WAL in {} goes on \
              from a snapshot at index {index}",
             missing.display(),
             wal_dir.display()
@@ -44,7 +44,7 @@ pub(super) fn create(
     let wal_dir = config.member.wal_dir();
     if applied.0 > 0 {
         let cause = format!(
-            "the engine in {} has applied entry {applied}, but there is no write-ahead log in {}: it is lost, \
+            "the engine in {} has applied entry {applied}, but there is no WAL in {}: it is lost, \
              or --wal-dir is wrong",
             config.member.data_dir.display(),
             wal_dir.display()
@@ -94,7 +94,7 @@ pub(super) fn open(
                 tracing::warn!(
                     "lost-snapshot-index" = newest.index(),
                     "snapshot-index" = record.index(),
-                    "the newest snapshot file is missing or damaged; an older one and the log make the same state"
+                    "the newest snapshot file is missing or damaged; an older one and the WAL give the same state"
                 );
                 // Gives up the locks.
                 drop(log);
@@ -109,7 +109,7 @@ pub(super) fn open(
         tracing::warn!(
             path = %torn.segment.display(),
             offset = torn.at,
-            "repaired a write-ahead log that a crash had cut short"
+            "repaired a WAL that a crash had cut short"
         );
     }
     Ok(OpenedWal { log, recovered, snapshot, data })
@@ -145,7 +145,7 @@ pub(super) fn check_length(
         return Ok(());
     }
     let cause = format!(
-        "the engine in {} has applied entry {applied}, but the write-ahead log in {} ends at entry {}: it is \
+        "the engine in {} has applied entry {applied}, but the WAL in {} ends at entry {}: it is \
          damaged, older, or another member's",
         config.member.data_dir.display(),
         config.member.wal_dir().display(),

@@ -428,7 +428,7 @@ impl State {
                 "applied-index" = applied.0,
                 engine = %Votes::of(&stored.members),
                 log = %Votes::of(members),
-                "the engine had other members than snapshot and log make; those of the log count"
+                "the engine had other members than snapshot and WAL give; those of the WAL count"
             );
         }
         Ok(())

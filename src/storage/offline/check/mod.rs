@@ -136,7 +136,7 @@ pub fn check(
     } else if let Some(start) = start {
         let missing = "there are no files of an engine";
         if start.index() == 0 || snapshots_of(dir).received_db(start.index())?.is_some() {
-            report.notes.push(format!("{missing}; the next start fills one from snapshot and log"));
+            report.notes.push(format!("{missing}; the next start fills one from snapshot and WAL"));
             check_start(dir, &wal, &start, 0, &mut report);
         } else {
             report.problem(missing, repair_remedy());
@@ -219,13 +219,13 @@ fn check_agreement(
         Ok(Consistency { applied, waiting, mended, .. }) => {
             let mut line = format!("agreement: the engine has applied entry {applied}");
             if waiting > 0 {
-                write!(line, "; {waiting} more wait in the log").expect("a String grows");
+                write!(line, "; {waiting} more wait in the WAL").expect("a String grows");
             }
             report.found.push(line);
             check_start(place.dir, place.wal, start, applied, report);
             if let Some((before, after)) = mended {
                 report.notes.push(format!(
-                    "the engine has {before}; snapshot and log make {after}, which the next start stores"
+                    "the engine has {before}; snapshot and WAL give {after}, which the next start stores"
                 ));
             }
         }
@@ -273,7 +273,7 @@ fn check_log(
     let damaged = wal::scrub(&OsDisk, wal, None, &mut unpaced)?;
     if !damaged.is_empty() {
         let unneeded = "no data is lost, because the newest snapshot does not need this file. The member's next scrub \
-                        moves it aside. Or move it and all older files of the log out of their directory, and check again";
+                        moves it aside. Or move it and all older WAL files out of their directory, and check again";
         let first = first_needed(wal, &dir.join("member").join("snap")).unwrap_or(0);
         for file in damaged.iter().rev() {
             report.problem(&file.cause, if file.number < first { unneeded } else { &lost });
@@ -284,7 +284,7 @@ fn check_log(
         Ok(log) => {
             let begin = log.start.index();
             report.found.push(format!(
-                "log: {} entries behind index {begin}, the last is {} (term {}, committed {})",
+                "WAL: {} entries behind index {begin}, the last is {} (term {}, committed {})",
                 log.entries.len(),
                 log.last_index,
                 log.hard_state.term,
@@ -350,7 +350,7 @@ fn check_newest_snapshot(
             let index = older.index();
             report
                 .notes
-                .push(format!("{lost}; the next start reads the log from index {index} instead"));
+                .push(format!("{lost}; the next start replays the WAL from index {index} instead"));
         }
         None => report.problem(lost, format_args!("{SELF_REPAIR}. {}", lost_snapshot_remedy())),
     }

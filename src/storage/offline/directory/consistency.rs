@@ -56,7 +56,7 @@ pub fn check_consistency(
     let refused = |what: String| {
         let (dir, wal) = (dir.display(), wal.display());
         OfflineError::Refused(format!(
-            "engine {engine} in {dir} has applied entry {applied}, but the write-ahead log in {wal} {what}: no member \
+            "engine {engine} in {dir} has applied entry {applied}, but the WAL in {wal} {what}: no member \
              starts on this"
         ))
     };

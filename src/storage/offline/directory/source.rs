@@ -52,7 +52,7 @@ impl Source {
         let wal = wal.map_or_else(|| member.join("wal"), Path::to_path_buf);
         if !wal::has_log(&OsDisk, &wal)? {
             return Err(refused(format!(
-                "has no write-ahead log in {}: if its member was started with --wal-dir, name that with \
+                "has no WAL in {}: if its member was started with --wal-dir, name that with \
                  --from-wal-dir",
                 wal.display()
             )));
@@ -75,7 +75,7 @@ impl Source {
             [] => {
                 return Err(refused(format!(
                     "holds the files of none of the engines {}; a member with an engine that has no \
-                     files is moved by starting it with another one, which is filled from the log",
+                     files is moved by starting it with another one, which is filled from the WAL",
                     engines::names()
                 )));
             }
@@ -297,7 +297,7 @@ mod tests {
         assert!(refusal(temp.path()).ends_with("it has no directory member"));
         fs::create_dir_all(temp.path().join("member")).unwrap();
         let said = refusal(temp.path());
-        assert!(said.contains("no write-ahead log") && said.ends_with("--from-wal-dir"), "{said}");
+        assert!(said.contains("no WAL") && said.ends_with("--from-wal-dir"), "{said}");
         let temp = directory(engines::DEFAULT);
         fs::create_dir(temp.path().join(CONVERTING)).unwrap();
         assert!(refusal(temp.path()).contains("has not come to its end"));

@@ -168,7 +168,7 @@ impl<'a> Staging<'a> {
             .and_then(|()| Ok(sync_below(&work)?));
         let undo = |_: &OfflineError| {
             if let Err(error) = wal.undo(&member) {
-                job.progress.warn(format!("the log of an unfinished restore stays: {error}"));
+                job.progress.warn(format!("the WAL of an unfinished restore stays: {error}"));
             }
         };
         written.inspect_err(undo)?;
