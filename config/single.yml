@@ -106,7 +106,7 @@ socket-options:
 # Serve the API as JSON below /v3/.
 enable-grpc-gateway: true
 
-# Features by name, as A=true,B=false. See --help and the documentation of etcd 3.7.
+# Features by name, as A=true,B=false. docs/reference/flags.md lists them.
 feature-gates: ""
 
 # --- Clustering -----------------------------------------------------------------------------------

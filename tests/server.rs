@@ -80,6 +80,7 @@ mod metrics;
 mod packages;
 mod peer;
 mod proxy;
+mod reference;
 #[path = "released/binary.rs"]
 mod released;
 mod repair;

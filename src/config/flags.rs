@@ -1,5 +1,5 @@
-//! The table of all flags: names, forms, places, help. Parsing, `--help`, the variables and the keys of the
-//! configuration file follow from it.
+//! The table of all flags: names, forms, places, help. Parsing, `--help`, the variables, the keys of the
+//! configuration file and docs/reference/flags.md follow from it.
 //!
 //! CONTRIBUTING.md, "A flag", lists the files to change for a new flag.
 

@@ -89,7 +89,7 @@ pub async fn publish(member: &Arc<Member>, peers: &dyn Peers, config: &Config) -
             // After a crash, the end of the log is applied again. This is no fault.
             Err(RequestError::TooManyRequests) => {
                 if !std::mem::replace(&mut told, true) {
-                    tracing::info!("the log is applied before the local member is published");
+                    tracing::info!("the raft log is applied before the local member is published");
                 }
                 tokio::time::sleep(APPLIED_POLL).await;
                 continue;
