@@ -40,8 +40,8 @@ impl Wait {
 /// The sizes that a message may have.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    request_bytes: usize,
-    reply_bytes: usize,
+    pub request_bytes: usize,
+    pub reply_bytes: usize,
 }
 
 impl Limits {

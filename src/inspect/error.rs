@@ -28,6 +28,10 @@ pub enum Error {
     Future { revision: i64, newest: i64 },
     #[error("the result needs more than {max_bytes} bytes of memory: ask for a longer prefix")]
     TooLarge { max_bytes: u64 },
+    #[error("a request has {bytes} bytes, and this command's --max-request-bytes allows {limit}")]
+    RequestTooLarge { bytes: usize, limit: usize },
+    #[error("a reply has {bytes} bytes, and --max-recv-bytes allows {limit}")]
+    ReplyTooLarge { bytes: usize, limit: usize },
     #[error("cannot read the history with a watch: {0}")]
     Watch(String),
     #[error("malformed reply: {0}")]
@@ -43,7 +47,9 @@ impl Error {
             Error::Invalid(_) => INVALID_ARGUMENT,
             Error::Denied => PERMISSION_DENIED,
             Error::Compacted { .. } | Error::Future { .. } => OUT_OF_RANGE,
-            Error::TooLarge { .. } => RESOURCE_EXHAUSTED,
+            Error::TooLarge { .. }
+            | Error::RequestTooLarge { .. }
+            | Error::ReplyTooLarge { .. } => RESOURCE_EXHAUSTED,
             Error::Watch(_) => UNAVAILABLE,
             Error::Malformed(_) => INTERNAL,
             Error::Call(failed) => failed.error.code(),

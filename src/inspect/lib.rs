@@ -35,11 +35,13 @@ pub use types::*;
 pub struct Inspector {
     client: Client,
     user: Option<String>,
+    request_bytes_max: usize,
+    reply_bytes_max: usize,
 }
 
 impl Inspector {
     pub fn new(client: Client) -> Self {
-        Inspector { client, user: None }
+        Inspector { client, user: None, request_bytes_max: usize::MAX, reply_bytes_max: usize::MAX }
     }
 
     /// Names the client's user. etcd tells what a user may read only to those who know the name.
@@ -48,12 +50,26 @@ impl Inspector {
         Inspector { user: Some(name.into()), ..self }
     }
 
+    /// Limits the size of messages. Transactions and pages of ranges shrink to fit; any other call fails.
+    #[must_use]
+    pub fn with_limits(self, request_bytes_max: usize, reply_bytes_max: usize) -> Self {
+        Inspector { request_bytes_max, reply_bytes_max, ..self }
+    }
+
+    fn check_request(&self, request: &impl Message) -> Result<(), Error> {
+        let (bytes, limit) = (request.encoded_len(), self.request_bytes_max);
+        if bytes > limit { Err(Error::RequestTooLarge { bytes, limit }) } else { Ok(()) }
+    }
+
     async fn call<Q: Message, R: Message + Default>(
         &self,
         method: Method<Q, R>,
         request: &Q,
     ) -> Result<R, Error> {
-        Ok(self.client.call(method, request).await?)
+        self.check_request(request)?;
+        let reply = self.client.call(method, request).await?;
+        let (bytes, limit) = (reply.encoded_len(), self.reply_bytes_max);
+        if bytes > limit { Err(Error::ReplyTooLarge { bytes, limit }) } else { Ok(reply) }
     }
 
     /// `None` if the server lacks the method. Each call may find this, because a cluster can have members of etcd.

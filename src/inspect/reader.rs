@@ -112,8 +112,14 @@ impl<'a> Reader<'a> {
             span.to = Some(end.clone());
         }
         let (limit, keys_only) = (self.page_keys as i64, self.keys_only);
-        let reply =
-            self.range(&RangeRequest { limit, keys_only, ..span.range(self.revision) }).await?;
+        let request = RangeRequest { limit, keys_only, ..span.range(self.revision) };
+        let reply = match self.range(&request).await {
+            Err(Error::ReplyTooLarge { .. }) if limit > 1 => {
+                self.page_keys /= 2;
+                return Ok(());
+            }
+            reply => reply?,
+        };
         self.buffer = reply.kvs.iter().map(|pair| pair.parse()).collect::<Result<_, _>>()?;
         if !reply.more {
             self.advance(span.to);
@@ -127,7 +133,8 @@ impl<'a> Reader<'a> {
         let shared = shared_length(&first.key, &last.key);
         self.near_end = prefix_end(&last.key[..shared.saturating_sub(1)]);
         let bytes: usize = reply.kvs.iter().map(|pair| pair.0.len()).sum();
-        let fitting = PAGE_BYTES * reply.kvs.len() / bytes.max(1);
+        let page_bytes = PAGE_BYTES.min(self.inspector.reply_bytes_max / 2);
+        let fitting = page_bytes * reply.kvs.len() / bytes.max(1);
         self.page_keys = fitting.clamp(1, KEYS_MAX.min(GROWTH * self.page_keys));
         self.advance(Some(successor(&last.key)));
         Ok(())

@@ -130,7 +130,7 @@ impl Inspector {
         let mut bytes = 0;
         while let Some(compared) = Compared::next(&mut now, &mut then).await? {
             let Some(change) = compared.change() else { continue };
-            // Without its lease, the key of a dead lock holder would stay for ever.
+            // Without its lease, the key of a dead lock holder would stay forever.
             let skip = if change.before.iter().chain(&change.after).any(|it| it.lease != 0) {
                 Some((Reason::Leased, &mut sum.leased))
             } else if change.after.is_none() && !request.delete_newer {
@@ -172,7 +172,19 @@ impl Inspector {
             }
             let len = batch_len(&left, keys_max, bytes_max);
             let batch: Vec<&Change> = left.range(..len).copied().collect();
-            match self.client.call(methods::TXN, &transaction(&batch)).await {
+            let request = transaction(&batch);
+            let half_bytes = batch.iter().map(|it| it.request_bytes()).sum::<usize>() / 2;
+            if let Err(error) = self.check_request(&request) {
+                if len == 1 {
+                    done.remaining.extend(keys(left.pop_front()));
+                    done.error = Some(error.to_string());
+                } else {
+                    bytes_max = half_bytes;
+                }
+                continue;
+            }
+            // The limit for replies does not apply: to refuse this one would hide what was written.
+            match self.client.call(methods::TXN, &request).await {
                 Ok(reply) if reply.succeeded => {
                     for change in left.drain(..len) {
                         change.count([&mut done.created, &mut done.updated, &mut done.deleted]);
@@ -202,9 +214,7 @@ impl Inspector {
                 Err(failed) if is_too_large(&failed.error) => {
                     match failed.error.message().contains("operations") {
                         true => keys_max = len / 2,
-                        false => {
-                            bytes_max = batch.iter().map(|it| it.request_bytes()).sum::<usize>() / 2
-                        }
+                        false => bytes_max = half_bytes,
                     }
                 }
                 Err(failed) => {

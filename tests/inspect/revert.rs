@@ -155,6 +155,29 @@ fn batches_shrink_to_the_limits_of_the_server() {
 }
 
 #[test]
+fn pages_and_batches_shrink_to_the_limits_of_the_command() {
+    with_own_cluster(async {
+        for cluster in both(Options::calm()).await {
+            let (user, pairs) = (User::of(&cluster), numbered("k", 40, 1000));
+            user.put(b"large", &[0; 6000]).await;
+            let before = user.put_all(&pairs, 128).await;
+            user.ok("del  --prefix");
+            let diff = format!("diff --prefix --rev {before} --max-recv-bytes 5000");
+            assert_eq!(user.json(&format!("{diff} k"))["deleted"], 40);
+            user.fails(&format!("{diff} large"), 1, "--max-recv-bytes allows 5000");
+            user.fails("ls --max-recv-bytes 1", 1, "--max-recv-bytes allows 1");
+
+            let revert = format!("revert  --prefix --rev {before} --max-request-bytes 5000");
+            let outcome = Asking::start(&user, &revert).confirm();
+            assert!(outcome.applied == 40 && outcome.batches >= 10, "{outcome:?}");
+            assert_eq!(outcome.remaining, ["large"]);
+            assert!(outcome.error.unwrap().contains("--max-request-bytes allows 5000"));
+            assert!(user.pairs().await == pairs);
+        }
+    });
+}
+
+#[test]
 fn a_revert_that_ends_early_tells_exactly_what_is_written() {
     with_own_cluster(async {
         let mut cluster = start(Program::Quorate, Options::calm()).await;

@@ -131,7 +131,8 @@ async fn open(globals: &Globals) -> Result<(Format, Inspector), Failure> {
         let message = format!("{} not supported as output format", globals.write_out);
         return Err(Failure::new(Exit::Unsupported, message));
     }
-    let inspector = Inspector::new(session.reached().await?);
+    let (client, limits) = (session.reached().await?, globals.limits());
+    let inspector = Inspector::new(client).with_limits(limits.request_bytes, limits.reply_bytes);
     match globals.user_name() {
         Some(name) => Ok((printer.format, inspector.with_user(name))),
         None => Ok((printer.format, inspector)),
