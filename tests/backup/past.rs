@@ -1,8 +1,12 @@
-//! `backup show` and `backup diff`.
+//! `backup show`, `backup diff`, and `ctl revert` to a time.
+
+use std::process::Command;
 
 use serde_json::Value;
 
-use super::{OFTEN, Store, assert_has, keys, moment, text};
+use super::{OFTEN, Store, assert_has, keys, moment, succeeded, text};
+use crate::rig::cluster::{Cluster, Options};
+use crate::rig::process::Program;
 use crate::scenario::with_own_cluster;
 use crate::server::op;
 
@@ -47,5 +51,42 @@ fn keys_are_shown_and_compared_behind_a_compaction() {
         let change = store.json("diff", &["--since", &time, "--exact", "/app/deleted"]);
         assert_eq!((&change["change"], &change["after"]), (&"deleted".into(), &Value::Null));
         assert_eq!(change["before"]["value"], "b2xk");
+    });
+}
+
+#[test]
+fn keys_are_reverted_to_a_time_in_an_encrypted_backup() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let public = format!("--backup-public-key={}", store.keygen("private.key"));
+        let (cluster, client) = store.member(&[OFTEN, &public]).await;
+        let revert = |cluster: &Cluster, args: &[&str]| {
+            let mut command = Command::new(&store.program);
+            command.args(["ctl", "revert", "/app/", "--prefix", "--yes", "--from", &store.url]);
+            command.arg(format!("--endpoints=127.0.0.1:{}", cluster.members[0].client_port));
+            command.args(["--dial-timeout=60s", "--command-timeout=60s"]).args(args);
+            store.run(command)
+        };
+        let value = async || keys(&client, 0).await.swap_remove(0).value;
+        let (key, old) = ("--private-key=private.key", "old".repeat(1000));
+        let revision = client.put("/app/a", old.clone()).await.unwrap();
+        let time = moment().await;
+        let wrong = client.put("/app/a", "wrong").await.unwrap();
+        client.compact(wrong).await.unwrap();
+        store.wait_for(wrong).await;
+
+        let refused = revert(&cluster, &["--at", &time]);
+        assert_has(&text(&refused.stderr), &["is encrypted to", "--private-key"]);
+        assert_eq!((refused.status.code(), value().await), (Some(1), "wrong".into()));
+        let done = succeeded(&revert(&cluster, &[key, "--at", &time]));
+        assert_has(&done, &[&format!("revision {revision}: 0 to create, 1 to update")]);
+        assert_eq!(value().await, old);
+
+        // A second attempt has to aim at the same state, so the advice has no relative time.
+        store.wait_for(client.revision().await.unwrap()).await;
+        let options = Options { is_direct: true, ..Options::brisk() };
+        let empty = Cluster::start(Program::Quorate, 1, options).await;
+        let partial = revert(&empty, &[key, "--at", "0s ago", "--max-request-bytes=1000"]);
+        assert_has(&text(&partial.stderr), &["is incomplete", "again with --at 20"]);
     });
 }

@@ -34,8 +34,11 @@ impl Asking {
         self.0.stdin.take().unwrap().write_all(b"y\n").unwrap();
         let output = self.0.wait_with_output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{output:?}");
+        let warns = String::from_utf8_lossy(&output.stderr).contains("also overwrites the keys");
         let mut report: Value = serde_json::from_slice(&output.stdout).unwrap();
-        serde_json::from_value(report["outcome"].take()).unwrap()
+        let outcome: Outcome = serde_json::from_value(report["outcome"].take()).unwrap();
+        assert_eq!(warns, !outcome.conflicts.is_empty());
+        outcome
     }
 }
 

@@ -179,7 +179,11 @@ pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
         return Ok(());
     }
     let why = outcome.error.as_deref().unwrap_or("some keys have changed meanwhile");
-    let failure = Failure::new(Exit::Error, format!("the revert is incomplete: {why}"))
-        .hint("the same command shows what is left, and reverts it");
+    let at = args.source.absolute_time().map(|at| format!(" with --at {at}")).unwrap_or_default();
+    let mut hint = format!("to revert the rest, run the command again{at}");
+    if !outcome.conflicts.is_empty() {
+        hint += "; that also overwrites the keys that have changed meanwhile";
+    }
+    let failure = Failure::new(Exit::Error, format!("the revert is incomplete: {why}")).hint(hint);
     Err(Failure { code: signal.map_or(failure.code, |signal| signal.failure().code), ..failure })
 }

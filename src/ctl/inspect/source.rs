@@ -2,6 +2,7 @@
 
 use clap::Args;
 use quorate_backup::read::MomentArgs;
+use quorate_backup::time::rfc3339;
 use quorate_inspect::{Keys, Saved};
 
 use crate::backup::{self, BackupFlags};
@@ -34,6 +35,11 @@ async fn interruption() -> Failure {
 }
 
 impl SourceArgs {
+    /// `--at` as an absolute time. "10m ago" is another state when the command is repeated.
+    pub fn absolute_time(&self) -> Option<String> {
+        self.at.map(rfc3339)
+    }
+
     pub async fn read(&self, keys: &Keys) -> Result<Source, Failure> {
         match (self.backup.backup()?, self.rev, self.at) {
             (None, Some(revision @ 1..), None) => {
