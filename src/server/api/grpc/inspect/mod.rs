@@ -183,3 +183,67 @@ impl pb::inspect_server::Inspect for Inspect {
         unary(&self.0, Method::Versions, |_| false, request, run).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+    use super::*;
+    use crate::access::tests::test_access;
+    use crate::core::mvcc::{ReadError, Snapshot, ValueReader};
+    use crate::member::tests::{asked_reads, silent};
+
+    /// A scan without an end. It reports each slice, and stays in it until `release` is closed.
+    struct Endless {
+        begun: UnboundedSender<()>,
+        release: mpsc::Receiver<()>,
+    }
+
+    impl Scan for Endless {
+        fn step(
+            &mut self,
+            _: &Snapshot,
+            _: &ValueReader<'_>,
+            _: i64,
+            _: &mut Cost,
+        ) -> Result<(), ReadError> {
+            self.begun.send(()).unwrap();
+            self.release.recv().unwrap_err();
+            Ok(())
+        }
+
+        fn is_complete(&self) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    fn a_cancelled_scan_ends_with_its_slice() {
+        actix::System::new().block_on(async {
+            let silent = silent(Duration::from_secs(60));
+            let caller = Caller::of(&test_access(silent.member.clone()), &Request::new(()));
+            let (begun, mut slices) = unbounded_channel();
+            let (hold, release) = mpsc::channel();
+            let call = actix::spawn(async move {
+                let scan = Endless { begun, release };
+                caller.run(Principal::NOBODY, &Span::prefix(b""), 0, scan).await.is_ok()
+            });
+            let read_index = loop {
+                tokio::task::yield_now().await;
+                if let Some(reply) = asked_reads().pop() {
+                    break reply;
+                }
+            };
+            read_index.send(Ok(())).unwrap();
+            assert_eq!(slices.recv().await, Some(()));
+
+            // The transport drops the call when its client resets the stream.
+            call.abort();
+            assert!(call.await.unwrap_err().is_cancelled());
+            drop(hold);
+            assert_eq!(slices.recv().await, None, "the scan is freed without another slice");
+        });
+    }
+}
