@@ -103,13 +103,13 @@ fn of_alarm(cluster: &Cluster, Alarm { member, alarm }: &Alarm) -> Problem {
     let problem = match alarm.as_str() {
         "NOSPACE" => critical(
             format!("The cluster refuses writes: {name} has no space"),
-            "Delete keys that are not needed, compact, and defragment. Then lift the alarm, unless the \
+            "Delete keys that are not needed, compact, and defragment. Then disarm the alarm, unless the \
              member has done so itself.",
         )
         .command("alarm disarm"),
         "CORRUPT" => critical(
             format!("The data of {name} differs from that of the others"),
-            "Save a snapshot from a member with the common hash. Then replace this member, and lift the \
+            "Save a snapshot from a member with the common hash. Then replace this member, and disarm the \
              alarm.",
         )
         .command("endpoint hashkv --cluster"),
@@ -136,7 +136,7 @@ fn of_backup(cluster: &Cluster) -> Option<Problem> {
         warning(
             "The backup has a gap",
             "Moments within it cannot be restored; later ones can. `quorate utl backup list` shows it. \
-             Find out why the backup's location was out of reach.",
+             Find out why the backup's location was unreachable.",
         )
     })
 }
@@ -145,7 +145,7 @@ fn of_status(cluster: &Cluster, member: &Member, status: &Status, found: &mut Ve
     let name = member.called();
     if status.leader.is_none() && cluster.leader.is_some() {
         found.push(warning(
-            format!("{name} knows no leader"),
+            format!("{name} has no leader"),
             "Check the network between it and the others, and their peer certificates.",
         ));
     }
@@ -176,7 +176,7 @@ fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>)
     if signs.physical_share > QUOTA_SHARE {
         found.push(
             warning(
-                format!("The files of {name} come near --quota-physical-bytes"),
+                format!("The files of {name} are close to --quota-physical-bytes"),
                 "At the limit, the cluster refuses writes. Compact, and defragment.",
             )
             .command("defrag --cluster"),
@@ -184,7 +184,7 @@ fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>)
     }
     if signs.disk_stalled {
         found.push(critical(
-            format!("The WAL disk of {name} hangs"),
+            format!("The WAL disk of {name} is stalled"),
             "Look for disk errors and other load: journalctl -k, iostat -x 1.",
         ));
     }
@@ -203,13 +203,13 @@ fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>)
     }
     if metrics.engine.as_deref() == Some("memory") {
         found.push(warning(
-            format!("{name} runs the engine memory"),
-            "Its log grows without end. Start it with --engine redb.",
+            format!("{name} runs the memory engine"),
+            "Its WAL grows without bound. Start it with --engine redb.",
         ));
     }
     match &metrics.repair {
         Some(repair) if repair.in_progress => found.push(critical(
-            format!("{name} has damaged files"),
+            format!("{name} has corrupt files"),
             "It repairs itself from a peer. If this lasts, its log says what the repair waits for.",
         )),
         Some(repair) if repair.last.is_some_and(|last| now - last < REPAIR_RECENT_SECONDS) => {
@@ -280,8 +280,8 @@ mod tests {
         assert!(titles("quorate_repair_last_timestamp_seconds 990000", |_| ()).is_empty());
         for (metrics, title) in [
             ("quorate_db_live_bytes 90", "m1 uses 90 % of its space quota"),
-            ("quorate_disk_stalled 1", "The WAL disk of m1 hangs"),
-            ("quorate_scrub_unrepaired 1", "m1 has damaged files"),
+            ("quorate_disk_stalled 1", "The WAL disk of m1 is stalled"),
+            ("quorate_scrub_unrepaired 1", "m1 has corrupt files"),
             ("quorate_repair_last_timestamp_seconds 999000", "m1 was repaired in the last hour"),
             ("quorate_members_differ 1", "m1 has found that members hold different data"),
             ("quorate_backup_enabled 1\nquorate_backup_gaps_total 1", "The backup has a gap"),
