@@ -9,9 +9,16 @@ use quorate_proto::KeyValue;
 
 use crate::error::Error;
 
+/// Some keys at a moment of a backup.
+pub struct Replayed {
+    pub pairs: Vec<KeyValue>,
+    /// The time and the revision of this state. It is older than the moment if the backup ends before that.
+    pub name: String,
+}
+
 /// Replays a backup up to a moment, and answers some of its keys. An error is for people.
 pub type Replay =
-    Box<dyn Fn(String, Keys) -> BoxFuture<'static, Result<Vec<KeyValue>, String>> + Send + Sync>;
+    Box<dyn Fn(String, Keys) -> BoxFuture<'static, Result<Replayed, String>> + Send + Sync>;
 
 pub struct Backup {
     pub(crate) location: String,
@@ -25,6 +32,8 @@ pub(crate) struct State {
     moment: String,
     keys: Keys,
     pub rows: Vec<KeyValue>,
+    /// See [`Replayed::name`].
+    pub name: String,
     /// The revision that a revert to this state was planned at.
     pub planned_at: OnceLock<i64>,
 }
@@ -46,10 +55,10 @@ impl Backup {
 
     /// Replays the backup, and keeps the result.
     pub(crate) async fn read(&self, moment: &str, keys: &Keys) -> Result<Arc<State>, Error> {
-        let rows = (self.replay)(moment.to_owned(), keys.clone()).await;
-        let rows = rows.map_err(Error::invalid)?;
+        let replayed = (self.replay)(moment.to_owned(), keys.clone()).await;
+        let Replayed { pairs: rows, name } = replayed.map_err(Error::invalid)?;
         let (moment, keys, planned_at) = (moment.to_owned(), keys.clone(), OnceLock::new());
-        let state = Arc::new(State { moment, keys, rows, planned_at });
+        let state = Arc::new(State { moment, keys, rows, name, planned_at });
         *self.last.lock() = Some(state.clone());
         Ok(state)
     }
@@ -67,7 +76,7 @@ impl Backup {
         if let Some(state) = self.shown(moment, &keys) {
             return Ok(find(&state.rows));
         }
-        let rows = (self.replay)(moment.to_owned(), keys).await;
-        Ok(find(&rows.map_err(Error::invalid)?))
+        let replayed = (self.replay)(moment.to_owned(), keys).await;
+        Ok(find(&replayed.map_err(Error::invalid)?.pairs))
     }
 }

@@ -24,7 +24,7 @@ use http_body_util::Full;
 use hyper::body::Body;
 
 use api::Api;
-pub use backup::{Backup, Replay};
+pub use backup::{Backup, Replay, Replayed};
 pub use connections::{Connections, MetricsPage, Server};
 pub use error::ForeignSite;
 use error::{Code, Error};

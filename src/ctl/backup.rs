@@ -11,6 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_backup::error::BackupError;
 use quorate_backup::read::{BackupArgs, MomentArgs};
 use quorate_backup::time::Shown;
+use quorate_console::Replayed;
 use quorate_inspect::Keys;
 use quorate_inspect::span::Span;
 use quorate_proto::KeyValue;
@@ -60,13 +61,6 @@ impl BackupFlags {
             history.map(|id| id.parse()).transpose().map_err(|what| wrong("history", what))?;
         Ok(Some(BackupArgs { from, private_key, history, temp_dir }))
     }
-}
-
-/// Some keys at a moment.
-pub struct Replayed {
-    pub pairs: Vec<KeyValue>,
-    /// The time and the revision of this state.
-    pub name: String,
 }
 
 /// Shows only at a terminal.

@@ -98,7 +98,7 @@ fn backup_of(given: &BackupFlags) -> Result<Option<Backup>, Failure> {
             let moment =
                 MomentArgs { at: Some(MomentArgs::past_time(&moment)?), ..Default::default() };
             let replayed = backup::read(args, moment, &keys, std::future::pending()).await;
-            replayed.map(|replayed| replayed.pairs).map_err(|failure| failure.message)
+            replayed.map_err(|failure| failure.message)
         })
     });
     Ok(Some(Backup::new(location, flags, replay)))

@@ -134,6 +134,8 @@ async fn a_backup_brings_back_what_a_compaction_has_removed() {
     let mut revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
     let plan = page.ok("revert/plan", revert.clone()).await;
     assert_eq!(texts(&plan["steps"], "key"), ["p/a"]);
+    let state = plan["backupState"].as_str().unwrap();
+    assert!(state.ends_with(&format!("revision {written}")), "{state}");
     revert["plannedAt"] = written.into();
     assert_eq!(page.refused("revert/apply", revert.clone()).await, "409 changed");
     revert["plannedAt"] = plan["plannedAt"].clone();

@@ -92,7 +92,7 @@ impl Source {
                     Code::Changed,
                     "the console has read the backup again since the plan",
                 )
-                .hint("Nothing was written. Preview the revert again.")),
+                .hint("Nothing was written. Plan the revert again.")),
             },
         }
     }
@@ -192,23 +192,31 @@ pub struct RevertRequest {
     planned_at: Revision,
 }
 
-async fn planned(visitor: &Visitor, request: RevertRequest) -> Result<Plan, Error> {
+/// With the name of the backup's state, if the plan goes back to one.
+async fn planned(
+    visitor: &Visitor,
+    request: RevertRequest,
+) -> Result<(Plan, Option<String>), Error> {
     let (keys, Revision(base)) = (selected(request.key, request.prefix)?, request.planned_at);
     let (revision, state) = request.to.load(visitor, &keys, base).await?;
     let max_bytes = if visitor.mode == Mode::Member { MEMBER_PLAN_BYTES } else { 0 };
     let delete_newer = request.delete_newer;
     let request = inspect::RevertRequest { keys, revision, base, delete_newer, max_bytes };
     let plan = visitor.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
-    if let Some(state) = state {
+    if let Some(state) = &state {
         state.planned_at.get_or_init(|| plan.base);
     }
-    Ok(plan)
+    Ok((plan, state.map(|state| state.name.clone())))
 }
 
 pub async fn plan(visitor: &Visitor, request: RevertRequest) -> Result<Value, Error> {
     let _turn = PLANNING.lock().await;
-    let Plan { base, summary, changes, skipped, restricted } = planned(visitor, request).await?;
-    let step = |action: &str, key, [current, target]: [Option<u64>; 2]| json!({ "action": action, "key": Base64(key), "currentSize": current, "targetSize": target });
+    let (plan, backup_state) = planned(visitor, request).await?;
+    let Plan { base, summary, changes, skipped, restricted } = plan;
+    let step = |action: &str, key, [current, target]: [Option<u64>; 2]| {
+        let key = Base64(key);
+        json!({ "action": action, "key": key, "currentSize": current, "targetSize": target })
+    };
     let changes = changes.iter().map(|change| {
         step(["create", "update", "delete"][kind(change)], change.key.clone(), sizes(change))
     });
@@ -222,6 +230,7 @@ pub async fn plan(visitor: &Visitor, request: RevertRequest) -> Result<Value, Er
     });
     Ok(json!({
         "plannedAt": base,
+        "backupState": backup_state,
         "create": summary.create,
         "update": summary.update,
         "delete": summary.delete,
@@ -238,7 +247,7 @@ pub async fn apply(visitor: &Visitor, request: RevertRequest) -> Result<Value, E
         return Err(Error::invalid("missing field `plannedAt`").hint("Call revert/plan first."));
     }
     let _turn = PLANNING.lock().await;
-    let plan = planned(visitor, request).await?;
+    let (plan, _) = planned(visitor, request).await?;
     let outcome = visitor.inspector().apply(&plan, |_| true).await;
     let conflicts = outcome.conflicts.iter().take(LISTED_MAX).cloned().map(Base64);
     Ok(json!({

@@ -37,7 +37,7 @@ function CurrentView(): JSX.Element {
   const [error, reset] = useErrorBoundary();
   if (error || !Object.hasOwn(VIEWS, view)) {
     return (
-      <Page title={error ? "This view has failed" : "Not found"}>
+      <Page title={error ? "This view failed" : "Not found"}>
         {error ? (
           <ErrorNotice error={Failure.from(error)} retry={reset} />
         ) : (

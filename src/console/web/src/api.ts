@@ -377,6 +377,8 @@ export interface RevertRequest {
 export interface RevertPlan {
   /** The revision that was compared. Pass it to `revert/apply`, which leaves alone whatever has changed since. */
   plannedAt: Revision;
+  /** The time and revision of the state that a moment stands for. The backup may end long before the moment. */
+  backupState: string | null;
   /** Counts of all keys. "keep": newer, and `deleteNewer` is off. "leased": left out. "readOnly": the user may not write it. */
   create: number;
   update: number;

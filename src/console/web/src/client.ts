@@ -36,7 +36,7 @@ export const refusals = signal(0);
 
 const UNREACHABLE: ApiError = {
   code: "unavailable",
-  message: "The console does not answer.",
+  message: "The console is not responding.",
   hint: "Check that it still runs. After a restart, quorate console prints a new address.",
 };
 

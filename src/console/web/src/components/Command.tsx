@@ -28,7 +28,7 @@ export function CopyButton({ text, label }: { text: string; label: string }): JS
     const timer = setTimeout(() => setOutcome(null), 2000);
     return () => clearTimeout(timer);
   }, [outcome]);
-  const click = async (): Promise<void> => setOutcome((await copy(text)) ? "Copied" : "The browser has refused");
+  const click = async (): Promise<void> => setOutcome((await copy(text)) ? "Copied" : "The browser refused");
   return (
     <button type="button" class="button quiet" aria-label={label} onClick={click}>
       {outcome ? <Check /> : <Copy />}

@@ -1,6 +1,7 @@
 // Small parts that several views share.
 import type { ComponentChildren, JSX } from "preact";
-import { type Binary, foldersOf, printable } from "../bytes";
+import type { Bytes } from "../api";
+import { type Binary, foldersOf, fromBase64, printable } from "../bytes";
 import { percent } from "../format";
 import { href } from "../url";
 
@@ -119,6 +120,20 @@ export function Table({ headings, children }: { headings: string[]; children: Co
         <tbody>{children}</tbody>
       </table>
     </div>
+  );
+}
+
+export function KeyList({ heading, keys }: { heading: string; keys: Bytes[] }): JSX.Element {
+  return (
+    <Table headings={[heading]}>
+      {keys.map((key) => (
+        <tr key={key}>
+          <td class="grow">
+            <KeyLink name={fromBase64(key)} />
+          </td>
+        </tr>
+      ))}
+    </Table>
   );
 }
 

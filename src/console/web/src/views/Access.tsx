@@ -61,6 +61,16 @@ function Permissions({ permissions }: { permissions: Permission[] }): JSX.Elemen
   );
 }
 
+function NameCell({ name }: { name: string }): JSX.Element {
+  return (
+    <td>
+      <strong>
+        <bdi>{name}</bdi>
+      </strong>
+    </td>
+  );
+}
+
 function Everyone(): JSX.Element {
   return (
     <Await loaded={useCall("users", {})}>
@@ -68,7 +78,7 @@ function Everyone(): JSX.Element {
         <>
           {!authEnabled && (
             <Notice tone="warning" title="Authentication is off">
-              Every client may read and write all keys. To turn it on, add the user root with the role root, and run{" "}
+              Every client may read and write all keys. To turn it on, add the root user with the root role, and run{" "}
               <code>quorate ctl auth enable</code>.
             </Notice>
           )}
@@ -82,11 +92,7 @@ function Everyone(): JSX.Element {
                 <Table headings={["User", "Roles"]}>
                   {users.map(({ name, roles }) => (
                     <tr key={name}>
-                      <td>
-                        <strong>
-                          <bdi>{name}</bdi>
-                        </strong>
-                      </td>
+                      <NameCell name={name} />
                       <td class="grow">
                         <div class="row tight">
                           {roles.map((role) => (
@@ -111,11 +117,7 @@ function Everyone(): JSX.Element {
                 <Table headings={["Role", "Permissions"]}>
                   {roles.map(({ name, permissions }) => (
                     <tr key={name}>
-                      <td>
-                        <strong>
-                          <bdi>{name}</bdi>
-                        </strong>
-                      </td>
+                      <NameCell name={name} />
                       <td class="grow">
                         {name === "root" ? "All keys, and administration" : <Permissions permissions={permissions} />}
                       </td>
@@ -142,7 +144,7 @@ export function AccessView(): JSX.Element {
       {root ? (
         <Everyone />
       ) : (
-        <Card title={`What ${user} may do`} aside="Only the role root sees other users">
+        <Card title={`What ${user} may do`} aside="Only the root role sees other users">
           <div class="padded">
             <Permissions permissions={permissions} />
           </div>

@@ -1,9 +1,8 @@
 import { Timer } from "lucide-preact";
 import type { JSX } from "preact";
-import { fromBase64 } from "../bytes";
 import { Submit, TextField, Toolbar } from "../components/forms";
 import { Card, Page } from "../components/Page";
-import { Facts, KeyLink, Meter, Table } from "../components/parts";
+import { Facts, KeyList, Meter, Table } from "../components/parts";
 import { Await, Empty } from "../components/states";
 import { count, duration, plural } from "../format";
 import { useCall, useRefresh } from "../hooks";
@@ -26,19 +25,10 @@ function LeaseCard({ id }: { id: string }): JSX.Element {
           <>
             <Facts facts={{ "Time left": duration(ttl), "Granted TTL": duration(grantedTtl), Keys: count(keyCount) }} />
             {keys.length > 0 && (
-              <Table
-                headings={[
-                  keys.length < keyCount ? `The first ${count(keys.length)} keys` : "Keys that end with this lease",
-                ]}
-              >
-                {keys.map((key) => (
-                  <tr key={key}>
-                    <td class="grow">
-                      <KeyLink name={fromBase64(key)} />
-                    </td>
-                  </tr>
-                ))}
-              </Table>
+              <KeyList
+                heading={keys.length < keyCount ? `The first ${count(keys.length)} keys` : "Attached keys"}
+                keys={keys}
+              />
             )}
           </>
         )}
@@ -72,7 +62,7 @@ function LeaseList({ after, selected }: { after?: string; selected?: string }): 
                     <td class="number">
                       <div class="share">
                         <Meter share={Math.max(ttl, 0) / grantedTtl} />
-                        <span>{ttl < 0 ? "ended" : duration(ttl)}</span>
+                        <span>{ttl < 0 ? "expired" : duration(ttl)}</span>
                       </div>
                     </td>
                   </tr>

@@ -26,7 +26,7 @@ export function cluster(check: Check): void {
   check("a console that has ended is an error, not stale data", async ({ tab, cluster }) => {
     await tab.sees("node-1");
     await cluster.stop();
-    await tab.sees("The console does not answer");
+    await tab.sees("The console is not responding");
     await tab.sees("No answer", ".sidebar");
   });
 }

@@ -33,7 +33,7 @@ export function history(check: Check): void {
     await cluster.put("/part/b", "3");
     await tab.button("Edit").click();
     await tab.button("Revert 2 keys").click();
-    await tab.sees("Reverted only in part: 1 key");
+    await tab.sees("Partially reverted: 1 key");
     await tab.sees("/part/b", "tbody");
     assert.deepEqual(Object.fromEntries(await cluster.read("/part/")), {
       "/part/a": "1",

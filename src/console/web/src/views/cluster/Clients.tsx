@@ -46,7 +46,7 @@ function Ranking({
 export function Clients(): JSX.Element {
   const top = useCall("top", { limit: 4 * SHOWN });
   useRefresh(top, 5000);
-  const lacking = { unsupported: "Only Quorate members report this.", denied: "Only the role root may see this." };
+  const lacking = { unsupported: "Only Quorate members report this.", denied: "Only the root role may see this." };
   const code = top.error?.code;
   return (
     <Card title="Costliest clients" aside={top.data && "Share of the cost, all members, last 30 to 60 s"}>

@@ -2,12 +2,12 @@ import { CircleCheck, Undo2 } from "lucide-preact";
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
 import type { Reverted, RevertPlan, Source } from "../../api";
-import { fromBase64, toBase64 } from "../../bytes";
+import { toBase64 } from "../../bytes";
 import { call } from "../../client";
 import { commands } from "../../commands";
 import { Checkbox, RevisionField, ScopeFields, Submit, scopeOf, Toolbar } from "../../components/forms";
 import { Card, Page } from "../../components/Page";
-import { KeyLink, Stat, Table } from "../../components/parts";
+import { KeyList, Stat } from "../../components/parts";
 import { Await, Empty, ErrorNotice, Notice, Restricted } from "../../components/states";
 import { count, plural } from "../../format";
 import { useAction, useCall } from "../../hooks";
@@ -33,7 +33,7 @@ function Outcome({ outcome, scope, again }: { outcome: Reverted; scope: Scope; a
     <>
       <Notice
         tone={complete ? "good" : "critical"}
-        title={complete ? `Reverted ${done}` : `Reverted only in part: ${done}`}
+        title={complete ? `Reverted ${done}` : `Partially reverted: ${done}`}
         action={
           complete ? (
             <a class="button" href={href("keys", scopeParams(scope))}>
@@ -60,22 +60,14 @@ function Outcome({ outcome, scope, again }: { outcome: Reverted; scope: Scope; a
         )}
         {uncertain > 0 && (
           <Stat label="Uncertain" value={count(uncertain)}>
-            the answer was lost
+            may have been written
           </Stat>
         )}
         {remaining > 0 && <Stat label="Not tried" value={count(remaining)} />}
       </div>
       {conflicts.length > 0 && (
         <Card>
-          <Table headings={["Keys that have changed since the plan"]}>
-            {conflicts.map((key) => (
-              <tr key={key}>
-                <td class="grow">
-                  <KeyLink name={fromBase64(key)} />
-                </td>
-              </tr>
-            ))}
-          </Table>
+          <KeyList heading="Keys that have changed since the plan" keys={conflicts} />
         </Card>
       )}
     </>
@@ -98,7 +90,7 @@ function Counts({ plan }: { plan: RevertPlan }): JSX.Element {
         created since
       </Stat>
       <Stat label="Left out" value={count(plan.leased)}>
-        tied to a lease
+        had or have a lease
       </Stat>
       {plan.readOnly > 0 && (
         <Stat label="Left out" value={count(plan.readOnly)}>
@@ -138,8 +130,8 @@ function Plan({
               tone={writes === 0 ? "good" : scope.key === "" ? "warning" : "info"}
               title={
                 <>
-                  {writes === 0 ? "Nothing to write for" : "Take"} <ScopeName scope={scope} />{" "}
-                  {writes === 0 ? "to be as at" : "back to"} {describe(to)}
+                  {writes === 0 ? "Nothing to write for" : "Revert"} <ScopeName scope={scope} />{" "}
+                  {writes === 0 ? "to match" : "to"} {plan.backupState ?? describe(to)}
                 </>
               }
               action={

@@ -40,7 +40,7 @@ function Sides({ name, sides, labels }: { name: Binary; sides: [Side, Side]; lab
   else if (secret && !revealed) note = "Masked values may differ.";
   else if (a && a.text === b?.text) note = "The values differ only in white space or encoding.";
   else if (a?.text.includes("\r\n") !== b?.text.includes("\r\n") && a && b)
-    note = "The line ends differ: one side has CRLF.";
+    note = "The line endings differ: one side has CRLF.";
   return (
     <>
       {(note || secret) && (

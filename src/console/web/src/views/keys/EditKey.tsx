@@ -88,7 +88,7 @@ export function EditKey({ name, entry, onWrite }: { name: Binary; entry: Entry; 
       <div class="value-bar">
         {!edit && (stored.indented || !indent) && (
           <Segments
-            label="Form of the value"
+            label="Value format"
             options={[
               ["indented", "Indented"],
               ["stored", "As stored"],

@@ -47,7 +47,7 @@ function Value({ name, value }: { name: Binary; value: Binary }): JSX.Element {
     <>
       <div class="value-bar">
         <span class="badge">{shown.label}</span>
-        {forms.length > 1 && <Segments label="Form of the value" options={forms} value={chosen} onChange={setForm} />}
+        {forms.length > 1 && <Segments label="Value format" options={forms} value={chosen} onChange={setForm} />}
         <div class="row tight end">
           {shown.secret && <Reveal revealed={revealed} onChange={setRevealed} />}
           <CopyButton text={visible.text} label="Copy value" />
@@ -95,7 +95,7 @@ function Existing({ name, revision, entry, onWrite }: Props & { entry: Entry }):
         </Notice>
       )}
       {!wanted && !revision && unsaved.value.has(name) && (
-        <Notice tone="warning" title="You have unsaved changes of this key. Press Edit to go on." />
+        <Notice tone="warning" title="You have unsaved changes to this key. Press Edit to continue." />
       )}
       {wanted && !kubernetes ? (
         <EditKey name={name} entry={entry} onWrite={onWrite} />
