@@ -704,10 +704,31 @@ fn a_local_cluster_serves_and_goes_on_with_its_data() {
     // One of three may die.
     let row = process.line(&["member-2   http://"]);
     let pid: i32 = row.split_whitespace().nth(2).unwrap().parse().unwrap();
+    let pid_file = local.temp.path().join("quorate-local/member-2.pid");
+    // A second call is refused, and leaves the PID files alone.
+    let (status, lines) = local.start(&[]).end();
+    assert_eq!(status.code(), Some(1));
+    assert_eq!(
+        lines,
+        ["cannot lock quorate-local: another local-cluster is running there; stop it first"]
+    );
+    assert_eq!(std::fs::read_to_string(&pid_file).unwrap(), format!("{pid}\n"));
+    process.signal(Signal::SIGUSR1);
+    process.line(&["local-cluster | nothing to restart: every member is running"]);
     kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
     process.line(&["local-cluster | member-2 was ended by SIGKILL"]);
     wait_for("a write without the second member", || etcdctl(clients[0], &["put", "k", "w"]));
+    assert!(!pid_file.exists());
+
+    // It comes back when it is asked to, and catches up.
+    process.signal(Signal::SIGUSR1);
+    let line = process.line(&["local-cluster | restarted member-2 with PID "]);
+    let pid = line.rsplit(' ').next().unwrap();
+    assert_eq!(std::fs::read_to_string(&pid_file).unwrap(), format!("{pid}\n"));
+    let read = || etcdctl(clients[1], &["get", "k", "--print-value-only"]);
+    assert_eq!(wait_for("a read of the restarted member", read), "w");
     stop_local(process);
+    assert!(!pid_file.exists());
 
     let process = local.start(&["--engines=redb,memory,redb"]);
     local.all_ready(&process);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::fs;
+use std::fs::{self, File, TryLockError};
 use std::io::{self, IsTerminal};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -201,6 +201,23 @@ impl Layout {
         fs::write(&aside, format!("{asked}\n")).map_err(file("write", &aside))?;
         fs::rename(&aside, &note).map_err(file("write", &note))
     }
+
+    /// Keeps a second `local-cluster` out of the directory, where it would replace the PID files.
+    pub(super) fn lock(&self) -> Result<File, LocalError> {
+        let failed = |source: io::Error| LocalError::File {
+            what: "lock",
+            path: self.base_dir.clone(),
+            source,
+        };
+        let dir = File::open(&self.base_dir).map_err(failed)?;
+        match dir.try_lock() {
+            Ok(()) => Ok(dir),
+            Err(TryLockError::WouldBlock) => Err(failed(io::Error::other(
+                "another local-cluster is running there; stop it first",
+            ))),
+            Err(TryLockError::Error(source)) => Err(failed(source)),
+        }
+    }
 }
 
 /// The ports of all members: a list with a port for each, or counted up from a single port as in etcd's own example
@@ -247,7 +264,7 @@ impl fmt::Display for Table<'_> {
         }
         let bare = |url: &str| url.trim_start_matches("http://").to_owned();
         let ends: Vec<String> = self.layout.members.iter().map(|m| bare(&m.client_url)).collect();
-        writeln!(f, "\netcdctl --endpoints={} endpoint status -w table", ends.join(","))
+        writeln!(f, "\nquorate ctl --endpoints={} endpoint status -w table", ends.join(","))
     }
 }
 
@@ -375,7 +392,7 @@ mod tests {
              member-1   http://127.0.0.1:2379   17        quorate-local/member-1\n\
              member-2   http://127.0.0.1:22379  4711      quorate-local/member-2\n\
              \n\
-             etcdctl --endpoints=127.0.0.1:2379,127.0.0.1:22379 endpoint status -w table\n"
+             quorate ctl --endpoints=127.0.0.1:2379,127.0.0.1:22379 endpoint status -w table\n"
         );
     }
 }

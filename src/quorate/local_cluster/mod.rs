@@ -1,13 +1,14 @@
 //! `quorate local-cluster`: a cluster on this machine, to try clusters out. Each member is a process.
 //!
-//! The data stays, so that the next call continues with it. A member that ends is not started again, so you can kill a
-//! member and see what the cluster does without it.
+//! The data stays, so that the next call continues with it. A member that ends stays down until SIGUSR1, so you can kill
+//! a member, see what the cluster does without it, and bring it back.
 
 mod layout;
 
+use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::process::ExitStatusExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ExitCode, ExitStatus};
 use std::time::Duration;
 
@@ -27,7 +28,10 @@ Usage:
   quorate local-cluster [flags] [-- flags of each member]
 
 Runs a cluster on this machine, with a process for each member. The data is kept, and a later call
-continues with it.
+continues with it. Ctrl-C or SIGTERM stops the cluster.
+
+To try a failure, kill a member: its PID is in quorate-local/member-1.pid and so on. It stays down
+until this command gets SIGUSR1, which restarts the members that have ended.
 
 Flags:
   --members 3                 number of members, 1 to 9
@@ -92,9 +96,55 @@ struct Process {
     name: String,
     child: Child,
     running: bool,
+    /// Exists only while the ID is the member's, so that nobody kills another process with it.
+    pid_file: PathBuf,
 }
 
 impl Process {
+    /// Starts the member at the index `number`, and sends this index to `ends` when it has ended.
+    fn start(
+        layout: &Layout,
+        number: usize,
+        program: &Path,
+        ends: mpsc::UnboundedSender<usize>,
+    ) -> Result<Process, LocalError> {
+        let member = &layout.members[number];
+        let started = layout.command(member, program).spawn();
+        let mut child =
+            started.map_err(|source| LocalError::Start { name: member.name.clone(), source })?;
+        let coloured = layout.is_for_people().then(wants_colour);
+        let lines = [
+            child.stdout.take().map(|out| pass_on(&member.name, out, coloured)),
+            child.stderr.take().map(|err| pass_on(&member.name, err, coloured)),
+        ];
+        let pid = Pid::from_raw(child.id().cast_signed());
+        let pid_file = layout.base_dir.join(format!("{}.pid", member.name));
+        let process = Process { name: member.name.clone(), child, running: true, pid_file };
+        fs::write(&process.pid_file, format!("{pid}\n")).map_err(|source| LocalError::File {
+            what: "write",
+            path: process.pid_file.clone(),
+            source,
+        })?;
+        std::thread::spawn(move || {
+            // The member's last lines are printed before the message about its end.
+            for thread in lines.into_iter().flatten() {
+                thread.join().ok();
+            }
+            // The process is not reaped here: as long as it is a zombie, no other process gets its ID.
+            waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).ok();
+            ends.send(number).ok();
+        });
+        Ok(process)
+    }
+
+    /// Reaps the process, which frees its ID.
+    fn wait(&mut self) -> io::Result<ExitStatus> {
+        if std::mem::take(&mut self.running) {
+            fs::remove_file(&self.pid_file).ok();
+        }
+        self.child.wait()
+    }
+
     fn signal(&self, signal: Signal) {
         // The process may just have ended. It is not reaped before `running` is false, so the ID is still its own.
         if self.running {
@@ -106,7 +156,7 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.signal(Signal::SIGKILL);
-        self.child.wait().ok();
+        self.wait().ok();
     }
 }
 
@@ -149,36 +199,17 @@ fn refuse(text: &str, code: u8) -> ExitCode {
 async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
     let mut interrupts = signal(SignalKind::interrupt()).map_err(LocalError::Signals)?;
     let mut terminations = signal(SignalKind::terminate()).map_err(LocalError::Signals)?;
+    let mut restarts = signal(SignalKind::user_defined1()).map_err(LocalError::Signals)?;
     layout.claim()?;
+    let _lock = layout.lock()?;
     let program = std::env::current_exe().map_err(|source| LocalError::File {
         what: "find",
         path: PathBuf::from("the program itself"),
         source,
     })?;
     let (ends, mut ended) = mpsc::unbounded_channel();
-    let coloured = layout.is_for_people().then(wants_colour);
-    let mut processes = Vec::new();
-    for (number, member) in layout.members.iter().enumerate() {
-        let started = layout.command(member, &program).spawn();
-        let mut child =
-            started.map_err(|source| LocalError::Start { name: member.name.clone(), source })?;
-        let lines = [
-            child.stdout.take().map(|out| pass_on(&member.name, out, coloured)),
-            child.stderr.take().map(|err| pass_on(&member.name, err, coloured)),
-        ];
-        let pid = Pid::from_raw(child.id().cast_signed());
-        processes.push(Process { name: member.name.clone(), child, running: true });
-        let ends = ends.clone();
-        std::thread::spawn(move || {
-            // The member's last lines are printed before the message about its end.
-            for thread in lines.into_iter().flatten() {
-                thread.join().ok();
-            }
-            // The process is not reaped here: as long as it is a zombie, no other process gets its ID.
-            waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).ok();
-            ends.send(number).ok();
-        });
-    }
+    let start = |number: usize| Process::start(layout, number, &program, ends.clone());
+    let mut processes = (0..layout.members.len()).map(start).collect::<Result<Vec<_>, _>>()?;
     let pids = processes.iter().map(|process| process.child.id()).collect();
     tell(&Table { layout, pids }.to_string());
 
@@ -186,6 +217,10 @@ async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
         let signal = tokio::select! {
             Some(number) = ended.recv() => {
                 reap(&mut processes[number]);
+                continue;
+            }
+            _ = restarts.recv() => {
+                restart(&mut processes, &start);
                 continue;
             }
             _ = interrupts.recv() => "interrupt",
@@ -196,6 +231,26 @@ async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
     }
     tell("local-cluster | every member has ended\n");
     Ok(false)
+}
+
+/// Starts the members that have ended. One that cannot be started stays down, and the others go on.
+fn restart(processes: &mut [Process], start: &dyn Fn(usize) -> Result<Process, LocalError>) {
+    if processes.iter().all(|process| process.running) {
+        tell("local-cluster | nothing to restart: every member is running\n");
+    }
+    for (number, process) in processes.iter_mut().enumerate() {
+        if process.running {
+            continue;
+        }
+        match start(number) {
+            Ok(started) => {
+                *process = started;
+                let (name, pid) = (&process.name, process.child.id());
+                tell(&format!("local-cluster | restarted {name} with PID {pid}\n"));
+            }
+            Err(error) => tell(&format!("local-cluster | {error}\n")),
+        }
+    }
 }
 
 /// Stops all running members at once. A second interrupt or the end of [`STOP_WITHIN`] kills them. Answers false if a
@@ -229,8 +284,7 @@ async fn stop(
 }
 
 fn reap(process: &mut Process) {
-    process.running = false;
-    let how = match process.child.wait() {
+    let how = match process.wait() {
         Ok(status) => outcome(status),
         Err(error) => format!("ended in a way that is not known ({error})"),
     };
