@@ -87,6 +87,7 @@ mod repair;
 mod settings;
 mod spans;
 mod tls;
+mod tutorial;
 mod utl;
 mod v2;
 mod wire;
