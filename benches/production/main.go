@@ -28,6 +28,7 @@ type server struct {
 var (
 	rounds = flag.Int("rounds", 5, "runs of each scenario on each server")
 	logDir = flag.String("logs", "", "`directory` in which the members' logs are kept")
+	svg    = flag.String("chart", "", "SVG `file` for a chart of the main results")
 	extra  = memberFlags{}
 )
 
@@ -153,6 +154,7 @@ func compare(servers []server, workloads []workload) error {
 		return err
 	}
 	var failure error
+	var bars chart
 	for at, w := range workloads {
 		if w.inMatrix && (at == 0 || !workloads[at-1].inMatrix) {
 			fmt.Println(verdictHeader)
@@ -174,6 +176,12 @@ func compare(servers []server, workloads []workload) error {
 		}
 		if !w.inMatrix {
 			printTable(os.Stdout, w.title, servers, results)
+			bars.add(w.title, servers, results)
+		}
+		if *svg != "" {
+			if err := os.WriteFile(*svg, []byte(bars.svg()), 0o644); err != nil {
+				failure = err
+			}
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
