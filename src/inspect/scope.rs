@@ -60,7 +60,10 @@ impl Inspector {
     pub(crate) async fn scope(&self, keys: &Keys) -> Result<Scope, Error> {
         let span = keys.span()?;
         let request = pb::ScopeRequest { span: Some((&span).into()) };
-        let told = self.call_extension(methods::SCOPE, &request).await?;
+        let told = match self.call_extension(methods::SCOPE, &request).await {
+            Err(error) if error.code() == PERMISSION_DENIED => return Err(Error::Denied),
+            told => told?,
+        };
         let [readable, writable] = match &told {
             Some(told) => [&told.readable, &told.writable]
                 .map(|spans| Spans::union(spans.iter().map(Span::from), &span)),

@@ -63,10 +63,14 @@ fn the_log_says_who_deleted_a_prefix_and_which_revision_brings_it_back() {
         }
 
         let before = format!("--rev={}", line["revision"].as_i64().unwrap() - 1);
-        let mut revert = Command::new(env!("CARGO_BIN_EXE_quorate"));
-        revert.env_clear().args(["ctl", "--endpoints", &url]).args(PATIENT).args(as_user("alice"));
-        let reverted =
-            revert.args(["revert", "/app/", "--prefix", &before, "--yes"]).output().unwrap();
+        let revert = |user: &str| {
+            let mut ctl = Command::new(env!("CARGO_BIN_EXE_quorate"));
+            ctl.env_clear().args(["ctl", "--endpoints", &url]).args(PATIENT).args(as_user(user));
+            ctl.args(["revert", "/app/", "--prefix", &before, "--yes"]).output().unwrap()
+        };
+        assert_eq!(revert("bob").status.code(), Some(1));
+        log.expect(json!({"op": "Inspect.Scope", "result": "denied", "user": "bob"}));
+        let reverted = revert("alice");
         assert!(reverted.status.success(), "{}", String::from_utf8_lossy(&reverted.stderr));
         let get = [&PATIENT[..], &["get", "--prefix", "/app/"]].concat();
         assert_eq!(etcdctl(&url, &as_user("alice"), &get).out.matches("precious").count(), KEYS);

@@ -13,14 +13,17 @@ use crate::scenario::with_own_cluster;
 async fn check_calls_refuse(user: &User, code: u32) {
     let span = Some(pb::Span { key: "/".into(), range_end: "0".into() });
     let list = pb::ListRequest { span: span.clone(), ..Default::default() };
+    let scope =
+        pb::ScopeRequest { span: Some(pb::Span { key: "/secret".into(), ..Default::default() }) };
     let sizes = pb::SizesRequest { span, ..Default::default() };
     let versions = pb::VersionsRequest { key: "/secret".into(), ..Default::default() };
     let refusals = [
+        user.client.call(methods::SCOPE, &scope).await.unwrap_err(),
         user.client.call(methods::LIST, &list).await.unwrap_err(),
         user.client.call(methods::SIZES, &sizes).await.unwrap_err(),
         user.client.call(methods::VERSIONS, &versions).await.unwrap_err(),
     ];
-    assert_eq!(refusals.map(|refusal| refusal.error.code()), [code; 3]);
+    assert_eq!(refusals.map(|refusal| refusal.error.code()), [code; 4]);
 }
 
 #[test]

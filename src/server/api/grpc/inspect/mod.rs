@@ -116,10 +116,15 @@ impl Caller {
             });
             Ok(spans.map(|span| (&span).into()).collect())
         };
+        let readable = permitted(Operation::Read)?;
+        // The client would stop at an empty list, and the audit log would have no line about the refusal.
+        if readable.is_empty() {
+            return Err(status::permission_denied());
+        }
         Ok(pb::ScopeResponse {
             header: access.member.header_of(&now),
             oldest_revision: now.store.compact_revision().max(1),
-            readable: permitted(Operation::Read)?,
+            readable,
             writable: permitted(Operation::Write)?,
         })
     }
