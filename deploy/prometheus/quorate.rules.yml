@@ -1,4 +1,4 @@
-# Alerts for faults that etcd's own alerts cannot see, in the storage engine, the space limits, the disk under the log and
+# Alerts for faults that etcd's own alerts cannot see, in the storage engine, the space limits, the WAL disk and
 # the clients. Use them beside the alerts of etcd's mixin, which work unchanged.
 #
 #   promtool test rules quorate.test.yml
@@ -13,7 +13,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "The engine of {{ $labels.instance }} keeps nothing on disk."
-      description: "{{ $labels.instance }} runs the engine memory. Each start replays the whole log, and the log grows without end."
+      description: "{{ $labels.instance }} runs the engine memory. Each start replays the whole WAL, which grows without bound."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateenginenotdurable
   - alert: QuorateMemberRestarts
     expr: |-
@@ -21,8 +21,8 @@ groups:
       and on (job, instance) last_over_time(quorate_engine_info[30m])
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.instance }} ends again and again."
-      description: "{{ $labels.instance }} has started {{ $value }} times in 30 minutes. A member ends itself when its storage engine or its log fails."
+      summary: "{{ $labels.instance }} keeps restarting."
+      description: "{{ $labels.instance }} has started {{ $value }} times in 30 minutes. A member exits when its storage engine or its WAL fails."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratememberrestarts
   - alert: QuorateEngineStuck
     expr: |-
@@ -32,7 +32,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "The storage engine of {{ $labels.instance }} commits nothing."
-      description: "{{ $value }} writes of {{ $labels.instance }} have waited for a commit of the storage engine for minutes. The log holds them."
+      description: "{{ $value }} writes of {{ $labels.instance }} have waited for a commit of the storage engine for minutes. The WAL holds them."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateenginestuck
   - alert: QuorateBatchesWait
     expr: quorate_overlay_writes > 50000
@@ -48,7 +48,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} applies entries more slowly than the cluster commits them."
-      description: "{{ $value }} committed entries wait to be applied on {{ $labels.instance }}. Above 4000, the member delays writes."
+      description: "{{ $value }} committed entries wait to be applied on {{ $labels.instance }}. Above 4000, the member applies backpressure to writes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateapplybehind
 - name: quorate-space
   rules:
@@ -57,7 +57,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "The data of {{ $labels.instance }} comes near its quota."
+      summary: "The data of {{ $labels.instance }} is near its quota."
       description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of quota-backend-bytes. At 100 %, the cluster refuses writes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelivebytesnearquota
   - alert: QuoratePhysicalBytesNearBound
@@ -65,7 +65,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "The files of {{ $labels.instance }} come near their bound."
+      summary: "The files of {{ $labels.instance }} are near their quota."
       description: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of quota-physical-bytes. At 100 %, the cluster refuses writes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratephysicalbytesnearbound
   - alert: QuorateNoSpace
@@ -74,7 +74,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "The cluster refuses writes, because member {{ $labels.server_id }} has no space."
-      description: "The alarm NOSPACE of member {{ $labels.server_id }} is in force."
+      description: "The alarm NOSPACE of member {{ $labels.server_id }} is active."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratenospace
 - name: quorate-disk
   rules:
@@ -83,22 +83,22 @@ groups:
     for: 1m
     labels: {severity: critical}
     annotations:
-      summary: "The disk under the log of {{ $labels.instance }} hangs."
-      description: "The log of {{ $labels.instance }} has waited for its disk for more than a minute. The other members go on without this member."
+      summary: "The WAL disk of {{ $labels.instance }} hangs."
+      description: "The WAL of {{ $labels.instance }} has waited for its disk for more than a minute. The other members go on without this member."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelogdiskhangs
   - alert: QuorateLogDiskStalls
     expr: increase(quorate_disk_stalls_total[1h]) > 3
     labels: {severity: warning}
     annotations:
-      summary: "The disk under the log of {{ $labels.instance }} stalls often."
-      description: "The log of {{ $labels.instance }} waited for its disk longer than an election timeout {{ $value | printf \"%.0f\" }} times in the last hour."
+      summary: "The WAL disk of {{ $labels.instance }} stalls often."
+      description: "The WAL of {{ $labels.instance }} waited for its disk longer than an election timeout {{ $value | printf \"%.0f\" }} times in the last hour."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelogdiskstalls
   - alert: QuorateCorrupt
     expr: 'max by (job, server_id) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) == 1'
     labels: {severity: critical}
     annotations:
       summary: "The data of member {{ $labels.server_id }} differs from the data of the other members."
-      description: "The alarm CORRUPT of member {{ $labels.server_id }} is in force. The cluster refuses reads and writes of keys."
+      description: "The alarm CORRUPT of member {{ $labels.server_id }} is active. The cluster refuses writes."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecorrupt
   - alert: QuorateMemberDamaged
     expr: quorate_repair_in_progress == 1 or quorate_scrub_unrepaired == 1
@@ -137,7 +137,7 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations:
-      summary: "{{ $labels.instance }} answers slowly."
+      summary: "{{ $labels.instance }} has a high request latency."
       description: "1 % of the requests to {{ $labels.instance }} take longer than {{ $value | humanizeDuration }}."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateanswersslowly
   - alert: QuorateRequestsWait
@@ -154,7 +154,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} closes connections to make room."
-      description: "{{ $labels.instance }} closed {{ $value | printf \"%.0f\" }} client connections in 15 minutes, because clients tied up too much memory, too many calls or too many descriptors."
+      description: "{{ $labels.instance }} closed {{ $value | printf \"%.0f\" }} client connections in 15 minutes, because clients tied up too much memory, too many calls or too many file descriptors."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateconnectionsclosed
   - alert: QuorateAuditLogFails
     expr: >-
@@ -163,7 +163,7 @@ groups:
       or increase(quorate_audit_requests_refused_total[15m]) > 0
     labels: {severity: critical}
     annotations:
-      summary: "{{ $labels.instance }} cannot keep up its audit log."
+      summary: "{{ $labels.instance }} cannot write its audit log."
       description: "The disk of the audit log hangs or is full, or was in the last 15 minutes. The member drops lines, or with --audit-log-strict refuses requests."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateauditlogfails
   - alert: QuorateBackupBehind
@@ -187,7 +187,7 @@ groups:
     for: 30m
     labels: {severity: warning}
     annotations:
-      summary: "The backup of {{ $labels.instance }} fails again and again."
+      summary: "The backup of {{ $labels.instance }} keeps failing."
       description: "Requests to the store or snapshots have failed for 30 minutes. Restores may get slow, and the store may fill."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupfails
   - alert: QuorateCertificateExpires
@@ -200,7 +200,7 @@ groups:
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecertificateexpires
   - alert: QuorateTlsFilesNotRead
     expr: quorate_tls_files_unusable > 0
-    # A new certificate does not fit to the key until the key is written, too.
+    # A new certificate does not match the key until the key is written, too.
     for: 5m
     labels: {severity: warning}
     annotations:

@@ -44,7 +44,7 @@ podManagementPolicy: Parallel
 # Members: 1, 3 or 5. To change the number, see deploy/README.md, "Helm".
 replicaCount: 3
 
-# `existing` for members that join a cluster that runs. Only a member with an empty volume reads it, and a change restarts
+# `existing` for members that join a running cluster. Only a member with an empty volume reads it, and a change restarts
 # no pod. Empty: `new` in an installation, `existing` in an upgrade.
 # With either state, a member that has lost its data copies it from a peer.
 initialClusterState: new
@@ -62,11 +62,11 @@ extraEnvVars: []
 #    value: "8589934592"
 
 auth:
-  # TLS for clients. The secret holds the certificate, the key and the authority under the names below.
+  # TLS for clients. The secret holds the certificate, the key and the CA certificate under the names below.
   client:
     secureTransport: false
     existingSecret: ""
-    # Clients need a certificate.
+    # mTLS: clients need a certificate.
     enableAuthentication: false
     certFilename: cert.pem
     certKeyFilename: key.pem
@@ -79,11 +79,11 @@ auth:
     enableAuthentication: false
     certFilename: cert.pem
     certKeyFilename: key.pem
-    # As for clients. Members whose authority the system does not know need it.
+    # As for clients. Members whose CA the system does not know need it.
     caFilename: ""
-  # Signed tokens for users. Without a secret, tokens are random texts.
+  # JWTs for users. Without a secret, members issue etcd's simple tokens.
   token:
-    # false, or the type `simple`: random texts, even with a secret. The type `jwt` needs a secret.
+    # false, or the type `simple`: simple tokens, even with a secret. The type `jwt` needs a secret.
     enabled: true
     type: ""
     privateKey:
@@ -128,8 +128,8 @@ service:
     peer: 2380
 
 persistence:
-  # false: the members keep their data only as long as their pods live. For tests: in a cluster of several, the member
-  # of each replaced pod has to be removed and added again, also in an upgrade.
+  # false: the members keep their data only as long as their pods live. For tests: a replaced pod has to copy the data
+  # of a peer, also in an upgrade, and a cluster that loses a majority of its pods at once does not recover.
   enabled: true
   # Empty: the default class of the cluster. "-": none.
   storageClass: ""
