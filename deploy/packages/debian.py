@@ -6,6 +6,7 @@ import lzma
 from pathlib import Path
 
 from archive import Tree, ar, gz
+from documents import documents
 
 HERE = Path(__file__).parent
 DEPLOY = HERE.parent
@@ -17,8 +18,6 @@ CONFIGURATION = {
 }
 # The format demands an address, and the project has none.
 MAINTAINER = "The Quorate authors <nobody@quorate.invalid>"
-# Units, alerts and the manual link to these pages.
-PAGES = [*sorted((REPOSITORY / "docs").rglob("*.md")), DEPLOY / "README.md"]
 UNITS = ["quorate.service", "quorate-proxy.service", "quorate-backup.service", "quorate-backup.timer"]
 
 
@@ -39,11 +38,11 @@ def content(release, binary, manual):
     doc = "usr/share/doc/quorate"
     tree.file(f"{doc}/copyright", (HERE / "debian/copyright").read_bytes())
     tree.file(f"{doc}/changelog.gz", gz(changelog(release).encode()))
-    tree.file(f"{doc}/CHANGELOG.md.gz", gz((REPOSITORY / "CHANGELOG.md").read_bytes()))
     for name, text in release.papers.items():
         tree.file(f"{doc}/{name}.gz", gz(text))
-    for source in PAGES:
-        tree.file(f"{doc}/{source.relative_to(REPOSITORY)}", source.read_bytes())
+    # Not compressed, because units, alerts and pages link to them.
+    for path, text in documents():
+        tree.file(f"{doc}/{path}", text)
     for example in sorted((REPOSITORY / "config").glob("*.yml")):
         tree.file(f"{doc}/examples/{example.name}", example.read_bytes())
     return tree
@@ -52,7 +51,7 @@ def content(release, binary, manual):
 def changelog(release):
     """The list of releases in Debian's form, which apt shows before an upgrade."""
     date = email.utils.formatdate(release.time)
-    text = "The changes are in /usr/share/doc/quorate/CHANGELOG.md.gz."
+    text = "The changes are in /usr/share/doc/quorate/CHANGELOG.md."
     return f"quorate ({release.version}) stable; urgency=medium\n\n  * {text}\n\n -- {MAINTAINER}  {date}\n"
 
 

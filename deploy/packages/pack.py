@@ -17,6 +17,7 @@ from pathlib import Path
 import debian
 import image
 from archive import Tree, gz
+from documents import documents
 from manual import Manual
 
 REPOSITORY = Path(__file__).parents[2]
@@ -46,10 +47,9 @@ def tarball(release, binary, manual):
     tree.file("quorate", binary, 0o755)
     for program in image.PROGRAMS:
         tree.link(program, "quorate")
-    for name in ["LICENSE", "README.md", "CHANGELOG.md"]:
-        tree.file(name, (REPOSITORY / name).read_bytes())
-    for source in debian.PAGES:
-        tree.file(str(source.relative_to(debian.REPOSITORY)), source.read_bytes())
+    tree.file("LICENSE", (REPOSITORY / "LICENSE").read_bytes())
+    for path, text in documents():
+        tree.file(path, text)
     for name, text in release.papers.items():
         tree.file(name, text)
     for name, page in manual.pages().items():
@@ -59,8 +59,6 @@ def tarball(release, binary, manual):
     tree.file("share/completions/quorate.fish", manual.fish())
     for source in sorted((REPOSITORY / "deploy/systemd").iterdir()):
         tree.file(f"systemd/{source.name}", source.read_bytes(), source.stat().st_mode & 0o755)
-    for source in sorted((REPOSITORY / "config").glob("*.yml")):
-        tree.file(f"config/{source.name}", source.read_bytes())
     return tree
 
 

@@ -100,20 +100,54 @@ fn a_release_is_complete_and_its_bytes_repeat() {
     }
 }
 
+/// Checks that the links of the pages below `root` lead to files, unless they lead to source code.
+fn assert_links_work(root: &Path) {
+    let mut links = 0;
+    for (page, content) in files(root) {
+        if page.extension().is_none_or(|extension| extension != "md") {
+            continue;
+        }
+        let folder = page.parent().unwrap();
+        for link in String::from_utf8(content).unwrap().split("](").skip(1) {
+            let target = link.split([')', '#', ' ']).next().unwrap();
+            // What is no file of the repository is a URL, a directory, or a finding of the lints.
+            let Ok(source) = repository().join(folder).join(target).canonicalize() else {
+                continue;
+            };
+            let source = source.strip_prefix(repository().canonicalize().unwrap()).unwrap();
+            let code = ["benches", "engines", "scripts", "src", "tests"];
+            if repository().join(source).is_file() && !code.iter().any(|c| source.starts_with(c)) {
+                assert!(root.join(source).is_file(), "{}: no {target}", page.display());
+                links += 1;
+            }
+        }
+    }
+    assert!(links > 100, "only {links} links in {}", root.display());
+}
+
 #[test]
-fn the_debian_package_has_the_pages_that_units_and_alerts_link_to() {
+fn packages_have_the_files_that_units_alerts_and_pages_link_to() {
     needs::require!(Program("python3"), Program("git"), Program("dpkg-deb"));
     let packages = Packages::make();
     let package = packages.out.join(format!("quorate_{VERSION}_amd64.deb"));
-    let contents = run(Command::new("dpkg-deb").arg("--contents").arg(package));
-    for file in ["systemd/quorate.service", "prometheus/quorate.rules.yml"] {
+    let root = packages.temp.path().join("installed");
+    run(Command::new("dpkg-deb").arg("--extract").arg(package).arg(&root));
+    for file in [
+        "systemd/quorate.service",
+        "systemd/quorate-backup.service",
+        "systemd/quorate-proxy.service",
+        "prometheus/quorate.rules.yml",
+    ] {
         let text = fs::read_to_string(repository().join("deploy").join(file)).unwrap();
-        assert!(text.contains("file://"), "{file} has no link");
-        for link in text.split("file://").skip(1) {
+        assert!(text.contains("file:///"), "{file} has no link");
+        for link in text.split("file:///").skip(1) {
             let page = link.split(['#', '\n']).next().unwrap();
-            assert!(contents.contains(&format!(" .{page}\n")), "{file}: no {page} in {contents}");
+            assert!(root.join(page).is_file(), "{file}: the package has no {page}");
         }
     }
+    assert_links_work(&root.join("usr/share/doc/quorate"));
+    let name = format!("quorate-{VERSION}-linux-amd64");
+    assert_links_work(&packages.unpacked(&format!("{name}.tar.gz")).join(name));
 }
 
 /// Checks hash and size of a part of an image, and returns its bytes.
