@@ -1,7 +1,7 @@
 //! All tests that run members as their users do: processes, connections, clusters. They are a single program, because
 //! each program of this kind links the whole server. The tests mostly wait, so many run at a time.
 //!
-//! docs/testing.md, "Writing a test that starts a member", says which helper to use.
+//! CONTRIBUTING.md, "Writing a test that starts a member", says which helper to use.
 
 // What several suites need.
 #[path = "kit/apiserver.rs"]
