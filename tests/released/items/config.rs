@@ -19,7 +19,7 @@ use quorate::config::types::{
 use quorate::config::url::{Scheme, Url, UrlError};
 use quorate::config::yaml::YamlError;
 use quorate::config::{
-    self, Auth, Checks, Cluster, Compaction, Config, Discovery, Limits, Listen, Log,
+    self, Audit, Auth, Checks, Cluster, Compaction, Config, Discovery, Limits, Listen, Log,
     MemberSettings, Observe, PhysicalQuota, Proxy, Raft, Storage, Tls, TlsPolicy, Tracing, Watch,
 };
 use quorate::core::quota::Quota;
@@ -79,6 +79,7 @@ fields! {
         discovery: Discovery, proxy: Proxy, client_tls: Tls, peer_tls: Tls, tls: TlsPolicy, auth: Auth,
         compaction: Compaction, watch: Watch, checks: Checks, observe: Observe, log: Log, tracing: Tracing,
         gates: FeatureGates, lease_checkpoint_interval: Duration }
+    Audit { path: PathBuf, reads: bool, strict: bool, rotation: Rotation }
     Quota { live: Option<u64>, physical: Option<u64> }
 }
 
@@ -187,6 +188,13 @@ functions! {
     FeatureGates::set(&mut FeatureGates, Gate, bool);
     FeatureGates::set_text(&mut FeatureGates, &str) -> Result<(), String>;
     config::help::help() -> String;
+    Config::audit(&Config) -> Option<&Audit>;
+    Config::auto_promote(&Config) -> bool;
+    Config::auto_repair(&Config) -> bool;
+    Config::compare_interval(&Config) -> Option<Duration>;
+    Config::console(&Config) -> bool;
+    Config::scrub_interval(&Config) -> Option<Duration>;
+    Config::wal_direct_io(&Config) -> bool;
     MemberSettings::wal_dir(&MemberSettings) -> PathBuf;
     MemberSettings::snap_dir(&MemberSettings) -> PathBuf;
     Raft::election_ticks(&Raft) -> u64;
@@ -233,7 +241,7 @@ functions! {
 
 implements! {
     [Clone + Debug + Default + DeserializeOwned + Eq + Send + Sync]: Rotation;
-    [Clone + Debug + Default + Eq + Send + Sync]: Tls, Origins;
+    [Clone + Debug + Default + Eq + Send + Sync]: Tls, Origins, Audit;
     [Clone + Debug + Default + PartialEq + Send + Sync]: Config;
     [Clone + Debug + Display + Eq + Send + Sync]: Notice;
     [Clone + Debug + Display + Ord + Send + Sync]: Url;

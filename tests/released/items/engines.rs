@@ -1,6 +1,6 @@
 //! `engine-api`, `engine-conformance` and `quorate::engines`.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use engine_api::{
@@ -13,6 +13,7 @@ use quorate::engines::{self, BuiltIn, Home};
 use super::pin::*;
 
 type Open = fn(&Path) -> Model;
+type Pace = dyn FnMut(u64) -> ControlFlow<()>;
 
 structs! {
     About { name: &'static str, summary: &'static str, buffered_survives: Survives, durable_survives: Survives,
@@ -117,6 +118,7 @@ functions! {
     Rng::bytes(&mut Rng, usize) -> Vec<u8>;
     Home::own(PathBuf) -> Home;
     Home::path(&Home) -> PathBuf;
+    Home::paths(&Home) -> Vec<PathBuf>;
     Home::exists(&Home) -> io::Result<bool>;
     Home::installing(&Home) -> PathBuf;
     Home::replaced(&Home) -> PathBuf;
@@ -128,11 +130,19 @@ functions! {
     BuiltIn::dir(&BuiltIn, &Path) -> Option<PathBuf>;
     BuiltIn::home(&BuiltIn, &Path) -> Option<Home>;
     BuiltIn::home_in(&BuiltIn, &Path) -> Option<Home>;
+    BuiltIn::options_within(&BuiltIn, &BTreeMap<String, String>, u64) -> Result<Options, OptionError>;
+    BuiltIn::memory_bytes(&BuiltIn, &Options) -> u64;
     BuiltIn::open(&BuiltIn, &Path, &Options) -> Result<Arc<dyn Engine>, EngineError>;
     engines::list::run(&[String]) -> ExitCode;
     engines::list::markdown() -> String;
     Engine::others_read(&Model) -> bool;
     Engine::row_files(&Model) -> Vec<PathBuf>;
+    Engine::size_after_reclaim(&Model) -> Result<u64, EngineError>;
+    Engine::has_checksums(&Model) -> bool;
+    Engine::add_checksums(&Model, u64) -> Result<ControlFlow<()>, EngineError>;
+    Engine::scrub(&Model, &mut Pace) -> Result<(), EngineError>;
+    Engine::scrub_files(&Model, &mut Pace) -> Result<ControlFlow<()>, EngineError>;
+    engine_api::scan_in_slices(&Model, &mut Pace) -> Result<(), EngineError>;
 }
 
 implements! {

@@ -24,6 +24,7 @@ enums! {
 
 constants! {
     daemon::NOT_STARTED: &str;
+    daemon::enable_reexec: unsafe fn();
     logging::FATAL: &str;
     logging::PANIC: &str;
 }
@@ -46,6 +47,7 @@ functions! {
     Logging::set_level(&Logging, LogLevel);
     Seldom::every(Duration) -> Seldom;
     Seldom::is_due(&Seldom) -> bool;
+    logging::rate_limit::Seldom::is_due(&Seldom) -> bool;
     logging::rfc3339_nanos(SystemTime) -> String;
     logging::terminal::wants_colour() -> bool;
     logging::terminal::rewrite(&str, bool) -> Option<String>;
