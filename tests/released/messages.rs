@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::json::{self, Error, Input, Json, Object};
 use quorate_proto::{
-    DESCRIPTORS, KeyValue, KeyValueBytes, authpb, health, leasepb, membershippb, mvccpb, quoratepb,
-    raftpb, snappb, v3electionpb, v3lockpb, walpb,
+    DESCRIPTORS, KeyValue, KeyValueBytes, authpb, health, leasepb, membershippb, mvccpb, raftpb,
+    snappb, v3electionpb, v3lockpb, walpb,
 };
 use tonic::transport::Channel;
 
@@ -84,8 +84,6 @@ fn _connect(to: &'static str) -> impl Sized {
         etcdserverpb::maintenance_client::MaintenanceClient::connect(to),
         etcdserverpb::watch_client::WatchClient::connect(to),
         health::health_client::HealthClient::connect(to),
-        quoratepb::admin_client::AdminClient::connect(to),
-        quoratepb::inspect_client::InspectClient::connect(to),
         v3electionpb::election_client::ElectionClient::connect(to),
         v3lockpb::lock_client::LockClient::connect(to),
     )

@@ -431,58 +431,6 @@ mod of_mvccpb {
     }
 }
 
-mod of_quoratepb {
-    use quorate_proto::quoratepb::*;
-
-    use super::*;
-
-    structs! {
-        TopRequest { limit: u32 }
-        Usage { name: Bytes, requests: u64, keys: u64, bytes: u64, cost: u64, cost_error: u64 }
-        TopResponse { header: Option<etcdserverpb::ResponseHeader>, window_ms: u64,
-            total: Option<Usage>, users: Vec<Usage>, addresses: Vec<Usage>, prefixes: Vec<Usage> }
-        Span { key: Bytes, range_end: Bytes }
-        ScopeRequest { span: Option<Span> }
-        ScopeResponse { header: Option<etcdserverpb::ResponseHeader>, oldest_revision: i64,
-            readable: Vec<Span>, writable: Vec<Span> }
-        KeyInfo { key: Bytes, value_bytes: u64, create_revision: i64, mod_revision: i64,
-            version: i64, lease: i64 }
-        Group { name: Bytes, keys: u64, bytes: u64 }
-        Search { text: Bytes, in_keys: bool, in_values: bool, ignore_case: bool }
-        ListRequest { span: Option<Span>, revision: i64, prefix_length: u32, delimiter: Bytes,
-            limit: u32, search: Option<Search> }
-        ListResponse { header: Option<etcdserverpb::ResponseHeader>, keys: Vec<KeyInfo>,
-            directories: Vec<Group>, next: Bytes }
-        SizesRequest { span: Option<Span>, revision: i64, prefix_length: u32, delimiter: Bytes,
-            depth: u32, largest: u32, kinds: bool }
-        SizesResponse { header: Option<etcdserverpb::ResponseHeader>, directories: Vec<Group>,
-            largest: Vec<KeyInfo>, kinds: Vec<Group>, next: Bytes }
-        VersionsRequest { key: Bytes, revision: i64, limit: u32 }
-        VersionsResponse { header: Option<etcdserverpb::ResponseHeader>,
-            versions: Vec<KeyValueBytes>, next: i64 }
-    }
-
-    implements! {
-        [Copy + Debug + Default + Eq + Hash + prost::Message]: TopRequest;
-        [Clone + Debug + Default + Eq + Hash + prost::Message]: Usage, Span, ScopeRequest, KeyInfo,
-            Group, Search, ListRequest, SizesRequest, VersionsRequest;
-        [Clone + Debug + Default + PartialEq + prost::Message]: TopResponse, ScopeResponse,
-            ListResponse, SizesResponse, VersionsResponse;
-    }
-
-    services! {
-        admin_client::AdminClient, admin_server::AdminServer, admin_server::Admin {
-            fn top(TopRequest) -> TopResponse;
-        }
-        inspect_client::InspectClient, inspect_server::InspectServer, inspect_server::Inspect {
-            fn scope(ScopeRequest) -> ScopeResponse;
-            fn list(ListRequest) -> ListResponse;
-            fn sizes(SizesRequest) -> SizesResponse;
-            fn versions(VersionsRequest) -> VersionsResponse;
-        }
-    }
-}
-
 mod of_raftpb {
     use quorate_proto::raftpb::*;
 
