@@ -9,6 +9,12 @@ const keys = Number(process.argv[2] ?? 1_000_000);
 const etcd = process.argv[3] === "etcd";
 const ROUNDS = 5;
 const CHUNK = 50_000;
+// The page's clock after the first frame with a row. The page's CSP forbids the eval of Playwright's waitForFunction.
+const PAINTED = `new Promise((done) => {
+  const look = () =>
+    document.querySelector(".pane tbody tr") ? setTimeout(() => done(performance.now())) : requestAnimationFrame(look);
+  requestAnimationFrame(look);
+})`;
 if (!Number.isInteger(keys) || keys < 1000) throw new Error("usage: first-keys [KEYS, at least 1000] [etcd]");
 
 const cluster = await Cluster.start({ program: etcd ? ETCD : QUORATE, size: 1 });
@@ -32,12 +38,7 @@ try {
       for (let round = 0; round < ROUNDS; round++) {
         const page = await browser.newPage({ ignoreHTTPSErrors: true });
         await page.goto(base + href("keys", { prefix }), { waitUntil: "commit" });
-        await page.waitForFunction("document.querySelector('.pane tbody tr')");
-        times.push(
-          await page.evaluate<number>(
-            "new Promise((done) => requestAnimationFrame(() => setTimeout(() => done(performance.now()))))",
-          ),
-        );
+        times.push(await page.evaluate<number>(PAINTED));
         await page.close();
       }
       const sorted = times.map(Math.round).sort((a, b) => a - b);
