@@ -1,5 +1,5 @@
 //! LMDB: a copy-on-write B-tree in a single file that is read through a memory map, so a row is found in the page cache
-//! itself. docs/benchmarks/README.md compares it with the other engines.
+//! itself. docs/benchmarks/engines.md compares it with the other engines.
 //!
 //! In `dir`:
 //!
