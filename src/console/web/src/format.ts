@@ -1,6 +1,7 @@
 // Numbers for people. The locale is fixed, because the page is in English and its revisions get pasted into commands.
 
-export const count = (n: number): string => n.toLocaleString("en-US");
+/** For integers. The first `toLocaleString` of a page would load the locale's data, and delay its first rows. */
+export const count = (n: number): string => String(n).replace(/\B(?=(\d{3})+$)/g, ",");
 export const plural = (n: number, noun: string): string => `${count(n)} ${noun}${n === 1 ? "" : "s"}`;
 
 /** At most three significant digits, but all digits before the point. */

@@ -1,13 +1,10 @@
 import type { JSX } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
+import { seriesColor } from "../colors";
 import { clock } from "../format";
 import { useWidth } from "../hooks";
 import { dark } from "../theme";
-
-/** Legible on both themes, and apart for the common kinds of colour blindness. */
-const COLORS = ["#5b6cf0", "#12a594", "#e8912d", "#d6569b", "#3aa5dc", "#8e6bd9", "#8a9a2b"];
-export const seriesColor = (index: number): string => COLORS[index % COLORS.length] ?? "gray";
 
 const HEIGHT = 132;
 const AXIS_WIDTH = 58;

@@ -2,9 +2,9 @@ import { hierarchy, treemap, treemapSquarify } from "d3-hierarchy";
 import type { JSX } from "preact";
 import { useRef } from "preact/hooks";
 import { type Binary, printable } from "../bytes";
+import { seriesColor } from "../colors";
 import { plural, size } from "../format";
 import { useWidth } from "../hooks";
-import { seriesColor } from "./Chart";
 
 export interface Tile {
   /** Null: all that the other tiles leave out. */

@@ -1,9 +1,11 @@
 import type { JSX } from "preact";
 import type { Cluster, Member } from "../../api";
-import { Chart } from "../../components/Chart";
+import { deferred } from "../../components/deferred";
 import { count, latency, percent, rate, size } from "../../format";
 import { nameOf } from "./samples";
 import { type Interval, perSecond, quantile } from "./series";
+
+const Chart = deferred(async () => (await import("../../components/Chart")).Chart);
 
 interface Definition {
   title: string;

@@ -1,7 +1,7 @@
 import type { JSX } from "preact";
 import type { Cluster, Member } from "../../api";
 import { fromText } from "../../bytes";
-import { seriesColor } from "../../components/Chart";
+import { seriesColor } from "../../colors";
 import { Command } from "../../components/Command";
 import { Card, Page } from "../../components/Page";
 import { Meter, Stat, Table } from "../../components/parts";
