@@ -13,6 +13,9 @@ export interface Level {
   error: Failure | null;
 }
 
+/** Fills a tall screen. Rendering the server's default of 200 rows would delay the first. */
+const FIRST_PAGE = 60;
+
 export class Listings {
   readonly #levels = new Map<Binary, Signal<Level>>();
   readonly #revision: number | undefined;
@@ -40,10 +43,11 @@ export class Listings {
     let { children, next } = level.peek();
     level.value = { children, next, loading: true, error: null };
     try {
+      const asked = { prefix: toBase64(prefix), revision: this.#revision, limit: next ? undefined : FIRST_PAGE };
       let page: Listing;
       // A page ends after some time, even if it is still empty.
       do {
-        page = await call("ls", { prefix: toBase64(prefix), revision: this.#revision, ...next }, this.#abort.signal);
+        page = await call("ls", { ...asked, ...next }, this.#abort.signal);
         next = page.next === null ? null : { from: page.next, revision: page.revision };
       } while (page.children.length === 0 && next);
       children = [...children, ...page.children];
