@@ -105,8 +105,11 @@ pub struct RestoreArgs {
     pub initial_memory_map_size: u64,
 }
 
+/// etcd's default of `--initial-cluster-token`.
+pub const DEFAULT_TOKEN: &str = "etcd-cluster";
+
 /// The member that a restore makes.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct MemberArgs {
     /// Data directory to make; by default the member's name and .etcd
     #[arg(long, value_name = "DIR")]
@@ -121,7 +124,7 @@ pub struct MemberArgs {
     #[arg(long, value_name = "NAME=URL,...", default_value = "default=http://localhost:2380")]
     pub initial_cluster: String,
     /// Token of the new cluster, which keeps it apart from the old cluster
-    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
+    #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]
     pub initial_cluster_token: String,
     /// Peer URLs of this member
     #[arg(long, value_name = "URL,...", default_value = "http://localhost:2380")]

@@ -239,3 +239,40 @@ fn a_dry_run_pins_the_state_and_no_restore_replaces_a_member() {
         assert!(files(data) == before);
     });
 }
+
+#[test]
+fn a_restored_cluster_gets_new_member_ids_unless_it_is_given_the_old_token() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let (cluster, _) = store.member(&[OFTEN]).await;
+        let old = &cluster.members[0];
+        let members = format!("--initial-cluster=a={},b=http://127.0.0.1:1", old.peer_url);
+        let url = format!("--initial-advertise-peer-urls={}", old.peer_url);
+        let own = ["--name=a", url.as_str()];
+        // Answers the printed command, and all other lines.
+        let restore = |flags: &[&str]| {
+            let output = store.tool("restore", &[&[&*members][..], flags].concat());
+            (succeeded(&output), super::text(&output.stderr))
+        };
+        let ids = |said: &str| {
+            let added = said.lines().filter(|line| line.starts_with("added member"));
+            added.map(str::to_owned).collect::<Vec<_>>()
+        };
+
+        let (command, first) = restore(&own);
+        let (_, again) = restore(&[&own[..], &["--data-dir=again"]].concat());
+        assert_eq!(ids(&first).len(), 2, "{first}");
+        assert!(ids(&again).iter().all(|id| !ids(&first).contains(id)), "{first}{again}");
+        assert!(!first.contains("warning"), "{first}");
+        // The other member agrees, also if it has only the flags that pin the state.
+        let history = super::after(&command, "--new-history ").split(' ').next().unwrap();
+        assert_has(&command, &[&format!("--initial-cluster-token {history} ")]);
+        let other = ["--name=b", "--initial-advertise-peer-urls=http://127.0.0.1:1"];
+        let (_, second) = restore(&[&other[..], &["--new-history", history]].concat());
+        assert_eq!(ids(&second), ids(&first));
+
+        let token = format!("--initial-cluster-token={}", old.token);
+        let (_, said) = restore(&[&own[..], &["--data-dir=same", &*token]].concat());
+        assert_has(&said, &["warning: the new cluster has member IDs of the old one"]);
+    });
+}

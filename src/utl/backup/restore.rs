@@ -16,7 +16,7 @@ use quorate_storage::offline::restore::Plan;
 use serde_json::json;
 
 use super::point_json;
-use crate::arguments::MemberArgs;
+use crate::arguments::{DEFAULT_TOKEN, MemberArgs};
 use crate::error::UtlError;
 use crate::output::{print, tell};
 use crate::progress::TerminalProgress;
@@ -39,7 +39,7 @@ pub struct RestoreArgs {
     /// How far to raise the revision; by default above all that clients may have seen. 0 keeps revision and history
     #[arg(long, value_name = "REVISIONS")]
     bump_revision: Option<u64>,
-    /// ID of the history that the new cluster begins; by default a new one
+    /// ID of the history that the new cluster begins; by default a new one. It also replaces the default cluster token
     #[arg(long, value_name = "ID")]
     new_history: Option<HistoryId>,
     /// Write a file for `snapshot restore` and etcdutl, instead of a data directory
@@ -89,7 +89,7 @@ pub fn run(
         let lenient = args.skip_hash_check.then(|| "--skip-hash-check".to_owned());
         flags.into_iter().chain(lenient).collect::<Vec<_>>()
     };
-    let mut commands = Vec::new();
+    let (mut commands, mut reuses_ids) = (Vec::new(), false);
     let (made, done) = match &args.snapshot_file {
         _ if args.dry_run => {
             ("restored nothing".to_owned(), backup.rehearse(history, moment, bump, job)?)
@@ -106,15 +106,16 @@ pub fn run(
             let from = &args.backup.from;
             let source = from.directory().and_then(|dir| dir.canonicalize().ok());
             let source = source.unwrap_or_else(|| from.to_string().into());
-            let plan =
-                member_plan(source, &args.member, crate::engine(engine, &args.engine_options)?)?;
+            let own = apart_from_the_old_cluster(&args.member, &new_history);
+            let plan = member_plan(source, &own, crate::engine(engine, &args.engine_options)?)?;
             let renewal = Renewal { bump, history: new_history.clone() };
             let (restored, done) = backup.restore(history, moment, &plan, &renewal, job)?;
             if args.new_history.is_none() {
                 let others = restored.members.iter().filter(|it| it.id != restored.member.0);
-                commands =
-                    others.map(|member| command(args, &plan, member, pinned(done))).collect();
+                let token = &own.initial_cluster_token;
+                commands = others.map(|it| command(args, &plan, token, it, pinned(done))).collect();
             }
+            reuses_ids = restored.reuses_ids && restored.members.len() > 1;
             (restored.to_string(), done)
         }
     };
@@ -126,6 +127,12 @@ pub fn run(
         Shown(point)
     ));
     notes(args, &backup, history, done).for_each(tell);
+    if reuses_ids {
+        tell(
+            "warning: the new cluster has member IDs of the old one, so an old member that returns would stop it. Never \
+             start one on its old data, or restore without --initial-cluster-token",
+        );
+    }
     if json {
         let result = json!({
             "history": id,
@@ -150,6 +157,16 @@ pub fn run(
         );
     }
     print(&commands.iter().map(|words| shell_line(words)).collect::<String>())
+}
+
+/// With the old token, the new members would have the old IDs. An old member that returns would then make them look
+/// rolled back, and they would stop.
+fn apart_from_the_old_cluster(given: &MemberArgs, history: &HistoryId) -> MemberArgs {
+    let mut member = given.clone();
+    if member.initial_cluster_token == DEFAULT_TOKEN {
+        member.initial_cluster_token = history.to_string();
+    }
+    member
 }
 
 /// What the operator may not expect.
@@ -182,6 +199,7 @@ fn notes(
 fn command(
     args: &RestoreArgs,
     plan: &Plan,
+    token: &str,
     member: &MemberRecord,
     pinned: Vec<String>,
 ) -> Vec<String> {
@@ -202,7 +220,7 @@ fn command(
         ("engine", plan.engine.name().to_owned()),
         ("engine-options", args.engine_options.clone()),
         ("initial-cluster", args.member.initial_cluster.clone()),
-        ("initial-cluster-token", args.member.initial_cluster_token.clone()),
+        ("initial-cluster-token", token.to_owned()),
         ("name", member.name.clone()),
         ("initial-advertise-peer-urls", member.peer_urls.join(",")),
         ("data-dir", path(&plan.data_dir)),
