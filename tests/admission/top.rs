@@ -170,6 +170,8 @@ fn v2_counts_its_own_users_and_its_events() {
         ] {
             let mut command = Command::new(BINARY);
             command.env_clear().env("ETCDCTL_API", "2").arg("ctl");
+            // On a busy machine, a password's hash takes longer than the default of 2 s.
+            command.args(["--timeout=30s", "--total-timeout=30s"]);
             command.arg(format!("--endpoints=http://127.0.0.1:{port}")).args(line.split(' '));
             let output = command.output().unwrap();
             assert!(output.status.success(), "{output:?}");
