@@ -129,8 +129,8 @@ pub fn run(
     notes(args, &backup, history, done).for_each(tell);
     if reuses_ids {
         tell(
-            "warning: the new cluster has member IDs of the old one, so an old member that returns would stop it. Never \
-             start one on its old data, or restore without --initial-cluster-token",
+            "warning: the new cluster has member IDs of the old one, so an old member that returns would stop it. To \
+             get new IDs, restore again and leave out --initial-cluster-token",
         );
     }
     if json {
