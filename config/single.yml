@@ -399,6 +399,14 @@ quorate:
   # Risk: with false, a damaged member stops until an operator replaces it.
   auto-repair: true
 
+  # Also repair an empty directory. With false, such a member stops, as etcd does.
+  # Risk: in a container, a volume that the host mounts late looks like an empty one. Use false there.
+  auto-repair-empty: true
+
+  # Repair a member on the root file system although its directory was on a volume before. With false, it waits.
+  # Risk: with true, a late mount hides the repaired files. Set it only for the start after a move.
+  auto-repair-unmounted: false
+
   # Nanoseconds between scrubs (24 h), which read engine, WAL and snapshots and verify their checksums. 0: never.
   # Risk: without scrubs, damage is found only when the data is needed.
   scrub-interval: 86400000000000

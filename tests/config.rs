@@ -507,7 +507,8 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              audit-log, audit-log-reads, audit-log-strict, audit-log-maxsize, audit-log-maxbackup, audit-log-maxage, \
              audit-log-compress, \
              wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, backup-to, backup-interval, \
-             backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes)",
+             backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
+             auto-repair-unmounted)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

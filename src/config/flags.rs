@@ -347,6 +347,8 @@ pub const FLAGS: &[Flag] = &[
     flag("backup-public-key", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.backup.public_key), "Public key to encrypt the backup to, from `quorate utl backup keygen`, or a file with it. Empty: no encryption."),
     flag("backup-backlog-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.given.backup.backlog_bytes), "Memory for entries that wait for the backup's store; beyond it, the backup has a gap. 0 stands for a quarter of --memory-budget-bytes, on top of it."),
     flag("memory-budget-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.given.memory_budget_bytes), "Memory for requests, replies, watch backlogs, proposals and caches. Backpressure: when it is used up, requests wait. At least 64 MiB; 0 stands for a quarter of the cgroup's limit or of RAM, at most 1 GiB."),
+    flag("auto-repair-empty", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().auto_repair_empty), "Also repair an empty directory; false stops the member instead, as in etcd. Use false in a container whose host may mount the volume late."),
+    flag("auto-repair-unmounted", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().auto_repair_unmounted), "Repair a member on the root file system although its directory was on a volume before; false waits for the mount."),
 ];
 
 #[cfg(test)]

@@ -14,6 +14,7 @@
 
 pub mod backup;
 pub mod error;
+mod extra;
 pub mod file;
 pub mod flags;
 pub mod gates;
@@ -40,6 +41,7 @@ use quorate_core::lease::CHECKPOINT_INTERVAL_MS;
 use quorate_core::quota::Quota;
 
 pub use error::{ConfigError, Telling};
+pub use extra::Extra;
 pub use gates::{FeatureGates, Gate};
 pub use load::{Asked, Surroundings, load};
 pub use notice::Notice;
@@ -84,6 +86,16 @@ pub struct Config {
 }
 
 impl Config {
+    /// The settings without a field or a method of their own.
+    pub fn extra(&self) -> &Extra {
+        &self.given.extra
+    }
+
+    /// The same, to be changed.
+    pub fn extra_mut(&mut self) -> &mut Extra {
+        &mut self.given.extra
+    }
+
     /// Whether the WAL is written with `O_DIRECT`, where the file system supports it. Never with `--unsafe-no-fsync`,
     /// because a direct write waits for the disk.
     pub fn wal_direct_io(&self) -> bool {
@@ -518,8 +530,7 @@ pub struct Tracing {
 /// Texts and numbers as they were given, where their meaning depends on other settings or where
 /// etcd judges them later than it reads them.
 ///
-/// New settings also go here, with a method on [`Config`]: a new field in another struct would break programs that
-/// construct it.
+/// It also holds the settings that [`Config`] offers by a method. New ones go into [`Extra`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(hidden)]
 pub struct Given {
@@ -564,6 +575,7 @@ pub struct Given {
     pub memory_budget_bytes: u64,
     /// The memory of the cgroup or the machine. The daemon sets it.
     pub memory_limit: u64,
+    pub extra: Extra,
 }
 
 /// Host and port that peers are served on unless set.
@@ -750,6 +762,7 @@ impl Default for Config {
                 backup: backup::Backup::default(),
                 memory_budget_bytes: 0,
                 memory_limit: u64::MAX,
+                extra: Extra::default(),
             },
         }
     }
