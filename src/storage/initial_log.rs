@@ -13,10 +13,16 @@ use super::wal::{WalError, WalLog, WalOptions};
 use quorate_config::Url;
 use quorate_core::membership::{ChangeContext, MemberRecord, cluster_id, member_id};
 use quorate_core::raft::confchange;
+use quorate_core::repair::lineage::Lineage;
 use quorate_core::types::{ClusterId, MemberId};
 
 /// The term of the entries with which a founded or restored log begins. Any leader has a higher term.
 pub const FOUNDING_TERM: u64 = 1;
+
+/// Whether a restore has written `state`. Nothing else votes in this term.
+pub fn is_of_restore(state: &raftpb::HardState) -> bool {
+    state.term == FOUNDING_TERM && state.vote != 0
+}
 
 /// Why the founders of a cluster cannot get their IDs.
 #[derive(thiserror::Error, Debug)]
@@ -38,6 +44,8 @@ pub struct InitialLog {
     pub hard_state: raftpb::HardState,
     /// The other members, if the log does not contain them yet. This member may dial them before it has read the log.
     pub remotes: Vec<(MemberId, Vec<Url>)>,
+    /// That of the cluster which the member joins.
+    pub lineage: Lineage,
 }
 
 impl InitialLog {
@@ -118,6 +126,7 @@ pub fn initial_log(members: &BTreeMap<MemberId, MemberRecord>, own: MemberId) ->
         },
         entries,
         remotes: Vec::new(),
+        lineage: Lineage::default(),
     }
 }
 

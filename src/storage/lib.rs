@@ -15,6 +15,7 @@ pub mod export;
 pub mod index_file;
 pub mod initial_log;
 pub mod install;
+pub mod lineage_file;
 pub mod lock;
 pub mod offline;
 pub mod page_cache;
@@ -66,6 +67,31 @@ fn above(path: &Path) -> &Path {
 fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
     let parent = above(path);
     disk.sync_dir(parent).map_err(FileError::at("sync", parent))
+}
+
+fn write_durably(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), FileError> {
+    let file = disk.open(path, OpenMode::Truncate).map_err(FileError::at("create", path))?;
+    // The name first, because an empty mark counts too, and fits on a full disk.
+    sync_parent(disk, path)?;
+    file.write_at(text.as_bytes(), 0).map_err(FileError::at("write", path))?;
+    file.sync_all().map_err(FileError::at("sync", path))
+}
+
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, FileError> {
+    disk.exists(path).map_err(FileError::at("examine", path))
+}
+
+/// Removes a file or a directory durably, if it exists.
+fn remove(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
+    if !exists(disk, path)? {
+        return Ok(());
+    }
+    match disk.remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::IsADirectory => disk.remove_dir_all(path),
+        removed => removed,
+    }
+    .map_err(FileError::at("remove", path))?;
+    sync_parent(disk, path)
 }
 
 /// Makes `dir` and the missing directories above it, and syncs their names.

@@ -1,6 +1,6 @@
 //! The file with a member's [`Ledger`].
 //!
-//! It is overwritten in place, mostly only in the page cache. Up to 14 reports fit a sector, so a power loss leaves an
+//! It is overwritten in place, mostly only in the page cache. Up to 11 peers fit a sector, so a power loss leaves an
 //! older ledger, which is still true.
 
 use std::path::{Path, PathBuf};
@@ -9,9 +9,11 @@ use quorate_core::repair::witness::{Ledger, Position};
 
 use crate::disk::{OpenMode, SharedDisk, read_file};
 use crate::initial_log::FOUNDING_TERM;
-use crate::{FileError, above};
+use crate::{FileError, above, sync_parent};
 
-/// `member/witnessed`.
+/// The name of the file in `member`.
+pub const WITNESSED: &str = "witnessed";
+
 #[derive(Debug)]
 pub struct WitnessFile {
     disk: SharedDisk,
@@ -20,7 +22,7 @@ pub struct WitnessFile {
 
 impl WitnessFile {
     pub fn new(disk: SharedDisk, data_dir: &Path) -> Self {
-        WitnessFile { disk, path: data_dir.join("member").join("witnessed") }
+        WitnessFile { disk, path: data_dir.join("member").join(WITNESSED) }
     }
 
     /// `None` if the file is missing, unreadable or damaged.
@@ -28,17 +30,28 @@ impl WitnessFile {
         Ledger::decode(&read_file(&*self.disk, &self.path).ok()?)
     }
 
-    /// The ledger of a member whose log ends at `log_end`. That of an earlier cluster is erased, or it would become
-    /// valid as the new log grows.
-    ///
-    /// # Errors
-    /// It cannot be erased.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The ledger of a member that goes on with a log that ends at `log_end`. That of another log is set aside, or it
+    /// would become valid as this log grows.
     pub fn load(&self, log_end: Position) -> Result<Ledger, FileError> {
         let Some(ledger) = self.read() else { return Ok(Ledger::default()) };
         if log_end.term.0 > FOUNDING_TERM && log_end.reaches(ledger.own) {
             return Ok(ledger);
         }
-        self.write(&Ledger::default(), true).map(|()| Ledger::default())
+        self.set_aside().map(|()| Ledger::default())
+    }
+
+    /// Renames the file, which may be the only evidence of a later state.
+    pub fn set_aside(&self) -> Result<(), FileError> {
+        let Some(ledger) = self.read() else { return Ok(()) };
+        let Position { term, index } = ledger.own;
+        let kept = self.path.with_extension(format!("{term}-{index}"));
+        self.disk.rename(&self.path, &kept).map_err(FileError::at("rename", &self.path))?;
+        tracing::warn!(path = %kept.display(), "set aside the witness file of another raft log");
+        sync_parent(&*self.disk, &kept)
     }
 
     /// # Errors
@@ -76,11 +89,13 @@ mod tests {
         for (own, restored) in [(at(4, 90), at(1, 3)), (at(1, 3), at(1, 3)), (at(4, 90), at(2, 95))]
         {
             let reports = [(MemberId(2), Report { run: 1, applied: at(4, 99) })].into();
-            let ledger = Ledger { own, reports };
+            let ledger = Ledger { own, reports, ..Ledger::default() };
             file.write(&ledger, false).unwrap();
             assert_eq!(file.load(at(4, 90)).unwrap(), ledger);
             assert_eq!(file.load(restored).unwrap(), Ledger::default());
             assert_eq!(file.load(at(4, 90)).unwrap(), Ledger::default());
+            let kept = format!("/data/member/witnessed.{}-{}", own.term, own.index);
+            assert_eq!(read_file(&*file.disk, Path::new(&kept)).unwrap(), ledger.encode());
         }
     }
 }

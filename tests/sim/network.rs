@@ -479,7 +479,8 @@ fn deliver(flight: Flight, from: Option<&Port>, target: Option<&Port>) -> Delive
         _ => Delivered::Otherwise,
     };
     let target = target.filter(|_| matches!(admitted, Delivered::Otherwise));
-    let target = target.filter(|port| port.witness.admits(MemberId(sender), report));
+    let target = target
+        .filter(|port| port.witness.admit(MemberId(sender), Default::default(), report).is_ok());
     let mut ok = target.is_some();
     if let Some(port) = target {
         if let Some(database) = database {

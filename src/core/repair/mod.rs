@@ -1,8 +1,10 @@
 //! Damage, and the decisions of its repair. docs/repair.md has the protocol and its safety argument.
 
 pub mod history;
+pub mod lineage;
+pub mod mounts;
 pub mod policy;
-
+pub mod trust;
 pub mod witness;
 
 use std::fmt;
@@ -43,7 +45,20 @@ pub struct Finding {
     pub cause: String,
 }
 
+/// How the cause of a rollback begins. Marks keep a finding as text, so this is part of their format.
+const ROLLED_BACK: &str = "the data directory was rolled back";
+
 impl Finding {
+    /// The files pass their checksums, but are older than what the member has acknowledged.
+    pub fn rollback(evidence: impl fmt::Display) -> Self {
+        Finding::new(DamageKind::Wal, format_args!("{ROLLED_BACK} or wiped: {evidence}"))
+    }
+
+    /// Whether [`Finding::rollback`] has made it.
+    pub fn is_rollback(&self) -> bool {
+        self.kind == DamageKind::Wal && self.cause.starts_with(ROLLED_BACK)
+    }
+
     pub fn new(kind: DamageKind, cause: impl fmt::Display) -> Self {
         Finding { kind, cause: cause.to_string() }
     }

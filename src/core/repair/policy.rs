@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::DamageKind;
+use crate::types::Term;
 use crate::wal::SEGMENT_BYTES;
 
 /// What a sound peer has to give.
@@ -22,7 +23,7 @@ pub struct Offer {
 pub enum Health {
     Sound(Offer),
     Damaged(DamageKind),
-    /// etcd, or a release of Quorate without repair.
+    /// etcd, a release of Quorate without repair, or a member of another lineage.
     Unsupported,
     /// No answer, or a repair that is about to end.
     Unknown,
@@ -42,6 +43,8 @@ pub enum Need {
     AtLeast(u64),
     /// A copy with an entry that was committed after the loss of the WAL.
     Barrier,
+    /// The copy that an operator has accepted, which ends in this term. No quorum exists yet to commit a barrier.
+    Accepted(Term),
 }
 
 /// Why no peer can give a copy.
@@ -57,7 +60,9 @@ pub enum Obstacle {
     Behind,
     #[error("it knows no other member")]
     Alone,
-    #[error("its sound peers run etcd or an older Quorate, which give no copy")]
+    #[error(
+        "its sound peers run etcd or an older Quorate, or lack the identity of its restore, and so give no copy"
+    )]
     Unsupported,
     #[error("all members are damaged")]
     AllDamaged,
@@ -86,6 +91,7 @@ pub fn donors(need: Need, is_voter: bool, peers: &[Peer]) -> Result<Vec<(usize, 
     let suits = |(_, offer): &(usize, Offer)| match need {
         Need::AtLeast(index) => offer.applied >= index,
         Need::Barrier => offer.has_leader,
+        Need::Accepted(_) => true,
     };
     let mut donors: Vec<_> = offers.filter(suits).collect();
     donors.sort_by_key(|(_, offer)| Reverse((offer.is_leader, offer.applied)));
@@ -115,7 +121,7 @@ pub fn copy_bytes(live_bytes: u64) -> u64 {
 
 /// The disk space for a repair: the copy, the engine that is made of it, and the first segment of a new WAL.
 pub fn repair_bytes(need: Need, live_bytes: u64) -> u64 {
-    let wal = if need == Need::Barrier { SEGMENT_BYTES } else { 0 };
+    let wal = if matches!(need, Need::AtLeast(_)) { 0 } else { SEGMENT_BYTES };
     // An engine may round each value up to a power of two.
     copy_bytes(live_bytes).saturating_add(live_bytes.saturating_mul(2)).saturating_add(wal)
 }

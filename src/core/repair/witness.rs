@@ -9,14 +9,15 @@ use std::str::FromStr;
 
 use bytes::{Buf, BufMut};
 
-use super::{DamageKind, Finding};
+use super::Finding;
+use super::mounts::{Mount, Mounts};
 use crate::types::{Index, MemberId, Term};
 
 /// The last byte is the version.
 const MAGIC: &[u8; 8] = b"qrtwitn\x01";
 
-/// The position of a log entry.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+/// The position of a log entry, ordered by term and then by index.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Position {
     pub term: Term,
     pub index: Index,
@@ -27,6 +28,12 @@ impl Position {
     /// many entries that were overwritten since.
     pub fn reaches(self, entry: Position) -> bool {
         self.index >= entry.index && self.term >= entry.term
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entry {} of term {}", self.index, self.term)
     }
 }
 
@@ -47,12 +54,10 @@ impl Report {
         if log_end.reaches(self.applied) {
             return Ok(());
         }
-        let cause = format!(
-            "the data directory was rolled back or wiped: member {witness} has witnessed that this member applied \
-             entry {} of term {}, but the WAL ended at entry {} of term {}",
-            self.applied.index, self.applied.term, log_end.index, log_end.term
-        );
-        Err(Finding::new(DamageKind::Wal, cause))
+        Err(Finding::rollback(format_args!(
+            "member {witness} has witnessed that this member applied {}, but the WAL ended at {log_end}",
+            self.applied
+        )))
     }
 }
 
@@ -83,10 +88,10 @@ impl FromStr for Report {
 /// The reports that a member keeps (docs/formats.md, "Witness file").
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Ledger {
-    /// This member's own last applied entry. A restored or refounded cluster has the same IDs, but a log that does not
-    /// reach it.
+    /// This member's own last applied entry. A log that does not reach it is a new one, or was rolled back.
     pub own: Position,
     pub reports: BTreeMap<MemberId, Report>,
+    pub mounts: BTreeMap<MemberId, Mounts>,
 }
 
 /// The effect of a report on a [`Ledger`].
@@ -102,7 +107,7 @@ impl Ledger {
     /// Keeps the highest report of `member`.
     pub fn record(&mut self, member: MemberId, report: Report) -> Recorded {
         let recorded = match self.reports.get(&member) {
-            Some(known) if known.applied.index >= report.applied.index => return Recorded::Nothing,
+            Some(known) if known.applied >= report.applied => return Recorded::Nothing,
             Some(known) if known.run == report.run => Recorded::Progress,
             _ => Recorded::NewRun,
         };
@@ -110,7 +115,21 @@ impl Ledger {
         recorded
     }
 
+    /// The mounts follow the reports with a CRC of their own, where older releases do not look.
     pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = self.encode_reports();
+        let start = bytes.len();
+        bytes.put_u64_le(self.mounts.len() as u64);
+        for (member, Mounts { data, wal }) in &self.mounts {
+            bytes.put_u64_le(member.0);
+            bytes.put_slice(&[*data as u8, *wal as u8]);
+        }
+        let crc = crc32c::crc32c(&bytes[start..]);
+        bytes.put_u32_le(crc);
+        bytes
+    }
+
+    fn encode_reports(&self) -> Vec<u8> {
         let head = [self.own.term.0, self.own.index.0, self.reports.len() as u64];
         let rows = self.reports.iter().flat_map(|(member, Report { run, applied })| {
             [member.0, *run, applied.term.0, applied.index.0]
@@ -127,14 +146,29 @@ impl Ledger {
         let mut fields = bytes.strip_prefix(MAGIC)?;
         let mut next = || fields.try_get_u64_le().ok();
         let own = Position { term: Term(next()?), index: Index(next()?) };
-        let mut ledger = Ledger { own, reports: BTreeMap::new() };
+        let mut ledger = Ledger { own, ..Ledger::default() };
         for _ in 0..next()? {
             let (member, run) = (MemberId(next()?), next()?);
             let applied = Position { term: Term(next()?), index: Index(next()?) };
             ledger.reports.insert(member, Report { run, applied });
         }
-        bytes.starts_with(&ledger.encode()).then_some(ledger)
+        let rest = bytes.strip_prefix(&ledger.encode_reports()[..])?;
+        ledger.mounts = decode_mounts(rest).unwrap_or_default();
+        if !bytes.starts_with(&ledger.encode()) {
+            ledger.mounts.clear();
+        }
+        Some(ledger)
     }
+}
+
+fn decode_mounts(mut bytes: &[u8]) -> Option<BTreeMap<MemberId, Mounts>> {
+    let count = bytes.try_get_u64_le().ok()?;
+    let row = |_| {
+        let member = MemberId(bytes.try_get_u64_le().ok()?);
+        let mut mount = || Mount::ALL.get(usize::from(bytes.try_get_u8().ok()?)).copied();
+        Some((member, Mounts { data: mount()?, wal: mount()? }))
+    };
+    (0..count).map(row).collect()
 }
 
 #[cfg(test)]
@@ -152,7 +186,7 @@ mod tests {
             assert_eq!(report.check(MemberId(2), sound), Ok(()));
         }
         for lost in [at(0, 0), at(5, 99), at(4, 200), at(6, 99)] {
-            assert_eq!(report.check(MemberId(2), lost).unwrap_err().kind, DamageKind::Wal);
+            assert!(report.check(MemberId(2), lost).unwrap_err().is_rollback());
         }
     }
 
@@ -183,14 +217,17 @@ mod tests {
     #[test]
     fn a_ledger_that_is_cut_or_has_a_flipped_bit_is_ignored() {
         let reports = [2, 3].map(|id| (MemberId(id), Report { run: id, applied: at(4, 9) })).into();
-        let ledger = Ledger { own: at(4, 8), reports };
+        let older = Ledger { own: at(4, 8), reports, ..Ledger::default() };
+        let mounts = [(MemberId(2), Mounts { data: Mount::Volume, wal: Mount::Bind })].into();
+        let ledger = Ledger { mounts, ..older.clone() };
         let sound = ledger.encode();
         assert_eq!(Ledger::decode(&[&sound[..], &[7; 32]].concat()), Some(ledger));
         for bit in 0..sound.len() * 8 {
             let mut bytes = sound.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(Ledger::decode(&bytes), None, "bit {bit}");
-            assert_eq!(Ledger::decode(&sound[..bit / 8]), None);
+            let left = (bit / 8 >= older.encode_reports().len()).then(|| older.clone());
+            assert_eq!(Ledger::decode(&bytes), left, "bit {bit}");
+            assert_eq!(Ledger::decode(&sound[..bit / 8]), left);
         }
     }
 }

@@ -142,7 +142,7 @@ mod tests {
 
     use super::*;
     use crate::engines;
-    use crate::storage::disk::OsDisk;
+    use crate::storage::disk::{OsDisk, PinnedDisk};
     use crate::storage::repair::Marks;
 
     /// Names the crash of a child process.
@@ -156,7 +156,9 @@ mod tests {
         setrlimit(Resource::RLIMIT_CORE, 0, 0).unwrap();
         let (marks, sockets) = (Marks::new(Arc::new(OsDisk), Path::new(".")), Vec::new().into());
         end_on_panic();
-        watch_engine("files".into(), Restart::new(marks, engines::DEFAULT, &sockets, 0)).unwrap();
+        let disk = PinnedDisk::new(Arc::new(OsDisk), Path::new("."), Path::new("wal"));
+        watch_engine("files".into(), Restart::new(disk, marks, engines::DEFAULT, &sockets, 0))
+            .unwrap();
         let (place, how) = case.split_once(' ').unwrap();
         let crash: fn() = match how {
             "panic" => || panic!("a bad page"),

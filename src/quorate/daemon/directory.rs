@@ -124,7 +124,7 @@ fn several_engines(config: &Config, present: &[&BuiltIn]) -> StartError {
     ))
 }
 
-fn applied_index(engine: &BuiltIn, dir: &Path) -> Result<u64, EngineError> {
+pub(super) fn applied_index(engine: &BuiltIn, dir: &Path) -> Result<u64, EngineError> {
     let engine = engine.open(dir, &Options::defaults(engine.about))?;
     let stored =
         StoredState::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;

@@ -11,6 +11,7 @@ use crate::core::membership::REPLACE_MEMBER;
 use crate::core::repair::{DamageKind, Finding};
 use crate::logging::with_causes;
 use crate::storage::FileError;
+use crate::storage::disk::DirectoryMoved;
 use crate::storage::lock::LockError;
 use crate::storage::snap_dir::SnapError;
 use crate::storage::wal::{SYNC_MARK, WalError};
@@ -33,6 +34,8 @@ pub(super) enum StartError {
     Listener(std::io::Error),
     #[error(transparent)]
     File(#[from] FileError),
+    #[error(transparent)]
+    Moved(#[from] DirectoryMoved),
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]

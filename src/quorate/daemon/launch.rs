@@ -38,6 +38,7 @@ use crate::peer::snapshot::{FromEngine, Snapshots};
 use crate::peer::v2_api_support::Agreement;
 use crate::peer::witness::Witness;
 use crate::repair::donor::{self, Donor};
+use crate::storage::disk::PinnedDisk;
 use crate::storage::snap_dir::SnapDir;
 
 /// The most transport threads that a member chooses by itself: more do not help while one thread applies.
@@ -62,6 +63,8 @@ pub(super) fn launch(
     let network = Mailbox::<Network>::new(peer_messages::MAILBOX);
     let witness =
         Witness::open(config, member_storage.disk.clone(), shared.clone(), exit.clone(), &node);
+    task(witness.clone().examine_peers(dialer.clone()));
+    task(stop_if_moved(process.disk.clone(), exit.clone()));
     let parts = Dependencies {
         shared: shared.clone(),
         exit: exit.clone(),
@@ -140,6 +143,10 @@ pub(super) fn launch(
         peer_ports,
         arbiters,
     })
+}
+
+async fn stop_if_moved(disk: Arc<PinnedDisk>, exit: Exit) {
+    exit.fail("data directory", &assembly::watch_paths(disk).await);
 }
 
 /// Lets a founder vote if no peer knows an earlier run of it, or stops it.

@@ -45,12 +45,26 @@ pub(super) struct OpenedMember {
     pub(super) initial_member: Option<InitialMember>,
 }
 
+/// Deals with a WAL that an operator has mixed up or copied, before a repair can take it for damage.
+pub(super) fn check_wal(process: &mut Process) -> Result<(), StartError> {
+    let (config, disk): (_, SharedDisk) = (&process.config, process.disk.clone());
+    let applied = || {
+        let engine = config.storage.engine;
+        let home = engine.home(&config.member.data_dir).filter(|home| home.path().exists())?;
+        process.lock.release_db();
+        directory::applied_index(engine, &home.dir).ok()
+    };
+    assembly::check_wal_dir(config, &disk, applied)?;
+    Ok(assembly::accept_live_copy(config, &disk)?)
+}
+
 /// Opens the member of a locked directory.
 ///
 /// # Errors
 /// [`StartError::finding`] tells whether a repair can help.
 pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartError> {
-    let (config, disk, dialer) = (&process.config, &process.disk, &process.dialer);
+    let (config, dialer) = (&process.config, &process.dialer);
+    let disk = &(process.disk.clone() as SharedDisk);
     let plan = Plan::of(config, wal::has_log(&**disk, &config.member.wal_dir())?);
     let mut initial_member = match plan {
         Plan::Restart => check_restart(config, disk, dialer).await?,
@@ -84,8 +98,9 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
         initial_member = InitialMember::of(&found.recovered);
     }
     let revision = found.machine.store.now().revision();
-    let initial_member =
-        initial_member.map(|initial_member| initial_member.with_revision(revision));
+    let initial_member = initial_member.map(|initial_member| {
+        initial_member.with_revision(revision).with_restore(found.lineage.restore)
+    });
     let founding_revision = initial_member.as_ref().filter(|it| !it.is_alone()).map(|_| revision);
     let mut node = assembly::restore_node(config, &mut found, shared::random())?;
     node.set_quarantined(initial_member.is_some());
@@ -271,6 +286,7 @@ fn share(
     let published = PublishedState::of(&found.machine, found.engine.clone(), None);
     let mut shared = Shared::new(found.cluster_id, found.member_id, published);
     shared.exit = exit;
+    shared.lineage = found.lineage;
     shared.scheduler = Scheduler::new(config.memory_plan(), true);
     shared.tracer = tracer;
     shared.founding_revision = founding_revision;

@@ -9,6 +9,7 @@ use super::reexec;
 use crate::actors::exit::Exit;
 use crate::core::repair::Finding;
 use crate::engines::BuiltIn;
+use crate::storage::disk::PinnedDisk;
 use crate::storage::repair::Marks;
 
 /// The most execs in a row without a ready member in between. The limits of a repair do not count a crash before it.
@@ -18,6 +19,7 @@ const MARK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Shared by the main thread and the thread that handles a crash of the engine.
 pub(super) struct Restart {
+    disk: Arc<PinnedDisk>,
     marks: Arc<Marks>,
     engine: &'static BuiltIn,
     /// Weak, because a member that stops closes its ports.
@@ -29,13 +31,21 @@ pub(super) struct Restart {
 
 impl Restart {
     pub(super) fn new(
+        disk: Arc<PinnedDisk>,
         marks: Marks,
         engine: &'static BuiltIn,
         sockets: &Arc<[Socket]>,
         execs: u32,
     ) -> Arc<Self> {
         let (marks, sockets) = (Arc::new(marks), Arc::downgrade(sockets));
-        Arc::new(Restart { marks, engine, sockets, execs: execs.into(), exit: Mutex::default() })
+        Arc::new(Restart {
+            disk,
+            marks,
+            engine,
+            sockets,
+            execs: execs.into(),
+            exit: Mutex::default(),
+        })
     }
 
     /// From now on, the main thread acts on what `exit` is told.
@@ -67,6 +77,11 @@ impl Restart {
 
     /// Executes this program again. If it returns, the process has to end with exit code 1.
     pub(super) fn exec(&self, finding: &Finding) {
+        // The finding is not about the files that the next process would open.
+        if let Some(error) = self.disk.moved() {
+            crate::fatal!(%error, "member stopped");
+            return;
+        }
         let execs = self.execs.load(Ordering::Relaxed);
         let reason = match self.sockets.upgrade() {
             None => "the member was stopping".to_owned(),

@@ -29,11 +29,11 @@ use crate::metrics::Metrics;
 use crate::peer::client::Dialer;
 use crate::repair::{self, Repair};
 use crate::spans::Tracer;
-use crate::storage::disk::{OsDisk, SharedDisk};
+use crate::storage::disk::{OsDisk, PinnedDisk};
 use crate::storage::lock::DataDirLock;
 use crate::storage::repair::Marks;
 use crate::storage::wal;
-use crate::{engines, tls};
+use crate::{assembly, engines, tls};
 
 /// Dialling a peer fails after this and an election timeout together.
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// What a process holds from before a repair until its end.
 pub(super) struct Process {
     pub(super) config: Config,
-    pub(super) disk: SharedDisk,
+    pub(super) disk: Arc<PinnedDisk>,
     pub(super) lock: DataDirLock,
     pub(super) sockets: Arc<[Socket]>,
     pub(super) dialer: Dialer,
@@ -72,7 +72,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let mut finding = inherited.finding.take();
     let mut process = Process::new(config, inherited).await?;
     let marks = Marks::new(process.disk.clone(), &process.config.member.data_dir);
-    repair::report_history(&process.disk, &process.config.member.data_dir);
+    repair::report_history(&*process.disk, &process.config.member.data_dir);
+    open::check_wal(&mut process)?;
     loop {
         // The mark on disk may be of a worse kind.
         finding = marks.read()?.into_iter().chain(finding).max_by_key(|finding| finding.kind);
@@ -90,8 +91,8 @@ impl Process {
     /// Locks and binds. Nothing is judged before that: the files of a running member would look damaged.
     async fn new(mut config: Config, inherited: reexec::Inherited) -> Result<Self, StartError> {
         let tracer = open::tracer(&config)?;
-        let disk: SharedDisk = Arc::new(OsDisk);
         let data_dir = config.member.data_dir.clone();
+        let disk = PinnedDisk::new(Arc::new(OsDisk), &data_dir, &config.member.wal_dir());
         let marks = Marks::new(disk.clone(), &data_dir);
         // An error comes again under the lock.
         let plan =
@@ -112,7 +113,8 @@ impl Process {
         let sockets: Arc<[Socket]> = ports::bind(&config, inherited.sockets)?.into();
         let dialer = dialer(&config, plan)?;
         let audit = audit_log(&config)?;
-        let restart = Restart::new(marks, config.storage.engine, &sockets, inherited.execs);
+        let restart =
+            Restart::new(disk.clone(), marks, config.storage.engine, &sockets, inherited.execs);
         if let Some(home) = config.storage.engine.home(&data_dir)
             && let Err(error) = crash::watch_engine(home.path(), restart.clone())
         {
@@ -154,10 +156,12 @@ impl Process {
         }
         let repaired = tokio::select! {
             repaired = repair.run() => repaired,
+            moved = assembly::watch_paths(self.disk.clone()) => return Err(moved.into()),
             Some(error) = self.failed_listeners.recv() => return Err(StartError::Listener(error)),
         };
         peers.retire().await;
-        repaired.map_err(|error| {
+        self.disk.check()?;
+        repaired.map(drop).map_err(|error| {
             directory::give_back(&self.config.member.data_dir);
             match error.is_removed() {
                 true => StartError::Removed,

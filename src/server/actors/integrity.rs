@@ -97,9 +97,14 @@ fn voters(shared: &Shared) -> Vec<MemberId> {
 async fn ask_all(shared: &Shared, peers: &dyn Peers, revision: i64) -> Vec<PeerAnswer> {
     let members = shared.published.load().members.clone();
     let others = members.members().filter(|member| member.id != shared.member_id.0);
-    let asking = others.map(|member| {
-        let (id, hashing) = (MemberId(member.id), peers.hash(member, revision));
-        async move { PeerAnswer { id, answer: hashing.await } }
+    let asking = others.map(|member| async move {
+        // A former member may answer at its URL, and its data would stop this cluster.
+        let answer = if shared.lineage.restore.is_some() && member.client_urls.is_empty() {
+            Err(NoHash::Unreachable("it has not run since the restore".to_owned()))
+        } else {
+            peers.hash(member, revision).await
+        };
+        PeerAnswer { id: MemberId(member.id), answer }
     });
     join_all(asking).await
 }

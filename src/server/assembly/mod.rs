@@ -6,12 +6,15 @@
 
 mod checks;
 mod directory;
+mod paths;
 mod publish;
 mod start;
 
 pub use checks::{Checks, start_checks};
+pub use directory::evidence::{accept_live_copy, check_ledger, check_wal_dir};
 pub use directory::{
     DirectoryError, MemberStorage, RecoveredMember, installer, read_directory, restore_node,
 };
+pub use paths::watch_paths;
 pub use publish::publish;
 pub use start::{Dependencies, PeerHandles, StartedMember, start};

@@ -31,7 +31,7 @@ fn at_end(
 
 /// Puts an empty entry in the place of each removal of `own` behind `commit`, because a removed member can never come
 /// back. Such a removal may have happened or not. Answers the position of the first one.
-fn drop_removals(
+pub(crate) fn drop_removals(
     entries: &mut [raftpb::Entry],
     commit: u64,
     own: MemberId,

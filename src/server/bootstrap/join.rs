@@ -13,6 +13,7 @@ use super::{BootstrapError, prior_run};
 use crate::config::duration::GoDuration;
 use crate::config::{Config, Url};
 use crate::core::membership::Version;
+use crate::core::repair::lineage::Lineage;
 use crate::core::types::MemberId;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster, Versions};
@@ -238,9 +239,18 @@ pub async fn join(
         return Err(BootstrapError::TooManyLearners);
     }
     // The member that has answered may lag behind the others.
-    prior_run::check(dialer, &others, |running| prior_run::has_run(running, own).then_some(own))
-        .await?;
+    let answers = prior_run::check(dialer, &others, |running| {
+        prior_run::has_run(running, own).then_some(own)
+    })
+    .await?;
+    // Peers that run etcd name no lineage, and former members do not list this one.
+    let lists_own = |it: &&RemoteCluster| {
+        it.id == existing.id && it.members.iter().any(|member| member.id == own.0)
+    };
+    let mut lineages =
+        [&existing].into_iter().chain(&answers).filter(lists_own).filter_map(|it| it.lineage);
     Ok(InitialLog {
+        lineage: lineages.find(|lineage| *lineage != Lineage::default()).unwrap_or_default(),
         member_id: own,
         cluster_id: existing.id,
         entries: Vec::new(),
@@ -295,6 +305,7 @@ mod tests {
             id: ClusterId(1),
             members: members.iter().map(member).collect(),
             founding_revision: None,
+            lineage: None,
         }
     }
 

@@ -33,6 +33,9 @@ use crate::storage::wal::WalError;
 pub const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RESOLVE_PAUSE: Duration = Duration::from_secs(1);
 
+/// etcd's words for a member without its WAL. The mark of an empty directory has them too.
+pub const ALREADY_BOOTSTRAPPED: &str = "has already been bootstrapped";
+
 /// Why a member cannot begin. The operator corrects the configuration, or removes the obstacle.
 #[derive(thiserror::Error, Debug)]
 pub enum BootstrapError {
@@ -41,7 +44,7 @@ pub enum BootstrapError {
     #[error(transparent)]
     MemberId(#[from] MemberIdError),
     #[error(
-        "member {0} has already been bootstrapped: the cluster knows it, but its WAL is not here. \
+        "member {0} {ALREADY_BOOTSTRAPPED}: the cluster knows it, but its WAL is not here. \
          It is lost, or --data-dir or --wal-dir is wrong"
     )]
     AlreadyBootstrapped(MemberId),
@@ -60,6 +63,12 @@ pub enum BootstrapError {
          --initial-cluster-state=existing, so that it gets the data of the others"
     )]
     OtherBackup { ours: i64, peer: MemberId, theirs: i64 },
+    #[error(
+        "this member is empty, but member {0} was restored from a backup: their data would differ. Restore this member \
+         from the same backup. Or start it with an empty data directory, no WAL in --wal-dir, and \
+         --initial-cluster-state=existing, so that it gets the data of the others"
+    )]
+    NotRestored(MemberId),
     #[error("cannot fetch cluster info from peer urls: {0}")]
     NoCluster(#[source] RemoteError),
     #[error("error validating peerURLs {existing}: {error}")]

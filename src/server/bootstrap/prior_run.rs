@@ -4,7 +4,9 @@
 //! has its old ID again, but not the votes and entries that it has acknowledged. Its peers know: a member publishes its
 //! client URLs before it serves, and a restore drops them. This works with peers of etcd too.
 //!
-//! The logs of all founders are alike, whichever backup they have, or none. So they also compare their revisions.
+//! The logs of all founders are alike, whichever backup they have, or none. So they also compare their revisions,
+//! and the identities of their restores. Only a peer of the same restore can stop a restored member. Any other that
+//! disagrees merely does not count for its quorum.
 //!
 //! A cluster may have grown from a single founder, as with kubeadm. This founder knows no peer to ask, but they dial it.
 //!
@@ -23,12 +25,14 @@ use super::BootstrapError;
 use crate::config::{Url, url};
 use crate::core::membership::{ChangeContext, MemberRecord};
 use crate::core::raft::confchange;
+use crate::core::repair::lineage::RestoreId;
+use crate::core::repair::trust::{self, Distrust};
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::rate_limit::Seldom;
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, RemoteCluster};
 use crate::peer::context::{FounderDials, PeerContext};
-use crate::storage::initial_log::FOUNDING_TERM;
+use crate::storage::initial_log::{FOUNDING_TERM, is_of_restore};
 use crate::storage::wal::RecoveredWal;
 
 /// How long a start waits for a peer. It mostly asks in vain, because founders start at the same time.
@@ -41,7 +45,7 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Whether `running` shows that `own` has published its client URLs, so it has run before.
 pub fn has_run(running: &RemoteCluster, own: MemberId) -> bool {
-    running.members.iter().any(|member| member.id == own.0 && !member.client_urls.is_empty())
+    trust::has_run(&running.members, own)
 }
 
 /// The member that is registered at one of `own_urls`.
@@ -57,7 +61,7 @@ pub(super) fn has_run_at(running: &RemoteCluster, own_urls: &[Url]) -> Option<Me
     has_run(running, id).then_some(id)
 }
 
-/// Asks the peers at `urls`, all at once, before a member without a log gets one. They need not answer.
+/// Asks the peers at `urls`, all at once, before a member without a log gets one. Returns the answers that came.
 ///
 /// # Errors
 /// `AlreadyBootstrapped`.
@@ -65,15 +69,15 @@ pub(super) async fn check(
     dialer: &Dialer,
     urls: &[Url],
     earlier_run: impl Fn(&RemoteCluster) -> Option<MemberId>,
-) -> Result<(), BootstrapError> {
+) -> Result<Vec<RemoteCluster>, BootstrapError> {
     let dialer = dialer.within(START_TIMEOUT);
     let answers =
         join_all(urls.chunks(1).map(|url| cluster_info::cluster(&dialer, url, false))).await;
-    answers
-        .iter()
-        .flatten()
-        .find_map(earlier_run)
-        .map_or(Ok(()), |id| Err(BootstrapError::AlreadyBootstrapped(id)))
+    let answers: Vec<_> = answers.into_iter().flatten().collect();
+    match answers.iter().find_map(earlier_run) {
+        Some(id) => Err(BootstrapError::AlreadyBootstrapped(id)),
+        None => Ok(answers),
+    }
 }
 
 /// A member of a founded or restored cluster whose log shows no vote and no leader yet.
@@ -86,7 +90,11 @@ pub struct InitialMember {
     is_restored: bool,
     /// The revision of its store; `None` until the engine is open.
     revision: Option<i64>,
+    /// The identity of its restore; `None` until the engine is open.
+    restore: Option<RestoreId>,
     dials: FounderDials,
+    /// Why a peer did not count in the last round.
+    obstacle: Option<String>,
 }
 
 impl InitialMember {
@@ -103,8 +111,9 @@ impl InitialMember {
             cluster_id: ClusterId(log.metadata.cluster_id()),
             own: MemberId(log.metadata.node_id()),
             members: log.entries.iter().map(added).collect::<Option<_>>()?,
-            // Only a restore writes a vote in this term.
-            is_restored: log.hard_state.vote != 0,
+            is_restored: is_of_restore(&log.hard_state),
+            restore: None,
+            obstacle: None,
             revision: None,
             dials: FounderDials::default(),
         })
@@ -116,6 +125,11 @@ impl InitialMember {
         InitialMember { revision: Some(revision), ..self }
     }
 
+    #[must_use]
+    pub fn with_restore(self, restore: Option<RestoreId>) -> Self {
+        InitialMember { restore, ..self }
+    }
+
     /// Counts `dials` as answers. Raft also works for a member that can only be dialled.
     #[must_use]
     pub fn with_dials(self, dials: FounderDials) -> Self {
@@ -125,8 +139,12 @@ impl InitialMember {
     /// Asks the peers once. They need not answer.
     ///
     /// # Errors
-    /// `AlreadyBootstrapped`, `RestoredAlone`.
+    /// `AlreadyBootstrapped`.
     pub async fn check(&mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
+        // It cannot judge an answer before it knows its identity.
+        if self.is_restored {
+            return Ok(());
+        }
         self.ask(&dialer.within(START_TIMEOUT)).await.map(drop)
     }
 
@@ -136,8 +154,14 @@ impl InitialMember {
     /// # Errors
     /// `AlreadyBootstrapped`, `RestoredAlone`, `OtherBackup`.
     pub async fn wait_for_quorum(mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
-        let log = Seldom::every(LOG_EVERY);
+        let (log, warning) = (Seldom::every(LOG_EVERY), Seldom::every(LOG_EVERY));
         while !self.ask(dialer).await? {
+            if let Some(reason) = self.obstacle.take().filter(|_| warning.is_due()) {
+                tracing::warn!(
+                    reason,
+                    "a peer does not count for the quorum of this restored member"
+                );
+            }
             if log.is_due() {
                 let urls: Vec<Url> = self.peers().flat_map(cluster_info::peer_urls).collect();
                 tracing::info!(
@@ -159,12 +183,16 @@ impl InitialMember {
     /// in a slow network.
     ///
     /// # Errors
-    /// `AlreadyBootstrapped`, `RestoredAlone`.
+    /// `AlreadyBootstrapped`.
     pub async fn wait_for_dials(
         self,
         net: &PeerContext,
         heartbeat: Duration,
     ) -> Result<(), BootstrapError> {
+        // The operator has left them out.
+        if self.is_restored {
+            return Ok(());
+        }
         tokio::time::sleep(3 * heartbeat.max(REDIAL)).await;
         net.unknown_peer.get().map_or(Ok(()), |peer| Err(self.known_to(*peer)))
     }
@@ -193,6 +221,26 @@ impl InitialMember {
         self.judge(answers.into_iter().flatten())
     }
 
+    /// Whether `peer`, which has answered with `cluster`, begins as this member does. An error if this one is wrong.
+    fn agrees(&self, peer: MemberId, cluster: &RemoteCluster) -> Result<bool, BootstrapError> {
+        let own = self.members.iter().find(|member| member.id == self.own.0);
+        let own_urls = own.map(cluster_info::peer_urls).unwrap_or_default();
+        if has_run(cluster, self.own) || has_run_at(cluster, &own_urls).is_some() {
+            return Err(self.known_to(peer));
+        }
+        match (self.revision, cluster.founding_revision) {
+            // Of two that both wait, the one with less data is wrong.
+            (Some(ours), Some(theirs)) if ours > theirs && !has_run(cluster, peer) => Ok(false),
+            (Some(ours), Some(theirs)) if ours != theirs => {
+                Err(BootstrapError::OtherBackup { ours, peer, theirs })
+            }
+            (Some(_), _) if !self.is_restored && cluster.restore().is_some() => {
+                Err(BootstrapError::NotRestored(peer))
+            }
+            _ => Ok(true),
+        }
+    }
+
     /// Whether the peers that have answered make a quorum with this member.
     fn judge(
         &mut self,
@@ -205,24 +253,23 @@ impl InitialMember {
             if cluster.id != self.cluster_id {
                 continue;
             }
-            let own = self.members.iter().find(|member| member.id == self.own.0);
-            let own_urls = own.map(cluster_info::peer_urls).unwrap_or_default();
-            if has_run(&cluster, self.own) || has_run_at(&cluster, &own_urls).is_some() {
-                return Err(self.known_to(MemberId(peer)));
-            }
-            let serves = has_run(&cluster, MemberId(peer));
-            if let Some((ours, theirs)) = self.revision.zip(cluster.founding_revision)
-                && ours != theirs
-            {
-                // Of two that both wait, the one with less data stops.
-                if serves || ours < theirs {
-                    return Err(BootstrapError::OtherBackup { ours, peer: MemberId(peer), theirs });
+            let is_heeded = !self.is_restored || cluster.restore() == self.restore;
+            match self.agrees(MemberId(peer), &cluster) {
+                Ok(true) if is_heeded || cluster.restore().is_none() => {}
+                Ok(true) => {
+                    self.obstacle = Some(format!("member {peer:x}: {}", Distrust::OtherRestore));
+                    continue;
                 }
-                continue;
+                Ok(false) => continue,
+                Err(error) if is_heeded => return Err(error),
+                Err(error) => {
+                    self.obstacle = Some(error.to_string());
+                    continue;
+                }
             }
             heard.insert(peer);
             // The cluster may have changed its members while this one was still missing.
-            if serves {
+            if has_run(&cluster, MemberId(peer)) {
                 self.members = cluster.members;
             }
         }
@@ -234,6 +281,7 @@ impl InitialMember {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::repair::lineage::Lineage;
 
     fn cluster(members: &[u64], have_run: &[u64]) -> RemoteCluster {
         let member = |id: &u64| MemberRecord {
@@ -249,6 +297,7 @@ mod tests {
             id: ClusterId(9),
             members: members.iter().map(member).collect(),
             founding_revision: None,
+            lineage: None,
         }
     }
 
@@ -262,6 +311,8 @@ mod tests {
             members,
             is_restored: false,
             revision: Some(50),
+            restore: None,
+            obstacle: None,
             dials: FounderDials::default(),
         }
     }
@@ -287,10 +338,33 @@ mod tests {
     #[test]
     fn a_single_witness_outweighs_a_quorum() {
         let answers = [(2, cluster(FIVE, &[])), (3, cluster(FIVE, &[])), (4, cluster(FIVE, &[1]))];
-        let wiped = initial_member().judge(answers.clone());
+        let wiped = initial_member().judge(answers);
         assert!(matches!(wiped, Err(BootstrapError::AlreadyBootstrapped(MemberId(1)))));
-        let restored = InitialMember { is_restored: true, ..initial_member() }.judge(answers);
-        assert!(matches!(restored, Err(BootstrapError::RestoredAlone { peer: MemberId(4), .. })));
+    }
+
+    fn restored(id: u64, have_run: &[u64]) -> RemoteCluster {
+        let lineage = Some(Lineage { restore: Some(RestoreId(id)), rollback: None });
+        RemoteCluster { lineage, ..cluster(FIVE, have_run) }
+    }
+
+    #[test]
+    fn only_a_peer_of_the_same_restore_stops_a_restored_member() {
+        let judge = |third| {
+            let own = InitialMember { is_restored: true, ..initial_member() };
+            own.with_restore(Some(RestoreId(7))).judge([(2, restored(7, &[])), (3, third)])
+        };
+        assert!(judge(restored(7, &[])).unwrap() && judge(cluster(FIVE, &[])).unwrap());
+        let newer = RemoteCluster { founding_revision: Some(51), ..cluster(FIVE, &[]) };
+        for other in [cluster(FIVE, FIVE), restored(8, FIVE), restored(8, &[]), newer] {
+            assert!(!judge(other).unwrap());
+        }
+        assert!(matches!(judge(restored(7, &[1])), Err(BootstrapError::RestoredAlone { .. })));
+    }
+
+    #[test]
+    fn an_empty_founder_stops_beside_a_restored_member_that_has_restarted() {
+        let judged = initial_member().judge([(2, restored(7, &[2, 3]))]);
+        assert!(matches!(judged, Err(BootstrapError::NotRestored(MemberId(2)))));
     }
 
     #[test]

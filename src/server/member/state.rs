@@ -10,6 +10,7 @@ use super::{Member, RequestLimits};
 use crate::actors::peer_messages::V2Support;
 use crate::actors::shared::{PublishedState, RevisionPin};
 use crate::core::membership::Version;
+use crate::core::repair::lineage::Claim;
 use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::Timestamp;
 use crate::metrics::Metrics;
@@ -21,6 +22,11 @@ impl Member {
     /// The revision at the start, if this member has started as one of several founders.
     pub fn founding_revision(&self) -> Option<i64> {
         self.shared.founding_revision
+    }
+
+    /// What this member tells its peers about its lineage.
+    pub fn claim(&self) -> Claim {
+        self.shared.claim()
     }
 
     /// This member's ID.

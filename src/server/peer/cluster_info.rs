@@ -9,9 +9,11 @@ use serde::Deserialize;
 
 use crate::config::Url;
 use crate::core::membership::MemberRecord;
+use crate::core::repair::lineage::{Claim, Lineage, RestoreId};
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::with_causes;
 use crate::peer::client::{self, CallError, Dialer};
+use crate::peer::headers;
 use crate::peer::v2_api_support::{self, Count};
 
 /// The header with the cluster ID of the member that answers.
@@ -29,6 +31,14 @@ pub struct RemoteCluster {
     /// The revision with which the member has founded the cluster: 1, or that of a backup. Only a member of Quorate
     /// tells it, until it restarts.
     pub founding_revision: Option<i64>,
+    /// `None` from etcd and from older releases.
+    pub lineage: Option<Lineage>,
+}
+
+impl RemoteCluster {
+    pub fn restore(&self) -> Option<RestoreId> {
+        self.lineage?.restore
+    }
 }
 
 /// Why no member described the cluster.
@@ -115,7 +125,9 @@ fn read_cluster(answer: &Response<Bytes>) -> Result<RemoteCluster, AnswerError> 
     }
     let founding_revision =
         answer.headers().get(FOUNDING_REVISION).and_then(|value| value.to_str().ok()?.parse().ok());
-    Ok(RemoteCluster { id: ClusterId(id), members, founding_revision })
+    let lineage =
+        headers::get::<Claim>(answer.headers(), headers::LINEAGE).map(|claim| claim.lineage);
+    Ok(RemoteCluster { id: ClusterId(id), members, founding_revision, lineage })
 }
 
 /// The versions that a member names.

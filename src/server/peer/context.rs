@@ -21,6 +21,8 @@ use crate::config::{Url, url};
 use crate::core::membership::ETCD_VERSION;
 use crate::core::membership::Membership;
 use crate::core::raft::MSG_PROP;
+use crate::core::repair::lineage::Claim;
+use crate::core::repair::trust::Distrust;
 use crate::core::repair::witness::Report;
 use crate::core::types::{ClusterId, MemberId};
 use crate::logging::rate_limit::Seldom;
@@ -187,17 +189,30 @@ impl PeerContext {
     /// Adds what this member has witnessed of `to`, to a request or response with raft messages for it.
     pub(super) fn add_witnessed(&self, to: MemberId, headers: &mut HeaderMap) {
         if let Some(witness) = &self.witness {
-            witness.add_header(to, headers);
+            witness.add_headers(to, headers);
         }
     }
 
-    /// See [`Witness::admits`].
-    pub(super) fn admits(&self, from: MemberId, report: Option<Report>) -> bool {
-        self.witness.as_ref().is_none_or(|witness| witness.admits(from, report))
+    /// See [`Witness::admit`].
+    pub(super) fn admit(
+        &self,
+        from: MemberId,
+        claim: Claim,
+        report: Option<Report>,
+    ) -> Result<(), Distrust> {
+        self.witness.as_ref().map_or(Ok(()), |witness| witness.admit(from, claim, report))
     }
 
-    /// Stops this member: `by` says that it was removed.
-    pub fn removed(&self, by: MemberId, error: &dyn std::error::Error) {
+    /// See [`Witness::check_restore`].
+    pub(super) fn check_restore(&self, from: MemberId, claim: Claim) -> Result<(), Distrust> {
+        self.witness.as_ref().map_or(Ok(()), |witness| witness.check_restore(from, claim))
+    }
+
+    /// Stops this member, because `by` says that it was removed. Returns false if it does not believe `by`.
+    pub fn removed(&self, by: MemberId, error: &dyn std::error::Error) -> bool {
+        if self.witness.as_ref().is_some_and(|witness| !witness.believes_removal(by)) {
+            return false;
+        }
         tracing::warn!(
             "local-member-id" = %self.local,
             "remote-peer-id" = %by,
@@ -205,6 +220,7 @@ impl PeerContext {
             "this member was removed from the cluster"
         );
         self.exit.removed();
+        true
     }
 
     /// Whether the removal of `id` was applied here.

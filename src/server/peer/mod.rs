@@ -23,6 +23,7 @@ pub mod compare;
 pub mod context;
 mod dial;
 pub mod hashkv;
+mod headers;
 pub mod leader_client;
 pub mod leader_routes;
 pub mod network;
@@ -97,7 +98,8 @@ async fn members(
     let json_type = (header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     let founded =
         member.founding_revision().map(|revision| [(cluster_info::FOUNDING_REVISION, revision)]);
-    of_cluster(&member, ([json_type], founded, json).into_response())
+    let claim = [(headers::LINEAGE, headers::text(&member.claim()))];
+    of_cluster(&member, ([json_type], founded, claim, json).into_response())
 }
 
 /// Whether only the release before the cluster's version may join. A member asks this before it joins. The answer is

@@ -18,12 +18,14 @@ use super::context::{MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
 use super::snapshot::Incoming;
 use super::stream::stream_writer;
-use super::{v2_api_support, witness};
+use super::{headers, v2_api_support, witness};
 use crate::api::http::response::{method_not_allowed, text_error};
 use crate::config::duration::GoDuration;
 use crate::core::membership::ETCD_VERSION;
 use crate::core::membership::Version;
 use crate::core::raft::MSG_SNAP;
+use crate::core::repair::lineage::Claim;
+use crate::core::repair::trust::Distrust;
 use crate::core::types::MemberId;
 use crate::metrics::InFlight;
 
@@ -150,11 +152,22 @@ fn admit_post(
     let for_us = text_of(request.headers(), "X-Raft-To").and_then(member_id) == Some(net.local);
     let witnessed = text_of(request.headers(), witness::HEADER).filter(|_| for_us);
     let witnessed = witnessed.and_then(|text| text.parse().ok());
-    // A removed member gets the refusal that stops it, later.
-    if from.is_some_and(|from| !net.is_removed(from) && !net.admits(from, witnessed)) {
-        return Err(Box::new(refuse(net, StatusCode::SERVICE_UNAVAILABLE, witness::WHY_REFUSED)));
+    let claim = headers::claim(request.headers());
+    let admitted = match from {
+        // A removed member gets the refusal that stops it, later.
+        Some(from) if net.is_removed(from) => check_removed(net, from, claim),
+        Some(from) => net.admit(from, claim, witnessed),
+        None => Ok(()),
+    };
+    if let Err(distrust) = admitted {
+        return Err(Box::new(refuse(net, StatusCode::SERVICE_UNAVAILABLE, &distrust.to_string())));
     }
     Ok(from.map(|from| from.to_string()).unwrap_or_default())
+}
+
+/// Keeps a member of another restore from being told of a removal in this cluster.
+fn check_removed(net: &PeerContext, from: MemberId, claim: Claim) -> Result<(), Distrust> {
+    claim.lineage.restore.map_or(Ok(()), |_| net.check_restore(from, claim))
 }
 
 /// 403 with etcd's text. A sender that reads it concludes that it was removed, and stops. So only removed members get it.
@@ -317,7 +330,7 @@ async fn stream(
         response.headers_mut().insert("X-Server-Version", version);
         response
     };
-    let refuse = |status, text| introduced(refuse(net, status, text));
+    let refuse = |status, text: &str| introduced(refuse(net, status, text));
     if method != Method::GET {
         return introduced(with_cluster(net, method_not_allowed("GET")));
     }
@@ -330,6 +343,10 @@ async fn stream(
     let Some(from) = member_id(&from) else {
         return refuse(StatusCode::NOT_FOUND, "invalid from");
     };
+    let check = if net.is_removed(from) { check_removed } else { PeerContext::check_restore };
+    if let Err(distrust) = check(net, from, headers::claim(&headers)) {
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, &distrust.to_string());
+    }
     if net.is_removed(from) {
         tracing::warn!(
             "local-member-id" = %net.local,

@@ -22,9 +22,11 @@ use super::codec::{CodecError, Decoder, Encoder, StreamKind};
 use super::context::PeerContext;
 use super::peer::{Peer, StreamDown, StreamUp};
 use super::urls::SharedUrls;
-use super::{raft_routes, witness};
+use super::{headers, raft_routes, witness};
 use crate::config::Url;
 use crate::core::raft::MSG_SNAP;
+use crate::core::repair::lineage::Claim;
+use crate::core::repair::trust::Distrust;
 use crate::core::repair::witness::Report;
 use crate::core::types::MemberId;
 use crate::metrics::PeerMetrics;
@@ -174,8 +176,8 @@ pub enum StreamError {
     Removed { url: String },
     #[error("remote server version {0} is incompatible")]
     Version(String),
-    #[error("{}", witness::WHY_REFUSED)]
-    RolledBack,
+    #[error(transparent)]
+    Distrusted(#[from] Distrust),
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
@@ -288,10 +290,8 @@ impl Reader {
                 Err(error) => error,
             };
             self.urls.failed(&url);
-            let removed = matches!(error, StreamError::Removed { .. });
-            if removed {
-                self.net.removed(self.remote, &error);
-            }
+            let removed = matches!(error, StreamError::Removed { .. })
+                && self.net.removed(self.remote, &error);
             self.peer.do_send(StreamDown { kind: self.kind, error });
             if removed {
                 return;
@@ -303,14 +303,14 @@ impl Reader {
         let dialling = async {
             let connected = self.net.dialer.connect(url).await;
             let mut stream = connected.map_err(StreamError::Connect)?;
-            let is_new = self.net.witness.as_ref().and_then(|it| it.new_header_line(self.remote));
+            let own_lines = self.net.witness.as_ref().map(|it| it.dial_lines(self.remote));
             let head = format!(
                 "GET /raft/stream/{}/{} HTTP/1.1\r\nHost: {}\r\n{}{}X-Raft-To: {}\r\n\r\n",
                 self.kind.path(),
                 self.net.local,
                 super::client::host(url),
                 self.net.head_lines(),
-                is_new.unwrap_or_default(),
+                own_lines.unwrap_or_default(),
                 self.remote
             );
             stream.write_all(head.as_bytes()).await?;
@@ -343,9 +343,7 @@ impl Reader {
                 if !head.chunked {
                     return Err(StreamError::NotStream("it is not chunked"));
                 }
-                if !self.net.admits(self.remote, head.witnessed) {
-                    return Err(StreamError::RolledBack);
-                }
+                self.net.admit(self.remote, head.claim, head.witnessed)?;
                 Ok(OpenStream { stream, buffer })
             }
             410 => Err(StreamError::Removed { url: url.to_string() }),
@@ -447,6 +445,7 @@ pub struct Head {
     pub version: Option<String>,
     /// This member's last report, as the other side has kept it.
     pub witnessed: Option<Report>,
+    pub claim: Claim,
 }
 
 impl Head {
@@ -465,6 +464,7 @@ impl Head {
             length: 0,
             version: None,
             witnessed: None,
+            claim: Claim::default(),
         };
         for header in response.headers.iter() {
             let value = String::from_utf8_lossy(header.value);
@@ -476,6 +476,8 @@ impl Head {
                 head.version = Some(value.into_owned());
             } else if header.name.eq_ignore_ascii_case(witness::HEADER) {
                 head.witnessed = value.parse().ok();
+            } else if header.name.eq_ignore_ascii_case(headers::LINEAGE) {
+                head.claim = serde_json::from_str(&value).unwrap_or_default();
             }
         }
         Ok(Some(head))

@@ -9,11 +9,16 @@ use crate::bootstrap::prior_run::find_own;
 use crate::config::{Config, Url};
 use crate::core::membership::MemberRecord;
 use crate::core::repair::Finding;
+use crate::core::repair::lineage::{AcceptedRollback, Claim, Lineage};
+use crate::core::repair::mounts::{Directory, Mounts};
 use crate::core::repair::policy::{self, Health, Need, Obstacle, Offer, Peer};
-use crate::core::repair::witness::{Position, Report};
+use crate::core::repair::trust::{self, Receiver};
+use crate::core::repair::witness::Position;
 use crate::core::types::{ClusterId, MemberId};
 use crate::peer::client::Dialer;
 use crate::peer::cluster_info::{self, peer_urls};
+use crate::storage::initial_log::FOUNDING_TERM;
+use crate::storage::lineage_file::SavedLineage;
 use crate::storage::repair::Survey;
 
 pub(super) struct Cluster<'a> {
@@ -25,24 +30,33 @@ pub(super) struct Cluster<'a> {
     pub(super) is_removed: bool,
     /// The best list so far. A member of `--initial-cluster` has the ID 0.
     members: Vec<MemberRecord>,
-    /// A peer that lists one of these lags, or still runs the cluster from before a `--force-new-cluster`.
-    removed: Vec<MemberId>,
-    /// The cluster from before a restore may have the same IDs, and dial this member.
-    is_restored: bool,
+    /// What the member's own files tell.
+    pub(super) survey: Survey,
+    saved: SavedLineage,
     /// The last answers.
     pub(super) states: BTreeMap<Url, PeerState>,
 }
 
 impl<'a> Cluster<'a> {
-    pub(super) fn new(config: &'a Config, survey: Survey) -> Self {
-        let Survey {
-            cluster_id: id,
-            member_id: own,
-            mut members,
-            removed,
-            is_restored,
-            has_all_members,
-        } = survey;
+    pub(super) fn new(
+        config: &'a Config,
+        finding: &Finding,
+        mut survey: Survey,
+        saved: SavedLineage,
+    ) -> Self {
+        // A member that has always been alone believes in a rollback only in the run in which it
+        // has founded its cluster. So its directory was empty.
+        let is_always_alone =
+            survey.is_sole_voter() && survey.members.len() + survey.removed.len() == 1;
+        if finding.is_rollback()
+            && is_always_alone
+            && !survey.is_restored
+            && saved == SavedLineage::default()
+        {
+            survey = Survey { is_empty: true, has_whole_wal: false, ..survey };
+        }
+        let Survey { cluster_id: id, member_id: own, has_all_members, .. } = survey;
+        let mut members = survey.members.clone();
         // With a part of the list, the member would take itself for alone, or its peers for no majority.
         for (name, urls) in config.cluster.initial.iter().filter(|_| !has_all_members) {
             if find_own(&members, urls).is_none() {
@@ -60,8 +74,8 @@ impl<'a> Cluster<'a> {
             recorded: own,
             is_removed: false,
             members,
-            removed,
-            is_restored,
+            survey,
+            saved,
             states: BTreeMap::new(),
         }
     }
@@ -91,7 +105,10 @@ impl<'a> Cluster<'a> {
         dialer: &Dialer,
         mut dialers: BTreeMap<(u64, u64), MemberRecord>,
     ) {
-        dialers.retain(|(cluster_id, _), _| !self.is_restored && self.may_be(Some(*cluster_id)));
+        // Former members dial too, with the same IDs.
+        dialers.retain(|(cluster_id, _), _| {
+            !self.survey.has_whole_wal && self.may_be(Some(*cluster_id))
+        });
         let urls: BTreeSet<Url> =
             self.peers().chain(dialers.values()).flat_map(peer_urls).collect();
         let states = join_all(urls.iter().map(|url| ask(dialer, url))).await;
@@ -99,8 +116,13 @@ impl<'a> Cluster<'a> {
             .into_iter()
             .zip(states)
             .filter(|(_, state)| self.may_be(state.cluster_id))
+            // Such a peer lags, or still runs the cluster from before a `--force-new-cluster`.
             .filter(|(_, state)| {
-                !state.members.iter().any(|it| self.removed.contains(&MemberId(it.id)))
+                !state.members.iter().any(|it| self.survey.removed.contains(&MemberId(it.id)))
+            })
+            .map(|(url, state)| {
+                let is_foreign = !state.members.is_empty() && !self.heeds(&state);
+                (url, if is_foreign { PeerState::only(Health::Unsupported) } else { state })
             })
             .collect();
 
@@ -109,9 +131,13 @@ impl<'a> Cluster<'a> {
         self.is_removed = self.states.values().any(has_removed);
         let lists =
             self.states.values().filter_map(|state| Some((state, self.own_in(&state.members)?.id)));
+        // A restored cluster that serves is newer than its former members, whose logs may be longer.
         let newest = lists.max_by_key(|(state, _)| match state.health {
-            Health::Sound(offer) => offer.applied,
-            _ => 0,
+            Health::Sound(offer) => {
+                let Lineage { restore, rollback } = state.claim.lineage;
+                (offer.has_leader && restore.is_some(), rollback, offer.applied)
+            }
+            _ => (false, None, 0),
         });
         if let Some((state, own)) = newest {
             self.id = state.cluster_id.map(ClusterId).or(self.id);
@@ -120,26 +146,108 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The finding, if a peer has witnessed more of this member than a WAL that ends at `log_end` has.
+    /// Whether `state` is of a peer that may stop or overwrite this member.
+    fn heeds(&self, state: &PeerState) -> bool {
+        let (ours, theirs) = (self.saved.lineage, state.claim.lineage);
+        if !ours.heeds(theirs) {
+            return false;
+        }
+        if ours.restore.is_some() || !self.survey.has_whole_wal {
+            return true;
+        }
+        // Without an identity, the member goes by whether both agree that it has run.
+        let has_run = self.recorded.is_some_and(|own| trust::has_run(&state.members, own));
+        if self.survey.is_restored && self.survey.last_term.0 == FOUNDING_TERM {
+            return !has_run;
+        }
+        has_run || theirs.restore.is_none()
+    }
+
+    /// The finding, if a peer knows that a WAL which ends at `log_end` is outdated.
     pub(super) fn rollback(&self, log_end: Position) -> Option<Finding> {
         let own = self.own?.0;
+        let receiver = Receiver { lineage: self.saved.lineage, log_end, is_sole_voter: false };
         self.peers().find_map(|peer| {
-            let states = peer_urls(peer).into_iter().filter_map(|url| self.states.get(&url));
-            let (_, report) =
-                states.flat_map(|state| &state.witnessed).find(|(id, _)| *id == own)?;
-            report.parse::<Report>().ok()?.check(MemberId(peer.id), log_end).err()
+            let mut states = peer_urls(peer).into_iter().filter_map(|url| self.states.get(&url));
+            states.find_map(|state| {
+                if receiver.lineage.restore.is_none() && state.restored.contains(&MemberId(own)) {
+                    return Some(Finding::rollback(
+                        "it lacks the identity of a restore that this member has had",
+                    ));
+                }
+                let report = state.witnessed.iter().find(|(id, _)| *id == own);
+                let report = report.and_then(|(_, report)| report.parse().ok());
+                receiver.rollback(MemberId(peer.id), state.claim, report)
+            })
         })
     }
 
-    /// The peers that can give a copy, the best first.
-    pub(super) fn donors(&self, need: Need) -> Result<Vec<(Url, Offer)>, Obstacle> {
+    /// The directory that, as a peer remembers, had a mount which it lacks `now`.
+    pub(super) fn missing_mount(&self, now: Mounts) -> Option<Directory> {
+        let known = self.states.values().flat_map(|state| &state.mounts);
+        known.filter(|(id, _)| Some(*id) == self.own).find_map(|(_, before)| now.missing(*before))
+    }
+
+    /// The ID at this member's URLs, if all peers that list one agree that it has never run.
+    pub(super) fn new_id(&self) -> Option<MemberId> {
+        let urls = &self.config.cluster.advertise_peer_urls;
+        let listed: Vec<_> =
+            self.states.values().filter_map(|state| find_own(&state.members, urls)).collect();
+        let id = listed.first()?.id;
+        listed.iter().all(|it| it.id == id && it.client_urls.is_empty()).then_some(MemberId(id))
+    }
+
+    /// The member whose copy the operator has named.
+    pub(super) fn awaits(&self) -> Option<MemberId> {
+        self.saved.awaits
+    }
+
+    /// The accepted copy that takes the place of a barrier for `finding`.
+    ///
+    /// A barrier makes up for lost votes and acknowledgements. Those from before the accepted copy
+    /// are given up. So it can be left out if nothing shows that the cluster has gone on since.
+    fn accepted_copy(&self, finding: &Finding) -> Option<AcceptedRollback> {
+        let is_named = |it: &AcceptedRollback| {
+            self.awaits().map_or(finding.is_rollback(), |id| id == it.source)
+        };
+        let pending = self.states.values().filter_map(|state| state.claim.pending_rollback());
+        let accepted = pending.filter(is_named).max()?;
+        let has_gone_on =
+            |state: &PeerState| state.has_leader() || state.claim.term > accepted.term;
+        // The operator may have named this copy first, and then another.
+        let abandoned = self.awaits().and(self.saved.lineage.rollback).map(|own| own.term);
+        let last_term = self.survey.last_term;
+        ((last_term <= accepted.term || Some(last_term) == abandoned)
+            && !self.states.values().any(has_gone_on))
+        .then_some(accepted)
+    }
+
+    /// The copy to ask for in order to meet `need`, and the peers that can give it, the best first.
+    pub(super) fn donors(
+        &self,
+        finding: &Finding,
+        need: Need,
+    ) -> Result<(Need, Vec<(Url, Offer)>), Obstacle> {
+        let accepted = self.accepted_copy(finding).filter(|_| need == Need::Barrier);
+        let need = accepted.map_or(need, |accepted| Need::Accepted(accepted.term));
+        let has_copy = |Claim { lineage, term }| match need {
+            // Such a copy would join two logs that differ.
+            Need::AtLeast(_) => {
+                let is_behind = |ours: AcceptedRollback| term < ours.term;
+                let is_ahead = |theirs: AcceptedRollback| self.survey.last_term < theirs.term;
+                !self.saved.lineage.rollback.is_some_and(is_behind)
+                    && !lineage.rollback.is_some_and(is_ahead)
+            }
+            Need::Barrier => true,
+            Need::Accepted(end) => lineage.rollback == accepted && term == end,
+        };
         let answer = |member: &MemberRecord| {
             let answers =
                 peer_urls(member).into_iter().filter_map(|url| self.states.get_key_value(&url));
             let mut answers = answers.filter(|(_, state)| match state.health {
                 Health::Unknown => false,
                 // A peer that lags may not know this member yet.
-                Health::Sound(_) => self.own_in(&state.members).is_some(),
+                Health::Sound(_) => self.own_in(&state.members).is_some() && has_copy(state.claim),
                 _ => true,
             });
             let (url, health) = answers.next().map(|(url, state)| (url, state.health)).unzip();
@@ -147,10 +255,19 @@ impl<'a> Cluster<'a> {
         };
         let (urls, peers): (Vec<_>, Vec<_>) = self.peers().map(answer).unzip();
         let is_voter = self.own_in(&self.members).is_none_or(|own| !own.is_learner);
-        let donors = policy::donors(need, is_voter, &peers)?.into_iter();
-        Ok(donors
-            .map(|(at, offer)| (urls[at].expect("a donor has answered").clone(), offer))
-            .collect())
+        let donors = policy::donors(need, is_voter, &peers).map_err(|obstacle| {
+            // The member with the accepted copy may start last.
+            let may_come = (finding.is_rollback() || self.awaits().is_some())
+                && peers.iter().any(|peer| peer.health == Health::Unknown);
+            if obstacle == Obstacle::NoMajority && may_come {
+                Obstacle::Unreachable
+            } else {
+                obstacle
+            }
+        })?;
+        let with_url =
+            |(at, offer): (usize, Offer)| (urls[at].expect("a donor has answered").clone(), offer);
+        Ok((need, donors.into_iter().map(with_url).collect()))
     }
 }
 

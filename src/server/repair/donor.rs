@@ -96,14 +96,17 @@ pub fn router(donor: Donor) -> Router {
 
 async fn state(State(service): State<Arc<Service>>) -> PeerState {
     let members = service.donor.member.now().members.clone();
-    let reports = service.donor.shared.witnessed.lock().reports.clone();
+    let ledger = service.donor.shared.witnessed.lock().clone();
     PeerState {
         health: service.donor.health(),
         cluster_id: Some(service.donor.shared.cluster_id.0),
         members: members.members().cloned().collect(),
         removed: members.removed().map(|id| id.0).collect(),
         sending_to: service.sending_to.lock().iter().copied().collect(),
-        witnessed: reports.iter().map(|(id, report)| (id.0, report.to_string())).collect(),
+        mounts: ledger.mounts.into_iter().collect(),
+        claim: service.donor.shared.claim(),
+        restored: service.donor.shared.same_restore.lock().keys().copied().collect(),
+        witnessed: ledger.reports.iter().map(|(id, report)| (id.0, report.to_string())).collect(),
     }
 }
 

@@ -12,6 +12,7 @@ use super::port::Delivery;
 use super::wire::{self, CHUNK_BYTES, CopyRequest, PeerState, STALLED, hex_header};
 use super::{Repair, on_disk};
 use crate::config::Url;
+use crate::core::repair::lineage::Lineage;
 use crate::core::repair::policy::{Health, Need};
 use crate::core::types::{ClusterId, MemberId, Term};
 use crate::peer::client::{self, CallError};
@@ -46,6 +47,7 @@ impl Repair {
         request: CopyRequest,
         need: Need,
         live_bytes: u64,
+        lineage: Lineage,
     ) -> Result<ReceivedCopy, FetchError> {
         let (deliver, delivery) = oneshot::channel();
         self.port.lock().awaited = Some((request.token, deliver));
@@ -77,7 +79,7 @@ impl Repair {
         let patience = Duration::from_secs(60 + (live_bytes >> 20));
         tokio::select! {
             biased;
-            Ok(delivery) = delivery => self.receive(delivery, request, need).await,
+            Ok(delivery) = delivery => self.receive(delivery, request, need, lineage).await,
             _ = tokio::time::timeout(patience, abandoned) => Err(FetchError::Abandoned),
         }
     }
@@ -87,6 +89,7 @@ impl Repair {
         delivery: Delivery,
         request: CopyRequest,
         need: Need,
+        lineage: Lineage,
     ) -> Result<ReceivedCopy, FetchError> {
         let checksum = hex_header(delivery.request.headers(), wire::CHECKSUM);
         let mut incoming = Incoming::new(delivery.request.into_body(), STALLED);
@@ -115,6 +118,7 @@ impl Repair {
         delivery.arrived.send(()).ok();
         on_disk(move || file.finish()).await?;
         Ok(ReceivedCopy {
+            lineage,
             cluster_id: ClusterId(request.cluster_id),
             member_id: MemberId(request.member_id),
             term: Term(message.term),
@@ -136,6 +140,7 @@ fn check(message: &raftpb::Message, own: u64, need: Need) -> Result<u64, &'stati
         Need::AtLeast(index) if metadata.index < index => {
             Err("is older than this member's snapshot")
         }
+        Need::Accepted(term) if metadata.term != term.0 => Err("is not the one that was accepted"),
         _ => Ok(metadata.index),
     }
 }

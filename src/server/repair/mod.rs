@@ -10,8 +10,10 @@
 //! A barrier entry makes up for a lost WAL. The alternative, to learn the term of every voter,
 //! would need all of them up, and an election.
 
+pub mod accept;
 mod cluster;
 pub mod donor;
+mod empty;
 mod fetch;
 mod port;
 mod refusal;
@@ -33,18 +35,18 @@ use self::refusal::Remedies;
 pub use self::refusal::{Refusal, RepairError};
 use self::wire::CopyRequest;
 use crate::actors::spawn::blocking;
+use crate::assembly::check_ledger;
 use crate::config::{Config, Url};
 use crate::core::repair::policy::{Health, Need, Offer, repair_bytes};
 use crate::core::repair::witness::Position;
 use crate::core::repair::{DamageKind, Finding};
-use crate::core::types::{Index, Term};
 use crate::core::v2::Timestamp;
 use crate::engines::Home;
 use crate::logging::rate_limit::Seldom;
 use crate::logging::with_causes;
 use crate::metrics::Metrics;
 use crate::peer::client::Dialer;
-use crate::storage::disk::SharedDisk;
+use crate::storage::disk::{Disk, SharedDisk};
 use crate::storage::repair::{DamagedDir, ReceivedCopy, ReplaceError, history};
 use crate::storage::snap_dir::SnapDir;
 use crate::storage::wal::{WalError, WalOptions};
@@ -73,6 +75,21 @@ pub struct Dependencies {
     pub free_bytes: fn(&Path) -> Option<u64>,
 }
 
+/// How a member has become able to start.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Repaired,
+    /// Its mark was about files that are gone, or about its predecessor.
+    MarkLifted,
+}
+
+/// What follows from the answers of the peers.
+enum Next {
+    Fetch(Need, Vec<(Url, Offer)>),
+    RolledBack(Finding),
+    Start,
+}
+
 /// The repair of a member whose directory is locked, and whose engine and WAL are closed.
 pub struct Repair {
     deps: Dependencies,
@@ -85,13 +102,12 @@ pub struct Repair {
 impl Repair {
     pub fn new(deps: Dependencies, finding: Finding) -> Arc<Self> {
         let member = &deps.config.member;
-        let dir = DamagedDir {
-            disk: deps.disk.clone(),
-            data_dir: member.data_dir.clone(),
-            wal_dir: member.wal_dir(),
-            snapshots: SnapDir::at(deps.disk.clone(), &member.snap_dir()),
-            home: deps.home.clone(),
-        };
+        let dir = DamagedDir::new(
+            deps.disk.clone(),
+            &member.data_dir,
+            &member.wal_dir(),
+            deps.home.clone(),
+        );
         let port =
             Port { health: Health::Damaged(finding.kind), awaited: None, dialers: BTreeMap::new() };
         Arc::new(Repair {
@@ -112,17 +128,25 @@ impl Repair {
     ///
     /// # Errors
     /// [`RepairError`], which tells the operator what to do.
-    pub async fn run(&self) -> Result<(), RepairError> {
+    pub async fn run(&self) -> Result<Outcome, RepairError> {
         let mut finding = self.finding.clone();
         report(&finding);
         Metrics::global().repairing.set(1.0);
         let survey = self.with_dir(DamagedDir::survey).await;
-        let mut cluster = Cluster::new(&self.deps.config, survey);
-        let outcome = self.repair(&mut finding, &mut cluster).await;
+        let saved = self.with_dir(|dir| dir.lineage_file().read()).await;
+        let mut cluster =
+            Cluster::new(&self.deps.config, &finding, survey, saved.clone().unwrap_or_default());
+        let outcome = match saved {
+            Ok(_) => self.repair(&mut finding, &mut cluster).await,
+            Err(error) => Err(Refusal::Disk(error.into())),
+        };
         Metrics::global().repairing.set(0.0);
-        report_history(&self.deps.disk, &self.dir.data_dir);
+        report_history(&*self.deps.disk, &self.dir.data_dir);
 
-        let Err(refusal) = outcome else { return Ok(()) };
+        let refusal = match outcome {
+            Ok(outcome) => return Ok(outcome),
+            Err(refusal) => refusal,
+        };
         if !matches!(refusal, Refusal::Disk(_)) {
             // If this fails, the mark stays.
             self.with_dir(DamagedDir::recheck_engine).await.ok();
@@ -135,23 +159,34 @@ impl Repair {
         &self,
         finding: &mut Finding,
         cluster: &mut Cluster<'_>,
-    ) -> Result<(), Refusal> {
-        if !self.deps.config.auto_repair() {
+    ) -> Result<Outcome, Refusal> {
+        if self.lift_outdated_mark(finding, cluster).await? {
+            return Ok(Outcome::MarkLifted);
+        }
+        let config = &self.deps.config;
+        let is_allowed =
+            config.auto_repair() && (config.extra().auto_repair_empty || !cluster.survey.is_empty);
+        // An operator has asked for an awaited copy.
+        if !is_allowed && cluster.awaits().is_none() {
             if cluster.own.is_none() {
                 // Only for the ID in the remedy.
                 cluster.poll(&self.deps.dialer, BTreeMap::new()).await;
             }
-            return Err(Refusal::Disabled);
+            return Err(if config.auto_repair() { Refusal::Empty } else { Refusal::Disabled });
         }
         // The operator wants this member's data, and a repair would replace it.
         if self.deps.config.cluster.force_new {
             return Err(Refusal::Forced);
         }
-        if history(&*self.dir.disk, &self.dir.data_dir).is_exhausted(self.now_s()) {
+        if cluster.awaits().is_none()
+            && history(&*self.dir.disk, &self.dir.data_dir).is_exhausted(self.now_s())
+        {
             return Err(Refusal::TooOften);
         }
         let (need, log_end) = self.need(finding).await.map_err(ReplaceError::from)?;
-        let copy = self.obtain_copy(finding, need, log_end, cluster).await?;
+        let Some(copy) = self.obtain_copy(finding, need, log_end, cluster).await? else {
+            return Ok(Outcome::MarkLifted);
+        };
 
         let index = copy.snapshot.metadata.as_ref().map(|metadata| metadata.index);
         let (found, wal, now_s) = (finding.clone(), self.deps.wal, self.now_s());
@@ -163,18 +198,17 @@ impl Repair {
             took = ?self.started.elapsed(),
             "repaired this member from a peer"
         );
-        Ok(())
+        Ok(Outcome::Repaired)
     }
 
     /// Reads the WAL, which a finding about the engine says nothing of. Also answers its end, if it is sound.
     async fn need(&self, finding: &mut Finding) -> Result<(Need, Option<Position>), WalError> {
         if finding.kind != DamageKind::Wal {
             *finding = match self.with_dir(DamagedDir::read_wal).await {
-                Ok(log) => {
-                    let term = Term(log.entries.last().map_or(log.start.term(), |last| last.term));
-                    let end = Position { term, index: Index(log.last_index) };
-                    return Ok((Need::AtLeast(log.start.index()), Some(end)));
-                }
+                Ok(log) => match check_ledger(&self.deps.config, &self.dir.disk, log.end()) {
+                    Ok(()) => return Ok((Need::AtLeast(log.start.index()), Some(log.end()))),
+                    Err(rollback) => rollback,
+                },
                 Err(error @ WalError::Missing { .. }) => Finding::new(DamageKind::Wal, error),
                 Err(error) => error.finding().ok_or(error)?,
             };
@@ -183,36 +217,41 @@ impl Repair {
         Ok((Need::Barrier, None))
     }
 
-    /// Tries the possible donors in turn, until a copy is on disk.
+    /// Tries the possible donors in turn, until a copy is on disk. `None` if the member needs none after all.
     async fn obtain_copy(
         &self,
         finding: &mut Finding,
         mut need: Need,
         mut log_end: Option<Position>,
         cluster: &mut Cluster<'_>,
-    ) -> Result<ReceivedCopy, Refusal> {
+    ) -> Result<Option<ReceivedCopy>, Refusal> {
         let (mut attempt, mut backoff) = (0, POLL);
         loop {
             self.port.lock().health = Health::Damaged(finding.kind);
-            let donors = self.wait_for_donors(finding, need, cluster).await?;
-            // A copy without a barrier would lengthen the WAL, and so hide its rollback.
-            if let Some(rollback) = log_end.and_then(|end| cluster.rollback(end)) {
-                report(&rollback);
-                (*finding, need, log_end) = (rollback.clone(), Need::Barrier, None);
-                let recorded = self.with_dir(move |dir| dir.marks().record(&rollback)).await;
-                recorded.map_err(ReplaceError::from)?;
-                continue;
-            }
+            let (wanted, donors) =
+                match self.wait_for_donors(finding, need, log_end, cluster).await? {
+                    Next::Fetch(wanted, donors) => (wanted, donors),
+                    Next::Start => return Ok(None),
+                    Next::RolledBack(rollback) => {
+                        report(&rollback);
+                        (*finding, need, log_end) = (rollback.clone(), Need::Barrier, None);
+                        let recorded =
+                            self.with_dir(move |dir| dir.marks().record(&rollback)).await;
+                        recorded.map_err(ReplaceError::from)?;
+                        continue;
+                    }
+                };
             let (url, offer) = &donors[attempt % donors.len()];
             self.check_space(need, offer.live_bytes).await?;
             let request = CopyRequest {
                 cluster_id: cluster.id.unwrap_or_default().0,
                 member_id: cluster.own.unwrap_or_default().0,
                 token: self.deps.token.wrapping_add(attempt as u64),
-                barrier: need == Need::Barrier,
+                barrier: wanted == Need::Barrier,
             };
-            match self.fetch(url, request, need, offer.live_bytes).await {
-                Ok(copy) => return Ok(copy),
+            let lineage = cluster.states[url].claim.lineage;
+            match self.fetch(url, request, wanted, offer.live_bytes, lineage).await {
+                Ok(copy) => return Ok(Some(copy)),
                 Err(FetchError::Disk(error)) => return Err(Refusal::Disk(error.into())),
                 Err(error) => {
                     tracing::warn!(%url, error = with_causes(&error), "failed to fetch a copy from a peer")
@@ -227,8 +266,9 @@ impl Repair {
         &self,
         finding: &Finding,
         need: Need,
+        log_end: Option<Position>,
         cluster: &mut Cluster<'_>,
-    ) -> Result<Vec<(Url, Offer)>, Refusal> {
+    ) -> Result<Next, Refusal> {
         let log = Seldom::every(LOG_EVERY);
         let mut final_since = None;
         loop {
@@ -237,12 +277,19 @@ impl Repair {
             if cluster.is_removed {
                 return Err(Refusal::Removed);
             }
-            if cluster.states.values().any(|state| matches!(state.health, Health::Sound(_))) {
-                let finding = finding.clone();
-                self.with_dir(move |dir| dir.mark_if_wiped(&finding)).await?;
+            if self.lift_mark_of_predecessor(finding, cluster).await? {
+                return Ok(Next::Start);
             }
-            match cluster.donors(need) {
-                Ok(donors) => return Ok(donors),
+            self.mark_if_empty(finding, cluster).await?;
+            // A copy without a barrier would lengthen the WAL, and so hide its rollback.
+            if let Some(rollback) = log_end.and_then(|end| cluster.rollback(end)) {
+                return Ok(Next::RolledBack(rollback));
+            }
+            if let Some(dir) = self.unmounted_dir(cluster).await {
+                match self.wait_for_mount(&dir).await {}
+            }
+            match cluster.donors(finding, need) {
+                Ok((wanted, donors)) => return Ok(Next::Fetch(wanted, donors)),
                 Err(obstacle) if obstacle.is_final() => {
                     if final_since.get_or_insert_with(Instant::now).elapsed() >= GRACE {
                         return Err(obstacle.into());
@@ -303,8 +350,8 @@ fn report(finding: &Finding) {
 }
 
 /// Shows the past repairs of `data_dir` in the metrics. They are read from disk, because a repair begins a new process.
-pub fn report_history(disk: &SharedDisk, data_dir: &Path) {
-    let (metrics, repairs) = (Metrics::global(), history(&**disk, data_dir).0);
+pub fn report_history(disk: &dyn Disk, data_dir: &Path) {
+    let (metrics, repairs) = (Metrics::global(), history(disk, data_dir).0);
     for kind in DamageKind::ALL {
         let count = repairs.iter().filter(|(_, repaired)| *repaired == kind).count();
         metrics.repairs.with(&[kind.name()]).absolute(count as u64);

@@ -8,12 +8,14 @@ use crate::core::repair::policy::Obstacle;
 use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::MemberId;
 use crate::storage::repair::{DamagedDir, ReplaceError, history_path};
-use crate::storage::wal::SYNC_MARK;
+use crate::storage::wal::{SYNC_MARK, is_live_copy};
 
 #[derive(thiserror::Error, Debug)]
 pub enum Refusal {
     #[error("--auto-repair is false")]
     Disabled,
+    #[error("its directory is empty, and --auto-repair-empty is false")]
+    Empty,
     #[error("--force-new-cluster asks to keep its data")]
     Forced,
     #[error("it was repaired {REPAIRS_MAX} times within {} minutes, so its disk is probably failing", WINDOW_S / 60)]
@@ -62,6 +64,9 @@ impl Remedies<'_> {
             Refusal::Disabled => format!(
                 "Start it with --auto-repair=true, or {replace}. If it is the only member, {restore}"
             ),
+            Refusal::Empty => format!(
+                "Check that its volume is mounted. If its data is lost, start it once with --auto-repair-empty=true, or {replace}"
+            ),
             Refusal::Forced => format!(
                 "Force a sound member instead, or start this one without that flag, or {restore}"
             ),
@@ -100,6 +105,7 @@ impl Remedies<'_> {
             }
         };
         let mark = self.dir.marks().path(finding.kind);
+        let remedy = self.for_copies(finding) + &remedy;
         if finding.kind != DamageKind::Engine && self.dir.disk.exists(&mark).unwrap_or(false) {
             format!(
                 "{remedy}. If its files are the best that are left, stop all other members, run `rm {}`, and \
@@ -115,6 +121,33 @@ impl Remedies<'_> {
         } else {
             remedy
         }
+    }
+
+    /// What comes first if the files are sound, but older than the peers expect.
+    fn for_copies(&self, finding: &Finding) -> String {
+        let is_copy = || {
+            finding.cause.contains(SYNC_MARK) && is_live_copy(&*self.dir.disk, &self.dir.wal_dir)
+        };
+        if !finding.is_rollback() && !is_copy() {
+            return String::new();
+        }
+        let is_restored =
+            self.dir.lineage_file().read().is_ok_and(|saved| saved.lineage.restore.is_some());
+        let restored = is_restored.then(|| {
+            format!(
+                "If a peer is left from an earlier restore of the same backup, stop that peer, run `rm {}`, and start \
+                 this member again. ",
+                path(&self.dir.marks().path(finding.kind))
+            )
+        });
+        let wal = self.own_wal_dir().map(|dir| format!(" --wal-dir {}", path(dir)));
+        format!(
+            "{}If all members were put back to copies, such as VM snapshots, stop them all, and run \
+             `quorate utl accept-rollback {}{}` here, and likewise on the others. Otherwise: ",
+            restored.unwrap_or_default(),
+            path(&self.dir.data_dir),
+            wal.unwrap_or_default()
+        )
     }
 
     fn replace(&self) -> String {
@@ -148,7 +181,7 @@ impl Remedies<'_> {
             .map(|_| format!(" --engine {}", self.config.storage.engine.name()));
         format!(
             "restore a backup: {}, and run `quorate utl snapshot restore BACKUP --data-dir {}{}{} --name {} \
-             --initial-cluster {} --initial-advertise-peer-urls {}`",
+             --initial-cluster {} --initial-advertise-peer-urls {} --initial-cluster-token restored-$(date +%s)`",
             self.clear(),
             path(&self.dir.data_dir),
             wal.unwrap_or_default(),

@@ -10,7 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::Url;
 use crate::core::membership::MemberRecord;
+use crate::core::repair::lineage::Claim;
+use crate::core::repair::mounts::Mounts;
 use crate::core::repair::policy::Health;
+use crate::core::types::MemberId;
 use crate::logging::with_causes;
 use crate::peer::client::{self, Dialer};
 
@@ -40,6 +43,14 @@ pub struct PeerState {
     /// The reports that it has witnessed, with the IDs of their members.
     #[serde(default)]
     pub witnessed: Vec<(u64, String)>,
+    /// The mounts that these members had.
+    #[serde(default)]
+    pub mounts: Vec<(MemberId, Mounts)>,
+    #[serde(default)]
+    pub claim: Claim,
+    /// The members that have named its restore.
+    #[serde(default)]
+    pub restored: Vec<MemberId>,
 }
 
 impl PeerState {
@@ -51,7 +62,14 @@ impl PeerState {
             removed: Vec::new(),
             sending_to: Vec::new(),
             witnessed: Vec::new(),
+            mounts: Vec::new(),
+            claim: Claim::default(),
+            restored: Vec::new(),
         }
+    }
+
+    pub fn has_leader(&self) -> bool {
+        matches!(self.health, Health::Sound(offer) if offer.has_leader)
     }
 
     /// Asks the member at `url`.

@@ -1,10 +1,37 @@
-//! What the WAL needs to know about its file system.
+//! What a member needs to know about its file systems.
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
+use quorate_core::repair::mounts::{Mount, Mounts};
+
+use super::{Disk, Location};
+
+/// The mounts of a member's directories, which need not exist yet.
+pub fn mounts(disk: &dyn Disk, data_dir: &Path, wal_dir: &Path) -> io::Result<Mounts> {
+    let root = disk.locate(Path::new("/"))?.unwrap_or_default();
+    let mount = |dir: &Path| {
+        nearest(disk, dir).map(|found| match found {
+            Some((_, at)) if at.device != root.device => Mount::Volume,
+            Some((_, at)) if at.mount != root.mount => Mount::Bind,
+            _ => Mount::Root,
+        })
+    };
+    Ok(Mounts { data: mount(&data_dir.join("member"))?, wal: mount(wal_dir)? })
+}
+
+/// `dir`, or the nearest directory above it that exists.
+pub(super) fn nearest(disk: &dyn Disk, dir: &Path) -> io::Result<Option<(PathBuf, Location)>> {
+    for path in Path::new(".").join(dir).ancestors() {
+        if let Some(location) = disk.locate(path)? {
+            return Ok(Some((path.to_owned(), location)));
+        }
+    }
+    Ok(None)
+}
 
 /// Whether syncs in `dir` are much cheaper in blocks that were filled with zeros before. `dir` need not exist yet.
 ///

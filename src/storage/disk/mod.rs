@@ -13,11 +13,13 @@ mod direct_io;
 mod file_system;
 mod mem;
 mod os;
+mod pinned;
 
 pub use direct_io::BLOCK;
-pub use file_system::gains_from_zeros;
+pub use file_system::{gains_from_zeros, mounts};
 pub use mem::{Fault, MemDisk};
 pub use os::{OsDisk, data_from};
+pub use pinned::{DirectoryMoved, PinnedDisk};
 
 /// How [`Disk::open`] treats an existing file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +32,15 @@ pub enum OpenMode {
     WriteOrCreate,
     /// As [`OpenMode::WriteOrCreate`], and the file is emptied.
     Truncate,
+}
+
+/// Where a path leads.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Location {
+    pub device: u64,
+    pub inode: u64,
+    /// The ID of the mount, or 0 if the kernel does not tell it.
+    pub mount: u64,
 }
 
 /// A file system.
@@ -57,6 +68,11 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// Errors of the system.
     fn exists(&self, path: &Path) -> io::Result<bool>;
+
+    /// Where `path` leads now, or `None` if nothing is there. The default suits a disk without mounts.
+    fn locate(&self, path: &Path) -> io::Result<Option<Location>> {
+        Ok(self.exists(path)?.then(Location::default))
+    }
 
     /// Gives a file or directory another name, replacing a file or empty directory of that name.
     ///
@@ -90,6 +106,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// # Errors
     /// The system's.
     fn size(&self) -> io::Result<u64>;
+
+    /// A number that tells this file from its copies, if the file system has one.
+    fn fingerprint(&self) -> Option<u64> {
+        None
+    }
 
     /// A place from which the file has only zeros, as far as that is known without a read.
     ///

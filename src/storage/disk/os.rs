@@ -2,9 +2,10 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::UNIX_EPOCH;
 
 use engine_shared::{deferred_delete, write_back};
 use nix::errno::Errno;
@@ -12,9 +13,10 @@ use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
 use nix::unistd::{Whence, lseek};
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::direct_io::DirectIo;
-use super::{Disk, DiskFile, LockKind, OpenMode, append_cached};
+use super::{Disk, DiskFile, Location, LockKind, OpenMode, append_cached};
 
 /// The file system of this machine.
 #[derive(Clone, Copy, Default, Debug)]
@@ -90,6 +92,16 @@ impl Disk for OsDisk {
         fs::exists(path)
     }
 
+    fn locate(&self, path: &Path) -> io::Result<Option<Location>> {
+        let found = match fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            found => found?,
+        };
+        let mount =
+            statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).map_or(0, |it| it.stx_mnt_id);
+        Ok(Some(Location { device: found.dev(), inode: found.ino(), mount }))
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
     }
@@ -133,6 +145,13 @@ pub fn data_from(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64
 impl DiskFile for OsFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn fingerprint(&self) -> Option<u64> {
+        let found = self.file.metadata().ok()?;
+        // A copy that is unpacked in the place of its original often gets the same inode.
+        let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Some(found.ino().rotate_left(32) ^ created.unwrap_or_default().as_nanos() as u64)
     }
 
     fn data_end(&self) -> io::Result<u64> {

@@ -13,5 +13,5 @@ pub mod convert;
 pub mod directory;
 pub mod error;
 pub mod job;
-mod owner;
+pub mod owner;
 pub mod restore;

@@ -39,22 +39,33 @@ impl Marks {
     /// # Errors
     /// The disk's.
     pub fn read(&self) -> Result<Option<Finding>, FileError> {
-        for kind in DamageKind::ALL.into_iter().rev() {
+        Ok(self.read_all()?.pop())
+    }
+
+    /// All findings that are marked, the worst last.
+    pub fn read_all(&self) -> Result<Vec<Finding>, FileError> {
+        let mut findings = Vec::new();
+        for kind in DamageKind::ALL {
             let path = self.path(kind);
             if exists(&*self.disk, &path)? {
                 let text = read_file(&*self.disk, &path).unwrap_or_default();
-                return Ok(Some(match String::from_utf8_lossy(&text).trim() {
+                findings.push(match String::from_utf8_lossy(&text).trim() {
                     "" => Finding::new(kind, format_args!("{} exists", path.display())),
                     cause => Finding::new(kind, cause),
-                }));
+                });
             }
         }
-        Ok(None)
+        Ok(findings)
+    }
+
+    /// Removes the mark of `kind` alone.
+    pub fn remove(&self, kind: DamageKind) -> Result<(), FileError> {
+        remove(&*self.disk, &self.path(kind))
     }
 
     /// Removes the marks that a repair of `kind` settles.
     pub(super) fn clear(&self, kind: DamageKind) -> Result<(), FileError> {
         let mut settled = DamageKind::ALL.into_iter().filter(|it| *it <= kind);
-        settled.try_for_each(|kind| remove(&*self.disk, &self.path(kind)))
+        settled.try_for_each(|kind| self.remove(kind))
     }
 }

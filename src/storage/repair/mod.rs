@@ -16,10 +16,12 @@ use quorate_core::repair::{DamageKind, Finding};
 pub use self::marks::Marks;
 pub use self::replace::{DAMAGED, ReceivedCopy, ReplaceError};
 pub use self::survey::Survey;
-use crate::disk::{Disk, OpenMode, SharedDisk, read_file};
+use crate::disk::{Disk, SharedDisk, read_file};
+use crate::lineage_file::LineageFile;
 use crate::snap_dir::SnapDir;
 use crate::wal::WalError;
-use crate::{FileError, sync_parent};
+use crate::witness_file::WitnessFile;
+use crate::{FileError, exists, remove, sync_parent, write_durably};
 
 /// The files of a member whose engine and WAL are closed. The caller holds the lock of the directory.
 #[derive(Clone, Debug)]
@@ -30,6 +32,27 @@ pub struct DamagedDir {
     pub snapshots: SnapDir,
     /// `None` for an engine without files.
     pub home: Option<Home>,
+}
+
+impl DamagedDir {
+    pub fn new(disk: SharedDisk, data_dir: &Path, wal_dir: &Path, home: Option<Home>) -> Self {
+        let snapshots = SnapDir::at(disk.clone(), &data_dir.join("member").join("snap"));
+        DamagedDir {
+            disk,
+            data_dir: data_dir.to_owned(),
+            wal_dir: wal_dir.to_owned(),
+            snapshots,
+            home,
+        }
+    }
+
+    pub fn lineage_file(&self) -> LineageFile {
+        LineageFile::new(self.disk.clone(), &self.data_dir)
+    }
+
+    pub fn witness_file(&self) -> WitnessFile {
+        WitnessFile::new(self.disk.clone(), &self.data_dir)
+    }
 }
 
 /// Whether the device or the file system could not give the stored bytes back. ext4 and XFS report failed checksums of
@@ -62,29 +85,4 @@ pub fn history_path(data_dir: &Path) -> PathBuf {
 pub fn history(disk: &dyn Disk, data_dir: &Path) -> History {
     let bytes = read_file(disk, &history_path(data_dir)).unwrap_or_default();
     History::parse(&String::from_utf8_lossy(&bytes))
-}
-
-fn write_durably(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), FileError> {
-    let file = disk.open(path, OpenMode::Truncate).map_err(FileError::at("create", path))?;
-    // The name first, because an empty mark counts too, and fits on a full disk.
-    sync_parent(disk, path)?;
-    file.write_at(text.as_bytes(), 0).map_err(FileError::at("write", path))?;
-    file.sync_all().map_err(FileError::at("sync", path))
-}
-
-fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, FileError> {
-    disk.exists(path).map_err(FileError::at("examine", path))
-}
-
-/// Removes a file or a directory durably, if it exists.
-fn remove(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
-    if !exists(disk, path)? {
-        return Ok(());
-    }
-    match disk.remove_file(path) {
-        Err(error) if error.kind() == io::ErrorKind::IsADirectory => disk.remove_dir_all(path),
-        removed => removed,
-    }
-    .map_err(FileError::at("remove", path))?;
-    sync_parent(disk, path)
 }

@@ -5,8 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use engine_shared::replace::{beside, follow_links};
+use quorate_core::repair::lineage::Lineage;
+use quorate_core::repair::witness::Position;
 use quorate_core::repair::{DamageKind, Finding};
-use quorate_core::types::{ClusterId, MemberId, Term};
+use quorate_core::snap::SnapName;
+use quorate_core::types::{ClusterId, Index, MemberId, Term};
 use quorate_proto::{raftpb, walpb};
 
 use super::{DamagedDir, Marks, exists, history, history_path, remove, sync_parent, write_durably};
@@ -29,6 +32,8 @@ pub struct ReceivedCopy {
     /// The donor's term after it had taken the snapshot.
     pub term: Term,
     pub snapshot: raftpb::Snapshot,
+    /// The donor's.
+    pub lineage: Lineage,
 }
 
 /// Why a copy did not take the place of the damaged files. The next start tries again.
@@ -47,8 +52,8 @@ impl DamagedDir {
         Marks::new(self.disk.clone(), &self.data_dir)
     }
 
-    /// Puts `copy` in the place of what `finding` is about. For a WAL, the copy must hold a barrier. Otherwise it must
-    /// not be older than the WAL's newest snapshot.
+    /// Puts `copy` in the place of what `finding` is about. For a WAL, the copy must hold a barrier, or be the one
+    /// that an operator has accepted. Otherwise it must not be older than the WAL's newest snapshot.
     ///
     /// # Errors
     /// [`ReplaceError`].
@@ -74,7 +79,10 @@ impl DamagedDir {
         self.snapshots.save(&copy.snapshot)?;
         self.keep_engine()?;
         match finding.kind {
-            DamageKind::Wal => self.begin_wal(copy, &record, options)?,
+            DamageKind::Wal => {
+                self.begin_wal(copy, &record, options)?;
+                self.adopt(copy.lineage, Position { term: Term(term), index: Index(index) })?;
+            }
             _ => self.continue_wal(copy.term, &record, near, options)?,
         }
 
@@ -108,6 +116,27 @@ impl DamagedDir {
         )?;
         log.replace(record)?;
         log.close()
+    }
+
+    /// Gives the member the lineage of its new WAL, which ends at `log_end`.
+    fn adopt(&self, lineage: Lineage, log_end: Position) -> Result<(), FileError> {
+        let file = self.lineage_file();
+        if file.read()?.lineage.restore != lineage.restore {
+            self.witness_file().set_aside()?;
+        }
+        self.keep_later_snapshots(SnapName { term: log_end.term.0, index: log_end.index.0 })?;
+        // Otherwise the next start could take the new WAL for a rollback.
+        self.witness_file().load(log_end)?;
+        file.write(&lineage.into())
+    }
+
+    /// Moves aside the snapshots of an abandoned log that sort after `newest`. A purge would keep them in its place.
+    fn keep_later_snapshots(&self, newest: SnapName) -> Result<(), FileError> {
+        let (dir, kept) =
+            (self.snapshots.dir(), self.data_dir.join("member").join(DAMAGED).join("snap"));
+        let names = self.disk.list(dir).map_err(FileError::at("list", dir))?;
+        let mut later = names.iter().filter(|name| SnapName::parse(name) > Some(newest));
+        later.try_for_each(|name| self.move_over(&dir.join(name), &kept.join(name)))
     }
 
     /// Adds `record` to the sound WAL, by raft's rules for a snapshot from a leader of `term`.
@@ -195,15 +224,28 @@ impl DamagedDir {
     /// # Errors
     /// The disk's.
     pub fn mark_if_wiped(&self, finding: &Finding) -> Result<(), ReplaceError> {
-        let has_engine =
-            self.home.as_ref().map_or(Ok(false), |home| exists(&*self.disk, &home.path()))?;
-        if !has_engine
+        if !self.has_engine()?
             && !wal::has_log(&*self.disk, &self.wal_dir)?
             && self.marks().read()?.is_none()
         {
             self.marks().record(finding)?;
         }
         Ok(())
+    }
+
+    pub fn has_engine(&self) -> Result<bool, FileError> {
+        self.home.as_ref().map_or(Ok(false), |home| exists(&*self.disk, &home.path()))
+    }
+
+    pub(super) fn has_kept_wal(&self) -> bool {
+        self.disk.exists(&self.wal_dir.join(DAMAGED_WAL)).unwrap_or(true)
+    }
+
+    /// Makes the next start of an empty directory a first start. The files of a refused start are moved aside.
+    pub fn begin_anew(&self) -> Result<(), ReplaceError> {
+        self.keep_engine()?;
+        self.keep_wal()?;
+        Ok(self.marks().clear(DamageKind::Wal)?)
     }
 
     /// The directories that hold damaged files.

@@ -4,12 +4,12 @@ use prost::Message;
 use quorate_core::membership::{MemberRecord, Membership};
 use quorate_core::raft::confchange;
 use quorate_core::snap::V2Membership;
-use quorate_core::types::{ClusterId, MemberId};
+use quorate_core::types::{ClusterId, MemberId, Term};
 use quorate_core::wal::RecordKind;
 use quorate_proto::{raftpb, walpb};
 
 use super::DamagedDir;
-use crate::initial_log::FOUNDING_TERM;
+use crate::initial_log::{FOUNDING_TERM, is_of_restore};
 use crate::wal::{self, RecoveredWal, WalError};
 
 /// Hints at the cluster. The members may be outdated or incomplete, so they only tell whom to ask.
@@ -24,6 +24,20 @@ pub struct Survey {
     pub is_restored: bool,
     /// Whether the members go back to a snapshot, or to all founders.
     pub has_all_members: bool,
+    /// Whether a start can read the WAL, and that has more than a first start writes.
+    pub has_whole_wal: bool,
+    /// Whether there is no WAL but that of a first start, and none that a repair has moved aside.
+    pub is_empty: bool,
+    /// The highest term of an entry or a snapshot.
+    pub last_term: Term,
+}
+
+impl Survey {
+    /// Whether no other member can hold a vote.
+    pub fn is_sole_voter(&self) -> bool {
+        let voters = self.members.iter().filter(|member| !member.is_learner);
+        self.has_all_members && voters.map(|voter| Some(MemberId(voter.id))).eq([self.member_id])
+    }
 }
 
 impl DamagedDir {
@@ -36,7 +50,7 @@ impl DamagedDir {
     }
 
     /// The position in the name of the newest snapshot file.
-    pub(super) fn newest_snapshot(&self) -> walpb::Snapshot {
+    pub fn newest_snapshot(&self) -> walpb::Snapshot {
         let name = self.snapshots.newest_name().ok().flatten();
         let (index, term) = name.map(|name| (name.index, name.term)).unzip();
         walpb::Snapshot { index, term, conf_state: None }
@@ -58,17 +72,18 @@ impl DamagedDir {
         let (mut metadata, mut state, mut is_restored) =
             (None, raftpb::HardState::default(), false);
         let (mut changes, mut unbroken_until, mut has_founders) = (Vec::new(), 0, false);
+        let mut last_term = newest.term();
         let read = wal::dump(&*self.disk, &self.wal_dir, |record| match record.kind {
             // No checksum covers the type, so a later one may be a hard state with a flipped bit.
             RecordKind::Metadata if metadata.is_some() => {}
             RecordKind::Metadata => metadata = walpb::Metadata::decode(record.data).ok(),
             RecordKind::State => {
                 state = raftpb::HardState::decode(record.data).unwrap_or(state);
-                // Only a restore writes a vote in this term.
-                is_restored |= state.term == FOUNDING_TERM && state.vote != 0;
+                is_restored |= is_of_restore(&state);
             }
             RecordKind::Entry => {
                 let Ok(entry) = raftpb::Entry::decode(record.data) else { return };
+                last_term = last_term.max(entry.term);
                 if entry.index == unbroken_until + 1 {
                     unbroken_until = entry.index;
                     has_founders |= entry.term > FOUNDING_TERM;
@@ -91,7 +106,12 @@ impl DamagedDir {
             }
         }
         // A wiped founder has computed its first ID again, but it may have been replaced since.
-        let is_founder = read.is_ok() && state.term == FOUNDING_TERM;
+        let is_founder = read.is_ok() && state.term == FOUNDING_TERM && !is_restored;
+        let log = self.read_wal();
+        let is_blank = match &log {
+            Ok(log) => is_founder || log.last_index == 0,
+            Err(error) => matches!(error, WalError::Missing { .. }),
+        };
         Survey {
             cluster_id: metadata.as_ref().map(|it| ClusterId(it.cluster_id())),
             member_id: metadata.filter(|_| !is_founder).map(|it| MemberId(it.node_id())),
@@ -99,6 +119,9 @@ impl DamagedDir {
             removed: members.removed().collect(),
             is_restored: is_restored && read.is_ok(),
             has_all_members: known_until > 0 || has_founders,
+            has_whole_wal: log.is_ok() && !is_blank,
+            is_empty: is_blank && !self.has_kept_wal(),
+            last_term: Term(last_term),
         }
     }
 }

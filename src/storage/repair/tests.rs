@@ -52,6 +52,7 @@ fn repair(dir: &DamagedDir, kind: DamageKind, index: u64, term: u64) -> Result<(
         member_id: MemberId(1),
         term: Term(term),
         snapshot,
+        lineage: Default::default(),
     };
     dir.replace(&Finding::new(kind, "a test"), &copy, OPTIONS, 100)
 }
@@ -113,4 +114,12 @@ fn the_repair_of_an_engine_leaves_the_mark_of_a_wal() {
     repair(&dir, DamageKind::Engine, 6, 2).unwrap();
     dir.recheck_engine().unwrap();
     assert_eq!(dir.marks().read().unwrap(), Some(lost));
+}
+
+#[test]
+fn no_snapshot_of_an_abandoned_log_passes_for_the_newest() {
+    let (_, dir) = member();
+    repair(&dir, DamageKind::Engine, 20, 5).unwrap();
+    repair(&dir, DamageKind::Wal, 8, 2).unwrap();
+    assert_eq!(dir.newest_snapshot().index(), 8);
 }

@@ -34,11 +34,12 @@ use quorate_proto::{raftpb, walpb};
 pub use self::open::InspectedWal;
 use self::preallocate::{Preallocator, SPARES, prepare};
 pub use self::read::{
-    Record, RecoveredWal, TornWrite, dump, has_log, indexes, newest, read, read_near, verify_tail,
+    Record, RecoveredWal, TornWrite, dump, has_log, indexes, is_live_copy, newest, read, read_near,
+    read_unmarked, verify_tail,
 };
 pub use self::scrub::{DAMAGED_SEGMENT, Extent, discard_through, drop_purged, scrub};
 use self::sync_mark::MarkFile;
-pub use self::sync_mark::SYNC_MARK;
+pub use self::sync_mark::{SYNC_MARK, remove_mark};
 use super::FileError;
 use crate::disk::{BLOCK, Disk, DiskFile, SharedDisk, append_cached};
 use quorate_core::wal::{
@@ -65,7 +66,8 @@ pub enum WalError {
     },
     #[error(
         "{} has lost synced records: its sound data ends at byte {at}, but {SYNC_MARK} says that {} was synced up to \
-         byte {}. No crash explains this, and acknowledged writes may be missing",
+         byte {}. No crash explains this: the files are damaged, or were copied while the member ran. Acknowledged \
+         writes may be missing",
         path.display(), synced.segment, synced.offset
     )]
     Truncated { path: PathBuf, at: u64, synced: SyncMark },

@@ -10,6 +10,8 @@ use quorate_proto::{raftpb, walpb};
 use super::{Segment, WalError, sync_mark};
 use crate::FileError;
 use crate::disk::{Disk, OpenMode};
+use quorate_core::repair::witness::Position;
+use quorate_core::types::{Index, Term};
 use quorate_core::wal::{
     Damage, Decoder, RecordKind, Replay, SegmentName, SnapshotScan, Step, SyncMark, first_segment,
 };
@@ -36,6 +38,14 @@ pub struct RecoveredWal {
     pub last_index: u64,
     /// The record that a crash had cut short, if there was one.
     pub torn: Option<TornWrite>,
+}
+
+impl RecoveredWal {
+    /// The position of the last entry.
+    pub fn end(&self) -> Position {
+        let term = self.entries.last().map_or(self.start.term(), |last| last.term);
+        Position { term: Term(term), index: Index(self.last_index) }
+    }
 }
 
 /// A record cut short by a crash, at the end of the log.
@@ -95,9 +105,13 @@ pub fn read_near(
 /// # Errors
 /// As [`read`], but never `Truncated`.
 pub fn indexes(disk: &dyn Disk, dir: &Path) -> Result<RangeInclusive<u64>, WalError> {
+    read_unmarked(disk, dir).map(|log| log.start.index()..=log.last_index)
+}
+
+/// Reads the log behind its newest snapshot, and ignores the sync mark.
+pub fn read_unmarked(disk: &dyn Disk, dir: &Path) -> Result<RecoveredWal, WalError> {
     let segments = open_segments(disk, dir, OpenMode::Read)?;
-    let log = read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered;
-    Ok(log.start.index()..=log.last_index)
+    Ok(read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered)
 }
 
 /// Reads only the last segment, as [`read`] does, and checks that it reaches the sync mark. Answers its last hard state.
@@ -121,6 +135,20 @@ pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, Wal
         tail => check_reaches(&last, tail?.at, synced)?,
     }
     Ok(state)
+}
+
+/// Whether the log ends before its sync mark as the copy of a running member does: the mark is a
+/// copy, and nothing follows the record at which the log ends. Behind a hole there is more.
+pub fn is_live_copy(disk: &dyn Disk, dir: &Path) -> bool {
+    let ends_there = || {
+        let Err(WalError::Truncated { at, .. }) = verify_tail(disk, dir) else { return None };
+        let last = open_segments(disk, dir, OpenMode::Read).ok()?.pop()?;
+        // The eighth byte of a frame's head is about its padding.
+        let mut length = [0; 8];
+        last.file.read_at(&mut length[..7], at).ok()?;
+        only_zeros(&last, at + 8 + u64::from_le_bytes(length)).ok()
+    };
+    sync_mark::is_copied(disk, dir) && ends_there() == Some(true)
 }
 
 /// Refuses a log whose sound records end at byte `at` of `last`, if more than that was synced.

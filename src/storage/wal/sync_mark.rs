@@ -7,6 +7,9 @@
 //! The mark tells a hole in the WAL from a torn tail. The bytes alone cannot, because the sectors
 //! of an unsynced write reach the disk in any order. A start checks the mark before it opens any
 //! file for writing.
+//!
+//! A copy of a running member may have read the mark later than the segments. So the file also holds
+//! its own fingerprint, which a copy does not match.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,6 +32,29 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<SyncMark>, File
     }
 }
 
+/// Whether the mark in `dir` was written to another file, and copied from there.
+pub(super) fn is_copied(disk: &dyn Disk, dir: &Path) -> bool {
+    let Ok(file) = disk.open(&dir.join(SYNC_MARK), OpenMode::Read) else { return false };
+    let mut stored = [0; STAMP_BYTES];
+    file.read_at(&mut stored, SyncMark::BYTES as u64).ok();
+    let original = u64::from_le_bytes(*stored.first_chunk().expect("a stamp begins with it"));
+    stored == stamp(original) && file.fingerprint().is_some_and(|own| own != original)
+}
+
+/// Removes the mark in `dir`, so that the log counts as far as it is sound.
+pub fn remove_mark(disk: &dyn Disk, dir: &Path) -> Result<(), FileError> {
+    crate::remove(disk, &dir.join(SYNC_MARK))
+}
+
+const STAMP_BYTES: usize = 12;
+
+/// A fingerprint and its CRC.
+fn stamp(fingerprint: u64) -> [u8; STAMP_BYTES] {
+    let number = fingerprint.to_le_bytes();
+    let crc = crc32c::crc32c(&number).to_le_bytes();
+    [&number[..], &crc].concat().try_into().expect("8 and 4 bytes")
+}
+
 /// Writes the mark. A full disk is no error here: an older mark is still true, and the log has its space already.
 #[derive(Debug)]
 pub(super) struct MarkFile {
@@ -43,13 +69,23 @@ impl MarkFile {
         let path = dir.join(SYNC_MARK);
         let file = disk.open(&path, OpenMode::Truncate).map_err(FileError::at("create", &path))?;
         file.sync_all().map_err(FileError::at("sync", &path))?;
-        Ok(MarkFile { path, file: Some(file) })
+        MarkFile { path, file: Some(file) }.stamped()
     }
 
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, FileError> {
         let path = dir.join(SYNC_MARK);
         let file = unless_full("open", &path, disk.open(&path, OpenMode::WriteOrCreate))?;
-        Ok(MarkFile { path, file })
+        MarkFile { path, file }.stamped()
+    }
+
+    fn stamped(self) -> Result<Self, FileError> {
+        if let Some(file) = &self.file
+            && let Some(fingerprint) = file.fingerprint()
+        {
+            let written = file.write_at(&stamp(fingerprint), SyncMark::BYTES as u64);
+            unless_full("write", &self.path, written)?;
+        }
+        Ok(self)
     }
 
     pub(super) fn write(&self, mark: SyncMark) -> Result<(), FileError> {

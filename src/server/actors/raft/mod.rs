@@ -53,8 +53,9 @@ use crate::actors::request::{NoReadIndex, Proposal, ProposalResult, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
 use crate::actors::wal_writer::{APPENDS_IN_FLIGHT, Append, Persisted, SyncCommit, WalWriter};
 use crate::core::raft::{MSG_PROP, MSG_SNAP, Node, Output};
-use crate::core::repair::{DamageKind, Finding};
+use crate::core::repair::Finding;
 use crate::core::types::{Index, MemberId};
+use crate::logging::rate_limit::Seldom;
 use crate::metrics::Metrics;
 
 use read_index::ReadIndexRound;
@@ -316,9 +317,16 @@ impl RaftActor {
         let from = MemberId(message.from);
         match self.node.step(message) {
             Ok(()) => {}
-            Err(error) if error.proves_loss() => {
-                self.exit.damaged(Finding::new(DamageKind::Wal, error));
+            Err(error) if error.proves_loss() && self.shared.heeds(from) => {
+                self.exit.damaged(Finding::rollback(error));
                 return false;
+            }
+            Err(error) if error.proves_loss() => {
+                static LOG: Seldom = Seldom::every(Duration::from_secs(60));
+                if LOG.is_due() {
+                    let hint = "the sender may be a former member; if not, replace this one";
+                    tracing::warn!(%from, %error, hint, "ignored a leader that contradicts this member's WAL");
+                }
             }
             Err(error) => {
                 tracing::debug!(%from, %error, "dropped a message from a peer");

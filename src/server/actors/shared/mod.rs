@@ -35,6 +35,7 @@
 //! | `v2_gets` | transport | applier | Counts reads that never reach the applier |
 //! | `reclaiming`, a mutex | defragmentation, applier, committer | | A defragmentation and a received snapshot replace the same files. The migration to checksums pauses meanwhile |
 //! | `witnessed`, under a mutex | peer port | peer network, donor | Each connection to a peer begins with what this member has witnessed of it |
+//! | `same_restore`, under a mutex | peer port, peer network | raft, donor | Raft messages do not carry the lineage of their sender |
 //! | `diverged` | comparison | donor, auto-promotion, snapshot export | They are tasks without a mailbox |
 //! | `snapshot_refused` | snapshot export | comparison | The same |
 //! | `next_request` | all threads | | A request needs its ID before it is encoded |
@@ -55,6 +56,7 @@ mod space;
 pub(crate) mod tests;
 mod v2;
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
@@ -75,6 +77,7 @@ use crate::core::membership::Version;
 use crate::core::mvcc::hash::{CompactionHashes, KvHash};
 use crate::core::mvcc::{ReadError, ValueReader};
 use crate::core::reconfig::{Connectivity, STABLE_AFTER};
+use crate::core::repair::lineage::{Claim, Lineage};
 use crate::core::repair::witness::{Ledger, Report};
 use crate::core::types::{ClusterId, Index, MemberId, Revision, Term};
 use crate::core::v2::StoreSnapshot;
@@ -111,6 +114,10 @@ pub struct Shared {
     pub reachable: Arc<Liveness>,
     /// What the other members have reported of their logs.
     pub witnessed: Mutex<Ledger>,
+    /// What the raft log descends from.
+    pub lineage: Lineage,
+    /// The peers that have ever named this member's restore, and whether their last connection has.
+    pub same_restore: Mutex<BTreeMap<MemberId, bool>>,
     /// The hashes of compactions, for the comparison with other members. If a snapshot replaces the store, its hashes
     /// go too.
     pub compaction_hashes: ArcSwap<CompactionHashes>,
@@ -193,6 +200,8 @@ impl Shared {
             deadlines: Deadlines::default(),
             reachable: Arc::default(),
             witnessed: Mutex::default(),
+            lineage: Lineage::default(),
+            same_restore: Mutex::default(),
             compaction_hashes: ArcSwap::default(),
             sizes: Default::default(),
             measured: AtomicU64::new(applied.0),
@@ -261,6 +270,28 @@ impl Shared {
     /// The last report of member `id` that this member has witnessed.
     pub fn report_of(&self, id: MemberId) -> Option<Report> {
         self.witnessed.lock().reports.get(&id).copied()
+    }
+
+    /// What this member tells its peers about its lineage.
+    pub fn claim(&self) -> Claim {
+        Claim { lineage: self.lineage, term: self.published.load().term }
+    }
+
+    /// Whether `id` is a member. Any peer counts as one for a member that has started without a
+    /// WAL: until the raft log adds it, or for as long as it is alone in the cluster that it has
+    /// founded. It may be the wiped first member of a cluster whose other members were down.
+    pub fn lists(&self, id: MemberId) -> bool {
+        let members = &self.published.load().members;
+        let has_just_founded = self.committed_at_start == Index(1)
+            && self.lineage.restore.is_none()
+            && members.members().count() + members.removed().count() == 1;
+        members.get(id).is_some() || members.get(self.member_id).is_none() || has_just_founded
+    }
+
+    /// Whether the word of `id` may stop this member.
+    pub fn heeds(&self, id: MemberId) -> bool {
+        self.lists(id)
+            && (self.lineage.restore.is_none() || self.same_restore.lock().get(&id) == Some(&true))
     }
 
     /// How well this member is connected to member `id`.

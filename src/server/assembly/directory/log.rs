@@ -2,11 +2,12 @@
 
 use quorate_proto::{raftpb, walpb};
 
-use super::{DirectoryError, MemberStorage};
+use super::{DirectoryError, MemberStorage, evidence};
 use crate::config::Config;
 use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::Index;
 use crate::storage::initial_log::InitialLog;
+use crate::storage::lineage_file::LineageFile;
 use crate::storage::snap_dir::SavedData;
 use crate::storage::snap_fallback::{self, Fallback};
 use crate::storage::wal::{self, InspectedWal, RecoveredWal, WalLog, newest};
@@ -51,6 +52,9 @@ pub(super) fn create(
         );
         return Err(Finding::new(DamageKind::Wal, cause).into());
     }
+    // First, so that no crash leaves the new log with the lineage of another.
+    LineageFile::new(member_storage.disk.clone(), &config.member.data_dir)
+        .write(&initial_log.lineage.into())?;
     initial_log.write_log(&member_storage.disk, &wal_dir, member_storage.wal)?;
     Ok(())
 }
@@ -75,6 +79,7 @@ pub(super) fn open(
     let mut log = inspect_newest(config, member_storage, applied)?;
     // Before a torn tail is cut off: it is no torn tail if the engine has applied it.
     check_length(config, applied, log.recovered())?;
+    evidence::check_ledger(config, disk, log.recovered().end())?;
     let newest = log.recovered().start.clone();
     let (mut snapshot, data) = match snapshots.open_record(&newest)? {
         Some((snapshot, data)) => {

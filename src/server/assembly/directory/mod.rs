@@ -7,6 +7,7 @@
 //! The newest `.snap` file is read while the WAL is. The result is used only if the WAL then names
 //! this file, and its checksum is right.
 
+pub(super) mod evidence;
 mod log;
 mod v2_state;
 
@@ -26,15 +27,18 @@ use crate::core::membership_recovery::{self, FromLogError, Votes};
 use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::mvcc::{self, restore};
 use crate::core::raft::{self, Node, RaftError};
+use crate::core::repair::lineage::{Lineage, RestoreId};
 use crate::core::repair::{DamageKind, Finding};
 use crate::core::storage_version::STORAGE_VERSION;
 use crate::core::types::{ClusterId, Index, MemberId, Term};
 use crate::core::v2::{self, ReplayError};
 use crate::logging::with_causes;
+use crate::storage::FileError;
 use crate::storage::disk::SharedDisk;
 use crate::storage::index_file::IndexFile;
-use crate::storage::initial_log::InitialLog;
+use crate::storage::initial_log::{InitialLog, is_of_restore};
 use crate::storage::install::{InstallError, Installer, OpenEngine};
+use crate::storage::lineage_file::LineageFile;
 use crate::storage::repair::is_read_error;
 use crate::storage::snap_dir::{SnapDir, SnapError};
 use crate::storage::snap_fallback::lost_snapshot_remedy;
@@ -64,6 +68,8 @@ pub enum DirectoryError {
     },
     #[error("snapshot file {} is missing or damaged. {}", path.display(), lost_snapshot_remedy())]
     SnapshotLost { path: PathBuf },
+    #[error(transparent)]
+    File(#[from] FileError),
     #[error(transparent)]
     Wal(#[from] WalError),
     #[error(transparent)]
@@ -140,6 +146,7 @@ pub struct MemberStorage {
 pub struct RecoveredMember {
     pub member_id: MemberId,
     pub cluster_id: ClusterId,
+    pub lineage: Lineage,
     pub engine: Arc<dyn Engine>,
     pub log: WalLog,
     pub recovered: RecoveredWal,
@@ -246,7 +253,13 @@ pub fn read_directory(
     machine.members.cluster_id = cluster_id;
     machine.v2 = v2_state::replay(config, &machine, v2, &recovered.entries, member_storage.now)?;
     let remotes = initial_log.map_or_else(Vec::new, |initial_log| initial_log.remotes.clone());
+    let file = LineageFile::new(member_storage.disk.clone(), &config.member.data_dir);
+    if is_of_restore(&recovered.hard_state) {
+        identify_restore(&file, &machine, &*engine)?;
+    }
     Ok(RecoveredMember {
+        // A member that has got here without the awaited copy was told to go on with its own.
+        lineage: file.update(|saved| saved.awaits = None)?.lineage,
         member_id,
         cluster_id,
         engine,
@@ -258,6 +271,21 @@ pub fn read_directory(
         remotes,
         log_tail: Vec::new(),
     })
+}
+
+/// Saves the identity of a restore whose member has not voted yet. The start derives it, and not the tool, so that it is
+/// the same after etcdutl.
+fn identify_restore(
+    file: &LineageFile,
+    machine: &StateMachine,
+    engine: &dyn Engine,
+) -> Result<(), DirectoryError> {
+    let restore = RestoreId::of(machine, &*engine.view()?).map_err(|error| match error {
+        mvcc::ReadError::Storage(error) => DirectoryError::Engine(error),
+        error => Finding::new(DamageKind::Engine, error).into(),
+    })?;
+    tracing::info!("restore-id" = restore.0, "this member begins with a restore");
+    Ok(file.write(&Lineage { restore: Some(restore), rollback: None }.into())?)
 }
 
 /// An engine that this server may go on with.

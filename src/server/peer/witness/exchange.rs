@@ -23,8 +23,8 @@ use crate::config::Url;
 use crate::core::repair::witness::{Position, Report};
 use crate::core::types::MemberId;
 use crate::peer::client::{self, Dialer};
-use crate::peer::cluster_info;
 use crate::peer::raft_routes::{member_id, text_of};
+use crate::peer::{cluster_info, headers};
 
 const PATH: &str = "/quorate/witness";
 const BODY_MAX: usize = 256;
@@ -52,13 +52,18 @@ async fn answer(State(witness): State<Arc<Witness>>, headers: HeaderMap, body: S
     let Some(from) = from.filter(|_| for_us && !witness.is_quarantined()) else {
         return text_error(StatusCode::PRECONDITION_FAILED, "unknown cluster, sender or receiver");
     };
+    if let Err(distrust) = witness.check_restore(from, headers::claim(&headers)) {
+        return text_error(StatusCode::PRECONDITION_FAILED, &distrust.to_string());
+    }
     if !body.is_empty() {
         match body.parse::<Report>() {
-            Ok(report) => witness.record(from, report).await,
+            Ok(report) => {
+                witness.record(from, report, headers::get(&headers, headers::MOUNTS)).await
+            }
             Err(error) => return text_error(StatusCode::BAD_REQUEST, &error.to_string()),
         }
     }
-    witness.body().into_response()
+    (witness.headers(), witness.body()).into_response()
 }
 
 /// The state of the exchange with a peer.
@@ -125,12 +130,13 @@ impl Witness {
             // Its task ends when the sender is dropped.
             None => client::open(dialer, url).await.ok()?.0,
         };
-        let request = Request::post(PATH)
+        let mut request = Request::post(PATH)
             .header("X-Etcd-Cluster-ID", self.shared.cluster_id.to_string())
             .header("X-Server-From", self.shared.member_id.to_string())
             .header("X-Raft-To", to.to_string())
             .body(Full::from(self.body()))
             .expect("hex is a header value");
+        request.headers_mut().extend(self.headers());
         let response = client::send(&mut connection, url, request).await.ok()?;
         if response.status() == StatusCode::NOT_FOUND {
             link.paused_until = Some(Instant::now() + UNSUPPORTED_PAUSE);
@@ -139,10 +145,19 @@ impl Witness {
             return None;
         }
         link.connection = Some(connection);
+        self.check_restore(to, headers::claim(response.headers())).ok()?;
         if !response.body().is_empty() {
-            self.record(to, str::from_utf8(response.body()).ok()?.parse().ok()?).await;
+            let report = str::from_utf8(response.body()).ok()?.parse().ok()?;
+            self.record(to, report, headers::get(response.headers(), headers::MOUNTS)).await;
         }
         Some(())
+    }
+
+    fn headers(&self) -> HeaderMap {
+        let mut all = HeaderMap::new();
+        headers::insert(&mut all, headers::LINEAGE, &self.shared.claim());
+        headers::insert(&mut all, headers::MOUNTS, &self.mounts);
+        all
     }
 
     fn body(&self) -> String {

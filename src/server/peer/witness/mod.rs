@@ -3,8 +3,12 @@
 //! Members exchange [`Report`]s of their last applied entries (`exchange.rs`), and keep them on disk. Each stream and
 //! each POST of raft carries the receiver's last report in a header. So the receiver checks its log before it takes
 //! the first message of a witness, without a round trip.
+//!
+//! They also carry the sender's lineage, because a member from before a restore is no witness. `joined.rs` examines the
+//! peers that name none, and `core::repair::trust` decides.
 
 mod exchange;
+mod joined;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,23 +18,28 @@ use http::{HeaderMap, HeaderValue};
 use tokio::sync::Mutex;
 
 pub use self::exchange::router;
+use self::joined::Joined;
+use super::client::Dialer;
+use super::headers;
 use crate::actors::exit::Exit;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
 use crate::config::Config;
 use crate::core::raft::Node;
+use crate::core::repair::lineage::Claim;
+use crate::core::repair::mounts::Mounts;
+use crate::core::repair::trust::{Distrust, Receiver, Sender, Verdict};
 use crate::core::repair::witness::{Position, Recorded, Report};
 use crate::core::types::MemberId;
 use crate::logging::rate_limit::Seldom;
-use crate::storage::disk::SharedDisk;
+use crate::storage::disk::{self, SharedDisk};
+use crate::storage::lineage_file::LineageFile;
 use crate::storage::witness_file::WitnessFile;
 
 /// The header with the receiver's last report, as the sender has kept it.
 pub const HEADER: &str = "X-Quorate-Witnessed";
 /// The header of a founder's dial to a member that it has never seen serve, with the founder's first revision.
 pub(super) const NEW_HEADER: &str = "X-Quorate-Receiver-Is-New";
-/// Why a member takes no messages from a witness.
-pub const WHY_REFUSED: &str = "the receiver's WAL lacks an entry that the sender has witnessed";
 
 /// This member's part in the detection of rollbacks.
 pub struct Witness {
@@ -39,6 +48,9 @@ pub struct Witness {
     /// Locked during a write, so that an older ledger never replaces a newer one.
     file: Arc<Mutex<WitnessFile>>,
     write_errors: Seldom,
+    refusals: Seldom,
+    joined: Joined,
+    mounts: Mounts,
     run: u64,
     /// The end of the log at the start. The present end would hide a loss once a leader has sent a few entries.
     log_end: Position,
@@ -59,7 +71,10 @@ impl Witness {
     ) -> Arc<Self> {
         let index = node.last_index();
         let log_end = Position { term: node.term_at(index).unwrap_or_default(), index };
-        let file = WitnessFile::new(disk, &config.member.data_dir);
+        let data_dir = &config.member.data_dir;
+        let mounts = disk::mounts(&*disk, data_dir, &config.member.wal_dir()).unwrap_or_default();
+        let joined = Joined::open(shared.clone(), LineageFile::new(disk.clone(), data_dir));
+        let file = WitnessFile::new(disk, data_dir);
         match file.load(log_end) {
             Ok(ledger) => *shared.witnessed.lock() = ledger,
             Err(error) => exit.fail("witness", &error),
@@ -71,17 +86,32 @@ impl Witness {
             exit,
             file: Arc::new(Mutex::new(file)),
             write_errors: Seldom::every(Duration::from_secs(60)),
+            refusals: Seldom::every(Duration::from_secs(60)),
+            joined,
+            mounts,
             log_end,
             syncs: !config.storage.unsafe_no_fsync,
             published: AtomicBool::new(false),
         })
     }
 
-    /// Whether raft may take messages from `from`, which has kept `report` of this member. Reports a rollback as damage.
-    pub fn admits(&self, from: MemberId, report: Option<Report>) -> bool {
-        let earlier = report.filter(|report| report.run != self.run);
-        let Some(Err(finding)) = earlier.map(|report| report.check(from, self.log_end)) else {
-            return true;
+    /// Examines peers without a lineage, for as long as it is polled. It has to run before the member can publish itself.
+    pub async fn examine_peers(self: Arc<Self>, dialer: Dialer) {
+        self.joined.run(&dialer).await;
+    }
+
+    /// Lets raft take messages from `from`, which has kept `report` of this member. Reports a rollback as damage.
+    pub fn admit(
+        &self,
+        from: MemberId,
+        claim: Claim,
+        report: Option<Report>,
+    ) -> Result<(), Distrust> {
+        let report = report.filter(|report| report.run != self.run);
+        let finding = match self.receiver().judge(&Sender { report, ..self.sender(from, claim) }) {
+            Verdict::Admit => return Ok(()),
+            Verdict::Refuse(distrust) => return Err(self.refuse(from, distrust)),
+            Verdict::RolledBack(finding) => finding,
         };
         // The operator may want this log. A founder's own check decides about a restore, and a forced new cluster
         // removes its witnesses when its log is applied. Any other witness comes again.
@@ -92,19 +122,71 @@ impl Witness {
         if !may_be_wanted {
             self.exit.damaged(finding);
         }
-        false
+        Err(Distrust::Witnessed)
     }
 
-    /// Adds [`HEADER`] for member `to`.
-    pub(super) fn add_header(&self, to: MemberId, headers: &mut HeaderMap) {
+    /// Refuses a peer that is not of this member's restore.
+    pub fn check_restore(&self, from: MemberId, claim: Claim) -> Result<(), Distrust> {
+        let checked = self.receiver().check_restore(&self.sender(from, claim));
+        checked.map_err(|distrust| self.refuse(from, distrust))
+    }
+
+    /// Whether this member believes `from` that it was removed. The cluster before a restore may have removed its ID.
+    pub(super) fn believes_removal(&self, from: MemberId) -> bool {
+        let believes = self.shared.lineage.restore.is_none()
+            || self.shared.heeds(from)
+            || self.joined.has(from);
+        if !believes {
+            self.joined.examine(from);
+        }
+        believes
+    }
+
+    fn receiver(&self) -> Receiver {
+        let is_sole_voter =
+            self.shared.published.load().members.voters() == [self.shared.member_id];
+        Receiver { lineage: self.shared.lineage, log_end: self.log_end, is_sole_voter }
+    }
+
+    fn sender(&self, id: MemberId, claim: Claim) -> Sender {
+        self.joined.note_restore(id, claim.lineage.restore);
+        let (is_listed, has_joined) = (self.shared.lists(id), self.joined.has(id));
+        let was_restored = self.shared.same_restore.lock().contains_key(&id);
+        Sender { id, claim, report: None, is_listed, has_joined, was_restored }
+    }
+
+    fn refuse(&self, from: MemberId, reason: Distrust) -> Distrust {
+        if reason == Distrust::Unconfirmed {
+            self.joined.examine(from);
+        }
+        if self.refusals.is_due() {
+            tracing::warn!(
+                "local-member-id" = %self.shared.member_id,
+                "remote-peer-id" = %from,
+                %reason,
+                "refused raft messages of a peer"
+            );
+        }
+        reason
+    }
+
+    /// Adds the lineage, and [`HEADER`] for member `to`.
+    pub(super) fn add_headers(&self, to: MemberId, headers: &mut HeaderMap) {
+        headers::insert(headers, headers::LINEAGE, &self.shared.claim());
         if let Some(report) = self.shared.report_of(to) {
             let value = HeaderValue::try_from(report.to_string());
             headers.insert(HEADER, value.expect("numbers are a header value"));
         }
     }
 
+    /// The header lines of a dial to member `to`.
+    pub(super) fn dial_lines(&self, to: MemberId) -> String {
+        let is_new = self.new_header_line(to).unwrap_or_default();
+        format!("{}: {}\r\n{is_new}", headers::LINEAGE, headers::text(&self.shared.claim()))
+    }
+
     /// The line with [`NEW_HEADER`] for member `to`, if it applies.
-    pub(super) fn new_header_line(&self, to: MemberId) -> Option<String> {
+    fn new_header_line(&self, to: MemberId) -> Option<String> {
         let revision = self.shared.founding_revision?;
         let is_new = self.shared.published.load().members.get(to)?.client_urls.is_empty();
         is_new.then(|| format!("{NEW_HEADER}: {revision}\r\n"))
@@ -124,14 +206,19 @@ impl Witness {
         reports.then(|| Report { run: self.run, applied: self.applied() })
     }
 
-    /// Keeps a report of `member`, and writes it to the file.
-    async fn record(&self, member: MemberId, report: Report) {
+    /// Keeps a report of `member` and its mounts, and writes them to the file.
+    async fn record(&self, member: MemberId, report: Report, mounts: Option<Mounts>) {
         let file = self.file.clone().lock_owned().await;
         let (recorded, ledger) = {
             let now = self.shared.published.load();
             let mut ledger = self.shared.witnessed.lock();
             ledger.own = self.applied();
-            ledger.reports.retain(|id, _| now.members.removed().all(|removed| removed != *id));
+            for removed in now.members.removed() {
+                ledger.reports.remove(&removed);
+                ledger.mounts.remove(&removed);
+            }
+            // Mounts change only with a start, whose report is written.
+            ledger.mounts.insert(member, mounts.unwrap_or_default());
             (ledger.record(member, report), ledger.clone())
         };
         if recorded == Recorded::Nothing {

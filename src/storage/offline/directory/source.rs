@@ -10,8 +10,10 @@ use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::FileError;
 use crate::disk::OsDisk;
+use crate::lineage_file::LINEAGE;
 use crate::lock::LockError;
 use crate::wal;
+use crate::witness_file::WITNESSED;
 use engine_built_in::{self as engines, BuiltIn};
 use quorate_core::wal::SegmentName;
 
@@ -122,7 +124,9 @@ impl Source {
         let mut tree = Tree::default();
         // A member makes the other files anew: unfinished segments and databases.
         tree.add(&self.wal, &to.join("wal"), Some(&wal::is_part))?;
-        tree.add(&self.dir.join("member"), to, Some(&|name| name == "snap.copy"))?;
+        // What is known about the WAL holds for its copy too.
+        let of_member = ["snap.copy", LINEAGE, WITNESSED, "damaged.wal"];
+        tree.add(&self.dir.join("member"), to, Some(&|name| of_member.contains(&name)))?;
         let of_snap = |name: &str| {
             let is_kept = [".snap", ".snap.db", ".broken"].iter().any(|end| name.ends_with(end));
             (is_kept || crate::snap_dir::checksum_index(name).is_some()) && !name.starts_with("tmp")

@@ -1,0 +1,100 @@
+//! Checks whether a sound WAL is the one to go on with, by the other files of the data directory.
+
+use std::path::Path;
+
+use super::DirectoryError;
+use crate::config::Config;
+use crate::core::repair::Finding;
+use crate::core::repair::witness::Position;
+use crate::storage::FileError;
+use crate::storage::disk::SharedDisk;
+use crate::storage::initial_log::{FOUNDING_TERM, is_of_restore};
+use crate::storage::repair::DamagedDir;
+use crate::storage::wal::{self, RecoveredWal, SYNC_MARK};
+
+/// The member's files, without its engine.
+fn member_files(config: &Config, disk: &SharedDisk) -> DamagedDir {
+    DamagedDir::new(disk.clone(), &config.member.data_dir, &config.member.wal_dir(), None)
+}
+
+/// Refuses a WAL that ends before the entry which the member's own witness file records.
+pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Result<(), Finding> {
+    let files = member_files(config, disk);
+    let file = files.witness_file();
+    let Some(own) = file.read().map(|ledger| ledger.own).filter(|own| !log_end.reaches(*own))
+    else {
+        return Ok(());
+    };
+    let is_explained = log_end.term.0 <= FOUNDING_TERM
+        || config.cluster.force_new
+        || config.storage.unsafe_no_fsync
+        || files.lineage_file().read().is_ok_and(|saved| saved.lineage.has_given_up(own))
+        // Its live copy has read this file after the WAL, and no peer could repair it.
+        || files.survey().is_sole_voter();
+    if is_explained {
+        return Ok(());
+    }
+    Err(Finding::rollback(format_args!(
+        "{} records that this member applied {own}, but the WAL ends at {log_end}",
+        file.path().display()
+    )))
+}
+
+/// Lets a sole voter start from a copy that has read the sync mark after the segments, as `tar`
+/// does. Such a copy is a backup of an earlier moment. Any other member is repaired instead.
+pub fn accept_live_copy(config: &Config, disk: &SharedDisk) -> Result<(), FileError> {
+    let wal_dir = config.member.wal_dir();
+    if wal::is_live_copy(&**disk, &wal_dir) && member_files(config, disk).survey().is_sole_voter() {
+        tracing::warn!(
+            "wal-dir" = %wal_dir.display(),
+            "the WAL is a copy that ends before its original did; later writes are missing"
+        );
+        wal::remove_mark(&**disk, &wal_dir)?;
+    }
+    Ok(())
+}
+
+/// Refuses a `--wal-dir` that does not continue the WAL which a restore has left in `member/wal`.
+/// The old WAL would replay all that the restore has undone. `applied` reads the engine's index.
+pub fn check_wal_dir(
+    config: &Config,
+    disk: &SharedDisk,
+    applied: impl FnOnce() -> Option<u64>,
+) -> Result<(), DirectoryError> {
+    let (data_dir, wal_dir) = (&config.member.data_dir, config.member.wal_dir());
+    let inner = DamagedDir::new(disk.clone(), data_dir, &data_dir.join("member").join("wal"), None);
+    if wal_dir == inner.wal_dir {
+        return Ok(());
+    }
+    let Ok(restored) = inner.read_wal() else { return Ok(()) };
+    let has_started = inner.lineage_file().read()?.lineage.restore.is_some();
+    let is_fine = inner.snapshots.newest_name()?.is_some_and(|name| name.index > restored.last_index)
+        || continues(disk, &wal_dir, &restored, has_started)
+        || !(has_started || inner.survey().is_restored)
+        // The member has gone on in --wal-dir before, perhaps as etcd. Damage is for the start to find.
+        || applied().is_none_or(|applied| applied > restored.last_index);
+    if is_fine {
+        return Ok(());
+    }
+    let (inner, wal_dir) = (inner.wal_dir.display(), wal_dir.display());
+    Err(DirectoryError::Refused(format!(
+        "{inner} holds the WAL of a restore, and --wal-dir {wal_dir} does not continue it: a start would undo the \
+         restore. Move the old *.wal files and {SYNC_MARK} out of {wal_dir}, and move the files of {inner} there. \
+         Or start without --wal-dir"
+    )))
+}
+
+/// Whether the WAL in `dir` is a copy of `restored`, or has grown from one.
+fn continues(disk: &SharedDisk, dir: &Path, restored: &RecoveredWal, has_started: bool) -> bool {
+    let start = &restored.start;
+    let Ok(log) = wal::read_near(&**disk, dir, start.index(), |_| start.clone()) else {
+        return false;
+    };
+    let committed =
+        restored.entries.partition_point(|entry| entry.index <= restored.hard_state.commit);
+    // The WALs of all restores begin alike. If this one has never run, a longer WAL is that of an earlier one.
+    let has_run = has_started || !is_of_restore(&restored.hard_state);
+    log.metadata == restored.metadata
+        && log.entries.starts_with(&restored.entries[..committed])
+        && (has_run || log.entries.is_empty())
+}

@@ -1,0 +1,20 @@
+//! Notices that a member's directories have moved, also while it only writes to open files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::actors::spawn::blocking;
+use crate::storage::disk::{DirectoryMoved, PinnedDisk};
+
+const EVERY: Duration = Duration::from_millis(500);
+
+/// Returns when the member has to stop.
+pub async fn watch_paths(disk: Arc<PinnedDisk>) -> DirectoryMoved {
+    loop {
+        tokio::time::sleep(EVERY).await;
+        let disk = disk.clone();
+        if let Ok(Err(moved)) = blocking(move || disk.check()).await {
+            return moved;
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Finds out whether a peer that names no restore has joined since this member's restore.
+//!
+//! It may be a former member, or a rightful one that runs etcd or an older release. Raft cannot
+//! tell: both have the same IDs, and a former member's longer log would win an election. Their
+//! member lists differ, because a restore drops the client URLs that members have published.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::actors::shared::Shared;
+use crate::actors::spawn::blocking;
+use crate::core::membership::MemberRecord;
+use crate::core::repair::lineage::RestoreId;
+use crate::core::repair::trust::{has_run, is_after_restore};
+use crate::core::types::MemberId;
+use crate::peer::client::Dialer;
+use crate::peer::cluster_info::{self, RemoteCluster, RemoteError, peer_urls};
+use crate::storage::lineage_file::{LineageFile, SavedLineage};
+
+/// The pause between two rounds of questions. A former member dials until it is stopped.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Senders name themselves, so their number needs a bound.
+const SENDERS_MAX: usize = 64;
+
+pub(super) struct Joined {
+    shared: Arc<Shared>,
+    file: LineageFile,
+    /// Kept on disk, because the evidence ends when both members have published themselves.
+    confirmed: Mutex<BTreeSet<MemberId>>,
+    unconfirmed: Mutex<BTreeSet<MemberId>>,
+    has_work: Notify,
+}
+
+impl Joined {
+    pub(super) fn open(shared: Arc<Shared>, file: LineageFile) -> Self {
+        let saved = file.read().unwrap_or_default();
+        *shared.same_restore.lock() = saved.restored.into_iter().map(|id| (id, false)).collect();
+        let confirmed = Mutex::new(saved.joined);
+        Joined { shared, file, confirmed, unconfirmed: Mutex::default(), has_work: Notify::new() }
+    }
+
+    /// Whether `id` is known to have joined. A member without data takes any peer for one.
+    pub(super) fn has(&self, id: MemberId) -> bool {
+        let members = &self.shared.published.load().members;
+        members.get(id).is_some_and(|member| !member.client_urls.is_empty())
+            || members.get(self.shared.member_id).is_none()
+            || self.confirmed.lock().contains(&id)
+    }
+
+    /// Remembers whether `id` has named this member's restore.
+    pub(super) fn note_restore(&self, id: MemberId, restore: Option<RestoreId>) {
+        let mut same = self.shared.same_restore.lock();
+        if restore.is_some() && restore == self.shared.lineage.restore && self.shared.lists(id) {
+            if same.insert(id, true).is_none() {
+                self.has_work.notify_one();
+            }
+        } else if let Some(is_same) = same.get_mut(&id) {
+            *is_same = false;
+        }
+    }
+
+    /// Has the next round examine `id`.
+    pub(super) fn examine(&self, id: MemberId) {
+        let mut unconfirmed = self.unconfirmed.lock();
+        if unconfirmed.len() < SENDERS_MAX {
+            unconfirmed.insert(id);
+        }
+        self.has_work.notify_one();
+    }
+
+    pub(super) async fn run(&self, dialer: &Dialer) {
+        loop {
+            self.has_work.notified().await;
+            let senders = std::mem::take(&mut *self.unconfirmed.lock());
+            if senders.is_empty() {
+                self.save(senders).await;
+                continue;
+            }
+            self.save(self.ask_peers(dialer, &senders).await).await;
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Returns those of `senders` whose own list, or that of a known member, shows that they have joined.
+    async fn ask_peers(&self, dialer: &Dialer, senders: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
+        let members = self.shared.published.load().members.clone();
+        let ask = async |peer: &MemberRecord| {
+            (MemberId(peer.id), cluster_info::cluster(dialer, &peer_urls(peer), false).await)
+        };
+        let peers = members.members().filter(|peer| peer.id != self.shared.member_id.0);
+        let mut found = BTreeSet::new();
+        for (peer, answer) in join_all(peers.map(ask)).await {
+            match answer {
+                Ok(list) if list.id == self.shared.cluster_id => {
+                    self.note_restore(peer, list.restore());
+                    found.extend(senders.iter().filter(|id| self.shows_joined(peer, &list, **id)));
+                }
+                // A new member has no list before its first entries.
+                Err(RemoteError::NoMembers) => found.extend(senders.get(&peer)),
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// Whether `list`, the answer of `peer`, shows that `sender` has joined.
+    fn shows_joined(&self, peer: MemberId, list: &RemoteCluster, sender: MemberId) -> bool {
+        if peer != sender {
+            let is_known = self.shared.heeds(peer) || (list.lineage.is_none() && self.has(peer));
+            return is_known && has_run(&list.members, sender);
+        }
+        // This release would name the restore, so it has founded the cluster without the data.
+        let is_empty_founder = list.lineage.is_some() && list.founding_revision.is_some();
+        list.restore().is_none()
+            && !is_empty_founder
+            && is_after_restore(&list.members, sender, self.shared.member_id)
+    }
+
+    /// Adds `joined` to the confirmed peers, once the file has them.
+    async fn save(&self, mut joined: BTreeSet<MemberId>) {
+        joined.extend(self.confirmed.lock().iter());
+        let restored = self.shared.same_restore.lock().keys().copied().collect();
+        let saved = SavedLineage { restored, joined: joined.clone(), ..self.shared.lineage.into() };
+        let file = self.file.clone();
+        if let Ok(Err(error)) = blocking(move || file.update(|old| *old = saved)).await {
+            tracing::warn!(%error, "failed to save which peers have joined since the restore");
+        }
+        *self.confirmed.lock() = joined;
+    }
+}

@@ -1,0 +1,167 @@
+//! Lets a stopped cluster continue from one member's copy, after all members were put back to
+//! different moments (docs/repair.md, "Accepting a rollback").
+//!
+//! The named copy gets a last entry in a term above all others, so raft never prefers another log.
+//! Each other copy gets a mark, so it does not vote before a repair has replaced it.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::Request;
+use quorate_proto::raftpb;
+
+use crate::bootstrap::BootstrapError;
+use crate::bootstrap::force_new_cluster::drop_removals;
+use crate::config::Url;
+use crate::config::url::Scheme;
+use crate::core::membership::MemberRecord;
+use crate::core::repair::lineage::AcceptedRollback;
+use crate::core::repair::witness::Position;
+use crate::core::repair::{DamageKind, Finding};
+use crate::core::types::{MemberId, Term};
+use crate::peer::client::{self, CallError, Dialer};
+use crate::peer::cluster_info::peer_urls;
+use crate::storage::FileError;
+use crate::storage::repair::DamagedDir;
+use crate::storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalOptions};
+
+/// How long a peer has to accept a connection.
+pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(thiserror::Error, Debug)]
+pub enum AcceptError {
+    #[error(
+        "this directory has no WAL of a member that has run; check its path and --wal-dir. An empty member needs no \
+         command: it is repaired once the others have a quorum"
+    )]
+    NoMember,
+    #[error(
+        "member {id} runs at {url}: stop all members first. While a quorum serves, a member with an old copy repairs itself"
+    )]
+    PeerRuns { id: MemberId, url: Url },
+    #[error(
+        "this copy is damaged, so the cluster cannot continue from it: {0}. Name another member with --from, on all members"
+    )]
+    Damaged(String),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Wal(#[from] WalError),
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
+}
+
+/// The directory of a stopped member. The caller holds its lock.
+#[derive(Debug)]
+pub struct StoppedCopy {
+    dir: DamagedDir,
+    pub id: MemberId,
+    pub members: Vec<MemberRecord>,
+    /// Its last entry, or why the WAL cannot be read.
+    pub end: Result<Position, WalError>,
+}
+
+impl StoppedCopy {
+    /// Changes no file.
+    pub fn read(dir: DamagedDir) -> Result<Self, AcceptError> {
+        let survey = dir.survey();
+        let id = survey.member_id.filter(|_| !survey.is_empty).ok_or(AcceptError::NoMember)?;
+        let log = match dir.read_wal() {
+            Err(WalError::Truncated { .. }) if wal::is_live_copy(&*dir.disk, &dir.wal_dir) => {
+                wal::read_unmarked(&*dir.disk, &dir.wal_dir)
+            }
+            log => log,
+        };
+        let end = log.map(own_end);
+        Ok(StoppedCopy { dir, id, members: survey.members, end })
+    }
+
+    /// Refuses if a process answers at the peer URL of another member.
+    pub async fn check_peers_stopped(&self, dialer: &Dialer) -> Result<(), AcceptError> {
+        let peers = self.members.iter().filter(|peer| peer.id != self.id.0);
+        let urls =
+            peers.flat_map(|peer| peer_urls(peer).into_iter().map(|url| (MemberId(peer.id), url)));
+        let check = async |(id, url): (MemberId, Url)| {
+            if runs(dialer, &url).await { Err(AcceptError::PeerRuns { id, url }) } else { Ok(()) }
+        };
+        join_all(urls.map(check)).await.into_iter().collect()
+    }
+
+    /// Makes this member wait for the copy of `source`. Its files stay until that has arrived.
+    pub fn give_way(&self, source: MemberId) -> Result<(), AcceptError> {
+        let marks = self.dir.marks();
+        if marks
+            .read()?
+            .is_none_or(|finding| finding.kind != DamageKind::Wal || finding.is_rollback())
+        {
+            marks.record(&Finding::rollback(format_args!(
+                "an operator has accepted the copy of member {source}"
+            )))?;
+        }
+        self.dir.lineage_file().update(|saved| saved.awaits = Some(source))?;
+        Ok(())
+    }
+
+    /// Refuses a copy with a finding other than a rollback. Removes the sync mark of a live copy, which would count as one.
+    pub fn prepare_source(&self) -> Result<(), AcceptError> {
+        let DamagedDir { disk, wal_dir, .. } = &self.dir;
+        self.end.as_ref().map_err(|error| AcceptError::Damaged(error.to_string()))?;
+        if let Some(finding) = self.dir.marks().read_all()?.into_iter().find(|it| !it.is_rollback())
+        {
+            return Err(AcceptError::Damaged(finding.cause));
+        }
+        if wal::is_live_copy(&**disk, wal_dir) {
+            wal::remove_mark(&**disk, wal_dir)?;
+        }
+        Ok(())
+    }
+
+    /// Makes this the copy that the cluster continues from. All its entries count as committed,
+    /// because clients may have their answers. After a crash in between, it has to be repeated.
+    pub fn accept(&self, unix_ms: u64, options: WalOptions) -> Result<(), AcceptError> {
+        self.prepare_source()?;
+        let (marks, file) = (self.dir.marks(), self.dir.lineage_file());
+        marks.record(&Finding::rollback("`quorate utl accept-rollback` was interrupted"))?;
+
+        let near = self.dir.newest_snapshot().index();
+        let inspected =
+            InspectedWal::read(self.dir.disk.clone(), &self.dir.wal_dir, near, wal::newest)?;
+        let (mut log, mut old) = inspected.open(WalOptions { prepare_ahead: false, ..options })?;
+        let rollback =
+            AcceptedRollback::new(self.id, old.end().term.max(Term(old.hard_state.term)), unix_ms);
+        let changed = drop_removals(&mut old.entries, old.hard_state.commit, self.id)?;
+        let mut entries = old.entries.split_off(changed.unwrap_or(old.entries.len()));
+        let (term, index) = (rollback.term.0, old.last_index + 1);
+        entries.push(raftpb::Entry { term, index, ..Default::default() });
+        log.append(&entries, Some(&raftpb::HardState { term, vote: self.id.0, commit: index }))?;
+        log.close()?;
+
+        file.update(|saved| (saved.lineage.rollback, saved.awaits) = (Some(rollback), None))?;
+        Ok(marks.remove(DamageKind::Wal)?)
+    }
+}
+
+/// The last entry that a leader has written. The entries of this command would make an old copy look the newest.
+fn own_end(mut log: RecoveredWal) -> Position {
+    loop {
+        let end = log.end();
+        if log.entries.pop().is_none() {
+            return end;
+        }
+        log.last_index -= 1;
+        if end.term.0.saturating_sub(log.end().term.0) < AcceptedRollback::STEP {
+            return end;
+        }
+    }
+}
+
+/// The tool has no certificates, so with TLS an open port counts. Without TLS, a proxy with nothing behind it does not.
+async fn runs(dialer: &Dialer, url: &Url) -> bool {
+    if url.scheme() == Scheme::Https {
+        return dialer.connect(&Url::new(Scheme::Http, url.host_name(), url.port())).await.is_ok();
+    }
+    let request =
+        Request::get("/version").body(Default::default()).expect("a path makes a request");
+    let answer = client::call(dialer, url, request, 2 * dialer.timeout).await;
+    matches!(answer, Ok(_) | Err(CallError::TimedOut { .. }))
+}

@@ -1,0 +1,100 @@
+//! An empty directory need not be a lost disk: its volume may come late, its files may be put
+//! back, or it may belong to a new member.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::path::{Path, PathBuf};
+
+use super::cluster::Cluster;
+use super::{LOG_EVERY, Repair};
+use crate::bootstrap::{ALREADY_BOOTSTRAPPED, BootstrapError};
+use crate::config::ClusterState;
+use crate::core::repair::mounts::Directory;
+use crate::core::repair::policy::Health;
+use crate::core::repair::{DamageKind, Finding};
+use crate::storage::disk::mounts;
+use crate::storage::repair::{DamagedDir, ReplaceError};
+
+impl Repair {
+    /// Marks an empty directory with the ID under which a sound peer knows it.
+    pub(super) async fn mark_if_empty(
+        &self,
+        finding: &Finding,
+        cluster: &Cluster<'_>,
+    ) -> Result<(), ReplaceError> {
+        if !cluster.states.values().any(|state| matches!(state.health, Health::Sound(_))) {
+            return Ok(());
+        }
+        let with_id =
+            cluster.own.and_then(|own| BootstrapError::AlreadyBootstrapped(own).finding());
+        let finding = with_id.unwrap_or_else(|| finding.clone());
+        self.with_dir(move |dir| dir.mark_if_wiped(&finding)).await
+    }
+
+    /// Lifts the mark of an empty directory if it no longer applies. Returns whether it has.
+    pub(super) async fn lift_outdated_mark(
+        &self,
+        finding: &Finding,
+        cluster: &mut Cluster<'_>,
+    ) -> Result<bool, ReplaceError> {
+        if !finding.cause.contains(ALREADY_BOOTSTRAPPED) || cluster.awaits().is_some() {
+            return Ok(false);
+        }
+        // An interrupted repair has moved the engine aside first.
+        if cluster.survey.has_whole_wal && self.with_dir(DamagedDir::has_engine).await? {
+            tracing::warn!("lifted the mark of an empty directory, whose files were put back");
+            self.with_dir(|dir| dir.marks().remove(DamageKind::Wal)).await?;
+            return Ok(true);
+        }
+        cluster.poll(&self.deps.dialer, BTreeMap::new()).await;
+        self.lift_mark_of_predecessor(finding, cluster).await
+    }
+
+    /// Lifts the mark of an empty directory if its member was added again, under a new ID.
+    pub(super) async fn lift_mark_of_predecessor(
+        &self,
+        finding: &Finding,
+        cluster: &Cluster<'_>,
+    ) -> Result<bool, ReplaceError> {
+        let config = &self.deps.config;
+        let may_join = cluster.survey.is_empty
+            && finding.cause.contains(ALREADY_BOOTSTRAPPED)
+            && config.cluster.state == ClusterState::Existing
+            && config.check_join().is_ok();
+        // A peer that lags may not know that the marked ID has run.
+        let new_id =
+            cluster.new_id().filter(|id| may_join && !finding.cause.contains(&id.to_string()));
+        let Some(id) = new_id else { return Ok(false) };
+        tracing::warn!("local-member-id" = %id, "lifted the mark of an empty directory, whose member is new");
+        self.with_dir(DamagedDir::begin_anew).await.map(|()| true)
+    }
+
+    /// The directory whose volume is missing, as far as the peers can tell.
+    pub(super) async fn unmounted_dir(&self, cluster: &Cluster<'_>) -> Option<PathBuf> {
+        // The operator has looked at a directory that awaits a copy.
+        if self.deps.config.extra().auto_repair_unmounted || cluster.awaits().is_some() {
+            return None;
+        }
+        let now = self.with_dir(|dir| mounts(&*dir.disk, &dir.data_dir, &dir.wal_dir)).await;
+        cluster.missing_mount(now.ok()?).map(|missing| match missing {
+            Directory::Data => self.dir.data_dir.clone(),
+            Directory::Wal => self.dir.wal_dir.clone(),
+        })
+    }
+
+    /// The mount ends this start, because it changes where the paths lead.
+    pub(super) async fn wait_for_mount(&self, dir: &Path) -> Infallible {
+        // Its files may be sound, so other damaged members must not give up.
+        self.port.lock().health = Health::Unknown;
+        loop {
+            tracing::warn!(
+                dir = %dir.display(),
+                reason = "this directory was on a volume of its own, and is on the root file system now",
+                remedy = "Mount the volume; the member then exits, to be started on it. If the member is to live \
+                          here, start it once with --auto-repair-unmounted",
+                "waiting for the volume of this member"
+            );
+            tokio::time::sleep(LOG_EVERY).await;
+        }
+    }
+}
