@@ -42,6 +42,12 @@ pub enum Task {
     Migrate(MigrateArgs),
     /// Read all of a data directory, and say what is damaged and what to do
     Check(CheckArgs),
+    /// Continue a stopped cluster whose members were all put back to copies, such as VM snapshots
+    ///
+    /// Without --from, it shows the last term and index of this copy, and changes nothing. Choose a copy, as a rule the
+    /// newest. Then run it with the same --from on every member, and start them in any order. Writes that the chosen
+    /// copy lacks are lost.
+    AcceptRollback(AcceptRollbackArgs),
     /// Show the WAL (write-ahead log) of a data directory
     ///
     /// With -w json, each entry is a JSON object in a line of its own, with its keys and values in base64. Passwords are
@@ -175,6 +181,15 @@ pub struct CheckArgs {
     /// WAL directory, if the member was started with --wal-dir
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
+}
+
+#[derive(Args, Debug)]
+pub struct AcceptRollbackArgs {
+    #[command(flatten)]
+    pub place: CheckArgs,
+    /// Name or ID of the member whose copy the cluster continues from
+    #[arg(long, value_name = "MEMBER")]
+    pub from: Option<String>,
 }
 
 #[derive(Args, Debug)]

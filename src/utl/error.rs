@@ -5,6 +5,7 @@ use std::io;
 use quorate_backup::error::BackupError;
 use quorate_core::storage_version::MigrationError;
 use quorate_server::actors::damage::EngineFailure;
+use quorate_server::repair::accept::AcceptError;
 use quorate_storage::FileError;
 use quorate_storage::wal::WalError;
 
@@ -23,6 +24,8 @@ pub enum UtlError {
     Format(String),
     #[error("cannot write the result: {0}")]
     Output(#[source] io::Error),
+    #[error(transparent)]
+    Accept(#[from] AcceptError),
     #[error(transparent)]
     Migration(#[from] MigrationError),
     #[error(transparent)]

@@ -1,6 +1,7 @@
 //! `quorate utl`: tools for data directories and backups. It has the commands of `etcdutl`, `etcd-dump-logs` and
 //! `etcd-dump-db`, with their arguments, output and exit codes.
 
+mod accept_rollback;
 mod arguments;
 mod backup;
 mod crash;
@@ -160,6 +161,9 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             if !report.problems.is_empty() {
                 return Ok(ExitCode::FAILURE);
             }
+        }
+        Task::AcceptRollback(args) => {
+            accept_rollback::run(&args, Format::is_json(&write_out)?, job)?
         }
         Task::DumpLogs(args) => dump_logs::run(&args, Format::is_json(&write_out)?)?,
         Task::DumpDb(command) => dump_db::run(&command, job)?,

@@ -159,8 +159,8 @@ pub fn run(
     print(&commands.iter().map(|words| shell_line(words)).collect::<String>())
 }
 
-/// With the old token, the new members would have the old IDs. An old member that returns would then make them look
-/// rolled back, and they would stop.
+/// With the old token, the new members would have the old IDs. A new token also keeps out the members of an
+/// earlier restore of the same state, which have the same identity.
 fn apart_from_the_old_cluster(given: &MemberArgs, history: &HistoryId) -> MemberArgs {
     let mut member = given.clone();
     if member.initial_cluster_token == DEFAULT_TOKEN {
