@@ -5,6 +5,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate::storage::disk::OsDisk;
+use quorate::storage::initial_log::FOUNDING_TERM;
+use quorate::storage::wal::verify_tail;
+
 use crate::process::files;
 use crate::rig::cluster::{Cluster, Options};
 use crate::rig::net::Node;
@@ -162,19 +166,26 @@ fn a_member_is_restored_only_together_with_the_others() {
         let backup = save(&cluster);
         cluster.kill(B);
         restore(&cluster, B, &backup);
-        b_is_refused(&mut cluster, RESTORED).await;
-        cluster.kill(A);
-        cluster.kill(C);
-        b_ends_at_its_first_contact(&mut cluster, RESTORED).await;
+        // Former members cannot stop it. It stays out, and waits for their restore.
+        cluster.run_until(B, RESTORED).await;
+        put_all(&cluster).await;
+        let wal = cluster.members[B].data.join("member/wal");
+        assert_eq!(verify_tail(&OsDisk, &wal).unwrap().term, FOUNDING_TERM, "B has taken part");
 
-        cluster.kill(C);
         for node in [A, C] {
+            cluster.kill(node);
             restore(&cluster, node, &backup);
             cluster.run(node);
         }
-        has_all_puts(&mut cluster, C).await;
-        cluster.run(B);
         has_all_puts(&mut cluster, B).await;
+        has_all_puts(&mut cluster, C).await;
+
+        // Its second restore would lose what it has acknowledged since.
+        cluster.kill(B);
+        restore(&cluster, B, &backup);
+        cluster.kill(A);
+        cluster.terminate(C).await;
+        b_ends_at_its_first_contact(&mut cluster, RESTORED).await;
     });
 }
 

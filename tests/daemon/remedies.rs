@@ -1,6 +1,7 @@
 //! A start that meets trouble names the way out, and this way works. `quorate utl check` agrees with it.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -70,6 +71,75 @@ fn the_only_member_goes_on_without_lost_records_only_on_request() {
     }
     fs::remove_file(mark).unwrap();
     assert!((1..30).contains(&served(&setup)));
+}
+
+#[test]
+fn a_copy_that_has_read_the_sync_mark_last_starts() {
+    let setup = Setup::new(&[]);
+    fill(&setup).kill();
+    let copy = Setup::on(setup.temp.path().join("copy"), &[]);
+    copy_dir(&setup.data, &copy.data);
+    fill(&setup).kill();
+    fs::copy(setup.wal_dir().join(SYNC_MARK), copy.wal_dir().join(SYNC_MARK)).unwrap();
+    copy.start().wait_logged(
+        "the WAL is a copy that ends before its original did; later writes are missing",
+    );
+    assert_eq!(served(&copy), 30);
+}
+
+#[test]
+fn the_copy_of_a_wal_with_a_hole_is_no_live_copy() {
+    let setup = Setup::new(&["--engine=memory"]);
+    fill(&setup).kill();
+    let copy = Setup::on(setup.temp.path().join("copy"), &["--engine=memory"]);
+    copy_dir(&setup.data, &copy.data);
+    let segment = copy.wal_dir().join("0000000000000000-0000000000000000.wal");
+    fs::File::options().write(true).open(segment).unwrap().write_all_at(&[0; 512], 4096).unwrap();
+    assert!(copy.refused().contains("has lost synced records"));
+}
+
+#[test]
+fn an_old_wal_dir_does_not_undo_a_restore() {
+    let mut setup = Setup::new(&[]);
+    let (wal, backup) = (setup.temp.path().join("ssd"), setup.temp.path().join("backup"));
+    fill(&setup).stop();
+    copy_dir(&setup.data, &backup);
+    fs::rename(setup.wal_dir(), &wal).unwrap();
+    setup.args.push(format!("--wal-dir={}", wal.display()));
+    // In the second round, the old WAL begins exactly as the new one does.
+    for is_moved in [false, true] {
+        let daemon = setup.start();
+        runtime().block_on(async { daemon.client().delete("k0").await.unwrap() });
+        daemon.stop();
+        fs::remove_dir_all(&setup.data).unwrap();
+        let to = format!("--data-dir={}", setup.data.display());
+        assert!(utl(&["snapshot", "restore", &to], &backup).0);
+        assert!(setup.refused().contains("a start would undo the restore"));
+        fs::remove_dir_all(&wal).unwrap();
+        assert!(setup.refused().contains("a start would undo the restore"));
+
+        copy_dir(&setup.wal_dir(), &wal);
+        if is_moved {
+            fs::remove_dir_all(setup.wal_dir()).unwrap();
+        }
+        setup.start().kill();
+        assert_eq!(served(&setup), 30);
+        // As if etcd had run here.
+        fs::remove_file(setup.member_dir().join("lineage")).unwrap();
+    }
+}
+
+#[test]
+fn a_member_stops_when_its_wal_dir_is_replaced() {
+    let mut setup = Setup::new(&[]);
+    let wal = setup.temp.path().join("ssd");
+    setup.args.push(format!("--wal-dir={}", wal.display()));
+    let mut daemon = fill(&setup);
+    fs::rename(&wal, wal.with_extension("hidden")).unwrap();
+    fs::create_dir(&wal).unwrap();
+    assert_eq!(daemon.wait().code(), Some(1));
+    assert!(daemon.log_text().contains(&format!("{} no longer leads to", wal.display())));
+    assert!(files(&wal).is_empty());
 }
 
 #[test]

@@ -8,11 +8,14 @@
 //! is_repaired(&mut cluster, B, 1).await;
 //! ```
 
+mod accepted;
 mod copies;
 mod faults;
 mod matrix;
+mod mounts;
 mod process;
 mod refusals;
+mod restored;
 mod rollback;
 mod scrub;
 mod spread;
@@ -124,6 +127,16 @@ async fn all_agree(cluster: &Cluster) {
     assert_eq!(cluster.by_any("alarms", |client| async move { client.alarms().await }).await, []);
 }
 
+async fn put(cluster: &Cluster, node: Node, key: &str) {
+    let client = cluster.client(node);
+    wait_for("a put", || async { client.put(key, "").await.map_err(|e| e.to_string()) }).await;
+}
+
+async fn has(cluster: &Cluster, node: Node, key: &str) -> bool {
+    let client = cluster.client(node);
+    wait_for("a get", || async { client.get(key).await.map_err(|e| e.to_string()) }).await.is_some()
+}
+
 /// The number of repairs that all processes of the member have logged.
 fn repairs(member: &Member) -> usize {
     member.log_text().matches(REPAIRED).count()
@@ -145,8 +158,14 @@ async fn is_repaired(cluster: &mut Cluster, node: Node, count: usize) {
 
 /// The exit code and the output of `quorate utl check` for a stopped member.
 fn utl_check(member: &Member) -> (Option<i32>, String) {
+    utl(member, &["check"])
+}
+
+/// The exit code and the output of `quorate utl ARGS DATA_DIR`.
+fn utl(member: &Member, args: &[&str]) -> (Option<i32>, String) {
     let output = Command::new(binary())
-        .args(["utl", "check"])
+        .arg("utl")
+        .args(args)
         .arg(&member.data)
         .envs(member.env.clone())
         .output()

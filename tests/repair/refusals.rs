@@ -151,6 +151,35 @@ fn wiped_members_found_no_empty_cluster_after_a_peer_has_told_them() {
 }
 
 #[test]
+fn the_mark_of_an_empty_directory_spoils_no_remedy() {
+    with_own_cluster(async {
+        let mut cluster = filled(3, direct("redb")).await;
+        [B, C].into_iter().for_each(|node| cluster.kill(node));
+        faults::keep_copy(&cluster.members[C]);
+        for node in [B, C] {
+            wipe(&cluster.members[node]);
+            cluster.members[node].initial = Initial::Existing;
+            cluster.run_until(node, WAITING).await;
+            cluster.kill(node);
+            assert!(cluster.members[node].data.join("member/damaged.wal").exists());
+        }
+        // The files of one are found again.
+        crate::process::copy_dir(&cluster.members[C].dir.join("old"), &cluster.members[C].data);
+        cluster.run(C);
+        all_agree(&cluster).await;
+
+        // The other is added again, without emptying its directory a second time.
+        cluster.kill(C);
+        cluster.members[A].args.push("--force-new-cluster".to_owned());
+        restart_with(&mut cluster, A, |_| ()).await;
+        cluster.members[B].initial_cluster = cluster.initial_cluster(&[A, B]);
+        super::wiped::add(&mut cluster, B, false).await;
+        all_agree(&cluster).await;
+        assert_eq!(cluster.members.iter().map(repairs).sum::<usize>(), 0);
+    });
+}
+
+#[test]
 fn two_damaged_engines_copy_from_the_third() {
     with_own_cluster(async {
         let mut cluster = filled(3, direct("redb")).await;

@@ -48,7 +48,7 @@ fn ledger(member: &Member) -> Ledger {
 }
 
 /// Has `node` apply a put, and waits until the disk of C shows that.
-async fn c_witnesses(cluster: &Cluster, node: Node) {
+pub async fn c_witnesses(cluster: &Cluster, node: Node) {
     let (client, id) = (cluster.client(node), MemberId(cluster.id(node).await));
     wait_for("a put", || async { client.put("seen", "").await.map_err(|e| e.to_string()) }).await;
     let applied = client.status().await.unwrap().raft_applied_index;
@@ -77,7 +77,7 @@ async fn b_waits_for_a(cluster: &mut Cluster, copy: &Path) {
     is_repaired(cluster, B, 1).await;
 }
 
-fn none_is_damaged(cluster: &Cluster) {
+pub fn none_is_damaged(cluster: &Cluster) {
     for member in &cluster.members {
         assert!(!member.log_text().contains(DAMAGED), "{}", member.log_text());
     }
@@ -116,6 +116,23 @@ fn the_repair_of_an_engine_does_not_hide_a_rollback() {
         c_witnesses(&cluster, B).await;
         cluster.terminate(C).await;
         b_waits_for_a(&mut cluster, &copy).await;
+    });
+}
+
+#[test]
+fn a_witness_file_ahead_of_the_wal_is_a_finding_and_stays() {
+    with_own_cluster(async {
+        let mut cluster = filled(3, options("redb")).await;
+        let copy = copy_stopped(&mut cluster, C).await;
+        c_witnesses(&cluster, B).await;
+        [A, B, C].into_iter().for_each(|node| cluster.kill(node));
+        let later = ledger(&cluster.members[C]);
+        fs::write(copy.join("member/witnessed"), later.encode()).unwrap();
+        roll_back(&cluster.members[C], &copy);
+        cluster.run_until(C, "records that this member applied").await;
+        assert_eq!(ledger(&cluster.members[C]), later);
+        cluster.heal();
+        is_repaired(&mut cluster, C, 1).await;
     });
 }
 

@@ -1,15 +1,17 @@
-//! A rolling upgrade from a release without checksums and repair.
+//! Rolling upgrades from earlier releases.
 
-use super::faults::{flip_entry, flip_value};
+use super::faults::{flip_entry, flip_value, wipe};
 use super::table::ENGINES;
-use super::{A, B, C, DAMAGED, binary, direct, filled, gives_up, is_repaired, restart_with};
+use super::{
+    A, B, C, DAMAGED, binary, direct, filled, gives_up, is_repaired, repairs, restart_with,
+};
 use crate::record::{Load, Recorder};
 use crate::rig::cluster::Options;
 use crate::rig::wait_for;
 use crate::scenario::{metric, with_own_cluster};
 
 #[test]
-#[ignore = "a long run, with the program of an earlier release in UPGRADE_FROM"]
+#[ignore = "a long run, with the program of release 0.2.0 in UPGRADE_FROM"]
 fn a_rolling_upgrade_under_load_ends_with_members_that_repair_themselves() {
     let old = std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program");
     for engine in ENGINES {
@@ -48,6 +50,35 @@ fn a_rolling_upgrade_under_load_ends_with_members_that_repair_themselves() {
                 recorder.writes_by(node, 30).await;
             }
             recorder.verify(&cluster, &[A, B, C]).await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "a long run, with the program of release 0.3.0 or later in UPGRADE_FROM"]
+fn members_of_both_releases_are_repaired_during_a_rolling_upgrade_under_load() {
+    let old = std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program");
+    for engine in ENGINES {
+        with_own_cluster(async {
+            let options = Options { binary: Some(old.clone().into()), ..direct(engine) };
+            let mut cluster =
+                filled(3, options.with(&["--snapshot-count=200", "--scrub-interval=2s"])).await;
+            let recorder = Recorder::start(&cluster, &[A, B, C], Load::default());
+            recorder.progress(300).await;
+            // A is repaired while both of its peers are old, and C while both are new.
+            for (node, damaged) in [(A, Some(A)), (B, Some(C)), (C, None)] {
+                cluster.members[node].binary = Some(binary());
+                restart_with(&mut cluster, node, |_| ()).await;
+                recorder.writes_by(node, 30).await;
+                let Some(damaged) = damaged else { continue };
+                for (before, fault) in [flip_value, wipe].into_iter().enumerate() {
+                    restart_with(&mut cluster, damaged, fault).await;
+                    is_repaired(&mut cluster, damaged, before + 1).await;
+                    recorder.writes_by(damaged, 30).await;
+                }
+            }
+            recorder.verify(&cluster, &[A, B, C]).await;
+            assert_eq!([A, B, C].map(|node| repairs(&cluster.members[node])), [2, 0, 2]);
         });
     }
 }

@@ -7,11 +7,11 @@ use crate::rig::net::Node;
 use crate::rig::wait_for;
 use crate::scenario::with_own_cluster;
 
-async fn changeable(members: usize) -> Cluster {
+pub async fn changeable(members: usize) -> Cluster {
     filled(members, direct("redb").with(&["--strict-reconfig-check=false"])).await
 }
 
-async fn add(cluster: &mut Cluster, node: Node, is_learner: bool) {
+pub async fn add(cluster: &mut Cluster, node: Node, is_learner: bool) {
     let (client, url) = (cluster.client(A), &cluster.members[node].peer_url);
     wait_for("an addition", || async {
         match client.member_add(url, is_learner).await {
@@ -23,7 +23,7 @@ async fn add(cluster: &mut Cluster, node: Node, is_learner: bool) {
     cluster.run_until(node, "ready to serve client requests").await;
 }
 
-async fn grow(cluster: &mut Cluster, is_learner: bool) -> Node {
+pub async fn grow(cluster: &mut Cluster, is_learner: bool) -> Node {
     let node = cluster.place_joining(&cluster.running());
     add(cluster, node, is_learner).await;
     node
@@ -87,6 +87,21 @@ fn as_the_first_member_of_a_grown_cluster() {
         let slow = ["--heartbeat-interval=1500", "--election-timeout=15000"];
         cluster.members[A].args.extend(slow.map(str::to_owned));
         comes_back(&mut cluster, A).await;
+    });
+}
+
+#[test]
+fn as_the_first_member_that_has_founded_the_cluster_again_while_the_others_were_down() {
+    with_own_cluster(async {
+        let mut cluster = changeable(1).await;
+        grow(&mut cluster, false).await;
+        grow(&mut cluster, false).await;
+        super::rollback::c_witnesses(&cluster, A).await;
+        [A, B, C].into_iter().for_each(|node| cluster.kill(node));
+        wipe(&cluster.members[A]);
+        cluster.run_until(A, "ready to serve client requests").await;
+        cluster.heal();
+        is_repaired(&mut cluster, A, 1).await;
     });
 }
 

@@ -1,0 +1,131 @@
+//! Whole clusters that were put back to copies of different moments, and `quorate utl accept-rollback`.
+
+use super::rollback::c_witnesses;
+use super::*;
+use crate::process::files;
+use crate::scenario::with_own_cluster;
+
+/// A stopped cluster. The copy of member N has the keys up to `before-N`, and C knows that the others had more.
+async fn put_back() -> Cluster {
+    let mut cluster = filled(3, direct("redb")).await;
+    for node in [A, B, C] {
+        put(&cluster, node, &format!("before-{node}")).await;
+        cluster.kill(node);
+        faults::keep_copy(&cluster.members[node]);
+        if node != C {
+            cluster.run(node);
+            c_witnesses(&cluster, node).await;
+        }
+    }
+    [A, B].into_iter().for_each(|node| cluster.kill(node));
+    cluster.members.iter().for_each(faults::roll_back);
+    cluster
+}
+
+fn accept(cluster: &Cluster, node: Node, from: Node) -> Result<(), String> {
+    let (code, said) =
+        utl(&cluster.members[node], &["accept-rollback", "--from", &cluster.members[from].name]);
+    if code == Some(0) { Ok(()) } else { Err(said) }
+}
+
+async fn continues_from(cluster: &Cluster, source: Node) {
+    all_agree(cluster).await;
+    for node in [A, B, C] {
+        assert_eq!(has(cluster, node, &format!("before-{node}")).await, node <= source);
+        assert_eq!(repairs(&cluster.members[node]), usize::from(node != source));
+    }
+}
+
+#[test]
+fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
+    with_own_cluster(async {
+        let mut cluster = put_back().await;
+        cluster.heal();
+        for node in [A, B] {
+            let command =
+                format!("`quorate utl accept-rollback {}`", cluster.members[node].data.display());
+            cluster.wait_logged(node, 0, &command).await;
+        }
+        [A, B].into_iter().for_each(|node| cluster.kill(node));
+        let before = files(&cluster.members[A].data);
+        assert!(accept(&cluster, A, A).unwrap_err().contains("stop all members first"));
+        cluster.kill(C);
+        assert!(
+            utl(&cluster.members[A], &["accept-rollback", "--from=m9"])
+                .1
+                .contains("not exactly one")
+        );
+        let ends = [A, B, C].map(|node| {
+            let (_, said) = utl(&cluster.members[node], &["accept-rollback", "-w", "json"]);
+            let end: serde_json::Value =
+                serde_json::from_str(said.lines().next().unwrap()).unwrap();
+            ["lastTerm", "lastIndex"].map(|field| end[field].as_u64().unwrap())
+        });
+        assert!(ends[A] < ends[B] && ends[B] < ends[C], "{ends:?}");
+        assert!(files(&cluster.members[A].data) == before, "a refusal has changed a file");
+
+        // A has a mark, and C is forgotten.
+        accept(&cluster, B, B).unwrap();
+        cluster.heal();
+        continues_from(&cluster, B).await;
+    });
+}
+
+#[test]
+fn newer_copies_wait_for_the_named_one_that_starts_last() {
+    with_own_cluster(async {
+        let mut cluster = put_back().await;
+        for node in [C, A, B] {
+            accept(&cluster, node, A).unwrap();
+        }
+        cluster.run_until(C, WAITING).await;
+        cluster.run_until(B, WAITING).await;
+        cluster.run(A);
+        continues_from(&cluster, A).await;
+        [A, B, C].into_iter().for_each(|node| cluster.kill(node));
+        cluster.heal();
+        continues_from(&cluster, A).await;
+    });
+}
+
+#[test]
+fn the_operator_can_name_another_copy_until_a_member_starts() {
+    with_own_cluster(async {
+        let mut cluster = put_back().await;
+        let shown = utl(&cluster.members[A], &["accept-rollback"]);
+        for (node, from) in [(B, B), (A, A), (A, A), (A, B), (C, B)] {
+            accept(&cluster, node, from).unwrap();
+        }
+        assert_eq!(utl(&cluster.members[A], &["accept-rollback"]), shown);
+        [A, B].into_iter().for_each(|node| cluster.run(node));
+        all_agree(&cluster).await;
+        cluster.run(C);
+        continues_from(&cluster, B).await;
+    });
+}
+
+#[test]
+fn no_checksum_finding_is_cleared() {
+    with_own_cluster(async {
+        let mut cluster = put_back().await;
+        let mark = cluster.members[A].data.join("member/damaged.wal");
+        std::fs::write(&mark, "a CRC does not match").unwrap();
+        faults::flip_entry(&cluster.members[B]);
+        for node in [A, B] {
+            assert!(accept(&cluster, node, node).unwrap_err().contains("this copy is damaged"));
+        }
+        for node in [A, B, C] {
+            accept(&cluster, node, C).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(&mark).unwrap(), "a CRC does not match");
+        cluster.heal();
+        continues_from(&cluster, C).await;
+
+        // Damage that nothing has found yet.
+        for node in [C, B, A] {
+            cluster.terminate(node).await;
+        }
+        faults::flip_value(&cluster.members[C]);
+        assert!(accept(&cluster, C, C).unwrap_err().contains("this copy is damaged"));
+    });
+}
