@@ -154,7 +154,10 @@ async fn every_method() {
             assert_eq!(claims["revision"], 9, "{kind:?}: {claims}");
             let expires = claims["exp"].as_u64().unwrap();
             assert!((asked + 600..=unix_now() + 600).contains(&expires), "{kind:?}: {claims}");
-            assert_eq!(claims.as_object().unwrap().len(), 3, "{kind:?}: {claims}");
+            let is_ours = kind != Kind::Etcd;
+            assert_eq!(claims["quorate_stamp"].is_string(), is_ours, "{kind:?}: {claims}");
+            let count = 3 + usize::from(is_ours);
+            assert_eq!(claims.as_object().unwrap().len(), count, "{kind:?}: {claims}");
             for verifier in &members {
                 let to = verifier.kind;
                 let session = Session::with_token(verifier.api(), &token);
@@ -182,7 +185,8 @@ async fn what_others_sign() {
         for kind in subjects() {
             let member = member(kind, &option).await;
             let token = login(&member.api(), "user", &password("user")).await.unwrap();
-            let claims = part(&token, 1);
+            let mut claims = part(&token, 1);
+            claims.as_object_mut().unwrap().remove("quorate_stamp");
             let of = |token: &str| Session::with_token(member.api(), token);
             let with = |change: &[(&str, Value)]| {
                 let mut claims = claims.clone();
@@ -296,7 +300,46 @@ async fn the_revision_is_frozen() {
         assert_eq!(user.get("k").await, Ok(Some("v".into())), "{kind:?}");
         // The end of the user is a change as well.
         root.delete_user("user").await.unwrap_or_else(|said| panic!("{kind:?}: {said:?}"));
-        assert_eq!(user.get("k").await, Err(old_revision()), "{kind:?}");
+        let refusal = if kind == Kind::Etcd { old_revision() } else { invalid() };
+        assert_eq!(user.get("k").await, Err(refusal), "{kind:?}");
+    }
+}
+
+/// etcd still lets such a token make the calls that need role root.
+#[tokio::test]
+async fn a_signed_token_ends_with_its_password_or_user() {
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tokens/hmac");
+    let mut member = member(Kind::Redb, &format!("jwt,sign-method=HS256,priv-key={key}")).await;
+    let root = Session::of(member.api(), "root").await;
+    root.grant_role("user", "root").await.unwrap();
+    let user = Session::of(member.api(), "user").await;
+    assert_eq!(user.call(&Call::Snapshot).await, Ok(()));
+    let (renew, renewals) = tokio::sync::mpsc::channel(1);
+    renew.send(Default::default()).await.unwrap();
+    let renewals = user.ask(tokio_stream::wrappers::ReceiverStream::new(renewals));
+    let mut open = member.api().lease.lease_keep_alive(renewals).await.unwrap().into_inner();
+    open.message().await.unwrap().unwrap();
+
+    // The name and the password come back, but not the tokens.
+    root.delete_user("user").await.unwrap();
+    root.add_user("user", &password("user")).await.unwrap();
+    root.grant_role("user", "root").await.unwrap();
+    renew.send(Default::default()).await.unwrap();
+    assert_eq!(open.message().await.map_err(crate::server::said), Err(invalid()));
+    root.change_password("root", "new").await.unwrap();
+    let new = login(&member.api(), "root", "new").await.unwrap();
+    for restarted in [false, true] {
+        if restarted {
+            member.restart().await;
+        }
+        for old in [root.at(member.api()), user.at(member.api())] {
+            assert_eq!(old.call(&Call::Snapshot).await, Err(invalid()));
+            assert_eq!(old.change_password("root", "mine").await, Err(invalid()));
+            assert_eq!(old.disable().await, Err(invalid()));
+            assert_eq!(old.get("k").await, Err(invalid()));
+        }
+        let new = Session::with_token(member.api(), &new);
+        assert_eq!(new.change_password("plain", "other").await, Ok(()));
     }
 }
 

@@ -27,7 +27,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use rustc_hash::FxBuildHasher;
 
-use password::Salt;
+use password::{Salt, Stamp};
 use ranges::RangePermissions;
 
 /// The user and the role that may do anything. Authentication cannot be switched on without this user
@@ -216,6 +216,15 @@ impl AuthStore {
     pub fn tokens_last(&self, user: &str, under: &AuthStore) -> bool {
         let password = |store: &AuthStore| store.users.get(user).map(|user| user.password.clone());
         under.enabled && password(self).is_some_and(|old| password(under) == Some(old))
+    }
+
+    /// Whether `user` still has the password that had `stamp` at `revision`.
+    ///
+    /// An unchanged revision is proof enough. It has to be: each member of etcd 3.4 drew its own salt, so the members
+    /// that took over their data have different stamps for the same password.
+    pub fn has_password(&self, user: &str, stamp: Stamp, revision: u64) -> bool {
+        revision == self.revision
+            || self.users.get(user).is_some_and(|user| Stamp::of(&user.password) == stamp)
     }
 
     /// Adds a user. A password in the clear, as members before 3.5 propose it, is hashed with `salt`.

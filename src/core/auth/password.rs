@@ -41,6 +41,24 @@ impl Salt {
     }
 }
 
+/// Tells a user's password from its earlier ones, so that a signed token can end with it.
+///
+/// It is a digest of bcrypt's salt, which is new for each password. The hash itself stays out: the holder of a token
+/// could otherwise test guesses against it wherever the salt is predictable, as that of a [`Salt`] is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Stamp(pub u64);
+
+impl Stamp {
+    /// The stamp of a stored hash. Members of different releases must agree on it.
+    pub fn of(hash: &[u8]) -> Stamp {
+        /// Version and cost, as in `$2a$10$`, and 22 characters of salt.
+        const SALT_END: usize = 29;
+        let salt = hash.get(..SALT_END).unwrap_or_default();
+        let digest = Sha256::new().chain_update(b"password stamp").chain_update(salt).finalize();
+        Stamp(u64::from_be_bytes(std::array::from_fn(|at| digest[at])))
+    }
+}
+
 /// The stored form of a password. A request has its hash, or the password itself.
 pub(crate) fn chosen(clear: &str, hashed: &str, salt: &Salt) -> Result<Bytes, AuthError> {
     if clear.is_empty() || !hashed.is_empty() {
@@ -96,6 +114,17 @@ mod tests {
         assert!(!bcrypt::verify("pw2", text).unwrap());
         assert_ne!(chosen("pw", "", &Salt { index: 10, ..SALT }), Ok(stored.clone()));
         assert_ne!(chosen("pw", "", &Salt { id: 8, ..SALT }), Ok(stored));
+    }
+
+    #[test]
+    fn a_stamp_depends_on_the_salt_and_not_on_the_password() {
+        let stamp = |password, salt| {
+            Stamp::of(stored(&bcrypt::hash_with_salt(password, 4, [salt; 16]).unwrap()).as_bytes())
+        };
+        assert_eq!(stamp("pw", 0), Stamp(0x1560_c49e_b7d5_fb6f));
+        assert_eq!(stamp("pw", 0), stamp("other", 0));
+        assert_ne!(stamp("pw", 0), stamp("pw", 1));
+        assert_ne!(stamp("pw", 0), Stamp::of(b""));
     }
 
     #[test]

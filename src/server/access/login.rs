@@ -10,6 +10,7 @@ use crate::auth::token::{Issue, IssueError};
 use crate::core::apply::Reply;
 use crate::core::auth::AuthError;
 use crate::core::auth::access::AccessRequest;
+use crate::core::auth::password::Stamp;
 use crate::core::command::Command;
 use crate::status;
 
@@ -44,8 +45,8 @@ impl Access {
         let member = &self.member;
         member.read_index().await?;
         loop {
-            let checked = self.check_password(&name, &password).await?;
-            let (simple_token, signed) = match self.tokens.issue(&name, checked) {
+            let (checked, stamp) = self.check_password(&name, &password).await?;
+            let (simple_token, signed) = match self.tokens.issue(&name, checked, stamp) {
                 Ok(Issue::Prefix(prefix)) => (prefix, None),
                 Ok(Issue::Signed(token)) => (String::new(), Some(token)),
                 Err(IssueError::VerifyOnly) => return Err(status::verify_only()),
@@ -74,8 +75,8 @@ impl Access {
         }
     }
 
-    /// The revision of users and roles at which `clear` is the password of user `name`.
-    async fn check_password(&self, name: &str, clear: &str) -> Result<u64, Status> {
+    /// The revision of users and roles at which `clear` is the password of user `name`, and that password's stamp.
+    async fn check_password(&self, name: &str, clear: &str) -> Result<(u64, Stamp), Status> {
         let (hash, revision) = {
             let now = self.member.published();
             let hash = match now.auth.password_of(name) {
@@ -87,8 +88,9 @@ impl Access {
             (hash, now.auth.revision())
         };
         let is_user = hash.is_some();
+        let stamp = Stamp::of(hash.as_deref().unwrap_or_default().as_bytes());
         if self.passwords.compare(clear.to_string(), hash).await? {
-            return Ok(revision);
+            return Ok((revision, stamp));
         }
         let shown = name.char_indices().nth(NAME_SHOWN_MAX).map_or(name, |(end, _)| &name[..end]);
         // Invented names are counted together: otherwise they would crowd out the names of users.

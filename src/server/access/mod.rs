@@ -181,18 +181,18 @@ impl Access {
     fn known(&self, credentials: Credentials<&str>) -> Option<Principal> {
         // As in etcd, the revision is read before the token is looked for. If the token ends at a later revision, the
         // caller's revision is too old for every state in which the token has ended.
-        let revision = {
-            let now = self.member.published();
-            if !now.auth.enabled() {
-                return Some(Principal::NOBODY);
-            }
-            now.auth.revision()
-        };
+        let now = self.member.published();
+        if !now.auth.enabled() {
+            return Some(Principal::NOBODY);
+        }
+        let revision = now.auth.revision();
         let Some(token) = credentials.token() else {
-            let named = |name: &str| Principal::of(Bearer { user: name.into(), revision: None });
+            let named = |name: &str| {
+                Principal::of(Bearer { user: name.into(), revision: None, stamp: None })
+            };
             return Some(credentials.name().map_or(Principal::NOBODY, named));
         };
-        let found = self.tokens.find(token)?;
+        let found = self.tokens.find(token).filter(|found| !found.is_revoked(&now.auth))?;
         Some(Principal::of(Bearer { revision: found.revision.or(Some(revision)), ..found }))
     }
 
@@ -202,12 +202,27 @@ impl Access {
         // Another member may have answered the login already. Then the login's entry was committed before this call,
         // so a read index covers it. Waiting for the index that the token names would be wrong: anyone can write down
         // a far index.
-        // The login is the entry at this index or the next.
-        let Some(named) = self.tokens.named_index(token) else { return false };
-        if self.member.published().applied <= named {
-            return self.member.read_index().await.is_ok();
-        }
-        true
+        let is_behind = if let Some(named) = self.tokens.named_index(token) {
+            // The login is the entry at this index or the next.
+            self.member.published().applied <= named
+        } else if let Some(revision) = self.tokens.find(token).and_then(|found| found.revision) {
+            self.member.published().auth.revision() < revision
+        } else {
+            return false;
+        };
+        !is_behind || self.member.read_index().await.is_ok()
+    }
+
+    /// Refuses a signed token whose password was replaced before this call, even if this member had not applied that
+    /// when it let `principal` in. It is for entries that need role root, whose check at apply ignores a token's age.
+    ///
+    /// # Errors
+    /// As the client gets them.
+    pub async fn confirm_token(&self, principal: &Principal) -> Result<(), Status> {
+        let Some(bearer) = principal.bound_to_password() else { return Ok(()) };
+        self.member.read_index().await?;
+        let auth = &self.member.published().auth;
+        if auth.enabled() && bearer.is_revoked(auth) { Err(unknown_token()) } else { Ok(()) }
     }
 
     /// Checks the permission for a call against the newest state of this member.

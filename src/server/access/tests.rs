@@ -10,11 +10,11 @@ use tonic::metadata::MetadataMap;
 use super::*;
 use crate::actors::applier::TokenSink as _;
 use crate::auth::identity::ClientCert;
-use crate::auth::token::SystemClock;
-use crate::config::AuthToken;
+use crate::auth::token::{Issue, SystemClock};
+use crate::config::{AuthToken, JwtOptions};
 use crate::core::apply::{StateMachine, TokenChange};
 use crate::core::auth::AuthStore;
-use crate::core::auth::password::Salt;
+use crate::core::auth::password::{Salt, Stamp};
 use crate::core::membership::{Membership, Version};
 use crate::core::types::{ClusterId, Index, LeaseId, MemberId};
 use crate::member::tests::{Silent, asked_reads, silent_over};
@@ -421,31 +421,40 @@ fn a_caller_that_was_let_in_before_authentication_began_reads_with_its_token() {
     });
 }
 
+/// A member that gives out signed tokens.
+fn signing() -> Guarded {
+    let dir = tempfile::tempdir().unwrap();
+    let priv_key = dir.path().join("secret");
+    std::fs::write(&priv_key, "secret").unwrap();
+    let options = JwtOptions {
+        sign_method: "HS256".into(),
+        pub_key: Path::new("").into(),
+        priv_key,
+        ttl: Duration::from_secs(60),
+    };
+    let clock = Box::new(SystemClock::default());
+    let tokens = Tokens::new(&AuthToken::Jwt(options), TIMEOUT, clock).unwrap();
+    let silent = silent_over(&machine(true), Duration::from_secs(60));
+    Guarded { access: Access::new(silent.member.clone(), Arc::new(tokens), 4), _silent: silent }
+}
+
+fn signed(access: &Access, user: &str, revision: u64, hash: &[u8]) -> String {
+    let Ok(Issue::Signed(token)) = access.tokens.issue(user, revision, Stamp::of(hash)) else {
+        panic!("a signed token")
+    };
+    token
+}
+
 #[test]
 fn a_signed_token_is_of_the_revision_that_it_names() {
     actix::System::new().block_on(async {
-        use crate::auth::token::Issue;
-        use crate::config::JwtOptions;
-        let dir = tempfile::tempdir().unwrap();
-        let priv_key = dir.path().join("secret");
-        std::fs::write(&priv_key, "secret").unwrap();
-        let options = JwtOptions {
-            sign_method: "HS256".into(),
-            pub_key: Path::new("").into(),
-            priv_key,
-            ttl: Duration::from_secs(60),
-        };
-        let clock = Box::new(SystemClock::default());
-        let tokens = Tokens::new(&AuthToken::Jwt(options), TIMEOUT, clock).unwrap();
-        let Silent { member, .. } = silent_over(&machine(true), TIMEOUT);
-        let access = Access::new(member.clone(), Arc::new(tokens), 4);
+        let guarded = signing();
+        let (access, member) = (guarded.access.clone(), &guarded.access.member);
         let revision = member.now().auth.revision();
         for (revision, keys, role) in
             [(revision, "in", "in"), (revision - 1, "revision of auth store is old", "in")]
         {
-            let Ok(Issue::Signed(token)) = access.tokens.issue("root", revision) else {
-                panic!("a signed token")
-            };
+            let token = signed(&access, "root", revision, b"");
             let watch = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
             assert_eq!(as_user(&access, &token, &watch).await, keys);
             // Role root is enough under any revision.
@@ -456,5 +465,54 @@ fn a_signed_token_is_of_the_revision_that_it_names() {
             let told = check_attached(&member.now(), &principal.unwrap(), &["secret".into()]);
             assert_eq!(told, Ok(()), "{revision}");
         }
+    });
+}
+
+/// Runs `call` at a member that applies `change` only while the call waits for its read index.
+async fn behind<T>(
+    member: &Member,
+    call: impl Future<Output = T>,
+    change: impl FnOnce(&mut AuthStore),
+) -> T {
+    let mut call = std::pin::pin!(call);
+    let reply = loop {
+        assert!(futures_util::FutureExt::now_or_never(&mut call).is_none(), "it does not wait");
+        if let Some(reply) = asked_reads().pop() {
+            break reply;
+        }
+        tokio::task::yield_now().await;
+    };
+    change_users(member, change);
+    reply.send(Ok(())).unwrap();
+    call.await
+}
+
+#[test]
+fn a_member_that_is_behind_catches_up_before_it_judges_the_password_of_a_token() {
+    actix::System::new().block_on(async {
+        let guarded = signing();
+        let (access, member) = (&guarded.access, &guarded.access.member);
+        let token = signed(access, "carol", member.now().auth.revision() + 1, b"");
+        let identify = access.principal(Credentials::handed_on(Some(&token)));
+        let principal = behind(member, identify, |auth| user(auth, "carol")).await.unwrap();
+        behind(member, access.confirm_token(&principal), |auth| user(auth, "dave")).await.unwrap();
+        let delete =
+            |auth: &mut AuthStore| auth.user_delete("carol", &mut Batch::default()).unwrap();
+        assert!(
+            text(behind(member, access.confirm_token(&principal), delete).await).ends_with(BAD)
+        );
+    });
+}
+
+/// As in a cluster that was taken over from etcd 3.4.
+#[test]
+fn a_token_of_a_member_with_another_salt_lasts_until_users_change() {
+    actix::System::new().block_on(async {
+        let guarded = signing();
+        let (access, member) = (&guarded.access, &guarded.access.member);
+        let token = signed(access, "root", member.now().auth.revision(), &[b'x'; 60]);
+        assert_eq!(as_user(access, &token, &pb::SnapshotRequest {}).await, "in");
+        change_users(member, |auth| user(auth, "carol"));
+        assert_eq!(as_user(access, &token, &pb::SnapshotRequest {}).await, BAD);
     });
 }

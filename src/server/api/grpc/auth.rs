@@ -5,9 +5,10 @@ use std::sync::Arc;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
-use super::applied_response::propose;
+use super::applied_response::{FromReply, propose};
 use super::call::unary;
 use crate::access::Access;
+use crate::auth::identity::Principal;
 use crate::core::auth::access::AccessRequest;
 use crate::core::command::Command;
 use crate::core::validate;
@@ -18,11 +19,22 @@ use crate::status;
 #[derive(Clone)]
 pub struct Auth(pub Arc<Access>);
 
+impl Auth {
+    async fn propose<R: FromReply>(
+        &self,
+        principal: &Principal,
+        command: Command,
+    ) -> Result<R, Status> {
+        self.0.confirm_token(principal).await?;
+        propose(&self.0, principal, command).await
+    }
+}
+
 /// A method whose request goes through the log as it is.
 macro_rules! proposed {
     ($self:ident, $request:ident, $method:ident, $command:ident) => {{
         let run =
-            |r, principal| async move { propose(&$self.0, &principal, Command::$command(r)).await };
+            |r, principal| async move { $self.propose(&principal, Command::$command(r)).await };
         unary(&$self.0, Method::$method, |_| false, $request, run).await
     }};
 }
@@ -69,7 +81,7 @@ impl pb::auth_server::Auth for Auth {
                     self.0.hash_password(clear, &principal, AccessRequest::UserAdd).await?;
             }
             validate::user_add(&add).map_err(status::of)?;
-            propose(&self.0, &principal, Command::AuthUserAdd(add)).await
+            self.propose(&principal, Command::AuthUserAdd(add)).await
         };
         unary(&self.0, Method::UserAdd, |_| false, request, run).await
     }
@@ -105,7 +117,7 @@ impl pb::auth_server::Auth for Auth {
                 let asked = AccessRequest::UserChangePassword;
                 change.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
             }
-            propose(&self.0, &principal, Command::AuthUserChangePassword(change)).await
+            self.propose(&principal, Command::AuthUserChangePassword(change)).await
         };
         unary(&self.0, Method::UserChangePassword, |_| false, request, run).await
     }
@@ -130,7 +142,7 @@ impl pb::auth_server::Auth for Auth {
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
         let run = |add: pb::AuthRoleAddRequest, principal| async move {
             validate::role_add(&add).map_err(status::of)?;
-            propose(&self.0, &principal, Command::AuthRoleAdd(add)).await
+            self.propose(&principal, Command::AuthRoleAdd(add)).await
         };
         unary(&self.0, Method::RoleAdd, |_| false, request, run).await
     }

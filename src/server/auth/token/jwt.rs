@@ -16,6 +16,7 @@ use x509_parser::pem::Pem;
 
 use super::IssueError;
 use crate::config::JwtOptions;
+use crate::core::auth::password::Stamp;
 
 /// Why tokens cannot be signed or verified as configured.
 #[derive(thiserror::Error, Debug)]
@@ -39,6 +40,7 @@ pub enum KeyError {
 pub(super) struct Claims {
     pub user: Arc<str>,
     pub revision: u64,
+    pub stamp: Option<Stamp>,
     /// Seconds since 1970. `None`: the token never ends.
     exp: Option<f64>,
     nbf: Option<f64>,
@@ -63,6 +65,8 @@ struct ClaimsOut<'a> {
     exp: u64,
     revision: u64,
     username: &'a str,
+    /// In hexadecimal. etcd and earlier releases ignore this claim.
+    quorate_stamp: String,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +74,7 @@ struct ClaimsIn {
     username: String,
     /// JSON of other writers may have a fraction or an exponent.
     revision: f64,
+    quorate_stamp: Option<String>,
     exp: Option<f64>,
     nbf: Option<f64>,
 }
@@ -258,12 +263,20 @@ impl Jwt {
     ///
     /// # Errors
     /// `VerifyOnly`, `Failed`.
-    pub fn sign(&self, user: &str, revision: u64, unix_s: u64) -> Result<String, IssueError> {
+    pub fn sign(
+        &self,
+        user: &str,
+        revision: u64,
+        stamp: Stamp,
+        unix_s: u64,
+    ) -> Result<String, IssueError> {
         let key = self.signing.as_ref().ok_or(IssueError::VerifyOnly)?;
         // As in etcd, a second that has begun counts as over.
         let exp = unix_s + self.ttl.as_secs();
-        let claims = serde_json::to_vec(&ClaimsOut { exp, revision, username: user })
-            .expect("a name and numbers are always JSON");
+        let quorate_stamp = format!("{:016x}", stamp.0);
+        let claims =
+            serde_json::to_vec(&ClaimsOut { exp, revision, username: user, quorate_stamp })
+                .expect("a name and numbers are always JSON");
         let mut token = format!("{}.{}", self.header, URL_SAFE_NO_PAD.encode(claims));
         let signed = key.sign(token.as_bytes())?;
         token.push('.');
@@ -284,9 +297,11 @@ impl Jwt {
             return None;
         }
         let told: ClaimsIn = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
+        let stamp = told.quorate_stamp.map(|hex| u64::from_str_radix(&hex, 16).map(Stamp));
         Some(Claims {
             user: told.username.into(),
             revision: told.revision as u64,
+            stamp: stamp.transpose().ok()?,
             exp: told.exp,
             nbf: told.nbf,
         })

@@ -17,6 +17,8 @@ use rustc_hash::FxHasher;
 use crate::actors::applier::TokenSink;
 use crate::config::AuthToken;
 use crate::core::apply::TokenChange;
+use crate::core::auth::AuthStore;
+use crate::core::auth::password::Stamp;
 use crate::core::types::{Index, Uptime};
 
 pub use jwt::KeyError;
@@ -56,6 +58,16 @@ pub struct Bearer {
     pub user: Arc<str>,
     /// The revision of users and roles when the token was made. `None` for the current revision.
     pub revision: Option<u64>,
+    /// The password that a signed token is bound to. `None` for other credentials, and for tokens of other signers.
+    pub stamp: Option<Stamp>,
+}
+
+impl Bearer {
+    /// Whether the token is bound to a password that its user does not have in `store`.
+    pub fn is_revoked(&self, store: &AuthStore) -> bool {
+        let bound = self.stamp.zip(self.revision);
+        bound.is_some_and(|(stamp, revision)| !store.has_password(&self.user, stamp, revision))
+    }
 }
 
 /// The token of a user whose password was right.
@@ -140,6 +152,7 @@ impl Tokens {
     }
 
     /// The user of `token`. `None` if the token is not valid. This renews the life of a simple token.
+    /// The result is cached, so the caller has to check [`Bearer::is_revoked`].
     pub fn find(&self, token: &str) -> Option<Bearer> {
         // The generation is read first: a token that is revoked from now on must not be remembered in the next
         // generation.
@@ -173,10 +186,14 @@ impl Tokens {
         }
         // Each thread keeps its own copy of the name: the reference count of a shared name would be contended.
         let bearer = match &known {
-            TokenKind::Simple(stored) => Bearer { user: Arc::from(&*stored.user), revision: None },
-            TokenKind::Jwt(claims) => {
-                Bearer { user: claims.user.clone(), revision: Some(claims.revision) }
+            TokenKind::Simple(stored) => {
+                Bearer { user: Arc::from(&*stored.user), revision: None, stamp: None }
             }
+            TokenKind::Jwt(claims) => Bearer {
+                user: claims.user.clone(),
+                revision: Some(claims.revision),
+                stamp: claims.stamp,
+            },
         };
         REMEMBERED.with_borrow_mut(|remembered| {
             if remembered.tokens.len() >= REMEMBERED_MAX {
@@ -212,15 +229,17 @@ impl Tokens {
         }
     }
 
-    /// A token for `user`, whose password was right at auth revision `revision`.
+    /// A token for `user`, whose password with `stamp` was right at auth revision `revision`.
     ///
     /// # Errors
     /// [`IssueError`].
-    pub fn issue(&self, user: &str, revision: u64) -> Result<Issue, IssueError> {
+    pub fn issue(&self, user: &str, revision: u64, stamp: Stamp) -> Result<Issue, IssueError> {
         match &self.provider {
             Provider::None => Err(IssueError::NoProvider),
             Provider::Simple(_) => simple::prefix().map(Issue::Prefix),
-            Provider::Jwt(jwt) => jwt.sign(user, revision, self.clock.unix_s()).map(Issue::Signed),
+            Provider::Jwt(jwt) => {
+                jwt.sign(user, revision, stamp, self.clock.unix_s()).map(Issue::Signed)
+            }
         }
     }
 }

@@ -41,7 +41,9 @@ fn simple() -> (Tokens, Hands) {
 }
 
 fn assign(tokens: &Tokens, user: &str, index: u64) -> String {
-    let Ok(Issue::Prefix(prefix)) = tokens.issue(user, 1) else { panic!("a simple token") };
+    let Ok(Issue::Prefix(prefix)) = tokens.issue(user, 1, Stamp(0xab)) else {
+        panic!("a simple token")
+    };
     let token = format!("{prefix}.{index}");
     let username = user.to_string();
     tokens.changed(&TokenChange::Assigned { username, token: token.clone() });
@@ -66,7 +68,9 @@ fn a_simple_token_is_sixteen_letters_and_the_index() {
     let mut seen = std::collections::HashSet::new();
     let mut letters = std::collections::HashSet::new();
     for _ in 0..500 {
-        let Ok(Issue::Prefix(prefix)) = tokens.issue("u", 1) else { panic!("a simple token") };
+        let Ok(Issue::Prefix(prefix)) = tokens.issue("u", 1, Stamp(0xab)) else {
+            panic!("a simple token")
+        };
         assert_eq!(prefix.len(), 16);
         assert!(prefix.bytes().all(|letter| letter.is_ascii_alphabetic()), "{prefix}");
         letters.extend(prefix.bytes());
@@ -210,7 +214,7 @@ fn many_tokens_are_found_although_a_thread_remembers_few() {
 #[test]
 fn without_a_provider_there_are_no_tokens() {
     let tokens = Tokens::new(&AuthToken::None, TTL, Box::new(Hands::default())).unwrap();
-    assert_eq!(tokens.issue("u", 1), Err(IssueError::NoProvider));
+    assert_eq!(tokens.issue("u", 1, Stamp(0xab)), Err(IssueError::NoProvider));
     let token = "aaaaaaaaaaaaaaaa.1";
     tokens.changed(&TokenChange::Assigned { username: "u".into(), token: token.into() });
     assert_eq!(tokens.find(token), None);
@@ -303,7 +307,9 @@ fn refused(method: &str, pub_key: &Path, priv_key: &Path) -> String {
 }
 
 fn signed(tokens: &Tokens, user: &str, revision: u64) -> String {
-    let Ok(Issue::Signed(token)) = tokens.issue(user, revision) else { panic!("a signed token") };
+    let Ok(Issue::Signed(token)) = tokens.issue(user, revision, Stamp(0xab)) else {
+        panic!("a signed token")
+    };
     token
 }
 
@@ -323,7 +329,7 @@ fn signed_tokens_of_each_method() {
         };
         let (tokens, hands) = jwt(method, &public, &private).unwrap();
         let token = signed(&tokens, "alice", 7);
-        let expected = Bearer { user: "alice".into(), revision: Some(7) };
+        let expected = Bearer { user: "alice".into(), revision: Some(7), stamp: Some(Stamp(0xab)) };
         assert_eq!(tokens.find(&token), Some(expected.clone()), "{method}");
         assert_eq!(tokens.find(&token), Some(expected.clone()), "{method}, remembered");
         assert_eq!(tokens.named_index(&token), None, "{method}");
@@ -332,7 +338,10 @@ fn signed_tokens_of_each_method() {
             String::from_utf8(URL_SAFE_NO_PAD.decode(part).unwrap()).unwrap()
         };
         assert_eq!(part(0), format!("{{\"alg\":\"{method}\",\"typ\":\"JWT\"}}"));
-        assert_eq!(part(1), r#"{"exp":1700000300,"revision":7,"username":"alice"}"#);
+        assert_eq!(
+            part(1),
+            r#"{"exp":1700000300,"revision":7,"username":"alice","quorate_stamp":"00000000000000ab"}"#
+        );
 
         // Every part counts.
         let at = token.rfind('.').unwrap();
@@ -354,7 +363,7 @@ fn signed_tokens_of_each_method() {
         if pair.is_some() {
             let (verifying, _) = jwt(method, &public, none).unwrap();
             assert_eq!(verifying.find(&token), Some(expected.clone()), "{method}");
-            assert_eq!(verifying.issue("alice", 1), Err(IssueError::VerifyOnly));
+            assert_eq!(verifying.issue("alice", 1, Stamp(0xab)), Err(IssueError::VerifyOnly));
         }
         let (signing, _) = jwt(method, none, &private).unwrap();
         assert_eq!(signing.find(&token), Some(expected), "{method}");
@@ -382,7 +391,7 @@ fn tokens_that_etcd_signed_are_good() {
             _ => (fixtures.join("rsa.pub"), none),
         };
         let (tokens, _) = jwt(method, &public, &private).unwrap();
-        let expected = Bearer { user: "root".into(), revision: Some(3) };
+        let expected = Bearer { user: "root".into(), revision: Some(3), stamp: None };
         assert_eq!(tokens.find(token), Some(expected), "{method}");
         methods.retain(|other| *other != method);
     }
