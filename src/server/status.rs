@@ -83,6 +83,8 @@ statuses! {
     auth_failed = InvalidArgument
         "etcdserver: authentication failed, invalid user ID or password";
     permission_denied = PermissionDenied "etcdserver: permission denied";
+    /// etcd has no such error.
+    revoke_first = FailedPrecondition "etcdserver: the role would keep its other permission for this range: revoke that first (role revoke-permission), then grant again";
     auth_old_revision = InvalidArgument "etcdserver: revision of auth store is old";
     invalid_auth_token = Unauthenticated "etcdserver: invalid auth token";
     verify_only = Unknown "auth: token signing attempted with verify-only key";

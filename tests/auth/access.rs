@@ -13,7 +13,7 @@ use quorate_proto::{v3electionpb as election, v3lockpb as lock};
 use tonic::Code;
 
 use crate::auth::call::Call;
-use crate::login::{Session, User, secured};
+use crate::login::{REVOKE_FIRST, Session, User, secured};
 use crate::server::{Kind, Said, error, get, op, put_of, span, subjects};
 
 /// The permission that a row requires of its caller.
@@ -875,4 +875,20 @@ async fn at_the_borders_of_intervals() {
         }
         assert!(problems.is_empty(), "{kind:?}:\n{}", problems.join("\n"));
     }
+}
+
+/// etcd reports success, and the user can still write.
+#[tokio::test]
+async fn a_grant_that_would_not_lower_a_permission_is_refused() {
+    const APP: User = ("app", &[(Type::Read, "/app", ""), (Type::Readwrite, "/app", "/apq")]);
+    let (member, root) = secured(Kind::Memory, &[APP]).await;
+    let app = Session::of(member.api(), "app").await;
+    let (lower, before) = ((Type::Read, "/app", "/apq"), root.auth_revision().await);
+    assert_eq!(root.grant("app", lower).await, Err(error(Code::FailedPrecondition, REVOKE_FIRST)));
+    assert_eq!(app.grant("app", lower).await, Err(denied()));
+    assert_eq!(root.auth_revision().await, before);
+    root.revoke("app", "/app", "/apq").await.unwrap();
+    root.grant("app", lower).await.unwrap();
+    assert_eq!(app.put("/app/x", "1").await, Err(denied()));
+    assert_eq!(app.get("/app/x").await, Ok(None));
 }

@@ -4,14 +4,16 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
 
 use crate::differential::call::{Answer, Call, Reply};
 use crate::differential::older;
-use crate::differential::step::{Act, Step, Who};
+use crate::differential::step::{Act, ROOT, Step, Who};
 use crate::differential::world::World;
+use crate::login::REVOKE_FIRST;
 use crate::server::{Kind, error};
 
 /// The members that get a call, and the treatment of the answer.
@@ -66,6 +68,7 @@ const RULES: Rules = &[
         Neither(counts_by_target),
     ),
     ("a new etcd goes on with storage version 3.5.0 for some seconds", Mend(storage_version)),
+    ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
 ];
 
 /// The rules for a comparison with `other`.
@@ -190,4 +193,13 @@ fn storage_version(_: &Step, _: &World, answer: &mut Answer) -> bool {
         reply.storage_version = "3.7.0".into();
     }
     early
+}
+
+fn leaves_wider(step: &Step, world: &World) -> Option<Answer> {
+    let Act::Call(Call::RoleGrantPermission(request)) = &step.act else { return None };
+    let given = request.perm.as_ref().filter(|given| given.perm_type() != Type::Readwrite)?;
+    let held = world.permissions.get(&(request.name.clone(), given.key.clone()))?;
+    let stays = held.iter().skip(1).any(|held| held.range_end == given.range_end && held != given);
+    let may = !world.secured || world.caller(step.who) == ROOT;
+    (stays && may).then(|| Err(error(Code::FailedPrecondition, REVOKE_FIRST)))
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_proto::KeyValue;
+use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -59,6 +60,8 @@ pub struct World {
     pub learner: bool,
     /// Whether authentication is on.
     pub secured: bool,
+    /// The permissions by role and first key, in the order of their grants.
+    pub permissions: BTreeMap<(String, Bytes), Vec<Permission>>,
     pub watchers: Vec<Watcher>,
     /// The caller who opened each stream, whose permissions decide about its watchers.
     pub owners: [Who; STREAMS],
@@ -80,6 +83,7 @@ impl World {
             alarms: BTreeSet::new(),
             learner: false,
             secured: false,
+            permissions: BTreeMap::new(),
             watchers: Vec::new(),
             owners: [Who::Nobody; STREAMS],
             logins: BTreeMap::new(),
@@ -118,6 +122,22 @@ impl World {
             }
             (Call::UserDelete(request), _) => self.log_out(|name| name == request.name),
             (Call::UserChangePassword(request), _) => self.log_out(|name| name == request.name),
+            (Call::RoleGrantPermission(request), _) => {
+                let given = request.perm.clone().expect("it was granted");
+                let held =
+                    self.permissions.entry((request.name.clone(), given.key.clone())).or_default();
+                match held.first_mut() {
+                    Some(first) if first.range_end == given.range_end => *first = given,
+                    _ => held.push(given),
+                }
+            }
+            (Call::RoleRevokePermission(request), _) => {
+                let held = self.permissions.entry((request.role.clone(), request.key.clone()));
+                held.or_default().retain(|held| held.range_end != request.range_end);
+            }
+            (Call::RoleDelete(request), _) => {
+                self.permissions.retain(|(role, _), _| *role != request.role)
+            }
             _ => {}
         }
     }

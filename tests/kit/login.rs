@@ -12,6 +12,10 @@ use crate::server::{Api, Kind, Member, Said, said};
 /// hash of the default cost takes long on a busy machine, because Quorate lets other work go first.
 pub const CHEAP: [&str; 2] = ["--bcrypt-cost", "4"];
 
+/// The refusal of a grant that would leave a wider permission in force.
+pub const REVOKE_FIRST: &str = "etcdserver: the role would keep its other permission for this range: \
+    revoke that first (role revoke-permission), then grant again";
+
 /// A permission: its type, key and range end.
 pub type Grant = (Type, &'static str, &'static str);
 

@@ -444,6 +444,19 @@ impl AuthStore {
         Ok(())
     }
 
+    /// Whether the role would keep an access to the granted range that `request` does not name, because
+    /// [`AuthStore::role_grant_permission`] does not replace it. Such a grant must not be proposed.
+    pub fn grant_leaves_wider(&self, request: &pb::AuthRoleGrantPermissionRequest) -> bool {
+        let (Some(given), Ok(role)) = (&request.perm, self.role(&request.name)) else {
+            return false;
+        };
+        let mut not_replaced =
+            role.key_permission.iter().filter(|held| held.key == given.key).skip(1);
+        given.perm_type != permission::Type::Readwrite as i32
+            && not_replaced
+                .any(|held| held.range_end == given.range_end && held.perm_type != given.perm_type)
+    }
+
     /// Removes the permission for exactly this range from a role.
     ///
     /// # Errors

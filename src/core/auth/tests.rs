@@ -376,3 +376,32 @@ fn a_user_that_a_release_without_options_left_has_a_password() {
     assert!(rig.store.restore_user(b"\x0a\x01\xff").is_err());
     assert!(rig.store.restore_role(b"\x0a\x05r").is_err());
 }
+
+/// Every history of five steps, also those that only a member of etcd would propose.
+#[test]
+fn a_grant_leaves_a_wider_permission_exactly_if_it_is_predicted() {
+    let mut wider = 0;
+    for history in 0..8_usize.pow(5) {
+        let (mut store, batch) = (AuthStore::default(), &mut Batch::default());
+        store.role_add("r", batch).unwrap();
+        for step in (0..5).map(|at| (history >> (3 * at)) & 7) {
+            let (key, range_end) = (Bytes::from("a"), Bytes::from(["", "b"][step % 2]));
+            let Some(&kind) = [Read, Write, Readwrite].get(step / 2) else {
+                let revoke =
+                    pb::AuthRoleRevokePermissionRequest { role: "r".into(), key, range_end };
+                store.role_revoke_permission(&revoke, batch).ok();
+                continue;
+            };
+            let perm = Permission { perm_type: kind as i32, key, range_end: range_end.clone() };
+            let grant = pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(perm) };
+            let predicted = store.grant_leaves_wider(&grant);
+            store.role_grant_permission(&grant, batch).unwrap();
+            let mut held = store.role_permissions("r").unwrap();
+            held.retain(|held| held.range_end == range_end);
+            let may = [Write, Read].map(|not| held.iter().any(|held| held.perm_type() != not));
+            assert_eq!(predicted, may != [kind != Write, kind != Read], "{history:o}");
+            wider += usize::from(predicted);
+        }
+    }
+    assert!(wider > 0);
+}

@@ -172,7 +172,17 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        proposed!(self, request, RoleGrantPermission, AuthRoleGrantPermission)
+        let run = |grant, principal| async move {
+            // Another member may just have answered an earlier grant, or the revocation.
+            self.0.member.read_index().await?;
+            if self.0.member.published().auth.grant_leaves_wider(&grant) {
+                // Only root may learn what a role holds.
+                self.0.permit(&principal, AccessRequest::RoleGrantPermission)?;
+                return Err(status::revoke_first());
+            }
+            self.propose(&principal, Command::AuthRoleGrantPermission(grant)).await
+        };
+        unary(&self.0, Method::RoleGrantPermission, |_| false, request, run).await
     }
 
     async fn role_revoke_permission(
