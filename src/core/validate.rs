@@ -215,6 +215,35 @@ fn intervals(ops: &[pb::RequestOp]) -> Result<Writes<'_>, CheckError> {
     Ok(writes)
 }
 
+/// Whether a transaction may put a key after it has deleted that key with an open-ended range. [`txn`] accepts this, as
+/// etcd does. But etcd loses such a key in a compaction at that revision, and panics if the put keeps a value or lease.
+pub fn puts_after_open_delete(request: &pb::TxnRequest) -> bool {
+    deleted_from(request, None).is_err()
+}
+
+/// The lowest key from which on everything may be deleted after `request`, given that key `before` it.
+fn deleted_from<'r>(
+    request: &'r pb::TxnRequest,
+    before: Option<&'r [u8]>,
+) -> Result<Option<&'r [u8]>, CheckError> {
+    let mut after = [before; 2];
+    for (ops, from) in [&request.success, &request.failure].into_iter().zip(&mut after) {
+        for op in ops {
+            match &op.request {
+                Some(Op::RequestDeleteRange(delete)) if delete.range_end == "\0" => {
+                    *from = Some(from.unwrap_or(&delete.key).min(&delete.key));
+                }
+                Some(Op::RequestPut(put)) if from.is_some_and(|from| put.key >= from) => {
+                    return Err(CheckError::DuplicateKey);
+                }
+                Some(Op::RequestTxn(nested)) => *from = deleted_from(nested, *from)?,
+                _ => {}
+            }
+        }
+    }
+    Ok(after.into_iter().flatten().min())
+}
+
 /// Whether every operation of a transaction only reads; a nested transaction counts as a write.
 pub fn is_read_only(request: &pb::TxnRequest) -> bool {
     request
@@ -276,6 +305,26 @@ mod tests {
         assert_eq!(check(vec![t(vec![p("k")], vec![]), p("k")]), dup);
         assert_eq!(check(vec![t(vec![d("k", "")], vec![]), t(vec![p("k")], vec![])]), dup);
         assert_eq!(check(vec![t(vec![p("k")], vec![]), t(vec![d("k", "")], vec![])]), Ok(()));
+    }
+
+    #[test]
+    fn a_put_after_an_open_delete_is_found_on_every_path() {
+        let open = |key| d(key, "\0");
+        for (ops, found) in [
+            (vec![open("b"), p("b")], true),
+            (vec![open("b"), open("x"), p("c")], true),
+            (vec![open("\0"), t(vec![], vec![p("a")])], true),
+            (vec![t(vec![open("x")], vec![open("b")]), p("c")], true),
+            (vec![t(vec![open("b")], vec![]), t(vec![p("c")], vec![])], true),
+            (vec![open("b"), p("a")], false),
+            (vec![p("c"), open("b")], false),
+            (vec![d("a", "b"), p("c")], false),
+            (vec![t(vec![open("b")], vec![p("c")])], false),
+        ] {
+            let request = pb::TxnRequest { failure: ops, ..Default::default() };
+            assert_eq!(txn(&request, 128), Ok(()));
+            assert_eq!(puts_after_open_delete(&request), found, "{request:?}");
+        }
     }
 
     #[test]

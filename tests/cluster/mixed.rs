@@ -2,11 +2,15 @@
 
 use std::process::Command;
 
+use quorate_proto::etcdserverpb as pb;
+use tonic::Code;
+
 use crate::record::Load;
 use crate::rig::cluster::{Cluster, Options};
 use crate::rig::process::Program;
 use crate::rig::{run, wait_for};
 use crate::scenario::{others, under_load_of};
+use crate::server::{error, op, said};
 
 fn mixed(programs: [Program; 3]) -> Options {
     Options { own_programs: programs.into(), ..Options::brisk() }
@@ -91,5 +95,34 @@ fn a_long_name_that_an_etcd_took_ends_nobody() {
                 .await;
             }
         }
+    });
+}
+
+#[test]
+fn a_transaction_that_etcd_mishandles_is_refused_until_the_last_etcd_is_gone() {
+    needs::require!(Etcd34);
+    let own_programs = vec![Program::Quorate, Program::Etcd];
+    run(async {
+        let options = Options { own_programs, ..Options::calm() };
+        let mut cluster = Cluster::start(Program::Quorate, 2, options).await;
+        let url = format!("http://127.0.0.1:{}", cluster.client_ports()[0]);
+        let client = crate::process::Client::new(&url);
+        let replace = async || {
+            let success = vec![op::delete("cfg/", "\0", false), op::put("cfg/a", "2")];
+            let txn = pb::TxnRequest { success, ..Default::default() };
+            client.kv.clone().txn(txn).await.map(drop).map_err(said)
+        };
+        let refused =
+            Err(error(Code::InvalidArgument, "etcdserver: duplicate key given in txn request"));
+        wait_for("etcd's stream", async || match replace().await {
+            answer if answer == refused => Ok(()),
+            answer => Err(format!("{answer:?}")),
+        })
+        .await;
+        cluster.kill(1);
+        assert_eq!(replace().await, refused);
+        cluster.members[1].binary = Some(Program::Quorate.path().into());
+        cluster.run(1);
+        wait_for("the transaction", async || replace().await.map_err(|(_, text)| text)).await;
     });
 }

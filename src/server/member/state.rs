@@ -33,6 +33,12 @@ impl Member {
         self.shared.cluster_id
     }
 
+    /// Whether another member is known to run etcd.
+    pub fn has_etcd_peer(&self) -> bool {
+        let runs_etcd = |id| self.shared.reachable.runs_etcd(MemberId(id));
+        self.published().members.members().any(|member| runs_etcd(member.id))
+    }
+
     /// The limits that a client meets.
     pub fn limits(&self) -> &RequestLimits {
         &self.limits

@@ -31,7 +31,7 @@ use crate::core::request_summary::RequestSummary;
 use crate::core::validate;
 use crate::metrics::{Method, RequestKind};
 use crate::scheduler::Reservation;
-use crate::spans;
+use crate::{spans, status};
 
 /// The service.
 #[derive(Clone)]
@@ -136,6 +136,9 @@ impl Kv {
         if validate::is_read_only(request) {
             let Command::Txn(request) = command else { unreachable!("made above") };
             return self.read_only(request, principal, origin).await;
+        }
+        if validate::puts_after_open_delete(request) && self.0.member.has_etcd_peer() {
+            return Err(status::duplicate_key());
         }
         self.write(command, principal, origin).await
     }
