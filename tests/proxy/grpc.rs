@@ -283,6 +283,38 @@ async fn a_namespace_hides_all_other_keys() {
 }
 
 #[tokio::test]
+async fn a_range_is_streamed_from_a_namespace() {
+    for kind in behind() {
+        let member = Member::start(kind).await;
+        let front = front(&member, &["--namespace=n/"]).await;
+        let (mut api, mut outside) = (front.api(), member.api());
+        outside.put("a", "").await;
+        outside.put("o", "").await;
+        // Several replies, each longer than a frame of HTTP/2.
+        for n in 0..30 {
+            api.put(&format!("k{n:02}"), &"v".repeat(70_000)).await;
+        }
+        let streamed = async |request: pb::RangeRequest| {
+            let mut stream = front.api().kv.range_stream(request).await?.into_inner();
+            let mut parts = Vec::new();
+            while let Some(part) = stream.message().await? {
+                parts.extend(part.range_response);
+            }
+            Ok::<_, tonic::Status>(parts)
+        };
+        let parts = streamed(span("\0", "\0")).await.unwrap();
+        assert!(parts.len() > 1, "{kind:?}");
+        assert_eq!(parts.last().unwrap().count, 30, "{kind:?}");
+        let kvs = Vec::from_iter(parts.into_iter().flat_map(|part| part.kvs));
+        assert!(kvs == api.range(span("\0", "\0")).await.unwrap().kvs, "{:?}", keys(&kvs));
+        for refused in [get(""), pb::RangeRequest { revision: 1000, ..get("k") }] {
+            let status = streamed(refused.clone()).await.unwrap_err();
+            assert_eq!(Err(error(status.code(), status.message())), api.range(refused).await);
+        }
+    }
+}
+
+#[tokio::test]
 async fn tokens_of_clients_count_at_the_member() {
     for kind in behind() {
         let member = Member::start(kind).await;

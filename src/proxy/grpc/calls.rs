@@ -95,6 +95,11 @@ impl Drop for ClearOnDrop<'_> {
     }
 }
 
+fn compressed() -> Status {
+    let text = "compressed requests are not supported in a namespace or with leasing";
+    Status::new(code::UNIMPLEMENTED, text)
+}
+
 /// All keys of the store.
 fn everything() -> Keys {
     Keys { key: Bytes::new(), end: Bytes::from_static(&[0]) }
@@ -113,8 +118,7 @@ impl Calls {
     /// A call whose request cannot be read can only pass as it is, if the proxy does not have to know its keys.
     async fn unread(&self, call: &Call<'_>, route: impl Into<Route>) -> Answer {
         if !self.passes() {
-            let text = "compressed requests are not supported in a namespace or with leasing";
-            return Err(Status::new(code::UNIMPLEMENTED, text));
+            return Err(compressed());
         }
         let _writes = self.writes(vec![everything()]);
         call.forward(route).await
@@ -175,6 +179,17 @@ impl Calls {
             }
             request.serializable = false;
         }
+    }
+
+    /// The request of a `RangeStream`, with its keys in the namespace.
+    pub(crate) fn range_stream_request(&self, frame: &Bytes) -> Result<Bytes, Status> {
+        if frame.first() != Some(&0) {
+            return Err(compressed());
+        }
+        let mut request: pb::RangeRequest = read(frame)?;
+        self.check_key(&request.key)?;
+        (request.key, request.range_end) = self.namespace.range(&request.key, &request.range_end);
+        Ok(encoded(&request))
     }
 
     fn strip_range(&self, frame: Bytes) -> Answer {

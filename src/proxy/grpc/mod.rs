@@ -13,6 +13,7 @@ mod metrics;
 mod namespace;
 mod options;
 mod pages;
+mod range_stream;
 mod routes;
 mod upstream;
 mod watch;
@@ -302,8 +303,14 @@ impl Inner {
             Handler::Watch => return Ok(self.watches.watch(headers, body, upstreams)),
             Handler::KeepAlive => return Ok(self.renewals.keep_alive(headers, body, upstreams)),
             Handler::RangeStream if !self.calls.namespace.is_all() => {
-                let text = "RangeStream is not supported by the gRPC proxy in a namespace";
-                return Err(Status::new(code::UNIMPLEMENTED, text));
+                let request = self
+                    .calls
+                    .range_stream_request(&request_frame(body, self.request_max).await?)?;
+                // Otherwise, a member would compress its replies.
+                parts.headers.remove(ENCODING);
+                let replies = pass_stream(route, &parts.headers, Upload::whole(request), upstreams);
+                let response = Box::pin(replies).await?;
+                return Ok(response.map(|body| range_stream::strip(body, &self.calls.namespace)));
             }
             // Its clients then page with Range, as on etcd.
             Handler::Inspect if !self.calls.namespace.is_all() => {
@@ -311,7 +318,7 @@ impl Inner {
                 return Err(Status::new(code::UNIMPLEMENTED, text));
             }
             Handler::PassStream | Handler::RangeStream => {
-                return Box::pin(pass_stream(route, headers, body, upstreams)).await;
+                return Box::pin(pass_stream(route, headers, Upload::new(body), upstreams)).await;
             }
             _ => {}
         }
@@ -350,10 +357,10 @@ impl Inner {
 async fn pass_stream(
     route: Route,
     headers: &HeaderMap,
-    body: RequestBody,
+    upload: Upload,
     upstreams: &Upstreams,
 ) -> Result<Response<Body>, Status> {
-    let (client, upload) = (upstreams.bulk_client(), Upload::new(body));
+    let client = upstreams.bulk_client();
     let mut failed = Status::new(code::UNAVAILABLE, "no member can be reached");
     for _ in 0..client.endpoints().len() {
         let Some(request) = upload.begin() else { break };

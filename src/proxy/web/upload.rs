@@ -20,9 +20,8 @@ const KEPT_MAX: usize = 64 << 10;
 pub(crate) struct Upload(Arc<Mutex<Source>>);
 
 struct Source {
-    body: RequestBody,
-    /// The client has sent everything.
-    has_ended: bool,
+    /// `None` once the client has sent everything.
+    body: Option<RequestBody>,
     /// How often the request has begun. Only the last attempt gets it.
     begun: u32,
     /// What has come, as long as the request can begin again.
@@ -44,11 +43,19 @@ pub(crate) struct Attempt {
 
 impl Upload {
     pub(crate) fn new(body: RequestBody) -> Self {
+        Upload::of(Some(body), Vec::new())
+    }
+
+    /// A request that the proxy has read and rewritten.
+    pub(crate) fn whole(request: Bytes) -> Self {
+        Upload::of(None, vec![request])
+    }
+
+    fn of(body: Option<RequestBody>, kept: Vec<Bytes>) -> Self {
         Upload(Arc::new(Mutex::new(Source {
             body,
-            has_ended: false,
             begun: 0,
-            kept: Vec::new(),
+            kept,
             kept_bytes: 0,
             can_begin: true,
             is_broken: false,
@@ -118,14 +125,14 @@ impl Body for Attempt {
             source.taken += 1;
             return Poll::Ready(Some(Ok(Frame::data(part))));
         }
-        if source.has_ended {
-            return Poll::Ready(None);
-        }
-        let Poll::Ready(frame) = Pin::new(&mut source.body).poll_frame(cx) else {
+        let Some(body) = &mut source.body else { return Poll::Ready(None) };
+        let Poll::Ready(frame) = Pin::new(body).poll_frame(cx) else {
             source.waiting = Some(cx.waker().clone());
             return Poll::Pending;
         };
-        source.has_ended = frame.is_none();
+        if frame.is_none() {
+            source.body = None;
+        }
         match frame.as_ref().map(|frame| frame.as_ref().map(Frame::data_ref)) {
             Some(Ok(Some(part))) => source.keep(part),
             Some(Err(_)) => {
@@ -140,6 +147,6 @@ impl Body for Attempt {
     fn is_end_stream(&self) -> bool {
         let source = self.source.lock();
         let has_all = source.begun == self.number && source.taken == source.kept.len();
-        has_all && (source.has_ended || source.body.is_end_stream())
+        has_all && source.body.as_ref().is_none_or(Body::is_end_stream)
     }
 }
