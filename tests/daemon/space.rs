@@ -72,6 +72,34 @@ fn live_until(daemon: &Daemon, what: &str, reached: impl Fn(f64) -> bool) {
 }
 
 #[test]
+fn exactly_the_writes_that_succeed_are_stored() {
+    for writers in [1, 32] {
+        let setup = Setup::new(&[
+            "--quota-backend-bytes=2000000",
+            "--engine=memory",
+            "--backend-batch-limit=1",
+        ]);
+        let daemon = setup.start();
+        runtime().block_on(async {
+            let client = daemon.client();
+            let write = async |_| {
+                for acknowledged in 0..1000 {
+                    if let Err(error) = client.put("k", vec![b'v'; 50_000]).await {
+                        assert_eq!(error.message(), "etcdserver: mvcc: database space exceeded");
+                        return acknowledged;
+                    }
+                }
+                panic!("50 MB fit into 2")
+            };
+            let counts = futures_util::future::join_all((0..writers).map(write)).await;
+            assert_eq!(kinds(&client).await, [Nospace]);
+            let stored = crate::process::revision(&client.status().await.unwrap().header) - 1;
+            assert_eq!(stored, counts.iter().sum::<i64>(), "{writers} writers");
+        });
+    }
+}
+
+#[test]
 fn deleting_and_compacting_is_enough_to_write_again() {
     let quota = format!("--quota-backend-bytes={QUOTA}");
     let setup = Setup::new(&[&quota]);

@@ -155,7 +155,7 @@ pub struct Outcome {
     /// The request's ID; 0 if the entry has no ID.
     pub id: u64,
     pub result: Result<Reply, ApplyError>,
-    /// The limit of the quota that the executed request has exceeded. The caller gets an error, and an alarm is due.
+    /// The limit of the quota that the executed request has exceeded. An alarm is due.
     pub over_quota: Option<Limit>,
     pub kind: Kind,
 }

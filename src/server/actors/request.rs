@@ -33,8 +33,8 @@ pub enum RequestError {
     Apply(#[from] ApplyError),
     #[error(transparent)]
     Reconfig(#[from] ReconfigError),
-    /// Applied, but the space quota is exceeded.
-    #[error("request was executed and exceeds the space quota")]
+    /// Refused before it was proposed.
+    #[error("request would exceed the space quota")]
     OverQuota,
     #[error("a leader transfer is in progress")]
     Transferring,

@@ -5,15 +5,15 @@ use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::actors::raft::Requests;
-use crate::actors::request::{Proposal, RequestError};
+use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::spawn::task;
 use crate::core::command::LoggedCommand;
 use crate::core::quota::Limit;
 
 impl Applier {
-    /// Raises the alarm, because request `id` has exceeded `limit`. The caller gets its error when the alarm is in
-    /// force.
-    pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit) {
+    /// Raises the alarm, because request `id` has exceeded `limit`. The caller gets its `result` when the alarm is in
+    /// force, so that its next write is refused. etcd returns an error instead, although the request took effect.
+    pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit, result: ProposalResult) {
         let Some(mut waiter) = self.waiters.remove(&id) else { return };
         let alarm = self.deps.shared.next_id();
         let data = LoggedCommand::new(alarm, self.deps.shared.raise_nospace(limit)).encode();
@@ -23,8 +23,8 @@ impl Applier {
         task(async move {
             tokio::select! {
                 biased;
-                // The request has exceeded the quota, even if the alarm could not be raised.
-                _ = raised => waiter.answer(Err(RequestError::OverQuota)),
+                // The request took effect, even if the alarm could not be raised.
+                _ = raised => waiter.answer(result),
                 () = waiter.closed() => {}
             }
         });

@@ -378,10 +378,11 @@ impl Applier {
         if outcome.id == 0 {
             return;
         }
+        let result = outcome.result.map_err(RequestError::Apply);
         if let Some(limit) = outcome.over_quota {
-            self.raise_nospace(outcome.id, limit);
+            self.raise_nospace(outcome.id, limit, result.map(|reply| AppliedReply { reply, term }));
         } else {
-            answers.push((outcome.id, outcome.result.map_err(RequestError::Apply), term));
+            answers.push((outcome.id, result, term));
         }
     }
 
