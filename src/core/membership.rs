@@ -91,7 +91,7 @@ pub const REPLACE_MEMBER: &str = "remove this member from its cluster (`etcdctl 
     --initial-cluster-state=existing; if it is the only member, restore a backup";
 
 /// The release of etcd whose behaviour is kept.
-pub const ETCD_VERSION: &str = "3.7.1";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// [`ETCD_VERSION`] as other members compare it.
 pub fn server_version() -> Version {

@@ -337,7 +337,6 @@ impl Answer for Status {
         page.field("Leader", status.leader);
         page.field("IsLearner", status.is_learner);
         page.field("RaftIndex", status.raft_index);
-        page.field("RaftTerm", status.raft_term);
         page.field("RaftAppliedIndex", status.raft_applied_index);
         page.field("Errors", format_args!("[{}]", status.errors.join(" ")));
         page.field("Endpoint", quoted(self.endpoint.as_bytes()));

@@ -53,7 +53,7 @@ pub use values::size;
 pub use web_console::command as console_command;
 
 /// The release whose output this is.
-const ETCD_VERSION: &str = "3.7.1";
+const ETCD_VERSION: &str = "3.7.5";
 
 /// Runs a program for backups that are files on this machine: `snapshot status FILE` and `snapshot restore FILE`.
 pub type Utl = fn(&[String]) -> ExitCode;

@@ -354,8 +354,8 @@ mod tests {
         let text = versions();
         // grep Version | head -n 1 | cut -d " " -f 3
         let first = text.lines().find(|line| line.contains("Version")).unwrap();
-        assert_eq!(first.split(' ').nth(2), Some("3.7.1"));
-        assert!(text.starts_with("etcd Version: 3.7.1\n"));
+        assert_eq!(first.split(' ').nth(2), Some("3.7.5"));
+        assert!(text.starts_with("etcd Version: 3.7.5\n"));
         for name in ["quorate Version", "etcd API Version", "Rust Version", "OS/Arch"] {
             assert!(text.contains(&format!("\n{name}: ")), "{name}");
         }

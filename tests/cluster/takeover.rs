@@ -140,7 +140,7 @@ fn of_etcd_3_6() {
 
 #[test]
 fn of_etcd_3_7_which_takes_them_back() {
-    let Some(release) = release("3.7.1") else { return };
+    let Some(release) = release("3.7.5") else { return };
     with_own_cluster(async {
         let (mut cluster, recorder, members) = grown(&release, &["--snapshot-count=20"]).await;
         let etcd = release.join("etcd");
@@ -168,7 +168,7 @@ fn run(program: &Path, args: &[String]) {
 
 #[test]
 fn that_etcdutl_has_restored() {
-    for release in ["3.5.18", "3.6.14", "3.7.1"].into_iter().filter_map(release) {
+    for release in ["3.5.18", "3.6.14", "3.7.5"].into_iter().filter_map(release) {
         with_own_cluster(async {
             let mut old = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
             for n in 0..50 {

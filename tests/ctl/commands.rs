@@ -404,3 +404,11 @@ async fn settings_from_the_environment() {
     run(&["--hex", "get", "a"], &[endpoint, ("ETCDCTL_HEX", "yes")]);
     run(&["get", "a", "-w", "json"], &[endpoint, ("ETCDCTL_WRITE_OUT", "fields")]);
 }
+
+#[tokio::test]
+async fn a_status_names_the_term_once() {
+    for side in sides().await {
+        let (text, _) = told(&side, &side.run(&["endpoint", "status", "-w", "fields"], ""));
+        assert_eq!(text.matches("RaftTerm").count(), 1, "{text}");
+    }
+}

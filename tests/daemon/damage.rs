@@ -233,7 +233,7 @@ fn a_directory_of_a_newer_release_is_refused() {
     engine.commit(&batch, Durability::Durable).unwrap();
     drop(engine);
     let said = setup.refused();
-    for part in ["3.9.0", "newer", "3.7.1", &setup.data.display().to_string()] {
+    for part in ["3.9.0", "newer", "3.7.5", &setup.data.display().to_string()] {
         assert!(said.contains(part), "{part:?} is not in: {said}");
     }
     serves_all(&Setup::on(whole, &[]));

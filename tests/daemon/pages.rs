@@ -27,7 +27,7 @@ fn version_and_health_and_probes() {
         let version = daemon.http("/version");
         assert_eq!(version.status, 200);
         assert_eq!(version.headers["content-type"], "application/json");
-        let decided = r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+        let decided = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
         if version.body == decided { Ok(()) } else { Err(version.body) }
     });
     let post = http(setup.client, "POST", "/version", &[("Content-Length", "0")]);
@@ -364,7 +364,7 @@ fn after_some_traffic_every_metric_is_there_and_a_prometheus_reads_it() {
         ("etcd_server_is_leader", "", 1.0),
         ("etcd_server_is_learner", "", 0.0),
         ("etcd_cluster_version", "cluster_version=\"3.7\"", 1.0),
-        ("etcd_server_version", "server_version=\"3.7.1\"", 1.0),
+        ("etcd_server_version", "server_version=\"3.7.5\"", 1.0),
         ("etcd_server_quota_backend_bytes", "", 1e9),
         ("etcd_server_proposals_pending", "", 0.0),
         ("etcd_server_proposals_failed_total", "", 0.0),

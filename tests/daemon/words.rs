@@ -31,7 +31,7 @@ fn version_and_help_are_told() {
     assert_eq!((code, stderr.as_str()), (0, ""));
     let lines: Vec<&str> = stdout.lines().collect();
     let ours = format!("quorate Version: {}", env!("CARGO_PKG_VERSION"));
-    assert_eq!(lines[..2], ["etcd Version: 3.7.1", ours.as_str()], "{stdout}");
+    assert_eq!(lines[..2], ["etcd Version: 3.7.5", ours.as_str()], "{stdout}");
     for flag in ["--help", "-h"] {
         let (code, stdout, stderr) = out(&run(&[flag]));
         assert_eq!(code, 0);
@@ -123,7 +123,7 @@ fn a_start_says_what_tools_wait_for() {
     let args = line("Running: ")["args"].as_array().unwrap();
     assert!(args[0] == BINARY && args.contains(&argument.clone().into()), "{args:?}");
     let settings = line("starting an etcd server");
-    assert_eq!(settings["etcd-version"], "3.7.1");
+    assert_eq!(settings["etcd-version"], "3.7.5");
     assert_eq!(settings["name"], "m");
     assert_eq!(settings["data-dir"], setup.data.display().to_string());
     assert_eq!(settings["heartbeat-interval"], "100ms");

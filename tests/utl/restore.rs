@@ -247,7 +247,7 @@ fn links_are_the_tools_of_etcd() {
     let (setup, backup) = saved("bbolt");
     let data = str(&setup.data);
     for (name, args, wanted) in [
-        ("etcdutl", &["version"][..], "etcdutl version: 3.7.1\nAPI version: 3.7\n"),
+        ("etcdutl", &["version"][..], "etcdutl version: 3.7.5\nAPI version: 3.7\n"),
         ("etcd-dump-db", &["list-bucket", data], "alarm\nauth\nauthRoles\n"),
         ("etcd-dump-logs", &["-entry-type", "ConfigChange", data], "Snapshot:\nempty\n"),
     ] {

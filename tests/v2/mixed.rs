@@ -208,7 +208,7 @@ fn start(members: &mut [Member]) {
 /// back while there are keys.
 #[test]
 fn members_that_do_not_apply_the_api_are_named_and_live_on() {
-    let Some(programs) = release("3.7.1") else { return };
+    let Some(programs) = release("3.7.5") else { return };
     let dir = tempfile::tempdir().unwrap();
     let mut members: Vec<Member> = ["m0", "m1", "m2"]
         .map(|name| Member::new(Program::Quorate, name, &dir.path().join(name), &[]))

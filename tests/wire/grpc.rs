@@ -643,7 +643,7 @@ fn http_1(member: &Member, request: &str) -> (u16, String, String) {
 async fn http_1_on_the_same_port() {
     for kind in newer_subjects() {
         let member = Member::start(kind).await;
-        let version = r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+        let version = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
         let deadline = Instant::now() + PATIENCE;
         let (status, body) = loop {
             let (status, _, body) = http_1(&member, "GET /version");

@@ -1,4 +1,4 @@
-//! Requests to one member, each with the answer of etcd 3.7.1, which is asked too.
+//! Requests to one member, each with the answer of etcd 3.7.5, which is asked too.
 
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -880,7 +880,7 @@ async fn headers() {
         let status = api.maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
         assert_eq!(status.header, Some(whole));
         assert_eq!((status.leader, status.raft_term), (whole.member_id, whole.raft_term));
-        assert_eq!(status.version, "3.7.1");
+        assert_eq!(status.version, "3.7.5");
         assert_eq!((status.db_size_quota, status.is_learner), (2_147_483_648, false));
         assert!(status.raft_index >= status.raft_applied_index && status.raft_applied_index > 0);
         assert!(status.db_size >= status.db_size_in_use && status.errors.is_empty(), "{status:?}");

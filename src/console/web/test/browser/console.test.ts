@@ -10,7 +10,7 @@ import { editing } from "./editing";
 import { history } from "./history";
 
 for (const [name, door] of Object.entries(DOORS)) {
-  const skip = door.program === ETCD && !existsSync(ETCD) && "etcd 3.7.1 is not built: run scripts/peers";
+  const skip = door.program === ETCD && !existsSync(ETCD) && "etcd 3.7.5 is not built: run scripts/peers";
   // scripts/test lists what was skipped: see tests/needs.
   if (skip && process.env.TEST_SKIPS) appendFileSync(process.env.TEST_SKIPS, `missing\t${skip}\t${name}\n`);
   describe(name, { skip }, () => {

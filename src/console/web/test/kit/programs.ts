@@ -13,7 +13,7 @@ const named = (variable: string): string | undefined =>
   process.env[variable] && resolve(process.env.INIT_CWD ?? ".", process.env[variable]);
 
 export const QUORATE = named("QUORATE") ?? join(REPOSITORY, "target/debug/quorate");
-export const ETCD = named("ETCD") ?? join(process.env.QUORATE_PEERS ?? join(REPOSITORY, "target/peers"), "3.7.1/etcd");
+export const ETCD = named("ETCD") ?? join(process.env.QUORATE_PEERS ?? join(REPOSITORY, "target/peers"), "3.7.5/etcd");
 
 /** Generous: no test is decided by how fast the machine is. */
 export const PATIENCE_MS = 60_000;
