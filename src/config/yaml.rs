@@ -109,13 +109,26 @@ fn unmask(c: char) -> char {
     u32::from(c).checked_sub(MASK).and_then(char::from_u32).filter(|c| needs_mask(*c)).unwrap_or(c)
 }
 
-/// The text without `error`, if the fault is harmless. etcd accepts a comment without a space before it, and tabs that
-/// indent inside brackets. Earlier releases accepted a byte-order mark behind the document, as `cat` leaves it, and a
-/// colon that begins a line inside braces.
+/// The text without `error`, if the fault is harmless. etcd accepts a comment without a space before it, tabs that
+/// indent inside brackets, and `\'` in double quotes. Earlier releases accepted a byte-order mark behind the document, as
+/// `cat` leaves it, and a colon that begins a line inside braces.
 fn repair(text: &str, error: &ScanError) -> Option<String> {
     let (before, after) = text.split_at_checked(error.marker().byte_offset()?)?;
     match error.kind() {
         ErrorKind::CommentNotSeparated => Some(format!("{before} {after}")),
+        ErrorKind::UnknownQuotedScalarEscape => {
+            // The error points to the opening quote.
+            let mut bytes = after.strip_prefix('"')?.bytes().zip(1..);
+            loop {
+                match bytes.next()? {
+                    (b'"', _) => return None,
+                    (b'\\', at) if bytes.next()?.0 == b'\'' => {
+                        return Some(format!("{before}{}{}", &after[..at], &after[at + 1..]));
+                    }
+                    _ => {}
+                }
+            }
+        }
         ErrorKind::SimpleKeyExpected => {
             Some(format!("{before}{}", after.strip_prefix('\u{feff}')?))
         }

@@ -18,6 +18,9 @@ const AS_ETCD: &[(&str, &str)] = &[
     ("name: !unsafe 010", "010"),
     ("name: ! 010", "010"),
     ("max-wals: !<tag:yaml.org,2002:int> '010'\nname: a", "a"),
+    (r#"name: "it\'s""#, "it's"),
+    (r#"name: &n !!str "ö\"\\'\\\'\'""#, r#"ö"\'\''"#),
+    ("\"ö\\'\": [\"a\n  \\'\"]\nname: a\\'b", r"a\'b"),
     ("name: yEs", "yEs"),
     ("name: 1e999", "1e999"),
     ("name: \"größe\"#c\nx: [1]#d", "größe"),
@@ -35,6 +38,7 @@ const OTHERS: &[(&str, Option<&str>, Option<&str>)] = &[
     ("name: 010", Some("8"), None),
     ("pre-vote: TRue\nname: a", Some("a"), None),
     ("# it\u{92}s\nname: a # \u{1b}", Some("a"), None),
+    (r#"name: "\q\'""#, None, None),
     ("name: !!binary m1", None, None),
     ("x:\n\ty: 1", None, None),
 ];
