@@ -78,9 +78,9 @@ impl Row {
     }
 
     /// The expected answer for each caller.
-    fn answers(&self, need: Need) -> [Result<(), Said>; 4] {
+    fn answers(&self) -> [Result<(), Said>; 4] {
         std::array::from_fn(|caller| {
-            if need.met_by(caller) {
+            if self.need.met_by(caller) {
                 self.through.clone()
             } else {
                 let (code, text) = if caller == 0 { user_empty() } else { denied() };
@@ -96,85 +96,6 @@ pub fn user_empty() -> Said {
 
 pub fn denied() -> Said {
     error(Code::PermissionDenied, "etcdserver: permission denied")
-}
-
-/// The way in which etcd 3.4 treats a row.
-#[derive(Clone, Copy)]
-enum Older {
-    /// 3.4 requires another permission.
-    Needs(Need),
-    /// 3.4 does not know the call.
-    Unknown(&'static str),
-    /// 3.4 answers a refusal with the text of the inner error.
-    Raw,
-}
-
-impl Older {
-    fn answers(self, row: &Row) -> [Result<(), Said>; 4] {
-        match self {
-            Older::Needs(need) => row.answers(need),
-            Older::Unknown(text) => std::array::from_fn(|_| Err(error(Code::Unimplemented, text))),
-            Older::Raw => std::array::from_fn(|caller| match caller {
-                3 => row.through.clone(),
-                0 => Err(error(Code::Unknown, "auth: user name is empty")),
-                _ => Err(error(Code::Unknown, "auth: permission denied")),
-            }),
-        }
-    }
-}
-
-/// The rows that etcd 3.4 answers differently, with the reason. A name that ends in `*` stands for all names with this
-/// beginning.
-const OLDER: &[(&str, Older, &str)] = &[
-    ("range stream*", Older::Unknown(NO_RANGE_STREAM), "the call is of 3.7"),
-    ("compaction", Older::Needs(Need::Nothing), "unchecked until 3.4.42"),
-    ("txn within a txn: *", Older::Needs(Need::Nothing), "not looked into until 3.4.42"),
-    (
-        "txn: put with what is not to be read",
-        Older::Needs(Need::Grant),
-        "the read is not checked within a txn until 3.4.42",
-    ),
-    (
-        "txn: put with a lease of secrets",
-        Older::Needs(Need::Grant),
-        "the lease is not looked at within a txn until 3.4.42",
-    ),
-    (
-        "watch from a readable key on",
-        Older::Needs(Need::Grant),
-        "taken for a watch of the key alone until 3.4.46",
-    ),
-    ("lease grant", Older::Needs(Need::Nothing), LEASES),
-    ("lease revoke", Older::Needs(Need::Nothing), LEASES),
-    ("lease revoke of none", Older::Needs(Need::Nothing), LEASES),
-    ("lease keep-alive*", Older::Needs(Need::Nothing), LEASES),
-    ("lease time to live*", Older::Needs(Need::Nothing), LEASES),
-    ("lease list*", Older::Needs(Need::Nothing), LEASES),
-    ("member list", Older::Needs(Need::Nothing), "unchecked until 3.4.42"),
-    ("linearizable member list", Older::Needs(Need::Nothing), "unchecked until 3.4.42"),
-    ("status", Older::Needs(Need::Nothing), "unchecked until 3.6"),
-    ("alarm *", Older::Needs(Need::Nothing), "unchecked until 3.4.42"),
-    ("move leader", Older::Needs(Need::Nothing), "unchecked until 3.6"),
-    ("defragment", Older::Raw, RAW),
-    ("hash", Older::Raw, RAW),
-    ("hash of keys", Older::Raw, RAW),
-    ("snapshot", Older::Raw, RAW),
-    ("downgrade", Older::Unknown(NO_DOWNGRADE), "the call is of 3.5"),
-    ("auth status", Older::Unknown(NO_AUTH_STATUS), "the call is of 3.5"),
-];
-
-const NO_RANGE_STREAM: &str = "unknown method RangeStream for service etcdserverpb.KV";
-const NO_DOWNGRADE: &str = "unknown method Downgrade for service etcdserverpb.Maintenance";
-const NO_AUTH_STATUS: &str = "unknown method AuthStatus for service etcdserverpb.Auth";
-const LEASES: &str = "of leases, only the keys that a revoke deletes are checked until 3.4.42";
-const RAW: &str = "3.4 does not translate these errors";
-
-fn older(name: &str) -> Option<(Older, &'static str)> {
-    let listed = |pattern: &str| match pattern.strip_suffix('*') {
-        Some(start) => name.starts_with(start),
-        None => name == pattern,
-    };
-    OLDER.iter().find(|(pattern, ..)| listed(pattern)).map(|(_, older, reason)| (*older, *reason))
 }
 
 const GRANTED: User = (
@@ -656,15 +577,7 @@ async fn check(kind: Kind, rows: Vec<Row>) {
     ];
     let mut problems = Vec::new();
     for row in &rows {
-        let reference = row.answers(row.need);
-        let expected = match older(&row.name) {
-            Some((older, reason)) if kind == Kind::Etcd34 => {
-                let (name, expected) = (&row.name, older.answers(row));
-                assert_ne!(expected, reference, "{name} is listed and does not differ: {reason}");
-                expected
-            }
-            _ => reference,
-        };
+        let expected = row.answers();
         for (caller, session) in sessions.iter().enumerate() {
             for call in &row.before {
                 // A call that ends something may find it gone.
@@ -857,12 +770,6 @@ async fn at_the_borders_of_intervals() {
                 (&writer, Call::DeleteRange(delete(key, end))),
             ];
             for (session, call) in calls {
-                let mut expected = expected.clone();
-                // Until 3.4.46 a watch to the end of all keys passes as one of the key alone.
-                let older_watch = kind == Kind::Etcd34 && matches!(call, Call::Watch(_));
-                if older_watch && end == "\0" && ["a", "k"].contains(&key) {
-                    expected = Ok(());
-                }
                 let answer = session.call(&call).await;
                 if answer != expected {
                     problems.push(format!("{answer:?} instead of {expected:?} to {call:?}"));

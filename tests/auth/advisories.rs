@@ -16,13 +16,13 @@ use crate::auth::access::{
 };
 use crate::auth::call::Call;
 use crate::login::{Session, User, secured};
-use crate::server::{Kind, Member, get, kv, newer_subjects, op, revision};
+use crate::server::{Kind, Member, get, kv, op, revision, subjects};
 
 const READER: User = ("reader", &[(Type::Read, "a", "")]);
 const WRITER: User = ("writer", &[(Type::Write, "a", "b")]);
 
 fn subjects_and_the_unsafe() -> Vec<Kind> {
-    let mut kinds = newer_subjects();
+    let mut kinds = subjects();
     kinds.extend(needs::Need::Etcd34.is_met().then_some(Kind::Etcd34));
     kinds
 }

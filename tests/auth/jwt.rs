@@ -18,7 +18,7 @@ use crate::auth::access::denied;
 use crate::auth::call::Call;
 use crate::auth::tokens::{USER, failed, invalid};
 use crate::login::{Session, login, password, secure};
-use crate::server::{Kind, Member, PATIENCE, Said, error, newer_subjects, subjects};
+use crate::server::{Kind, Member, PATIENCE, Said, error, subjects};
 
 /// Key files of one kind.
 struct Keys {
@@ -126,10 +126,9 @@ fn old_revision() -> Said {
     error(Code::InvalidArgument, "etcdserver: revision of auth store is old")
 }
 
-/// The methods that etcd 3.4 knows; later releases know EdDSA too.
-const METHODS: [&str; 12] = [
+const METHODS: [&str; 13] = [
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "HS256",
-    "HS384", "HS512",
+    "HS384", "HS512", "EdDSA",
 ];
 
 /// Each member accepts the tokens that any other member has signed, even if it runs another program.
@@ -137,11 +136,10 @@ const METHODS: [&str; 12] = [
 async fn every_method() {
     needs::require!(Openssl);
     let kinds = &subjects();
-    let tested = METHODS.into_iter().chain(["EdDSA"]).map(|method| async move {
+    let tested = METHODS.into_iter().map(|method| async move {
         let keys = Keys::new(method);
         let option = keys.option(method, true, "10m");
-        let know = kinds.iter().filter(|kind| **kind != Kind::Etcd34 || method != "EdDSA");
-        let members = join_all(know.map(|kind| member(*kind, &option))).await;
+        let members = join_all(kinds.iter().map(|kind| member(*kind, &option))).await;
         for signer in &members {
             let kind = signer.kind;
             let asked = unix_now();
@@ -223,10 +221,6 @@ async fn what_others_sign() {
                 ("no revision", vec![("revision", Value::Null)]),
                 ("words for a revision", vec![("revision", json!("9"))]),
             ] {
-                // 3.4 does not check that claims exist, and ends if one is missing.
-                if kind == Kind::Etcd34 && what != "expired" {
-                    continue;
-                }
                 let told = of(&with(&change)).get("k").await;
                 assert_eq!(told, Err(invalid()), "{name}: {what}");
             }
@@ -469,7 +463,7 @@ fn refused(kind: Kind, option: &str) -> (Option<i32>, String) {
 /// An empty option means no token provider, so no user can log in.
 #[tokio::test]
 async fn no_tokens() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = member(kind, "").await;
         let told = login(&member.api(), "user", &password("user")).await;
         assert_eq!(told, Err(failed()), "{kind:?}");

@@ -1,9 +1,7 @@
 //! Authentication from outside: who may call what, how long tokens live, and whether all members of a cluster agree.
 //!
-//! The expected answers are those of the release that Quorate follows, and this release is asked too. Where it is not
-//! built, the installed etcd 3.4 is asked. Where 3.4 checks less, a table lists the difference with its reason, and a
-//! row that is no longer true is a failure. `QUORATE_TEST_PROGRAM=etcd` runs everything against etcd alone, which
-//! checks the tests themselves.
+//! The expected answers are those of the release that Quorate follows, and this release is asked too.
+//! `QUORATE_TEST_PROGRAM=etcd` runs everything against etcd alone, which checks the tests themselves.
 
 mod access;
 mod advisories;

@@ -12,7 +12,7 @@ use tonic::metadata::MetadataValue;
 use crate::auth::access::denied;
 use crate::auth::call::Call;
 use crate::login::{Session, User, login, password, secured, secured_with};
-use crate::server::{Kind, Said, and_etcd, error, get, newer_subjects, said, subjects};
+use crate::server::{Kind, Said, and_etcd, error, get, said, subjects};
 
 pub const USER: User = ("user", &[(Type::Readwrite, "k", "")]);
 
@@ -91,16 +91,14 @@ async fn logins_that_fail() {
         let request = pb::AuthenticateRequest { name: "user".into(), password: password("user") };
         let request = Session::with_token(member.api(), "nonsense").ask(request);
         let told = api.auth.clone().authenticate(request).await.map(drop).map_err(said);
-        // 3.4 checks the credential in the request.
-        let expected = if kind == Kind::Etcd34 { Err(invalid()) } else { Ok(()) };
-        assert_eq!(told, expected, "{kind:?}");
+        assert_eq!(told, Ok(()), "{kind:?}");
     }
 }
 
 /// bcrypt takes at most 72 bytes. A longer password is refused, not cut.
 #[tokio::test]
 async fn a_password_that_is_too_long() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let (member, root) = secured(kind, &[]).await;
         let long = "p".repeat(73);
         let refused = error(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
@@ -123,10 +121,8 @@ async fn where_a_token_is_put() {
         let of = |key, token: &str| Session::with_metadata(member.api(), key, token);
         assert_eq!(of("token", &token).get("k").await, Ok(None), "{kind:?}");
         assert_eq!(of("authorization", &token).get("k").await, Ok(None), "{kind:?}");
-        // The word is taken off from 3.5.32 on.
-        let expected = if kind == Kind::Etcd34 { Err(invalid()) } else { Ok(None) };
-        assert_eq!(of("authorization", &bearer).get("k").await, expected, "{kind:?}");
-        assert_eq!(of("token", &bearer).get("k").await, expected, "{kind:?}");
+        assert_eq!(of("authorization", &bearer).get("k").await, Ok(None), "{kind:?}");
+        assert_eq!(of("token", &bearer).get("k").await, Ok(None), "{kind:?}");
         for not in [format!("bearer {token}"), format!("Bearer{token}"), format!("Basic {token}")] {
             assert_eq!(of("authorization", &not).get("k").await, Err(invalid()), "{kind:?}: {not}");
         }
@@ -164,10 +160,8 @@ async fn tokens_that_are_none() {
             }
             assert_eq!(bad(token).call(&Call::Health).await, Ok(()), "{kind:?}");
             // This call needs no user, but refuses a bad token.
-            if kind != Kind::Etcd34 {
-                let told = bad(token).call(&Call::AuthStatus).await;
-                assert_eq!(told, Err(invalid()), "{kind:?}: {token:?}");
-            }
+            let told = bad(token).call(&Call::AuthStatus).await;
+            assert_eq!(told, Err(invalid()), "{kind:?}: {token:?}");
         }
         // The member waits for the log entry of a token whose index is far ahead. The token is never valid.
         let mut request = bad("abcdefghijklmnop.999999999").ask(get("k"));
@@ -177,10 +171,6 @@ async fn tokens_that_are_none() {
         assert_eq!(root.put("k", "v").await, Ok(()), "{kind:?}");
         // From 3.5 on, members ignore tokens while authentication is off.
         root.disable().await.unwrap();
-        if kind == Kind::Etcd34 {
-            assert_eq!(bad("nonsense").get("k").await, Err(invalid()));
-            continue;
-        }
         assert_eq!(bad("nonsense").get("k").await, Ok(Some("v".into())), "{kind:?}");
         assert_eq!(bad("abcdefghijklmnop.999999999").put("k", "w").await, Ok(()), "{kind:?}");
     }
@@ -326,7 +316,7 @@ async fn a_restart_ends_tokens() {
 /// The revision of the auth store rises only with changes of users, roles and permissions.
 #[tokio::test]
 async fn the_auth_revision() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let (member, root) = secured(kind, &[]).await;
         let mut last = root.auth_revision().await;
         // Root was added, its role was added, and the role was granted. Switching authentication on does not count.

@@ -24,12 +24,12 @@ fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
     }
     let endpoint = |node: &Node| format!("127.0.0.1:{}", cluster.members[*node].client_port);
     let endpoints: Vec<String> = members.iter().map(endpoint).collect();
-    let tools = peers::followed().map_or(String::new(), |folder| format!("{}:", folder.display()));
-    let path = crate::tools::path();
+    let etcdctl = peers::followed()
+        .map_or_else(|| crate::tools::own("etcdctl"), |folder| folder.join("etcdctl"));
     let output = Command::new("sh")
         .args(["-c", command])
         .current_dir(cluster.path())
-        .env("PATH", format!("{tools}{path}"))
+        .env("PATH", crate::tools::path_with(&etcdctl))
         .env("ETCDCTL_API", "3")
         .env("ETCDCTL_ENDPOINTS", endpoints.join(","))
         .output()
@@ -84,7 +84,7 @@ async fn three_of(options: Options) -> Cluster {
     cluster
 }
 
-/// Members of a real etcd: of the followed release, or else the installed one.
+/// Members of the followed release of etcd.
 async fn three_of_etcd() -> Option<Cluster> {
     let etcd = crate::server::Kind::etcd()?.program();
     Some(three_of(Options { binary: Some(etcd), ..Options::calm() }).await)
@@ -264,13 +264,11 @@ fn etcd_is_taken_over_while_it_serves_and_taken_back() {
     with_own_cluster(async {
         const SECTION: &str = "Taking over from etcd";
         let Some(mut cluster) = three_of_etcd().await else { return };
+        let etcd = cluster.members[0].binary.clone().expect("the path of etcd");
         exchange_all(&mut cluster, SECTION, None).await;
         all_hold_the_data(&cluster).await;
-        // An older etcd does not start on a cluster of this version.
-        if let Some(folder) = peers::followed() {
-            exchange_all(&mut cluster, SECTION, Some(folder.join("etcd"))).await;
-            all_hold_the_data(&cluster).await;
-        }
+        exchange_all(&mut cluster, SECTION, Some(etcd)).await;
+        all_hold_the_data(&cluster).await;
     });
 }
 

@@ -9,14 +9,14 @@ mod keys;
 mod users;
 
 use self::browser::Browser;
-use crate::server::{Kind, Member, newer_subjects};
+use crate::server::{Kind, Member, subjects};
 
 /// A new member for each way to serve the console, and a browser on it.
 async fn all_ways(flags: &[&str]) -> Vec<(Member, Browser)> {
     let member = Member::with_flags(Kind::Memory, flags).await;
     let browser = Browser::on_member(member.client_port);
     let mut ways = vec![(member, browser)];
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::with_flags(kind, flags).await;
         let browser = Browser::on_command(&[format!("--endpoints={}", member.client_url())]);
         ways.push((member, browser));

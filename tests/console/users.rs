@@ -11,7 +11,7 @@ use crate::deck::{Deck, client_config, flag, shows};
 use crate::login::{Session, User, password, secure};
 use crate::pki::Leaf;
 use crate::process::wait_for;
-use crate::server::{Kind, Member, newer_subjects};
+use crate::server::{Kind, Member, subjects};
 
 const USERS: &[User] = &[("alice", &[(Type::Readwrite, "/a/", "/a0"), (Type::Read, "/r", "")])];
 
@@ -208,7 +208,7 @@ async fn a_member_goes_by_the_visitors_certificate_and_never_by_its_own() {
 
 #[tokio::test]
 async fn the_command_acts_with_the_credentials_of_its_flags() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let mut deck = Deck::new();
         let member = with_certificates(kind, &mut deck).await;
         let flags = |leaf: Leaf, name| {

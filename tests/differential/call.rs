@@ -10,7 +10,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use crate::server::{Api, Kind, Said, said};
+use crate::server::{Api, Said, said};
 
 pub type Token = MetadataValue<Ascii>;
 
@@ -297,7 +297,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub fn new(api: Api, kind: Kind) -> Clients {
+    pub fn new(api: Api) -> Clients {
         Clients {
             kv: api.kv.clone(),
             lease: api.lease.clone(),
@@ -306,7 +306,7 @@ impl Clients {
             auth: api.auth.clone(),
             lock: lock::lock_client::LockClient::new(api.channel.clone()),
             election: election::election_client::ElectionClient::new(api.channel.clone()),
-            whole: Whole { api, kind },
+            whole: Whole { api },
         }
     }
 }
@@ -315,7 +315,6 @@ impl Clients {
 #[derive(Clone)]
 struct Whole {
     api: Api,
-    kind: Kind,
 }
 
 impl Whole {
@@ -346,15 +345,11 @@ impl Whole {
         Ok(reply)
     }
 
-    /// The parts of a range make up the answer to the same range in one piece. etcd 3.4 does not have the call in
-    /// parts, so it is asked for the whole range.
+    /// The parts of a range make up the answer to the same range in one piece.
     async fn range_stream(
         &mut self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        if self.kind == Kind::Etcd34 {
-            return self.api.kv.range(request).await;
-        }
         let mut parts = self.api.kv.range_stream(request).await?.into_inner();
         let mut whole = pb::RangeResponse::default();
         while let Some(part) = parts.message().await? {

@@ -1,8 +1,7 @@
 //! Sends the same random requests to the program under test and to a real etcd, in lock step. Codes, texts, replies,
 //! revisions and watch events must be equal.
 //!
-//! That etcd is the release that Quorate follows, if `scripts/peers` has built it, or else the installed 3.4.23.
-//! `rules.rs` lists the intended differences from both releases, `older.rs` the differences from 3.4.23 alone. Any
+//! That etcd is the release that Quorate follows. `rules.rs` lists the intended differences. Any
 //! other difference is a failure. The test then prints the seed, and the few steps that cause the difference.
 //!
 //! `DIFF_SEED=<seed>` runs that seed alone. `DIFF_SECONDS=<seconds>` runs as many seeds as the time allows; with both,
@@ -14,7 +13,6 @@ use crate::server;
 mod call;
 mod generator;
 mod minimise;
-mod older;
 mod pair;
 mod rules;
 mod side;

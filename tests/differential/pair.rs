@@ -6,7 +6,6 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tonic::Code;
 
 use crate::differential::call::{Answer, Call, Reply};
-use crate::differential::older;
 use crate::differential::rules::{self, Treatment};
 use crate::differential::side::{Patience, STREAMS, Side, password};
 use crate::differential::step::{Act, ROOT, Step, Who};
@@ -130,13 +129,9 @@ impl Pair {
         }
         let ours = join_all(treated.iter().map(|(step, call, _)| self.ours.ask(step.who, call)));
         let them = &self.theirs;
-        let world = &self.world;
         let theirs = join_all(treated.iter().map(|(step, call, expected)| async move {
             match expected {
                 Some(answer) => answer.clone(),
-                None if other == Kind::Etcd34 && !older::shows_token(call, world) => {
-                    them.ask(Who::Nobody, call).await
-                }
                 None => them.ask(step.who, call).await,
             }
         }));
@@ -301,14 +296,11 @@ impl Pair {
             self.cancel(late).await?;
         }
         self.ask_streams(stream, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-        // Until 3.4.25 a stream always answers.
-        let older = self.setting.kinds[1] == Kind::Etcd34;
         let told = rules::progress_is_told(&self.world, stream);
         let progress = |reply: &pb::WatchResponse| !reply.created && !reply.canceled;
-        let theirs =
-            if told || older { Some(self.theirs.reply(stream, progress).await) } else { None };
         if told {
-            let ours = Some(self.ours.reply(stream, progress).await);
+            let theirs = self.theirs.reply(stream, progress).await;
+            let ours = self.ours.reply(stream, progress).await;
             if ours != theirs {
                 return Err(self.difference("progress".to_string(), step, &ours, &theirs));
             }

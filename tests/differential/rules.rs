@@ -10,7 +10,6 @@ use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
 
 use crate::differential::call::{Answer, Call, Reply};
-use crate::differential::older;
 use crate::differential::step::{Act, ROOT, Step, Who};
 use crate::differential::world::World;
 use crate::login::REVOKE_FIRST;
@@ -40,12 +39,9 @@ use Rule::{Alone, Mend, Neither};
 /// Rules, and the reason of each.
 pub type Rules = &'static [(&'static str, Rule)];
 
-/// Differences from every etcd, also from the release that Quorate follows.
+/// Differences from the release that Quorate follows.
 const RULES: Rules = &[
-    (
-        "the parts of an alarm's text have one or two spaces between them, and 3.4 one more behind them",
-        Mend(alarm_text),
-    ),
+    ("the parts of an alarm's text have one or two spaces between them", Mend(alarm_text)),
     (
         "a put that keeps what the same transaction deleted ends the process",
         Neither(keeps_what_is_gone),
@@ -73,12 +69,7 @@ const RULES: Rules = &[
 
 /// The rules for a comparison with `other`.
 fn rules(other: Kind) -> impl Iterator<Item = &'static (&'static str, Rule)> {
-    let (every, older): (Rules, Rules) = match other {
-        Kind::Etcd => (RULES, &[]),
-        Kind::Etcd34 => (RULES, older::RULES),
-        Kind::Redb | Kind::Memory => (&[], &[]),
-    };
-    older.iter().chain(every)
+    if other == Kind::Etcd { RULES } else { &[] }.iter()
 }
 
 /// The number of times that each rule was needed, by its reason.

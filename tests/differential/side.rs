@@ -63,7 +63,7 @@ impl Side {
         history.create(everything(0)).await;
         let streams = std::array::from_fn(|_| Stream::open(&api, None));
         Side {
-            clients: Clients::new(api, kind),
+            clients: Clients::new(api),
             tokens: Mutex::default(),
             own_id: status.header.unwrap().member_id,
             learner: AtomicU64::new(0),
@@ -77,7 +77,7 @@ impl Side {
     /// Kills the member and starts it again. Streams and tokens have ended with it.
     pub async fn crash(&mut self) {
         self.member.crash().await;
-        self.clients = Clients::new(Api::new(self.member.channel()), self.member.kind);
+        self.clients = Clients::new(Api::new(self.member.channel()));
     }
 
     /// Opens all streams anew; the history goes on behind `revision`.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::gateway::http::{Answer, post, refusal, request, send};
 use crate::gateway::socket::watches_with;
-use crate::server::{Kind, Member, newer_subjects};
+use crate::server::{Kind, Member, subjects};
 
 async fn ask(member: &Member, path: &str, token: Option<&str>, body: Value) -> Answer {
     let mut request = request(member, Method::POST, path);
@@ -67,8 +67,7 @@ async fn tokens_open_in_etcd_what_is_asked_of_us() {
 #[tokio::test]
 async fn tokens_open_what_their_user_may_and_may_come_with_their_kind() {
     tokens_open_what_their_user_may(Kind::Redb).await;
-    // 3.4 lacks two features: the word for the kind of the token before it, and the header that browsers react to.
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let root = format!("Bearer {}", guarded(&member).await);
         let put = ask(&member, "/v3/kv/put", Some(&root), json!({"key": "YQ=="})).await;

@@ -4,7 +4,7 @@ use http::Method;
 use http_body_util::Full;
 
 use crate::gateway::http::{post, request, send};
-use crate::server::{Kind, Member, and_etcd, newer_subjects};
+use crate::server::{Kind, Member, and_etcd, subjects};
 
 #[tokio::test]
 async fn browsers_are_told_whether_their_page_may_ask() {
@@ -61,7 +61,7 @@ async fn the_old_prefix_still_works_and_the_switch_takes_both_away() {
 
 #[tokio::test]
 async fn metadata_comes_in_headers() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         for (name, value, status) in
             [("grpc-metadata-hasleader", "true", 200), ("grpc-timeout", "10S", 200)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::gateway::http::{Answer, post};
-use crate::server::{Kind, Member, newer_subjects};
+use crate::server::{Kind, Member, subjects};
 
 /// Every path below `/v3/` with a single answer, so without the streams.
 const PATHS: &[&str] = &[
@@ -58,32 +58,22 @@ const PATHS: &[&str] = &[
     "election/resign",
 ];
 
-/// The differences that etcd's reply may have.
-enum Etcd {
-    Same,
-    /// etcd 3.4 answers otherwise, for this reason; 3.7 answers this.
-    Older(&'static str, Value),
-    /// etcd 3.4 has no such path.
-    Newer,
-}
-
-use Etcd::{Newer, Older, Same};
-
 struct Step {
     path: &'static str,
     body: String,
-    etcd: Etcd,
+    /// Status and body, where the test spells them out.
+    expected: Option<Value>,
     /// Fields that no two servers have alike.
     own: &'static [&'static str],
 }
 
 fn step(path: &'static str, body: Value) -> Step {
-    Step { path, body: body.to_string(), etcd: Same, own: &[] }
+    Step { path, body: body.to_string(), expected: None, own: &[] }
 }
 
 impl Step {
-    fn but(self, etcd: Etcd) -> Step {
-        Step { etcd, ..self }
+    fn answers(self, expected: Value) -> Step {
+        Step { expected: Some(expected), ..self }
     }
 
     fn own(self, own: &'static [&'static str]) -> Step {
@@ -118,25 +108,11 @@ fn seen(answer: &Answer, own: &[&str]) -> Value {
     json!([answer.status, body])
 }
 
-/// Translates an answer of etcd 3.4 to the newer gateway's form. 3.4 repeats the text of an error, and has status 412
-/// for a failed precondition, where the newer gateway has 400.
-fn renewed(mut seen: Value) -> Value {
-    if seen[0] != 200
-        && let Value::Object(fields) = &mut seen[1]
-    {
-        fields.remove("error");
-    }
-    if seen[0] == 412 && seen[1]["code"] == 9 {
-        seen[0] = json!(400);
-    }
-    seen
-}
-
 /// Runs the steps against both servers.
 async fn compare(steps: Vec<Step>, ours: &Member, etcd: &Member) -> BTreeSet<&'static str> {
     let mut paths = BTreeSet::new();
     let mut wrong = Vec::new();
-    for Step { path, body, etcd: expected, own } in steps {
+    for Step { path, body, expected, own } in steps {
         paths.insert(path);
         let url = format!("/v3/{path}");
         let (we, they) =
@@ -145,19 +121,10 @@ async fn compare(steps: Vec<Step>, ours: &Member, etcd: &Member) -> BTreeSet<&'s
             assert_eq!(we.header("grpc-metadata-content-type"), Some("application/grpc"), "{path}");
         }
         let answer = seen(&we, own);
-        let older = etcd.kind == Kind::Etcd34;
-        let expectation = match expected {
-            Newer if older => {
-                assert_eq!((they.status, they.body.as_str()), (404, "Not Found\n"), "{path}");
-                continue;
-            }
-            Older(reason, ours) if older => {
-                assert_ne!(renewed(seen(&they, own)), ours, "{path} {body}: {reason}");
-                ours
-            }
-            Same if older => renewed(seen(&they, own)),
-            Same | Newer | Older(..) => seen(&they, own),
-        };
+        if let Some(expected) = expected {
+            assert_eq!(answer, expected, "{path} {body}");
+        }
+        let expectation = seen(&they, own);
         if answer != expectation {
             wrong.push(format!("{path} {body}\n  ours: {answer}\n  not:  {expectation}"));
         }
@@ -167,12 +134,7 @@ async fn compare(steps: Vec<Step>, ours: &Member, etcd: &Member) -> BTreeSet<&'s
 }
 
 async fn members() -> (Member, Member) {
-    // etcd 3.4 serves another API at the same port unless it is told not to; later releases have no such flag.
-    let flags: &[&str] = match Kind::judge() {
-        Kind::Etcd34 => &["--enable-v2=false"],
-        _ => &[],
-    };
-    tokio::join!(Member::start(Kind::Redb), Member::with_flags(Kind::judge(), flags))
+    tokio::join!(Member::start(Kind::Redb), Member::start(Kind::judge()))
 }
 
 /// base64.
@@ -286,34 +248,30 @@ fn maintenance() -> Vec<Step> {
     let header = json!({"cluster_id": "its own", "member_id": "its own", "revision": "1",
                         "raft_term": "its own"});
     let alarm = json!([{"memberID": "5", "alarm": "NOSPACE"}]);
-    let headless = "before 3.5 the reply to an alarm has no header";
     let alarmed = |alarms: &Value| match alarms.is_null() {
         true => json!([200, {"header": header.clone()}]),
         false => json!([200, {"header": header.clone(), "alarms": alarms}]),
     };
     vec![
-        step("maintenance/status", json!({})).own(status).but(Older(
-            "3.6 added storageVersion, dbSizeQuota, downgradeInfo",
-            json!([200, {
-                "header": header.clone(), "version": "its own", "dbSize": "its own",
-                "leader": "its own", "raftIndex": "its own", "raftTerm": "its own",
-                "raftAppliedIndex": "its own", "dbSizeInUse": "its own",
-                "storageVersion": "its own", "dbSizeQuota": "its own", "downgradeInfo": {},
-            }]),
-        )),
+        step("maintenance/status", json!({})).own(status).answers(json!([200, {
+            "header": header.clone(), "version": "its own", "dbSize": "its own",
+            "leader": "its own", "raftIndex": "its own", "raftTerm": "its own",
+            "raftAppliedIndex": "its own", "dbSizeInUse": "its own",
+            "storageVersion": "its own", "dbSizeQuota": "its own", "downgradeInfo": {},
+        }])),
         step("maintenance/alarm", json!({"action": "ACTIVATE", "memberID": 5, "alarm": "NOSPACE"}))
-            .but(Older(headless, alarmed(&alarm))),
-        step("maintenance/alarm", json!({"action": "GET"})).but(Older(headless, alarmed(&alarm))),
+            .answers(alarmed(&alarm)),
+        step("maintenance/alarm", json!({"action": "GET"})).answers(alarmed(&alarm)),
         step("kv/put", json!({"key": b("a")})),
         step("maintenance/alarm", json!({"action": 2, "memberID": "5", "alarm": 1}))
-            .but(Older(headless, alarmed(&alarm))),
-        step("maintenance/alarm", json!({})).but(Older(headless, alarmed(&Value::Null))),
+            .answers(alarmed(&alarm)),
+        step("maintenance/alarm", json!({})).answers(alarmed(&Value::Null)),
         step("maintenance/defragment", json!({})),
         step("maintenance/hash", json!({})).own(&["hash"]),
-        step("maintenance/hashkv", json!({"revision": "1"})).but(Newer),
+        step("maintenance/hashkv", json!({"revision": "1"})),
         step("maintenance/transfer-leadership", json!({"targetID": "99"})),
-        step("maintenance/downgrade", json!({"action": "VALIDATE", "version": "3.6.0"})).but(Newer),
-        step("maintenance/downgrade", json!({"action": "VALIDATE", "version": "x"})).but(Newer),
+        step("maintenance/downgrade", json!({"action": "VALIDATE", "version": "3.6.0"})),
+        step("maintenance/downgrade", json!({"action": "VALIDATE", "version": "x"})),
     ]
 }
 
@@ -347,7 +305,7 @@ fn users() -> Vec<Step> {
         step("auth/authenticate", json!({"name": "root", "password": "pw"})),
         step("auth/enable", json!({})),
         step("auth/disable", json!({})),
-        step("auth/status", json!({})).but(Newer),
+        step("auth/status", json!({})),
     ]
 }
 
@@ -392,7 +350,7 @@ async fn every_path_answers_as_etcd_does() {
 
 #[tokio::test]
 async fn paths_that_are_newer_than_etcd_3_4_answer_as_described() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         newer_paths_answer_as_described(&member).await;
     }
@@ -426,7 +384,7 @@ async fn newer_paths_answer_as_described(member: &Member) {
 
 #[tokio::test]
 async fn what_is_no_call_is_refused_in_the_words_of_the_newer_gateway() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let ours = Member::start(kind).await;
         let refused = |code: u64, text: &str| json!({"code": code, "message": text});
         for (path, body, status, expected) in [

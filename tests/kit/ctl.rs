@@ -29,7 +29,8 @@ pub fn etcdctl(member: &Member, endpoint: &str, args: &[&str]) -> Command {
 pub fn restore(etcd: Kind, snapshot: &Path, data_dir: &Path) {
     let mut command = match etcd {
         Kind::Etcd => Command::new(etcd.program().with_file_name("etcdutl")),
-        _ => Command::new("etcdctl"),
+        Kind::Etcd34 => Command::new(needs::path("etcdctl")),
+        Kind::Redb | Kind::Memory => Command::new(crate::tools::own("etcdutl")),
     };
     command.env("ETCDCTL_API", "3").args(["snapshot", "restore"]);
     command.arg(snapshot).arg("--data-dir").arg(data_dir);

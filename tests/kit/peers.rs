@@ -61,3 +61,19 @@ fn folder(release: &str) -> Option<PathBuf> {
     let folder = built().join(release);
     folder.join("etcd").is_file().then_some(folder)
 }
+
+/// On a machine without Go, whether or not it has Debian's etcd.
+#[test]
+fn no_other_release_stands_in_for_the_followed_one() {
+    use crate::server::{Kind, and_etcd};
+    const NOWHERE: &str = "/nonexistent";
+    if built() == Path::new(NOWHERE) {
+        assert_eq!((Kind::judge(), and_etcd(&[])), (Kind::Memory, vec![]));
+        assert_eq!(etcdctl(), Path::new(env!("CARGO_BIN_EXE_quorate")));
+        return;
+    }
+    let mut child = Command::new(env::current_exe().unwrap());
+    child.arg("no_other_release_stands_in").env("QUORATE_PEERS", NOWHERE).env_remove("TEST_SKIPS");
+    let output = child.output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+}

@@ -5,7 +5,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use needs::Need;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::health::health_client::HealthClient;
@@ -34,16 +33,15 @@ pub enum Kind {
     Memory,
     /// etcd of the release that Quorate follows, as `scripts/peers` builds it.
     Etcd,
-    /// The installed etcd, release 3.4.
+    /// The installed etcd, release 3.4. Only tests that know its answers ask for it.
     Etcd34,
 }
 
 impl Kind {
-    /// The etcd whose answers the program under test must give: the release that Quorate follows, or the installed etcd
-    /// if this release is not built. `None`, and a recorded skip, if there is neither.
+    /// The etcd whose answers the program under test must give. `None`, and a recorded skip, if it is not built. No other
+    /// release takes its place, because the result of a test would then depend on the machine.
     pub fn etcd() -> Option<Kind> {
-        let followed = peers::followed().map(|_| Kind::Etcd);
-        followed.or_else(|| Need::Etcd34.is_met().then_some(Kind::Etcd34))
+        peers::followed().map(|_| Kind::Etcd)
     }
 
     /// The other side of a comparison: [`Kind::etcd`], or else Quorate over another engine. The comparison then counts
@@ -64,7 +62,7 @@ impl Kind {
     }
 }
 
-/// These programs, and etcd if the machine has one.
+/// These programs, and the followed etcd if it is built.
 pub fn and_etcd(ours: &[Kind]) -> Vec<Kind> {
     ours.iter().copied().chain(Kind::etcd()).collect()
 }
@@ -76,13 +74,6 @@ pub fn subjects() -> Vec<Kind> {
         Ok("quorate" | "") | Err(_) => and_etcd(&[Kind::Memory]),
         Ok(other) => panic!("QUORATE_TEST_PROGRAM={other} is neither quorate nor etcd"),
     }
-}
-
-/// The programs for tests of features that etcd 3.4 lacks.
-pub fn newer_subjects() -> Vec<Kind> {
-    let mut kinds = subjects();
-    kinds.retain(|kind| *kind != Kind::Etcd34);
-    kinds
 }
 
 /// Connects clients to a member that uses TLS.

@@ -16,15 +16,22 @@ pub fn etcdctl() -> PathBuf {
 
 /// A `PATH` for shell commands that call `quorate` and [`etcdctl`].
 pub fn path() -> String {
+    path_with(&etcdctl())
+}
+
+/// A `PATH` for shell commands that call `quorate` and this `etcdctl`.
+pub fn path_with(etcdctl: &Path) -> String {
     let folder = |program: &Path| program.parent().expect("a folder").display().to_string();
     let rest = std::env::var("PATH").unwrap_or_default();
-    format!("{}:{}:{rest}", folder(env!("CARGO_BIN_EXE_quorate").as_ref()), folder(&etcdctl()))
+    format!("{}:{}:{rest}", folder(env!("CARGO_BIN_EXE_quorate").as_ref()), folder(etcdctl))
 }
 
 fn installed_or_own(name: &str) -> PathBuf {
-    if Need::Etcd34.is_met() {
-        return needs::path(name);
-    }
+    if Need::Etcd34.is_met() { needs::path(name) } else { own(name) }
+}
+
+/// Quorate under the name of one of etcd's programs.
+pub fn own(name: &str) -> PathBuf {
     let links = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("links");
     std::fs::create_dir_all(&links).unwrap();
     let link = links.join(name);

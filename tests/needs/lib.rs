@@ -2,6 +2,9 @@
 //!
 //! Rust's test harness counts a test that returns early as passed. So each skip is appended to the file that
 //! `TEST_SKIPS` names, and `scripts/skipped` lists them. See docs/testing.md, "Skipped tests".
+//!
+//! Only Quorate may stand in for a missing program. Another release of that program has other answers, and a machine
+//! with all programs, such as CI's, would never show that.
 
 use std::collections::BTreeMap;
 use std::fs::File;

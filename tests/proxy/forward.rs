@@ -48,7 +48,7 @@ fn post(to: SocketAddr, path: &str, body: &str) -> Http {
 #[tokio::test]
 async fn http_and_grpc_pass() {
     let old = needs::Need::Etcd34.is_met().then_some(Kind::Etcd34);
-    for kind in crate::server::newer_subjects().into_iter().chain(old) {
+    for kind in crate::server::subjects().into_iter().chain(old) {
         let member = Member::start(kind).await;
         let front = before(&member, &["--proxy=on"]).await;
         let mut api = front.api();

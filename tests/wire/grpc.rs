@@ -22,8 +22,8 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
 use crate::server::{
-    Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, newer_subjects, op, put_of, revision,
-    said, span,
+    Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
+    subjects,
 };
 
 /// A call without a gRPC library.
@@ -145,7 +145,7 @@ async fn what_is_not_served() {
 
 #[tokio::test]
 async fn http_2_without_grpc_is_refused() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let request = Request::get(format!("http://{}/version", member.endpoint()));
         let reply = raw(&member, request, Bytes::new()).await;
@@ -161,7 +161,7 @@ async fn http_2_without_grpc_is_refused() {
 /// A compressed request gets a compressed answer, and other requests do not.
 #[tokio::test]
 async fn compression_is_mirrored() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         member.api().put("k", &"v".repeat(1000)).await;
         let message = get("k").encode_to_vec();
@@ -205,7 +205,7 @@ async fn compression_is_mirrored() {
 /// A message may not be larger than the limit once it is unpacked.
 #[tokio::test]
 async fn a_compressed_message_has_the_same_limit() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let put = pb::PutRequest { value: vec![0; 10 << 20].into(), ..put_of("k") };
         let packed = gzip(&put.encode_to_vec());
@@ -219,7 +219,7 @@ async fn a_compressed_message_has_the_same_limit() {
 
 #[tokio::test]
 async fn metadata() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let api = member.api();
         let with = |name: &'static str, value: &[u8]| {
@@ -372,11 +372,9 @@ async fn health() {
             let state = states.message().await.unwrap().unwrap();
             assert_eq!(state.status(), status, "{kind:?}");
         }
-        if kind != Kind::Etcd34 {
-            let list = api.health.list(healthpb::HealthListRequest {}).await.unwrap().into_inner();
-            assert_eq!(list.statuses.len(), 1);
-            assert_eq!(list.statuses[""].status(), ServingStatus::Serving);
-        }
+        let list = api.health.list(healthpb::HealthListRequest {}).await.unwrap().into_inner();
+        assert_eq!(list.statuses.len(), 1);
+        assert_eq!(list.statuses[""].status(), ServingStatus::Serving);
     }
 }
 
@@ -526,7 +524,7 @@ async fn keep_alives_are_answered_in_order() {
 /// The chunks of a range stream, merged, are the range.
 #[tokio::test]
 async fn range_streams() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let mut api = member.api();
         for hundred in 0..5 {
@@ -641,7 +639,7 @@ fn http_1(member: &Member, request: &str) -> (u16, String, String) {
 
 #[tokio::test]
 async fn http_1_on_the_same_port() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let version = r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
         let deadline = Instant::now() + PATIENCE;

@@ -5,7 +5,7 @@ use std::time::Instant;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::server::{Api, Kind, Member, PATIENCE, and_etcd, error, newer_subjects, op};
+use crate::server::{Api, Kind, Member, PATIENCE, and_etcd, error, op, subjects};
 
 /// A history with all kinds of changes, the same for every server. Answers the last revision.
 async fn fill(api: &mut Api) -> i64 {
@@ -116,7 +116,7 @@ async fn equal_to_etcds_at_every_revision() {
 /// A reply names the hashed revisions, and a negative revision has an empty history.
 #[tokio::test]
 async fn what_was_hashed_is_told() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let last = fill(&mut api).await;

@@ -168,11 +168,6 @@ fn unknown<T>(text: &str) -> Result<T, Said> {
     Err(error(Code::Unknown, text))
 }
 
-/// The answer to a caller whose lease ended while it waited. etcd 3.4 does not check this.
-fn lost(kind: Kind) -> Result<(), Said> {
-    if kind == Kind::Etcd34 { Ok(()) } else { unknown(EXPIRED) }
-}
-
 fn leader_key(name: &str, lease: i64, rev: i64) -> election::LeaderKey {
     let key = format!("{name}/{lease:x}").into();
     election::LeaderKey { name: name.to_string().into(), key, rev, lease }
@@ -279,7 +274,7 @@ async fn a_gap_in_the_queue_lets_nobody_past() {
         assert!(!third.is_finished() && !fourth.is_finished(), "{kind:?}");
         clients.unlock("l/1").await.unwrap();
         // The caller's lease no longer has the key, so the caller does not get the lock.
-        assert_eq!(soon(second).await.unwrap().map(|_| ()), lost(kind), "{kind:?}");
+        assert_eq!(soon(second).await.unwrap().map(|_| ()), unknown(EXPIRED), "{kind:?}");
         assert_eq!(soon(third).await.unwrap().unwrap().key, "l/3", "{kind:?}");
         assert!(!fourth.is_finished(), "{kind:?}");
     }
@@ -302,7 +297,7 @@ async fn a_lease_that_ends_frees_the_lock_and_the_place_in_the_queue() {
         let third = clients.waiting("l", 3).await;
         clients.gone("l/3").await;
         clients.unlock("l/2").await.unwrap();
-        assert_eq!(soon(third).await.unwrap().map(|_| ()), lost(kind), "{kind:?}");
+        assert_eq!(soon(third).await.unwrap().map(|_| ()), unknown(EXPIRED), "{kind:?}");
     }))
     .await;
 }

@@ -16,8 +16,8 @@ use sha2::{Digest, Sha256};
 use tonic::Code;
 
 use crate::server::{
-    Api, Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, newer_subjects, op, put_of,
-    revision, said, span, subjects,
+    Api, Kind, Member, PATIENCE, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
+    subjects,
 };
 
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -78,10 +78,9 @@ async fn ranges() {
     }
 }
 
-/// etcd 3.4 panics on some of these options.
 #[tokio::test]
 async fn unknown_sort_options_are_refused() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let refused = Err(error(Code::InvalidArgument, "etcdserver: invalid sort option"));
@@ -97,7 +96,7 @@ async fn unknown_sort_options_are_refused() {
 /// From 3.7 on, a listing of keys has no leases, unless the values decide its order.
 #[tokio::test]
 async fn key_listings_have_no_leases() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let mut api = member.api();
         api.grant(1000, 5).await.unwrap();
@@ -428,10 +427,10 @@ async fn watches() {
     }
 }
 
-/// An empty range and a negative start, of which etcd 3.4 says less.
+/// An empty range and a negative start.
 #[tokio::test]
 async fn watches_that_are_refused() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let api = member.api();
         let mut watching = api.watching();
@@ -453,7 +452,7 @@ async fn watches_that_are_refused() {
 /// A progress request is answered once every watcher has seen what there is.
 #[tokio::test]
 async fn requested_progress() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let mut watching = api.watching();
@@ -644,8 +643,7 @@ async fn snapshot_stream() {
         while let Some(part) = stream.message().await.unwrap() {
             assert_eq!(part.header, None, "{kind:?}");
             assert!(part.blob.len() <= 32 * 1024, "{kind:?}: {} bytes", part.blob.len());
-            let version = if kind == Kind::Etcd34 { "" } else { "3.7.0" };
-            assert_eq!(part.version, version, "{kind:?}");
+            assert_eq!(part.version, "3.7.0", "{kind:?}");
             parts.push(part);
         }
         let digest = parts.pop().unwrap();
@@ -681,7 +679,7 @@ async fn authentication_is_off() {
     }
 }
 
-/// Requests that etcdctl does not send, or checks itself. etcd 3.4 accepts more permissions than 3.5.
+/// Requests that etcdctl does not send, or checks itself.
 #[tokio::test]
 async fn users_and_roles_while_authentication_is_off() {
     let mgmt = "etcdserver: invalid auth management";
@@ -718,9 +716,6 @@ async fn users_and_roles_while_authentication_is_off() {
         let listed = api.auth.user_list(pb::AuthUserListRequest {}).await.unwrap().into_inner();
         assert_eq!(listed.users, ["empty", "u"], "{kind:?}");
         assert_eq!(revision(listed.header), at, "{kind:?}");
-        if kind == Kind::Etcd34 {
-            continue;
-        }
 
         let long = "x".repeat(73);
         let refused = api.auth.user_add(user("long", &long)).await.map_err(said).unwrap_err();
@@ -844,9 +839,7 @@ async fn nested_lists_are_checked() {
         let ops = vec![op::put("first", "v"), op::txn(vec![leased])];
         let refused = api.txn(vec![], ops, vec![]).await;
         assert_eq!(refused, Err(error(Code::NotFound, NO_LEASE)), "{kind:?}");
-        // etcd 3.4 misses the key before the lease, in a transaction alone; and it checks all puts before all
-        // ranges. Since 3.7 a put is checked as by itself, and everything in its order.
-        let older = kind == Kind::Etcd34;
+        // A put is checked as by itself, and everything in its order.
         let kept =
             pb::PutRequest { key: "k".into(), lease: 77, ignore_value: true, ..Default::default() };
         let alone = api.kv.put(kept.clone()).await.map_err(said).unwrap_err();
@@ -854,14 +847,13 @@ async fn nested_lists_are_checked() {
         let kept = op::any(Request::RequestPut(kept));
         let refused = api.txn(vec![], vec![kept], vec![]).await;
         let no_lease = error(Code::NotFound, NO_LEASE);
-        let no_key = error(Code::InvalidArgument, KEY_NOT_FOUND);
-        assert_eq!(refused, Err(if older { no_key } else { no_lease.clone() }), "{kind:?}");
+        assert_eq!(refused, Err(no_lease), "{kind:?}");
         let future = op::range(pb::RangeRequest { revision: 500, ..get("k") });
         let leased = pb::PutRequest { key: "k".into(), lease: 77, ..Default::default() };
         let leased = op::any(Request::RequestPut(leased));
         let refused = api.txn(vec![], vec![op::txn(vec![future]), leased], vec![]).await;
         let too_new = error(Code::OutOfRange, FUTURE);
-        assert_eq!(refused, Err(if older { no_lease } else { too_new }), "{kind:?}");
+        assert_eq!(refused, Err(too_new), "{kind:?}");
         // The transaction has written nothing.
         let reply = api.range(get("first")).await.unwrap();
         assert_eq!((reply.count, revision(reply.header)), (0, 1), "{kind:?}");
@@ -871,7 +863,7 @@ async fn nested_lists_are_checked() {
 /// The replies that have a header, and the revision in it.
 #[tokio::test]
 async fn headers() {
-    for kind in newer_subjects() {
+    for kind in subjects() {
         let member = Member::start(kind).await;
         let mut api = member.api();
         let at = api.put("k", "v").await;

@@ -167,12 +167,12 @@ async fn equal_contents_have_equal_snapshots() {
         told.push((kind, status["revision"].clone(), status["totalKey"].clone()));
     }
     assert_eq!((&told[0].1, &told[0].2), (&told[1].1, &told[1].2), "{told:?}");
-    assert_eq!(told[0].1, told[2].1, "{told:?}");
-    // etcd 3.4 has no storage version. Later releases have a revision of users before there are any, and tell the
-    // cluster's version, which would keep older members from starting with a snapshot.
-    let more = if told[2].0 == Kind::Etcd34 { -1 } else { 2 };
-    let entries = [&told[0], &told[2]].map(|told| told.2.as_i64().expect("a number"));
-    assert_eq!(entries[0] + more, entries[1], "{told:?}");
+    let Some(etcd) = told.get(2) else { return };
+    assert_eq!(told[0].1, etcd.1, "{told:?}");
+    // etcd has a revision of users before there are any, and stores the cluster's version, which would keep older
+    // members from starting with a snapshot.
+    let entries = [&told[0], etcd].map(|told| told.2.as_i64().expect("a number"));
+    assert_eq!(entries[0] + 2, entries[1], "{told:?}");
 }
 
 /// The output of `etcdctl` about users and roles.

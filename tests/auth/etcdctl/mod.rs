@@ -1,5 +1,5 @@
 //! etcdctl with users, against both servers. Its output, its errors and its exit code must be equal, however a user
-//! logs in. Where only etcd 3.4 is installed, which checks less or uses other words, a table has the answers of 3.7.
+//! logs in.
 
 mod users;
 mod waiting;
@@ -203,14 +203,10 @@ impl Pair {
     fn compare(&self, who: Who, args: &[&str], input: &str) {
         let [ours, theirs] = self.both(who, args, input);
         let what = format!("{:?}: {who:?}: etcdctl {args:?}", self.way);
-        let [ours_is_older, theirs_is_older] =
-            self.members.each_ref().map(|member| member.kind == Kind::Etcd34);
-        let newer = theirs_is_older && !ours_is_older;
-        if let Some(text) = self.refusal(who, args).filter(|_| newer) {
+        if let Some(text) = self.refusal(who, args) {
             assert_ne!(ours.code, Some(0), "{what}: {ours:?}");
             let told = ours.errors.contains(text) || ours.out.contains(text);
             assert!(told, "{what}: {ours:?} instead of {text}");
-            return;
         }
         // Sizes, log positions and hashes are each server's own.
         const OWN: [&[&str]; 3] =
@@ -222,10 +218,9 @@ impl Pair {
         assert_eq!(ours, theirs, "{what}");
     }
 
-    /// The text with which etcd 3.7 refuses a command that 3.4 does not refuse, or refuses in other words. `reader`
-    /// and `each` may read the key of the lease 7b.
+    /// The text with which a command of [`NEEDS`] is refused. `reader` and `each` may read the key of the lease 7b.
     fn refusal(&self, who: Who, args: &[&str]) -> Option<&'static str> {
-        let (_, need, _) = OTHERWISE.iter().find(|(start, ..)| args.starts_with(start))?;
+        let (_, need) = NEEDS.iter().find(|(start, ..)| args.starts_with(start))?;
         let name = match who {
             Who::Nobody if self.way == Way::Clear => return Some("etcdserver: user name is empty"),
             // A certificate without a name is a credential.
@@ -280,7 +275,7 @@ fn plain_line(line: &str) -> String {
     out.trim_end_matches('\n').to_string()
 }
 
-/// The permission that 3.7 requires for commands that 3.4 checks less, or refuses in other words.
+/// The permission that a command requires.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Need {
     User,
@@ -290,22 +285,22 @@ enum Need {
     Write,
 }
 
-const OTHERWISE: &[(&[&str], Need, &str)] = &[
-    (&["compaction"], Need::Root, "unchecked until 3.4.42"),
-    (&["lease", "grant"], Need::User, "unchecked until 3.4.42"),
-    (&["lease", "list"], Need::Read, "unchecked until 3.4.42"),
-    (&["lease", "timetolive", "7b", "--keys"], Need::Read, "unchecked until 3.4.42"),
-    (&["lease", "timetolive"], Need::User, "unchecked until 3.4.42"),
-    (&["lease", "keep-alive"], Need::Write, "unchecked until 3.4.42"),
-    (&["lease", "revoke", "7c"], Need::User, "unchecked until 3.4.42"),
-    (&["member", "list"], Need::User, "unchecked until 3.4.42"),
+const NEEDS: &[(&[&str], Need)] = &[
+    (&["compaction"], Need::Root),
+    (&["lease", "grant"], Need::User),
+    (&["lease", "list"], Need::Read),
+    (&["lease", "timetolive", "7b", "--keys"], Need::Read),
+    (&["lease", "timetolive"], Need::User),
+    (&["lease", "keep-alive"], Need::Write),
+    (&["lease", "revoke", "7c"], Need::User),
+    (&["member", "list"], Need::User),
     // With no alarm raised, it only lists them.
-    (&["alarm"], Need::User, "unchecked until 3.4.42"),
-    (&["endpoint", "status"], Need::User, "unchecked until 3.6"),
-    (&["move-leader"], Need::Root, "unchecked until 3.6; it asks for the status first"),
-    (&["endpoint", "hashkv"], Need::Root, "3.4 does not translate these errors"),
-    (&["defrag"], Need::Root, "3.4 does not translate these errors"),
-    (&["snapshot", "save"], Need::Root, "3.4 does not translate these errors"),
+    (&["alarm"], Need::User),
+    (&["endpoint", "status"], Need::User),
+    (&["move-leader"], Need::Root),
+    (&["endpoint", "hashkv"], Need::Root),
+    (&["defrag"], Need::Root),
+    (&["snapshot", "save"], Need::Root),
 ];
 
 async fn keys(way: Way) {

@@ -109,11 +109,9 @@ pub async fn users_and_roles(way: Way) {
     }
     // 3.5 and later tell what root may do, whatever it was granted.
     let [ours, _] = pair.both(ROOT, &["role", "get", "root"], "");
-    if pair.members[0].kind != Kind::Etcd34 {
-        let everything = "\t[, <open ended> (prefix )";
-        let told = format!("Role root\nKV Read:\n{everything}\nKV Write:\n{everything}");
-        assert_eq!(ours, Printed { out: told, errors: String::new(), code: Some(0) });
-    }
+    let everything = "\t[, <open ended> (prefix )";
+    let told = format!("Role root\nKV Read:\n{everything}\nKV Write:\n{everything}");
+    assert_eq!(ours, Printed { out: told, errors: String::new(), code: Some(0) });
     for who in &way.everyone()[1..] {
         pair.compare(*who, &["auth", "disable"], "");
     }
