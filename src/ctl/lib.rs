@@ -131,7 +131,8 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
         tell_settings(&root, &matches);
     }
     match command {
-        Command::Help { command } => {
+        Command::Help { mut command } => {
+            command.retain(|word| !word.is_empty());
             let (topic, _) = route(&root, &command);
             if topic.len() <= command.len() {
                 let names = command.iter().map(|name| name.to_string_lossy()).collect::<Vec<_>>();

@@ -74,6 +74,9 @@ pub fn prepare<'a>(
             kept.retain(|word| !matches!(word, Word::Flag(earlier, _) if *earlier == flag));
         }
     }
+    if path[path.len() - 1].get_positionals().next().is_none() {
+        kept.retain(|word| !matches!(word, Word::Other(word) if word.is_empty()));
+    }
     (path, kept.into_iter().map(OsString::from).collect())
 }
 
@@ -176,14 +179,15 @@ pub fn route<'a, T: AsRef<OsStr> + Clone>(
 }
 
 /// The place of the first word that is neither a flag nor a flag's value. A flag that `command` does not know may be a
-/// later command's, and is taken to have a value.
+/// later command's, and is taken to have a value. As in etcd's tools, an empty word is passed over: it stays an
+/// argument of the last command.
 fn first_argument<T: AsRef<OsStr>>(root: &Command, command: &Command, args: &[T]) -> Option<usize> {
     let mut words = args.iter().map(|word| word.as_ref().to_string_lossy()).enumerate();
     while let Some((at, word)) = words.next() {
         if word == "--" {
             return None;
         }
-        if !word.starts_with('-') {
+        if !word.is_empty() && !word.starts_with('-') {
             return Some(at);
         }
         let long = word.strip_prefix("--").filter(|name| !name.contains('='));
@@ -201,6 +205,6 @@ fn first_argument<T: AsRef<OsStr>>(root: &Command, command: &Command, args: &[T]
 fn subcommand<'a>(command: &'a Command, word: &str) -> Option<&'a Command> {
     command.find_subcommand(word).or_else(|| {
         let mut found = command.get_subcommands().filter(|next| next.get_name().starts_with(word));
-        found.next().filter(|_| found.next().is_none() && !word.is_empty())
+        found.next().filter(|_| found.next().is_none())
     })
 }

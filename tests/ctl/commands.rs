@@ -412,3 +412,25 @@ async fn a_status_names_the_term_once() {
         assert_eq!(text.matches("RaftTerm").count(), 1, "{text}");
     }
 }
+
+/// As a script passes it with `etcdctl "$FLAGS" ...`.
+#[tokio::test]
+async fn an_empty_word_before_a_command_is_its_first_argument() {
+    for side in sides().await {
+        for (args, code, shown) in [
+            (&["put", "a", "value"][..], 0, "OK"),
+            (&["", "version"], 0, "etcdctl version"),
+            (&["", "member", "", "list"], 0, "started"),
+            (&["", "-w", "json", "lease", "list"], 0, "revision"),
+            (&["", "get", "--prefix"], 0, "value"),
+            (&[""], 0, "member"),
+            (&["", "put", "a", "b"], 1, ""),
+            (&["", "del", "--prefix", "a"], 128, ""),
+            (&["", "user", "list"], 128, ""),
+            (&["", "nonsense"], 1, ""),
+        ] {
+            let (text, status) = told(&side, &side.run(args, ""));
+            assert!(status == Some(code) && text.contains(shown), "{args:?}: {status:?} {text}");
+        }
+    }
+}
