@@ -1,4 +1,4 @@
-//! The commands, flags, variables, routes and metrics of the released binary. The lists only ever grow.
+//! The commands, flags, variables, routes, metrics and JSON output of the released binary. The lists only ever grow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
@@ -6,6 +6,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
+use serde_json::Value;
+
+use crate::page::FAMILIES;
 use crate::ports::free_address;
 use crate::process::{BINARY, Daemon, PATIENCE, Setup, http, wait_for};
 
@@ -134,4 +137,97 @@ fn routes_and_the_metrics_of_proxies_stay() {
         let found = sample.split(['{', ',']).filter_map(|pair| Some(pair.split_once('=')?.0));
         assert!(BTreeSet::from_iter(found).iter().eq(labels), "{row}: {sample}");
     }
+}
+
+/// `tests/metrics` compares `FAMILIES` with the page. That table follows the product, and this list does not.
+#[test]
+fn the_metrics_of_a_member_stay() {
+    let now = FAMILIES
+        .iter()
+        .map(|(name, kind, labels, _)| [&[*name, *kind], *labels].concat().join(" "));
+    let now = BTreeSet::from_iter(now);
+    for row in rows(include_str!("member-metrics.txt")) {
+        assert!(now.contains(row), "{row}");
+    }
+}
+
+#[test]
+fn variables_for_the_flags_of_tools_stay() {
+    let mut commands = rows(include_str!("commands.txt"));
+    let flags = commands.find_map(|row| row.strip_prefix("quorate ctl options: ")).unwrap();
+    let settings = output("etcdctl version", &[("ETCDCTL_DEBUG", "true")]);
+    for flag in flags.split(' ').filter_map(|flag| flag.strip_prefix("--")) {
+        let variable = format!("ETCDCTL_{}=", flag.to_uppercase().replace('-', "_"));
+        assert!(settings.contains(&variable), "{variable}\n{settings}");
+    }
+    let error =
+        output("quorate utl backup list", &[("QUORATE_BACKUP_TO", "file:///nonexistent/b")]);
+    assert!(error.contains("/nonexistent/b"), "{error}");
+}
+
+/// Adds the fields of `value` in the form of json.txt.
+fn add_fields(value: &Value, path: &str, fields: &mut BTreeSet<String>) {
+    let kind = match value {
+        Value::Null => return,
+        Value::Bool(_) => "bool",
+        Value::Number(_) => "number",
+        Value::String(_) => "text",
+        Value::Array(items) => {
+            items.iter().for_each(|item| add_fields(item, &format!("{path}[]"), fields));
+            "list"
+        }
+        Value::Object(map) => {
+            map.iter().for_each(|(name, item)| add_fields(item, &format!("{path}.{name}"), fields));
+            "object"
+        }
+    };
+    fields.insert(format!("{path}:{kind}"));
+}
+
+#[test]
+fn json_output_and_audit_lines_keep_their_fields() {
+    let mut setup = Setup::new(&["--audit-log=audit.log"]);
+    let (dir, endpoint) = (setup.temp.path().to_owned(), setup.client.to_string());
+    let backup = format!("file://{}/backup", dir.display());
+    setup.args.push(format!("--backup-to={backup}"));
+    let mut member = Some(setup.start());
+    let run = |line: &str| {
+        let args = line
+            .split(' ')
+            .map(|arg| arg.replace("$BACKUP", &backup).replace("$ENDPOINT", &endpoint));
+        let mut command = Command::new(BINARY);
+        command.env_clear().current_dir(&dir).env("ETCDCTL_ENDPOINTS", &endpoint);
+        command.envs([("ETCDCTL_DIAL_TIMEOUT", "60s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")]);
+        let output = command.args(args).output().unwrap();
+        if output.status.success() { Ok(output.stdout) } else { Err(format!("{output:?}")) }
+    };
+    for step in include_str!("json.txt").split("\n$ ").skip(1) {
+        let (line, released) = step.split_once('\n').unwrap_or((step, ""));
+        let text = match line.strip_prefix("await ") {
+            Some(line) => wait_for(line, || run(line)),
+            None if line == "stop" => {
+                member.take().unwrap().stop();
+                std::fs::read(dir.join("audit.log")).unwrap()
+            }
+            None => run(line).expect(line),
+        };
+        if released.is_empty() {
+            continue;
+        }
+        let mut fields = BTreeSet::new();
+        for value in serde_json::Deserializer::from_slice(&text).into_iter() {
+            add_fields(&value.expect(line), "", &mut fields);
+        }
+        for field in released.split_whitespace() {
+            assert!(fields.contains(field), "{line} lacks {field}: {fields:?}");
+        }
+    }
+}
+
+/// The reader refuses unknown fields, so this also keeps the fields that `bench engines --json` writes.
+#[test]
+fn a_released_benchmark_report_is_read() {
+    let report = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/report.json");
+    let output = Command::new(BINARY).args(["bench", "report", report]).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("memory"), "{output:?}");
 }

@@ -145,3 +145,11 @@ fn flags_variables_and_keys_stay() {
         assert!(stays, "{line}");
     }
 }
+
+#[test]
+fn older_names_and_options_stay() {
+    for line in include_str!("accepted.txt").lines().skip(1) {
+        let (asked, _) = loaded(&Vec::from_iter(line.split(' ')));
+        assert!(matches!(asked, Ok(Asked::Serve(_))), "{line}: {asked:?}");
+    }
+}

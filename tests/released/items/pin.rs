@@ -116,7 +116,14 @@ macro_rules! services {
                     any()
                 })*
             }
-            let _ = Server::new(Own);
+            let _ = Server::new(Own).accept_compressed(any()).send_compressed(any());
+            let _ = Server::<Own>::from_arc(any()).max_decoding_message_size(1).max_encoding_message_size(1);
+            let _ = Server::with_interceptor(Own, Ok);
+            let _: &str = <Server<Own> as tonic::server::NamedService>::NAME;
+            let channel = any::<tonic::transport::Channel>;
+            let _ = Client::new(channel()).accept_compressed(any()).send_compressed(any());
+            let _ = Client::with_origin(channel(), any()).max_decoding_message_size(1).max_encoding_message_size(1);
+            let _ = Client::with_interceptor(channel(), Ok);
             $(drop(any::<Client<tonic::transport::Channel>>().$method(sent!($($request)*)));)*
         })* }
     };
