@@ -16,7 +16,7 @@ use crate::rig::cluster::{Cluster, Options};
 use crate::rig::net::Node;
 use crate::rig::process::Program;
 use crate::rig::{run, wait_for};
-use crate::server::{Api, Kind, Member, Said, get, revision, said, subjects};
+use crate::server::{Api, Said, get, revision, said, subjects};
 
 const ALL: [Node; 3] = [0, 1, 2];
 
@@ -479,9 +479,7 @@ async fn a_snapshot_is_restored_by_etcd() {
         let save = [&user, "snapshot", "save", file.to_str().unwrap()];
         let saved = ctl::run(ctl::etcdctl(&member, &member.endpoint(), &save), "");
         assert!(saved.status.success(), "{kind:?}: {saved:?}");
-        let data = dir.path().join("data");
-        ctl::restore(Kind::judge(), &file, &data);
-        let restored = Member::over(Kind::judge(), dir, data, &[]).await;
+        let restored = ctl::restore(&file).await;
         let nobody = Session::nobody(restored.api());
         assert_eq!(nobody.get("k").await, Err(crate::auth::access::user_empty()), "{kind:?}");
         let old = login(&restored.api(), "plain", &password("plain")).await;

@@ -25,17 +25,21 @@ pub fn etcdctl(member: &Member, endpoint: &str, args: &[&str]) -> Command {
     command
 }
 
-/// Makes the data directory of a member out of a snapshot, with the tool that comes with such an etcd.
-pub fn restore(etcd: Kind, snapshot: &Path, data_dir: &Path) {
-    let mut command = match etcd {
-        Kind::Etcd => Command::new(etcd.program().with_file_name("etcdutl")),
-        Kind::Etcd34 => Command::new(needs::path("etcdctl")),
-        Kind::Redb | Kind::Memory => Command::new(crate::tools::own("etcdutl")),
+/// The followed etcd on a snapshot that its etcdutl has restored. Without them, Quorate does both.
+pub async fn restore(snapshot: &Path) -> Member {
+    let (kind, etcdutl) = match Kind::etcd() {
+        Some(etcd) => (etcd, etcd.program().with_file_name("etcdutl")),
+        None => (Kind::Redb, crate::tools::own("etcdutl")),
     };
-    command.env("ETCDCTL_API", "3").args(["snapshot", "restore"]);
-    command.arg(snapshot).arg("--data-dir").arg(data_dir);
+    let dir = tempfile::tempdir().unwrap();
+    let data_dir = dir.path().join("data");
+    let mut command = Command::new(etcdutl);
+    command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(&data_dir);
     let output = run(command, "");
-    assert!(output.status.success(), "{etcd:?} does not restore the snapshot: {output:?}");
+    assert!(output.status.success(), "{kind:?} does not restore the snapshot: {output:?}");
+    // The restored log has the member's default address. This does not matter, because a member that runs alone has no
+    // others to reach it.
+    Member::over(kind, dir, data_dir, &[]).await
 }
 
 /// Waits for a command to end that reads `input`.

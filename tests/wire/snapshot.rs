@@ -34,16 +34,6 @@ fn status(file: &Path) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Starts an etcd on the data of the snapshot `file`.
-async fn restore(file: &Path) -> Member {
-    let dir = tempfile::TempDir::new().unwrap();
-    let data_dir = dir.path().join("data");
-    ctl::restore(Kind::judge(), file, &data_dir);
-    // The restored log has the member's default address. This does not matter, because a member that runs alone has no
-    // others to reach it.
-    Member::over(Kind::judge(), dir, data_dir, &[]).await
-}
-
 /// The contents of a store as clients see them.
 #[derive(PartialEq, Debug)]
 struct Contents {
@@ -110,7 +100,7 @@ async fn etcd_serves_what_a_snapshot_holds() {
         assert_eq!(size % 512, 32, "{kind:?}");
         assert_eq!(told["totalSize"].as_u64().unwrap(), size - 32, "{kind:?}");
 
-        let restored = restore(&file).await;
+        let restored = ctl::restore(&file).await;
         let mut api = restored.api();
         assert_eq!(contents(&mut api).await, before, "{kind:?}");
         // The history and the future go on.
@@ -147,7 +137,7 @@ async fn large() {
     // The entries of all buckets: the keys, and the few that describe the member.
     let entries = status(&file)["totalKey"].as_u64().unwrap();
     assert!((2_060..2_070).contains(&entries), "{entries}");
-    let restored = restore(&file).await;
+    let restored = ctl::restore(&file).await;
     let after = contents(&mut restored.api()).await;
     // Without the values in the message, because they have megabytes.
     assert!(after == before, "the restored contents differ");
@@ -230,7 +220,7 @@ async fn users_and_roles_outlive_a_restart_and_go_with_a_snapshot() {
     needs::require!(Etcd34);
     let file = member.scratch().join("snapshot.db");
     save(&member, &file);
-    let restored = restore(&file).await;
+    let restored = ctl::restore(&file).await;
     assert_eq!(users(&restored), before);
     assert_eq!(restored.api().hash_kv(0).await.unwrap().hash, hash);
     // In the restored etcd, the users have the permissions from before.

@@ -2,7 +2,6 @@
 
 use super::{Pair, ROOT, WRONG, Way, Who, user};
 use crate::ctl::Printed;
-use crate::server::Kind;
 
 /// The users who run a command of the list while authentication is on.
 #[derive(Clone, Copy, PartialEq, Eq)]
