@@ -594,3 +594,34 @@ fn a_missing_database_stops_the_member() {
         assert_eq!(behind.shared.published.load().applied, before);
     });
 }
+
+#[test]
+fn a_write_beyond_the_quota_succeeds_once_the_alarm_is_in_force() {
+    /// Plays the leader for the next proposal that the member forwards.
+    async fn commit_next(rig: &mut Rig) {
+        loop {
+            let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await.expect("a proposal");
+            if let Some(entry) = sent.expect("a network").entries.pop() {
+                rig.append(vec![raftpb::Entry { term: 1, index: rig.last().0 + 1, ..entry }]);
+                return rig.applied().await;
+            }
+        }
+    }
+    actix::System::new().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut rig = Rig::start(dir.path(), false);
+        rig.found();
+        rig.applied().await;
+        rig.shared.set_lifted(Some(1));
+        let (id, (reply, mut answer)) = (rig.shared.next_id(), oneshot::channel());
+        let data = LoggedCommand::new(id, put("k", "v")).encode();
+        let proposals = vec![crate::actors::request::Proposal { id, data, reply: reply.into() }];
+        rig.raft.do_send(crate::actors::raft::Requests { proposals, reads: Vec::new() });
+        commit_next(&mut rig).await;
+        assert!(answer.try_recv().is_err(), "answered before the alarm");
+        commit_next(&mut rig).await;
+        answer.await.unwrap().expect("the put is stored");
+        let now = rig.shared.published.load();
+        assert!(now.alarms.any(pb::AlarmType::Nospace) && now.store.revision() == 2);
+    });
+}
