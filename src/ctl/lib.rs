@@ -53,7 +53,7 @@ pub use values::size;
 pub use web_console::command as console_command;
 
 /// The release whose output this is.
-const ETCD_VERSION: &str = "3.7.1";
+const ETCD_VERSION: &str = "3.7.5";
 
 /// Runs a program for backups that are files on this machine: `snapshot status FILE` and `snapshot restore FILE`.
 pub type Utl = fn(&[String]) -> ExitCode;
@@ -131,7 +131,8 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
         tell_settings(&root, &matches);
     }
     match command {
-        Command::Help { command } => {
+        Command::Help { mut command } => {
+            command.retain(|word| !word.is_empty());
             let (topic, _) = route(&root, &command);
             if topic.len() <= command.len() {
                 let names = command.iter().map(|name| name.to_string_lossy()).collect::<Vec<_>>();

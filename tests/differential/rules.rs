@@ -4,14 +4,15 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use tonic::Code;
 
 use crate::differential::call::{Answer, Call, Reply};
-use crate::differential::older;
-use crate::differential::step::{Act, Step, Who};
+use crate::differential::step::{Act, ROOT, Step, Who};
 use crate::differential::world::World;
+use crate::login::REVOKE_FIRST;
 use crate::server::{Kind, error};
 
 /// The members that get a call, and the treatment of the answer.
@@ -38,12 +39,9 @@ use Rule::{Alone, Mend, Neither};
 /// Rules, and the reason of each.
 pub type Rules = &'static [(&'static str, Rule)];
 
-/// Differences from every etcd, also from the release that Quorate follows.
+/// Differences from the release that Quorate follows.
 const RULES: Rules = &[
-    (
-        "the parts of an alarm's text have one or two spaces between them, and 3.4 one more behind them",
-        Mend(alarm_text),
-    ),
+    ("the parts of an alarm's text have one or two spaces between them", Mend(alarm_text)),
     (
         "a put that keeps what the same transaction deleted ends the process",
         Neither(keeps_what_is_gone),
@@ -66,16 +64,12 @@ const RULES: Rules = &[
         Neither(counts_by_target),
     ),
     ("a new etcd goes on with storage version 3.5.0 for some seconds", Mend(storage_version)),
+    ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
 ];
 
 /// The rules for a comparison with `other`.
 fn rules(other: Kind) -> impl Iterator<Item = &'static (&'static str, Rule)> {
-    let (every, older): (Rules, Rules) = match other {
-        Kind::Etcd => (RULES, &[]),
-        Kind::Etcd34 => (RULES, older::RULES),
-        Kind::Redb | Kind::Memory => (&[], &[]),
-    };
-    older.iter().chain(every)
+    if other == Kind::Etcd { RULES } else { &[] }.iter()
 }
 
 /// The number of times that each rule was needed, by its reason.
@@ -190,4 +184,13 @@ fn storage_version(_: &Step, _: &World, answer: &mut Answer) -> bool {
         reply.storage_version = "3.7.0".into();
     }
     early
+}
+
+fn leaves_wider(step: &Step, world: &World) -> Option<Answer> {
+    let Act::Call(Call::RoleGrantPermission(request)) = &step.act else { return None };
+    let given = request.perm.as_ref().filter(|given| given.perm_type() != Type::Readwrite)?;
+    let held = world.permissions.get(&(request.name.clone(), given.key.clone()))?;
+    let stays = held.iter().skip(1).any(|held| held.range_end == given.range_end && held != given);
+    let may = !world.secured || world.caller(step.who) == ROOT;
+    (stays && may).then(|| Err(error(Code::FailedPrecondition, REVOKE_FIRST)))
 }
