@@ -16,12 +16,12 @@ mod tests;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hickory_resolver::proto::op::Query;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use tokio::sync::SetOnce;
 
 use self::config::Config;
 use crate::happy_eyeballs::first_of;
@@ -207,7 +207,10 @@ impl Resolver {
         let at_once = if self.config.options.single_request { 1 } else { types.len() };
         let mut failure = lookup_error(name, None, no_such_host());
         for candidate in candidates {
-            let ask = |kind: &RecordType| self.query(name, Query::query(candidate.clone(), *kind));
+            let standby_knows = SetOnce::new();
+            let ask = |kind: &RecordType| {
+                self.query(name, Query::query(candidate.clone(), *kind), &standby_knows)
+            };
             let mut found = Vec::new();
             for types in types.chunks(at_once) {
                 for answer in futures_util::future::join_all(types.iter().map(ask)).await {
@@ -228,31 +231,45 @@ impl Resolver {
     }
 
     /// The usable records of the first server that answers; at least one. Errors are about `name`.
-    async fn query(&self, name: &str, query: Query) -> io::Result<Vec<RData>> {
+    ///
+    /// A later server's denial, NXDOMAIN or an empty answer, counts only when the first server has failed: a public
+    /// server that stands by for a slow internal one knows no internal name. But it counts at once if a later server
+    /// has records of another type for the name, which sets `standby_knows`. Otherwise each host without an IPv6
+    /// address would wait out a dead first server.
+    async fn query(
+        &self,
+        name: &str,
+        query: Query,
+        standby_knows: &SetOnce<()>,
+    ) -> io::Result<Vec<RData>> {
         let Config { servers, options, .. } = &self.config;
-        // The NXDOMAIN of a later server counts only when the first has failed: a public server that stands by for a
-        // slow internal one knows no internal name.
-        let denied_by = &OnceLock::new();
+        let denied_by = &SetOnce::new();
         let ask = |server| {
             let query = query.clone();
             async move {
-                match name_server::query(server, query, options).await {
-                    Ok(records) => Ok((server, records)),
-                    Err(error) => {
-                        if error.kind() == io::ErrorKind::NotFound {
-                            if server == servers[0] {
-                                return Ok((server, Vec::new()));
-                            }
-                            denied_by.get_or_init(|| server);
-                        }
-                        Err(lookup_error(name, Some(server), error))
+                let records = match name_server::query(server, query, options).await {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+                    answer => answer.map_err(|error| lookup_error(name, Some(server), error))?,
+                };
+                if server != servers[0] {
+                    if records.is_empty() {
+                        denied_by.set(server).ok();
+                        return Err(lookup_error(name, Some(server), no_such_host()));
                     }
+                    standby_knows.set(()).ok();
                 }
+                Ok((server, records))
             }
         };
         let mut attempt = 1;
         let (server, mut records) = loop {
-            match first_of(servers.clone(), NEXT_SERVER_DELAY, ask).await {
+            let trusted_denial = futures_util::future::join(denied_by.wait(), standby_knows.wait());
+            let answer = tokio::select! {
+                biased;
+                answer = first_of(servers.clone(), NEXT_SERVER_DELAY, ask) => answer,
+                (server, ()) = trusted_denial => Ok((*server, Vec::new())),
+            };
+            match answer {
                 Err(_) if let Some(server) = denied_by.get() => break (*server, Vec::new()),
                 Err(_) if attempt < options.attempts => attempt += 1,
                 answer => break answer?,

@@ -251,12 +251,31 @@ async fn the_c_library_is_asked_only_for_other_sources_and_not_after_a_timeout()
 }
 
 #[tokio::test]
+async fn a_host_without_ipv6_does_not_wait_out_a_dead_first_server() {
+    let dead = server(Serves::Tcp, |_| Ok(Vec::new())).await;
+    let standby = server(Serves::Udp, |_| Ok(vec![ip("10.0.0.1").into()])).await;
+    let mut resolver = resolver(&[dead, standby], "", "");
+    resolver.config.options.timeout = 3600;
+    let found = tokio::time::timeout(Duration::from_secs(60), ips(&resolver, "m")).await;
+    assert_eq!(found.unwrap(), ["10.0.0.1"]);
+}
+
+#[tokio::test]
 async fn the_nxdomain_of_a_later_server_waits_for_the_first() {
+    assert_waits_for_the_first(Err(ResponseCode::NXDomain)).await;
+}
+
+#[tokio::test]
+async fn the_empty_answer_of_a_later_server_waits_for_the_first() {
+    assert_waits_for_the_first(Ok(Vec::new())).await;
+}
+
+async fn assert_waits_for_the_first(denial: Answer) {
     let denials = Arc::new(AtomicU8::new(0));
     let counted = denials.clone();
     let public = server(Serves::Udp, move |_| {
         counted.fetch_add(1, Ordering::Relaxed);
-        Err(ResponseCode::NXDomain)
+        denial.clone()
     })
     .await;
     // It answers only after the public server has denied both A and AAAA.
