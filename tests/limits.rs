@@ -80,6 +80,7 @@ fn authorities_that_are_none_are_served() {
             format!("http://{}", server.addr),
             "#initially=[http://127.0.0.1:1]".to_string(),
             "http://one:2379,http://two:2379".to_string(),
+            String::new(),
             "localhost".to_string(),
         ];
         for (stream, authority) in (1..).step_by(2).zip(&authorities) {

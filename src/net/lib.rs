@@ -6,6 +6,8 @@ pub mod drain_body;
 pub mod grpc_timeout;
 pub mod happy_eyeballs;
 pub mod http2_authority;
+mod http2_frames;
 pub mod http2_limits;
+pub mod receive_window;
 pub mod tls;
 pub mod write_coalescing;

@@ -7,6 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::task::JoinHandle;
 
+use crate::http2_frames::Increment;
+
 /// The window of a new HTTP/2 connection.
 const INITIAL_WINDOW: u64 = 65_535;
 
@@ -37,27 +39,18 @@ impl SendState {
 #[derive(Default)]
 pub(super) struct WindowUpdates {
     sum: u64,
-    increment: u32,
-    /// Bytes of `increment` that are still to come.
-    missing: usize,
+    increment: Increment,
 }
 
 impl WindowUpdates {
     /// `bytes` follow the header of such a frame.
     pub(super) fn begin(&mut self, bytes: &[u8]) {
-        self.missing = size_of::<u32>();
-        self.resume(bytes);
+        self.sum += self.increment.begin(bytes).map_or(0, u64::from);
     }
 
     /// `bytes` begin a read.
     pub(super) fn resume(&mut self, bytes: &[u8]) {
-        for &byte in bytes.iter().take(self.missing) {
-            self.increment = (self.increment << 8) | u32::from(byte);
-            self.missing -= 1;
-            if self.missing == 0 {
-                self.sum += u64::from(self.increment & 0x7fff_ffff);
-            }
-        }
+        self.sum += self.increment.resume(bytes).map_or(0, u64::from);
     }
 
     /// Bytes of DATA that the client has allowed since the connection began.

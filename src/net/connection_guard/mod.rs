@@ -1,4 +1,4 @@
-//! Limits for connections of the client port: silence, headers that never end, and pings without end.
+//! Limits for connections of the client port: silence, headers that never end, and floods of pings or SETTINGS.
 //!
 //! hyper answers HTTP/2 pings and does not count them. A [`Guard`] sits below hyper and reads the frame
 //! headers in both directions, to hold clients to gRPC's keepalive rules as etcd's server does: docs/etcd/api.md,
@@ -29,6 +29,10 @@ use tokio::time::Sleep;
 
 pub use self::flow::SendState;
 use self::flow::{Pause, WindowUpdates};
+use crate::http2_frames::{
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, PAYLOAD_MAX, PING,
+    Protocol, RST_STREAM, SETTINGS, WINDOW_UPDATE, frame,
+};
 use crate::{http2_authority, http2_limits};
 
 /// The limits for a client.
@@ -58,6 +62,10 @@ pub const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 pub const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 /// Early pings that are tolerated.
 const STRIKES_MAX: u32 = 2;
+/// SETTINGS frames that may come at once. gRPC libraries send a few dozen while they size their windows.
+const SETTINGS_BURST: u32 = 200;
+/// The least average time between further ones.
+const SETTINGS_INTERVAL: Duration = Duration::from_millis(20);
 /// Time that a client has to read GOAWAY before the connection is cut.
 const LEAVE_TIME: Duration = Duration::from_secs(1);
 /// Most open streams that the guard tracks. The guard only has to know whether a connection is idle.
@@ -71,91 +79,9 @@ const DATA_FRAMES_AT_ONCE: u32 = 256;
 /// Bytes that a connection of a gRPC port reads, or writes, before other sockets are polled: some 0.2 ms with TLS.
 const BYTES_AT_ONCE: usize = 256 << 10;
 
-/// The longest payload that hyper accepts.
-const PAYLOAD_MAX: usize = 1 << 14;
-
-const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
-const CONTINUATION: u8 = 9;
-/// A flag of DATA and HEADERS. The same bit marks the answer to a PING.
-const END_STREAM: u8 = 1;
-const ACK: u8 = 1;
-const END_HEADERS: u8 = 4;
 const ENHANCE_YOUR_CALM: u32 = 11;
-const TOO_MANY_PINGS: &[u8] = b"too_many_pings";
-
-/// A frame's header.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Frame {
-    kind: u8,
-    flags: u8,
-    stream: u32,
-}
-
-/// Finds the frames in one direction of a connection, in whichever pieces their bytes come.
-#[derive(Default)]
-struct Frames {
-    header: [u8; 9],
-    filled: u8,
-    /// Bytes of the current frame's payload still to come.
-    payload: u32,
-    /// The sum of the lengths of all DATA frames.
-    data_bytes: u64,
-}
-
-impl Frames {
-    /// Whether the next byte begins a frame.
-    fn at_boundary(&self) -> bool {
-        self.filled == 0 && self.payload == 0
-    }
-
-    /// Bytes that surely belong to the current frame.
-    fn rest(&self) -> usize {
-        if self.payload > 0 { self.payload as usize } else { 9 - usize::from(self.filled) }
-    }
-
-    /// Takes bytes up to the next frame's payload; answers how many these are, and the frame. Takes
-    /// all if there is no such frame in them.
-    fn next(&mut self, bytes: &[u8]) -> (usize, Option<Frame>) {
-        let mut at = 0;
-        while at < bytes.len() {
-            let take = self.rest().min(bytes.len() - at);
-            let taken = &bytes[at..at + take];
-            at += take;
-            if self.payload > 0 {
-                self.payload -= take as u32;
-                continue;
-            }
-            let filled = usize::from(self.filled);
-            self.header[filled..filled + take].copy_from_slice(taken);
-            self.filled += take as u8;
-            if self.filled == 9 {
-                self.filled = 0;
-                let [l0, l1, l2, kind, flags, s0, s1, s2, s3] = self.header;
-                self.payload = u32::from_be_bytes([0, l0, l1, l2]);
-                if kind == DATA {
-                    self.data_bytes += u64::from(self.payload);
-                }
-                let stream = u32::from_be_bytes([s0, s1, s2, s3]) & 0x7fff_ffff;
-                return (at, Some(Frame { kind, flags, stream }));
-            }
-        }
-        (at, None)
-    }
-
-    /// Calls `frame` for each frame header in `bytes`, with as much of the payload as they hold.
-    fn feed(&mut self, mut bytes: &[u8], mut frame: impl FnMut(Frame, &[u8])) {
-        while let (taken, Some(found)) = self.next(bytes) {
-            bytes = &bytes[taken..];
-            frame(found, &bytes[..bytes.len().min(self.payload as usize)]);
-        }
-    }
-}
+const TOO_MANY_PINGS: &str = "too_many_pings";
+const TOO_MANY_SETTINGS: &str = "too_many_settings";
 
 /// Counts pings that come too early, as gRPC's server does.
 #[derive(Default)]
@@ -179,12 +105,19 @@ impl Pings {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Protocol {
-    /// The number of bytes of the HTTP/2 preface that have come.
-    Unknown(usize),
-    Http1,
-    Http2,
+/// A leaky bucket for SETTINGS frames, because h2 may visit every stream for each.
+#[derive(Default)]
+struct SettingsRate {
+    empty_at: Option<Instant>,
+}
+
+impl SettingsRate {
+    /// Counts a frame. Returns whether it is within the limit.
+    fn admit(&mut self, now: Instant) -> bool {
+        let empty_at = self.empty_at.map_or(now, |at| at.max(now)) + SETTINGS_INTERVAL;
+        self.empty_at = Some(empty_at);
+        empty_at <= now + SETTINGS_BURST * SETTINGS_INTERVAL
+    }
 }
 
 /// The payload of a HEADERS frame that comes in parts. It is filled by the client until it is whole, and then read by
@@ -210,6 +143,9 @@ struct ConnectionState {
     open: FxHashSet<u32>,
     last_stream: u32,
     pings: Pings,
+    settings: SettingsRate,
+    /// The rule that the client has broken, as GOAWAY names it.
+    broken: Option<&'static str>,
     window: WindowUpdates,
     held: Option<PartialHeaders>,
     /// The client is between the beginning of a HEADERS frame and the end of the last CONTINUATION.
@@ -225,26 +161,15 @@ struct ConnectionState {
 }
 
 impl ConnectionState {
-    /// Looks at bytes from the client. Answers whether they break a rule. Afterwards, the last bytes may be `held`:
+    /// Looks at bytes from the client. Returns whether they break a rule. Afterwards, the last bytes may be `held`:
     /// they begin a payload that the next bytes continue.
-    fn read(&mut self, mut bytes: &mut [u8], ping_interval: Option<PingInterval>) -> bool {
-        if let Protocol::Unknown(seen) = self.protocol {
-            let expected = &PREFACE[seen..];
-            let take = expected.len().min(bytes.len());
-            if bytes[..take] != expected[..take] {
-                self.protocol = Protocol::Http1;
-            } else if take == expected.len() {
-                self.protocol = Protocol::Http2;
-            } else {
-                self.protocol = Protocol::Unknown(seen + take);
-            }
-            bytes = &mut bytes[take..];
-        }
-        let (Protocol::Http2, Some(interval)) = (self.protocol, ping_interval) else {
+    fn read(&mut self, bytes: &mut [u8], ping_interval: Option<PingInterval>) -> bool {
+        let preface = self.protocol.detect(bytes);
+        if self.protocol != Protocol::Http2 {
             return false;
-        };
+        }
+        let mut bytes = &mut bytes[preface..];
         self.window.resume(bytes);
-        let mut broken = false;
         while let (taken, Some(frame)) = self.read.next(bytes) {
             bytes = &mut bytes[taken..];
             match frame.kind {
@@ -272,14 +197,21 @@ impl ConnectionState {
                 }
                 WINDOW_UPDATE if frame.stream == 0 => self.window.begin(bytes),
                 DATA if frame.flags & END_STREAM == 0 => self.data_frames += 1,
-                PING if frame.flags & ACK == 0 => {
+                SETTINGS if !self.settings.admit(Instant::now()) => {
+                    self.broken = Some(TOO_MANY_SETTINGS)
+                }
+                PING if frame.flags & ACK == 0
+                    && let Some(interval) = ping_interval =>
+                {
                     let interval = if self.open.is_empty() { interval.idle } else { interval.open };
-                    broken |= self.pings.ping(Instant::now(), interval);
+                    if self.pings.ping(Instant::now(), interval) {
+                        self.broken = Some(TOO_MANY_PINGS);
+                    }
                 }
                 _ => {}
             }
         }
-        broken
+        self.broken.is_some()
     }
 
     /// The header block that the client has begun and not ended, by its number.
@@ -383,6 +315,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 open: FxHashSet::default(),
                 last_stream: 0,
                 pings: Pings::default(),
+                settings: SettingsRate::default(),
+                broken: None,
                 window: WindowUpdates::default(),
                 held: None,
                 in_block: false,
@@ -404,7 +338,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
         }
     }
 
-    /// Keeps `sending` up to date. Its window is known only on a port for gRPC.
+    /// Keeps `sending` up to date.
     pub fn reporting_to(self, sending: Arc<SendState>) -> Self {
         Guard { sending, ..self }
     }
@@ -420,7 +354,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
     }
 
     fn watches_frames(&self) -> bool {
-        self.ping_interval.is_some() && self.observed.protocol == Protocol::Http2
+        self.observed.protocol == Protocol::Http2
     }
 
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
@@ -429,7 +363,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 let text = match (&self.leaving, self.observed.protocol) {
                     (GoAwayState::No, Protocol::Unknown(_)) => "the client sent no request",
                     (GoAwayState::No, _) => "the client did not finish its headers",
-                    _ => "too many pings",
+                    _ => self.observed.broken.unwrap_or_default(),
                 };
                 io::Error::new(io::ErrorKind::TimedOut, text)
             }),
@@ -481,14 +415,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
     }
 
     fn send_away(&mut self) {
-        let mut goaway = Vec::with_capacity(9 + 8 + TOO_MANY_PINGS.len());
-        goaway.extend([0, 0, 8 + TOO_MANY_PINGS.len() as u8, GOAWAY, 0, 0, 0, 0, 0]);
-        goaway.extend(self.observed.last_stream.to_be_bytes());
-        goaway.extend(ENHANCE_YOUR_CALM.to_be_bytes());
-        goaway.extend(TOO_MANY_PINGS);
+        let reason = self.observed.broken.unwrap_or_default();
+        let codes = [self.observed.last_stream, ENHANCE_YOUR_CALM].map(u32::to_be_bytes);
+        let goaway = frame(GOAWAY, 0, 0, &[codes.as_flattened(), reason.as_bytes()].concat());
         self.leaving = GoAwayState::Asked { goaway, sent: 0 };
         self.deadline = Some(Box::pin(tokio::time::sleep(LEAVE_TIME)));
-        tracing::debug!("a client pings too often and is disconnected");
+        tracing::debug!(reason, "a client sends too many control frames and is disconnected");
     }
 
     /// Writes GOAWAY and closes the write side, as far as the socket takes it.
@@ -528,7 +460,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 return Poll::Ready(error);
             }
             if unread.filled().is_empty() {
-                return Poll::Ready(io::Error::other("too many pings"));
+                return Poll::Ready(io::Error::other(self.observed.broken.unwrap_or_default()));
             }
         }
     }

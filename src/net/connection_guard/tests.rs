@@ -1,20 +1,13 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
+use crate::http2_frames::{Frame, PREFACE};
 
 const RULES: Rules = Rules {
     handshake: Duration::from_millis(50),
     headers: Duration::from_millis(50),
     ping_interval: Some(PingInterval { open: Duration::from_secs(5), idle: IDLE_PING_INTERVAL }),
 };
-
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let mut frame = (payload.len() as u32).to_be_bytes()[1..].to_vec();
-    frame.extend([kind, flags]);
-    frame.extend(stream.to_be_bytes());
-    frame.extend(payload);
-    frame
-}
 
 /// Runs `work` with a clock that moves only when nothing else can. A busy machine would break the rules for a client.
 fn block_on<T>(work: impl Future<Output = T>) -> T {
@@ -71,6 +64,36 @@ fn an_answer_forgives_all_strikes() {
     assert!(!pings.ping(now, interval));
     assert!((0..2).all(|_| !pings.ping(now, interval)));
     assert!(pings.ping(now, interval));
+}
+
+#[test]
+fn settings_may_come_in_one_burst_or_at_a_steady_rate() {
+    let (mut rate, start) = (SettingsRate::default(), Instant::now());
+    assert!((0..SETTINGS_BURST).all(|_| rate.admit(start)));
+    assert!((1..1000).all(|nth| rate.admit(start + nth * SETTINGS_INTERVAL)));
+    let later = start + Duration::from_secs(3600);
+    assert!((0..SETTINGS_BURST).all(|_| rate.admit(later)));
+    assert!(!rate.admit(later), "silence earns no more than one burst");
+}
+
+#[test]
+fn a_flood_of_settings_ends_the_connection_also_where_pings_are_free() {
+    block_on(async {
+        for ping_interval in [RULES.ping_interval, None] {
+            let (mut client, server) = tokio::io::duplex(1 << 20);
+            let mut guard = Guard::new(server, &Rules { ping_interval, ..RULES });
+            client.write_all(PREFACE).await.unwrap();
+            client
+                .write_all(&frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 1]).repeat(20_000))
+                .await
+                .unwrap();
+            client.shutdown().await.unwrap();
+            guard.read_to_end(&mut Vec::new()).await.unwrap_err();
+            let mut received = Vec::new();
+            client.read_to_end(&mut received).await.unwrap();
+            assert_eq!(received, frame(GOAWAY, 0, 0, b"\0\0\0\0\0\0\0\x0btoo_many_settings"));
+        }
+    });
 }
 
 fn observed() -> ConnectionState {

@@ -10,10 +10,16 @@
 //! lengths around it stay true. Because of the decoded length, hyper's dynamic table evicts the same entries as
 //! the client's table: an entry weighs as much as its decoded text (RFC 7541 section 4.1). So indexes mean the same to
 //! both sides. A later request that refers to the entry gets the new value.
+//!
+//! An empty authority has no room for another value. Its field is removed, and empty `via` fields at the end of the block
+//! take up its bytes. That is impossible if the client adds the field to its dynamic table, which Go's encoder never
+//! does: the static table has it.
 
 use std::ops::Range;
 
 use http::uri::Authority;
+
+use crate::http2_frames::END_HEADERS;
 
 /// Flags of a HEADERS frame.
 const PADDED: u8 = 8;
@@ -24,6 +30,8 @@ const PRIORITY: u8 = 32;
 const NAME_INDEX: usize = 1;
 const NAME: &[u8] = b":authority";
 const NAME_HUFFMAN: &[u8] = &[0xb8, 0x3b, 0x53, 0x39, 0xec, 0x32, 0x7d, 0x7f];
+/// An empty `via`, by its index in the static table. No service reads that field.
+const FILLER_FIELD: u8 = 0x80 | 60;
 
 /// A prefix integer goes on for no more bytes than this, as in hyper: 28 bits and the
 /// prefix.
@@ -34,7 +42,17 @@ const INTEGER_BYTES_MAX: usize = 4;
 /// Other faults are left to hyper. So are the parts of a block in CONTINUATION frames, because the
 /// authority is among the first fields.
 pub(super) fn rewrite(flags: u8, payload: &mut [u8]) {
-    let Some(Text { huffman, range }) = find(flags, payload) else { return };
+    let Some(Field { start, value, is_stored, block_end }) = find(flags, payload) else { return };
+    let Text { huffman, range } = value;
+    if range.is_empty() {
+        // Without END_HEADERS, the frame may end within a field.
+        if !is_stored && flags & END_HEADERS != 0 {
+            payload[start..range.end].fill(FILLER_FIELD);
+            // Pseudo-headers have to come first.
+            payload[start..block_end].rotate_left(range.end - start);
+        }
+        return;
+    }
     let value = &mut payload[range];
     if !huffman {
         if Authority::try_from(&*value).is_err() {
@@ -54,8 +72,18 @@ struct Text {
     range: Range<usize>,
 }
 
-/// The value of the first `:authority` that is a literal.
-fn find(flags: u8, payload: &[u8]) -> Option<Text> {
+/// A field of a header block. Positions are those in the frame's payload.
+struct Field {
+    start: usize,
+    /// The field ends with it.
+    value: Text,
+    /// Whether the field enters the dynamic table.
+    is_stored: bool,
+    block_end: usize,
+}
+
+/// The first `:authority` that is a literal or the entry of the static table.
+fn find(flags: u8, payload: &[u8]) -> Option<Field> {
     let (mut at, mut end) = (0, payload.len());
     if flags & PADDED != 0 {
         end = end.checked_sub(usize::from(*payload.first()?))?;
@@ -66,11 +94,15 @@ fn find(flags: u8, payload: &[u8]) -> Option<Text> {
     }
     let mut block = Block { bytes: &payload[..end], at };
     loop {
+        let start = block.at;
         // RFC 7541 section 6: the first bit that is set tells the representation.
         let name_bits = match block.bytes.get(block.at)?.leading_zeros() {
             // Indexed.
             0 => {
-                block.integer(7)?;
+                if block.integer(7)? == NAME_INDEX {
+                    let value = Text { huffman: false, range: block.at..block.at };
+                    return Some(Field { start, value, is_stored: false, block_end: end });
+                }
                 continue;
             }
             // With incremental indexing.
@@ -92,7 +124,7 @@ fn find(flags: u8, payload: &[u8]) -> Option<Text> {
         };
         let value = block.text()?;
         if named {
-            return Some(value);
+            return Some(Field { start, value, is_stored: name_bits == 6, block_end: end });
         }
     }
 }

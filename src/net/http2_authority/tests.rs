@@ -74,7 +74,7 @@ fn rewritten(flags: u8, payload: &[u8]) -> Vec<u8> {
 
 /// The text of the `:authority` in a payload, its place, and whether it was Huffman's.
 fn authority(flags: u8, payload: &[u8]) -> (Vec<u8>, Range<usize>) {
-    let Text { huffman, range } = find(flags, payload).expect("an authority");
+    let Text { huffman, range } = find(flags, payload).expect("an authority").value;
     let bytes = &payload[range.clone()];
     (if huffman { decode(bytes).expect("well formed") } else { bytes.to_vec() }, range)
 }
@@ -185,9 +185,17 @@ fn what_is_cut_off_or_too_long_is_left() {
             }
         }
     }
-    // An empty value has no room for another value.
-    assert_eq!(rewritten(0, &[0x41, 0x00]), [0x41, 0x00]);
-    assert_eq!(rewritten(0, &[0x41, 0x80]), [0x41, 0x80]);
+}
+
+#[test]
+fn an_empty_authority_is_removed_unless_that_would_break_the_block_or_the_table() {
+    const VIA: u8 = FILLER_FIELD;
+    assert_eq!(rewritten(END_HEADERS, &[0x83, 0x81, 0x84]), [0x83, 0x84, VIA]);
+    assert_eq!(rewritten(END_HEADERS, &[0x01, 0x00, 0x84]), [0x84, VIA, VIA]);
+    assert_eq!(rewritten(END_HEADERS | PADDED, &[1, 0x81, 0x84, 0]), [1, 0x84, VIA, 0]);
+    assert_eq!(rewritten(0, &[0x81, 0x84]), [0x81, 0x84]);
+    assert_eq!(rewritten(END_HEADERS, &[0x41, 0x00]), [0x41, 0x00]);
+    assert_eq!(rewritten(END_HEADERS, &[0x41, 0x80]), [0x41, 0x80]);
 }
 
 #[test]
@@ -253,7 +261,7 @@ fn hyper_stays_in_step() {
 }
 
 proptest! {
-    /// No bytes from the network bring the reader down, and only the value changes.
+    /// No bytes from the network bring the reader down, and only the authority changes.
     #[test]
     fn any_bytes_are_borne(
         flags in any::<u8>(),
@@ -265,7 +273,14 @@ proptest! {
         let rewritten = rewritten(flags, &payload);
         prop_assert_eq!(rewritten.len(), payload.len());
         if rewritten != payload {
-            let range = find(flags, &payload).expect("an authority").range;
+            let Field { start, value: Text { range, .. }, block_end, .. } =
+                find(flags, &payload).expect("an authority");
+            if range.is_empty() {
+                let filler = vec![FILLER_FIELD; range.end - start];
+                let (others, padding) = (&payload[range.end..block_end], &payload[block_end..]);
+                prop_assert_eq!(rewritten, [&payload[..start], others, &filler, padding].concat());
+                return Ok(());
+            }
             prop_assert_eq!(&rewritten[..range.start], &payload[..range.start]);
             prop_assert_eq!(&rewritten[range.end..], &payload[range.end..]);
             assert_rewritten(flags, &payload);

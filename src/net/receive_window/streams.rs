@@ -1,0 +1,104 @@
+//! h2's receive window of each stream, and the DATA frames that do not fit into it yet.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use rustc_hash::FxHashMap;
+
+use crate::http2_frames::{DATA, END_STREAM, Frame, HEADER_BYTES, HEADERS, RST_STREAM};
+
+/// The memory of a deferred frame beside its bytes.
+const FRAME_OVERHEAD: usize = 96;
+/// Bounds the table while h2 ignores new streams, after its GOAWAY.
+const STREAMS_MAX: usize = 1 << 16;
+
+#[derive(Default)]
+struct Stream {
+    window: usize,
+    deferred: VecDeque<Bytes>,
+}
+
+/// The streams on which the client may still send.
+#[derive(Default)]
+pub(super) struct Streams {
+    pub(super) initial_window: usize,
+    open: FxHashMap<u32, Stream>,
+    last: u32,
+    /// Streams with deferred frames whose window has grown.
+    ready: BTreeSet<u32>,
+    /// The memory of all deferred frames.
+    pub(super) deferred_bytes: usize,
+    /// Bytes of the connection's window that h2 will not give back, because it never got their frames.
+    pub(super) discarded: usize,
+}
+
+impl Streams {
+    pub(super) fn new(initial_window: usize) -> Self {
+        Streams { initial_window, ..Streams::default() }
+    }
+
+    /// h2 gets a frame.
+    pub(super) fn delivered(&mut self, frame: Frame, length: usize) {
+        match frame.kind {
+            HEADERS if frame.stream > self.last => {
+                self.last = frame.stream;
+                if frame.flags & END_STREAM == 0 && self.open.len() < STREAMS_MAX {
+                    let stream = Stream { window: self.initial_window, ..Stream::default() };
+                    self.open.insert(frame.stream, stream);
+                }
+            }
+            DATA if frame.flags & END_STREAM == 0 => {
+                let Some(stream) = self.open.get_mut(&frame.stream) else { return };
+                stream.window = stream.window.saturating_sub(length);
+            }
+            DATA | HEADERS | RST_STREAM => self.close(frame.stream),
+            _ => {}
+        }
+    }
+
+    pub(super) fn close(&mut self, id: u32) {
+        for frame in self.open.remove(&id).into_iter().flat_map(|stream| stream.deferred) {
+            self.deferred_bytes -= frame.len() + FRAME_OVERHEAD;
+            self.discarded += frame.len() - HEADER_BYTES;
+        }
+    }
+
+    /// h2 has sent WINDOW_UPDATE.
+    pub(super) fn grow_window(&mut self, id: u32, increment: u32) {
+        if let Some(stream) = self.open.get_mut(&id) {
+            stream.window += increment as usize;
+            if !stream.deferred.is_empty() {
+                self.ready.insert(id);
+            }
+        }
+    }
+
+    pub(super) fn has_deferred(&self, id: u32) -> bool {
+        self.open.get(&id).is_some_and(|stream| !stream.deferred.is_empty())
+    }
+
+    pub(super) fn exceeds_window(&self, id: u32, length: usize) -> bool {
+        self.open.get(&id).is_some_and(|stream| length > stream.window)
+    }
+
+    /// Keeps a whole frame. It is copied, or a short one would keep a whole read buffer.
+    pub(super) fn defer(&mut self, id: u32, frame: &[u8]) {
+        let stream = self.open.get_mut(&id).expect("only frames of open streams are deferred");
+        stream.deferred.push_back(Bytes::copy_from_slice(frame));
+        self.deferred_bytes += frame.len() + FRAME_OVERHEAD;
+    }
+
+    /// A deferred frame that fits now. None has to be split: once its service has read all, h2 keeps more than half of
+    /// a window open.
+    pub(super) fn pop_ready(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(Stream { window, deferred, .. }) = self.open.get_mut(self.ready.first()?)
+                && let Some(frame) = deferred.pop_front_if(|it| it.len() - HEADER_BYTES <= *window)
+            {
+                self.deferred_bytes -= frame.len() + FRAME_OVERHEAD;
+                return Some(frame);
+            }
+            self.ready.pop_first();
+        }
+    }
+}
