@@ -39,6 +39,14 @@ fn put_long(server: &Server) {
     assert_eq!(server.call(PUT, &put(b"long", vec![7; 1_400_000])).code, 0);
 }
 
+async fn h2_client(server: &Server) -> SendRequest<Bytes> {
+    let socket = tokio::net::TcpStream::connect(server.addr).await.unwrap();
+    socket.set_nodelay(true).unwrap();
+    let (sender, connection) = h2::client::handshake(socket).await.unwrap();
+    tokio::spawn(connection);
+    sender
+}
+
 async fn begin(
     sender: &SendRequest<Bytes>,
     path: &str,
@@ -59,6 +67,15 @@ async fn assert_answered(response: ResponseFuture) {
     body.data().await.expect("a message").unwrap();
 }
 
+async fn wait_until_used(server: &Server, bytes: usize) {
+    let used = async {
+        while (server.metric(USED) as usize) < bytes {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, used).await.expect("the requests are charged in time");
+}
+
 fn encoded(message: &impl Message) -> Bytes {
     framed(&message.encode_to_vec(), false).into()
 }
@@ -67,16 +84,18 @@ fn encoded(message: &impl Message) -> Bytes {
 async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
     const PUTS: usize = 200;
     let server = Server::start(QUORATE, &[BUDGET]);
-    let socket = tokio::net::TcpStream::connect(server.addr).await.unwrap();
-    socket.set_nodelay(true).unwrap();
-    let (sender, connection) = h2::client::handshake(socket).await.unwrap();
-    tokio::spawn(connection);
+    let sender = h2_client(&server).await;
     let mut most = encoded(&put(b"long", vec![7; 400_000]));
     let end = most.split_off(399_000);
-    let mut puts = Vec::new();
+    let (first, mut puts) = (most.split_to(500), Vec::new());
     for _ in 0..PUTS {
-        puts.push(begin(&sender, PUT, most.clone()).await);
+        puts.push(begin(&sender, PUT, first.clone()).await);
     }
+    // Once memory is short the windows are narrow, which the client learns before this reply.
+    wait_until_used(&server, PUTS * (64 << 10)).await;
+    let (response, _stream) = begin(&sender, PUT, encoded(&put(b"k", Vec::new()))).await;
+    assert_answered(response).await;
+    puts.iter_mut().for_each(|(_, stream)| stream.send_data(most.clone(), false).unwrap());
     for _ in 0..10 {
         let renewal = encoded(&pb::LeaseKeepAliveRequest { id: 7 });
         for (path, request) in [(KEEP_ALIVE, renewal), (PUT, encoded(&put(b"k", vec![7; 20_000])))]
@@ -93,6 +112,49 @@ async fn interleaved_long_puts_wait_unread_while_small_calls_pass() {
     for (response, _stream) in puts {
         assert_answered(response).await;
     }
+}
+
+#[tokio::test]
+async fn slow_uploads_that_fill_the_share_hold_up_no_put_and_are_served() {
+    let server = Server::start(QUORATE, &[BUDGET]);
+    let mut rest = encoded(&put(b"long", vec![7; 1_400_000]));
+    let (first, mut slow) = (rest.split_to(2000), Vec::new());
+    for _ in 0..5 {
+        slow.push(begin(&h2_client(&server).await, PUT, first.clone()).await);
+    }
+    let other = async {
+        wait_until_used(&server, 4 * 1_400_000).await;
+        let request = encoded(&put(b"other", vec![7; 1_000_000]));
+        let (response, _stream) = begin(&h2_client(&server).await, PUT, request).await;
+        assert_answered(response).await;
+    };
+    let mut other = std::pin::pin!(other);
+    while tokio::time::timeout(Duration::from_millis(200), &mut other).await.is_err() {
+        let piece = rest.split_to(2000);
+        slow.iter_mut().for_each(|(_, stream)| stream.send_data(piece.clone(), false).unwrap());
+    }
+    slow.iter_mut().for_each(|(_, stream)| stream.send_data(rest.clone(), true).unwrap());
+    for (response, _stream) in slow {
+        assert_answered(response).await;
+    }
+}
+
+#[test]
+fn the_rest_of_a_long_put_needs_no_further_round_trip() {
+    let server = Server::start(QUORATE, &[BUDGET]);
+    let mut raw = Raw::connect(server.addr);
+    let next_settings = |raw: &mut Raw| {
+        let settings = raw.wait("SETTINGS", |frame| frame.kind == SETTINGS && frame.flags == 0);
+        raw.send(&frame(SETTINGS, ACK, 0, &[]));
+        settings.payload
+    };
+    next_settings(&mut raw);
+    let request = encoded(&put(b"long", vec![7; 1_400_000]));
+    let frames: Vec<_> = request.chunks(16_000).map(|data| frame(DATA, 0, 1, data)).collect();
+    raw.send(&[head(1, PUT), frames[..4].concat()].concat());
+    assert_eq!(next_settings(&mut raw), [0, 4, 0, 0x20, 0, 0], "a window of 2 MiB");
+    raw.send(&frames[4..].concat());
+    raw.wait("the reply", |frame| frame.kind == DATA);
 }
 
 #[test]
@@ -149,14 +211,15 @@ fn stalled_readers_make_room_and_a_slow_reader_stays() {
     const GETS: usize = 4;
     let server = Server::start(QUORATE, &[BUDGET]);
     put_long(&server);
-    let reader = || {
+    let reader = |gets| {
         let mut raw = connect(&server);
-        (1..).step_by(2).take(GETS).for_each(|stream| get(&mut raw, stream, "long"));
+        (1..).step_by(2).take(gets).for_each(|stream| get(&mut raw, stream, "long"));
         raw
     };
-    let mut slow = reader();
+    let mut slow = reader(1);
     slow.wait("the first bytes", |frame| frame.kind == DATA);
-    let stalled = [(); 12].map(|()| reader());
+    // More than the share and the overdraft hold.
+    let stalled = [GETS; 40].map(reader);
     let mut steps = 0..PATIENCE.as_secs() * 2;
     while server.metric(CLOSED) == 0.0 {
         steps.next().expect("a stalled connection is closed in time");
@@ -167,7 +230,5 @@ fn stalled_readers_make_room_and_a_slow_reader_stays() {
     }
     drop(stalled);
     open_window(&mut slow, WIDE);
-    for _ in 0..GETS {
-        slow.wait("trailers", |frame| frame.kind == HEADERS && frame.flags & END_STREAM != 0);
-    }
+    slow.wait("trailers", |frame| frame.kind == HEADERS && frame.flags & END_STREAM != 0);
 }

@@ -6,6 +6,8 @@
 //! If the chosen request does not fit, no other is chosen in its place: small requests would starve it. A request above
 //! the capacity is granted when nothing else is held.
 //!
+//! What a slow client holds can be moved to an *overdraft*. There it still counts for its flow, but not against the capacity.
+//!
 //! Fairness goes by what a client holds, because the cost of a read is known only afterwards.
 //! Slices cost about the same, so turns are fair in CPU time too.
 
@@ -51,6 +53,8 @@ struct User {
 
 struct Connection<T> {
     rank: Rank,
+    /// The part of `rank.held` that is in the overdraft.
+    overdraft: usize,
     /// Amounts and requests, by the numbers of their tickets.
     waiting: BTreeMap<u64, (usize, T)>,
 }
@@ -60,6 +64,7 @@ pub struct FairQueue<T> {
     capacity: usize,
     flow_max: usize,
     held: usize,
+    overdraft: usize,
     waiting: usize,
     /// Counts changes.
     clock: u64,
@@ -76,6 +81,7 @@ impl<T> FairQueue<T> {
             capacity,
             flow_max: flow_max.max(1),
             held: 0,
+            overdraft: 0,
             waiting: 0,
             clock: 0,
             users: FxHashMap::default(),
@@ -102,9 +108,31 @@ impl<T> FairQueue<T> {
     /// Whether `connection` holds anything while another connection waits for the capacity.
     pub fn is_blocked_by(&self, connection: u64) -> bool {
         let mut waiting = self.ready.iter().flat_map(|(_, user)| &self.users[user].ready);
-        let mut own =
-            self.users.keys().filter_map(|&user| self.connections.get(&Flow { user, connection }));
+        let mut own = self.flows_of(connection).map(|flow| &self.connections[&flow]);
         waiting.any(|(_, other)| *other != connection) && own.any(|own| own.rank.held > 0)
+    }
+
+    /// The part of [`FairQueue::held`] that is in the overdraft.
+    pub fn overdraft(&self) -> usize {
+        self.overdraft
+    }
+
+    /// What `connection` holds, unless all of it is in the overdraft.
+    pub fn held_against_capacity(&self, connection: u64) -> Option<usize> {
+        let own = || self.flows_of(connection).map(|flow| &self.connections[&flow]);
+        own().any(|own| own.rank.held > own.overdraft).then(|| own().map(|own| own.rank.held).sum())
+    }
+
+    /// Moves all that `connection` holds to the overdraft. It is the last that the connection releases.
+    pub fn move_to_overdraft(&mut self, connection: u64) {
+        for flow in self.flows_of(connection).collect::<Vec<_>>() {
+            self.update(flow, |connection| connection.overdraft = connection.rank.held);
+        }
+    }
+
+    fn flows_of(&self, connection: u64) -> impl Iterator<Item = Flow> {
+        let flows = self.users.keys().map(move |&user| Flow { user, connection });
+        flows.filter(|flow| self.connections.contains_key(flow))
     }
 
     /// Takes `amount` if it fits and overtakes nobody.
@@ -153,13 +181,19 @@ impl<T> FairQueue<T> {
         Some(request)
     }
 
-    /// Grants the request whose turn it is, if it fits.
-    pub fn pop(&mut self) -> Option<Grant<T>> {
+    /// The request whose turn it is.
+    pub fn peek(&self) -> Option<Grant<&T>> {
         let &(_, user) = self.ready.first()?;
         let &(_, connection) = self.users[&user].ready.first()?;
         let flow = Flow { user, connection };
-        let (_, &(amount, _)) = self.connections[&flow].waiting.first_key_value()?;
-        if self.held > 0 && !self.has_room(amount) {
+        let (_, (amount, request)) = self.connections[&flow].waiting.first_key_value()?;
+        Some(Grant { flow, amount: *amount, request })
+    }
+
+    /// Grants the request whose turn it is, if it fits.
+    pub fn pop(&mut self) -> Option<Grant<T>> {
+        let Grant { flow, amount, .. } = self.peek()?;
+        if self.held > self.overdraft && !self.has_room(amount) {
             return None;
         }
         let now = self.clock;
@@ -172,7 +206,7 @@ impl<T> FairQueue<T> {
     }
 
     fn has_room(&self, amount: usize) -> bool {
-        self.held.saturating_add(amount) <= self.capacity
+        (self.held - self.overdraft).saturating_add(amount) <= self.capacity
     }
 
     /// Changes a connection, and keeps its user, the sum and the ranks in step with it.
@@ -180,14 +214,20 @@ impl<T> FairQueue<T> {
         let rank = Rank { held: 0, since: self.clock };
         self.clock += 1;
         let user = self.users.entry(flow.user).or_insert(User { rank, ready: BTreeSet::new() });
-        let connection =
-            self.connections.entry(flow).or_insert(Connection { rank, waiting: BTreeMap::new() });
+        let connection = self.connections.entry(flow).or_insert(Connection {
+            rank,
+            overdraft: 0,
+            waiting: BTreeMap::new(),
+        });
         self.ready.remove(&(user.rank, flow.user));
         user.ready.remove(&(connection.rank, flow.connection));
 
         let before = connection.rank;
+        self.overdraft -= connection.overdraft;
         let result = change(connection);
         let after = connection.rank;
+        connection.overdraft = connection.overdraft.min(after.held);
+        self.overdraft += connection.overdraft;
         self.held = self.held - before.held + after.held;
         user.rank.held = user.rank.held - before.held + after.held;
         if after.since != before.since {
@@ -313,5 +353,24 @@ mod tests {
             }
             assert!(queue.users.is_empty() && queue.connections.is_empty(), "seed {seed}");
         }
+    }
+
+    #[test]
+    fn the_overdraft_frees_capacity_for_others_and_shrinks_with_its_holder() {
+        let (mut queue, slow, other) = (FairQueue::new(100, 25), flow(0, 1), flow(0, 2));
+        queue.take(slow, 90);
+        queue.push(slow, 1, "own");
+        queue.push(other, 500, "oversize");
+        assert!(queue.pop().is_none());
+        assert_eq!(queue.held_against_capacity(1), Some(90));
+        queue.move_to_overdraft(1);
+        assert_eq!(queue.held_against_capacity(1), None);
+        assert_eq!(queue.pop().unwrap().request, "oversize");
+        queue.release(other, 500);
+        assert!(queue.pop().is_none(), "the slow flow is still at its own limit");
+        queue.release(slow, 80);
+        assert_eq!(queue.pop().unwrap().request, "own");
+        assert_eq!((queue.held(), queue.overdraft()), (11, 10));
+        assert!(!queue.try_take(other, 100) && queue.try_take(other, 99));
     }
 }

@@ -50,6 +50,11 @@ impl MemoryPlan {
         MemoryPlan::new(quarter.clamp(Self::TOTAL_MIN, Self::DERIVED_MAX))
     }
 
+    /// The bytes that slow clients may keep beside the shares, so that others need not wait for them.
+    pub fn overdraft(&self) -> usize {
+        self.total / 2
+    }
+
     /// Raft's window of appends to a follower, each of up to 1 MiB. It bounds the send queue without dropping any: after
     /// a drop raft resends all that is queued, which starves a slow link. Small appends count too, hence the minimum.
     pub fn appends_in_flight(&self) -> usize {

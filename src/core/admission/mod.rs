@@ -13,4 +13,4 @@ pub use connection_limits::{ConnectionLimits, HELD_LITTLE, Held};
 pub use cost::{Cost, Lane};
 pub use fair_queue::{FairQueue, Flow, Grant, Ticket};
 pub use memory_plan::MemoryPlan;
-pub use stall::{Sample, StallDetector, Wait};
+pub use stall::{Pace, Sample, StallDetector, Wait};

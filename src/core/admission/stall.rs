@@ -1,4 +1,4 @@
-//! Tells a client that has stopped from one that is slow.
+//! Tells a client that has stopped from one that is slow, and both from one that keeps up.
 //!
 //! Time is counted in samples, which the connection's own thread takes once a second. A late sample still counts once,
 //! so the server's delays are never held against a client.
@@ -10,6 +10,23 @@ const CONNECTION_STALL: u32 = 10;
 const STREAM_STALL: u32 = 30;
 /// Bytes that count as progress: more than the answers to pings.
 const PROGRESS_MIN: u64 = 4 << 10;
+
+/// Samples within which a client that keeps up transfers as much as it holds.
+const SLOW: usize = 2;
+/// The same for a client that is not [`Pace::VerySlow`].
+const VERY_SLOW: usize = 5;
+/// Bytes per sample with which a client is never very slow, however long its reply is.
+const RATE_ASSURED: usize = 1 << 20;
+
+/// How soon a client frees its memory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Pace {
+    KeepsUp,
+    /// Others should not wait for it.
+    Slow,
+    /// It may be disconnected if nothing else lets others go on.
+    VerySlow,
+}
 
 /// One direction of a connection, at the time of a sample.
 #[derive(Clone, Copy, Default, Debug)]
@@ -40,6 +57,10 @@ pub struct StallDetector {
     /// [`Sample::transferred`] at the last progress.
     transferred: u64,
     samples_without_progress: u32,
+    /// [`Sample::transferred`] of the last samples, the newest first.
+    recent: [u64; VERY_SLOW + 1],
+    /// Successive samples at which the server waited for the client.
+    samples_waiting: usize,
 }
 
 impl StallDetector {
@@ -56,6 +77,9 @@ impl StallDetector {
     /// Takes a sample. Answers whether the server waits for the client, so that another sample is due.
     pub fn sample(&mut self, sample: Sample) -> bool {
         let is_waiting = sample.is_blocked || self.waits != [0, 0];
+        self.recent.rotate_right(1);
+        self.recent[0] = sample.transferred;
+        self.samples_waiting = if is_waiting { self.samples_waiting + 1 } else { 0 };
         if !is_waiting || sample.transferred - self.transferred >= PROGRESS_MIN {
             (self.transferred, self.samples_without_progress) = (sample.transferred, 0);
         } else {
@@ -68,6 +92,20 @@ impl StallDetector {
             self.age += 1;
         }
         is_waiting
+    }
+
+    /// The pace of a client that holds `held` bytes.
+    pub fn pace(&self, held: usize) -> Pace {
+        let is_below = |bytes: usize, samples: usize| {
+            self.samples_waiting >= samples && self.recent[0] - self.recent[samples] < bytes as u64
+        };
+        if is_below(held.min(VERY_SLOW * RATE_ASSURED), VERY_SLOW) {
+            Pace::VerySlow
+        } else if is_below(held, SLOW) {
+            Pace::Slow
+        } else {
+            Pace::KeepsUp
+        }
     }
 
     /// Whether the connection, or one of its streams, had stalled at the last sample.
@@ -134,5 +172,22 @@ mod tests {
             });
             assert_eq!(found, expected);
         }
+    }
+
+    #[test]
+    fn the_pace_compares_the_rate_with_what_is_held() {
+        let pace = |rate: u64, samples: u64, held| {
+            let mut detector = StallDetector::default();
+            assert!((1..=samples).all(|nth| detector.sample(blocked(nth * rate))));
+            let pace = detector.pace(held);
+            detector.sample(Sample { transferred: samples * rate, ..Sample::default() });
+            assert_eq!(detector.pace(held), Pace::KeepsUp, "the server no longer waits");
+            pace
+        };
+        assert_eq!(pace(200_000, 1, 20 << 20), Pace::KeepsUp);
+        assert_eq!(pace(200_000, 2, 20 << 20), Pace::Slow);
+        assert_eq!(pace(200_000, 5, 20 << 20), Pace::VerySlow);
+        assert_eq!(pace(200_000, 50, 300_000), Pace::KeepsUp);
+        assert_eq!(pace(2 << 20, 50, 1 << 30), Pace::Slow);
     }
 }

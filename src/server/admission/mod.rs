@@ -7,6 +7,7 @@ pub mod metered_body;
 pub mod progress;
 pub mod request_charge;
 pub mod send_turns;
+pub mod window_memory;
 
 pub use flow::{flow_of, flow_of_user};
 pub use labels::{client_of, first_key, label_connection, labels_of};

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_net::connection_guard::SendState;
 use tokio::sync::Notify;
 
-use crate::core::admission::{Sample, StallDetector, Wait};
+use crate::core::admission::{Pace, Sample, StallDetector, Wait};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,17 +67,18 @@ impl Progress {
         self.had_room.store(true, Relaxed);
     }
 
-    /// Waits until the client has stalled while `matters` is true.
-    pub async fn stalled(&self, matters: impl Fn() -> bool) -> Direction {
-        loop {
-            while !self.is_sampling.load(Relaxed) {
-                self.sampling_started.notified().await;
-            }
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-            if let Some(direction) = self.sample().filter(|_| matters()) {
-                return direction;
-            }
+    /// Waits until the next sample is due, and takes it. Returns the direction in which the client has stalled, if any.
+    pub async fn next_sample(&self) -> Option<Direction> {
+        while !self.is_sampling.load(Relaxed) {
+            self.sampling_started.notified().await;
         }
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        self.sample()
+    }
+
+    /// The pace at which the client frees `held` bytes.
+    pub fn pace(&self, direction: Direction, held: usize) -> Pace {
+        self.detectors.lock()[direction as usize].pace(held)
     }
 
     fn sample(&self) -> Option<Direction> {

@@ -5,7 +5,7 @@
 //! its streams would fill the pool with halves of requests.
 //!
 //! Streams have a small HTTP/2 window and the connection a large one, so requests that wait do not
-//! block those that are admitted.
+//! block those that are admitted. `window_memory.rs` lets the small windows widen while none waits.
 
 use std::pin::Pin;
 use std::sync::Arc;

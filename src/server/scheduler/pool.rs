@@ -1,6 +1,7 @@
 //! A part of the memory budget that requests reserve before they allocate.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use metrics::Gauge;
@@ -29,8 +30,8 @@ struct Inner {
 }
 
 struct State {
-    /// A waiter is sent the epoch of its grant.
-    queue: FairQueue<oneshot::Sender<u64>>,
+    /// For each waiter: when it came, and the channel for the epoch of its grant.
+    queue: FairQueue<(Instant, oneshot::Sender<u64>)>,
     /// Reservations of earlier epochs no longer count.
     epoch: u64,
 }
@@ -66,14 +67,32 @@ impl Pool {
         self.0.state.lock().queue.is_blocked_by(connection)
     }
 
+    /// If `connection` takes capacity that another waits for: its bytes, and how long the next in turn has waited.
+    pub fn delay_by(&self, connection: u64) -> Option<(usize, Duration)> {
+        let queue = &self.0.state.lock().queue;
+        let (since, _) = queue.peek().filter(|_| queue.is_blocked_by(connection))?.request;
+        Some((queue.held_against_capacity(connection)?, since.elapsed()))
+    }
+
+    /// The reserved bytes that do not count against the capacity.
+    pub fn overdraft(&self) -> usize {
+        self.0.state.lock().queue.overdraft()
+    }
+
+    /// Lets others have the capacity that `connection` takes. It keeps its reservations.
+    pub fn move_to_overdraft(&self, connection: u64) {
+        self.change(|state| state.queue.move_to_overdraft(connection));
+    }
+
     /// Waits for `bytes`. More than the capacity is granted once the pool is empty.
     pub async fn reserve(&self, flow: Flow, bytes: usize) -> Reservation {
         if let Some(reservation) = self.try_reserve(flow, bytes) {
             return reservation;
         }
         let (sender, granted) = oneshot::channel();
-        let ticket = self.change(|state| state.queue.push(flow, bytes, sender));
-        let mut waiter = Waiter { pool: self, flow, bytes, ticket, granted, since: Instant::now() };
+        let since = Instant::now();
+        let ticket = self.change(|state| state.queue.push(flow, bytes, (since, sender)));
+        let mut waiter = Waiter { pool: self, flow, bytes, ticket, granted, since };
         let epoch = (&mut waiter.granted).await.expect("only its waiter cancels a request");
         self.reservation(flow, bytes, epoch)
     }
@@ -113,8 +132,8 @@ impl Pool {
         let mut state = self.0.state.lock();
         let held = state.queue.held();
         let result = change(&mut state);
-        while let Some(Grant { request, .. }) = state.queue.pop() {
-            request.send(state.epoch).expect("a waiter cancels before it goes");
+        while let Some(Grant { request: (_, sender), .. }) = state.queue.pop() {
+            sender.send(state.epoch).expect("a waiter cancels before it goes");
         }
         self.0.used.increment(state.queue.held() as f64 - held as f64);
         self.0.metrics.waiting.set(state.queue.waiting() as f64);

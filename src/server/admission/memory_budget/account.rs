@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Notify};
+use tokio::sync::{Mutex, Notify, OwnedSemaphorePermit};
 
 use super::counter::BatchedCounter;
 use super::{BYTES_GRAIN, Budget, CALLS_GRAIN};
-use crate::admission::progress::Progress;
+use crate::admission::progress::{Direction, Progress};
 use crate::admission::send_turns::SendTurns;
 use crate::audit::Client;
 use crate::core::admission::top::Labels;
@@ -49,6 +49,7 @@ pub struct Account {
     /// When the connection was opened or its last call ended, in milliseconds of the budget's clock.
     pub(super) used_at: AtomicU64,
     pub(super) has_called: AtomicBool,
+    has_long_request: AtomicBool,
     pub(super) end: AtomicU8,
     ending: Notify,
 }
@@ -75,6 +76,7 @@ impl Account {
             send_turns: SendTurns::default(),
             calls: BatchedCounter::default(),
             has_called: AtomicBool::new(false),
+            has_long_request: AtomicBool::new(false),
             end: AtomicU8::new(STAYS),
             ending: Notify::new(),
         }
@@ -150,7 +152,24 @@ impl Account {
 
     /// Waits for the memory of a long request. Its user is not known yet, so connections share the pool.
     pub async fn reserve_request(self: Arc<Self>, bytes: usize) -> Reservation {
+        self.has_long_request.store(true, Ordering::Relaxed);
         self.budget.long_requests.reserve(Flow { user: 0, connection: self.id }, bytes).await
+    }
+
+    /// Whether a long request has asked for memory since the last call.
+    pub fn take_long_request(&self) -> bool {
+        self.has_long_request.swap(false, Ordering::Relaxed)
+    }
+
+    /// Whether long requests are admitted at once, and there is room for bytes that come before they are read.
+    pub fn has_room_for_requests(&self) -> bool {
+        let budget = &self.budget;
+        budget.requests.get() <= budget.limits.requests && !budget.long_requests.has_waiters()
+    }
+
+    /// The permit for wide HTTP/2 windows, unless too many connections have one.
+    pub fn try_wide_window(&self) -> Option<OwnedSemaphorePermit> {
+        self.budget.wide_windows.clone().try_acquire_owned().ok()
     }
 
     fn add_requests(&self, bytes: isize) {
@@ -197,18 +216,30 @@ impl Account {
         }
     }
 
+    /// Samples the client until others can only go on without it.
+    async fn in_the_way(&self) -> Direction {
+        loop {
+            let stalled = self.progress.next_sample().await;
+            let stalled = stalled.filter(|_| self.budget.needs_memory_of(self.id, self.own()));
+            if let Some(direction) =
+                stalled.or_else(|| self.budget.let_others_pass(self.id, &self.progress))
+            {
+                return direction;
+            }
+        }
+    }
+
     async fn end_changed(&self) {
-        let is_needed = || self.budget.needs_memory_of(self.id, self.own());
         let stopped = tokio::select! {
             biased;
             () = self.ending.notified() => return,
-            direction = self.progress.stalled(is_needed) => direction,
+            direction = self.in_the_way() => direction,
         };
         self.budget.closed.increment(1);
         tracing::warn!(
             remote = self.remote().map_or_else(String::new, |remote| remote.to_string()),
             "stalled-in" = stopped.name(),
-            "closed a connection whose client has stalled, because others need its memory"
+            "closed a connection whose client has stalled or is very slow, because others need its memory"
         );
         self.ask_to_end(CloseMode::Now);
     }

@@ -1,8 +1,9 @@
 //! The memory that clients tie up, and which connections end when that is too much.
 //!
 //! Each connection has an [`Account`] of its requests and small replies, and the port has a [`Budget`] for all accounts.
-//! [`ConnectionLimits`] decides who waits. A connection is closed only if its client has stalled and others need its
-//! memory.
+//! [`ConnectionLimits`] decides who waits. If others wait for the memory of a slow client, that memory moves to an
+//! overdraft, and both go on. A connection is closed only if others need its memory, and its client has stalled, or is
+//! very slow while the overdraft is full.
 //!
 //! Open calls are counted too, since each costs some memory even if it is silent. So are connections: at their limit,
 //! silent connections make room.
@@ -17,11 +18,13 @@ use std::time::{Duration, Instant};
 
 use metrics::{Counter, Gauge};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use quorate_net::receive_window::WIDE_WINDOW;
+use tokio::sync::{Notify, Semaphore};
 
 pub use self::account::{Account, CallGuard, Charge, CloseMode};
 use self::counter::Total;
-use crate::core::admission::{ConnectionLimits, Held};
+use super::progress::{Direction, Progress};
+use crate::core::admission::{ConnectionLimits, Held, Pace};
 use crate::metrics::Metrics;
 use crate::scheduler::Pool;
 use crate::socket::Addresses;
@@ -43,6 +46,8 @@ const RELIEF_INTERVAL: Duration = Duration::from_millis(20);
 const SILENT: Duration = Duration::from_secs(1);
 /// Silence after which a connection with earlier calls may be closed to make room for another.
 const IDLE: Duration = Duration::from_secs(5);
+/// A request waits so long before a client that still makes progress is disconnected for it.
+const STARVED: Duration = Duration::from_secs(3);
 
 /// The memory that all connections of a port may tie up.
 pub struct Budget {
@@ -53,6 +58,10 @@ pub struct Budget {
     long_requests: Pool,
     /// The pools whose memory a client frees by reading.
     response_pools: Vec<Pool>,
+    /// The limit for the overdrafts of all pools. It is locked while one of them grows.
+    overdraft_max: Mutex<usize>,
+    /// Bounds the connections that may send a long request unasked.
+    wide_windows: Arc<Semaphore>,
     used: Gauge,
     calls: Total,
     calls_max: usize,
@@ -69,14 +78,15 @@ pub struct Budget {
 impl Budget {
     /// A budget for bytes and open calls.
     pub fn new(bytes_max: usize, calls_max: usize, metrics: &Metrics) -> Arc<Self> {
-        Self::with_pools(bytes_max, calls_max, Vec::new(), metrics)
+        Self::with_pools(bytes_max, calls_max, Vec::new(), 0, metrics)
     }
 
-    /// A budget that also closes stalled connections for the waiters of `response_pools`.
+    /// A budget that also keeps slow clients from delaying the waiters of `response_pools`.
     pub fn with_pools(
         bytes_max: usize,
         calls_max: usize,
         response_pools: Vec<Pool>,
+        overdraft_max: usize,
         metrics: &Metrics,
     ) -> Arc<Self> {
         let limits = ConnectionLimits::new(bytes_max);
@@ -87,6 +97,8 @@ impl Budget {
             replies_freed: Notify::new(),
             long_requests: Pool::new("requests", "connections", limits.long_requests),
             response_pools,
+            overdraft_max: Mutex::new(overdraft_max),
+            wide_windows: Arc::new(Semaphore::new(limits.long_requests / WIDE_WINDOW)),
             used: metrics.memory_used.with(&["connections"]),
             calls: Total::default(),
             calls_max,
@@ -124,8 +136,37 @@ impl Budget {
 
     /// Whether others would gain from the end of a connection that holds `own`.
     fn needs_memory_of(&self, connection: u64, own: Held) -> bool {
-        let mut pools = self.response_pools.iter().chain([&self.long_requests]);
-        self.limits.is_needed(own, self.held()) || pools.any(|pool| pool.is_blocked_by(connection))
+        self.limits.is_needed(own, self.held())
+            || self.pools().any(|(pool, _)| pool.is_blocked_by(connection))
+    }
+
+    /// Each pool, with the direction in which a client's progress frees it.
+    fn pools(&self) -> impl Iterator<Item = (&Pool, Direction)> {
+        let responses = self.response_pools.iter().map(|pool| (pool, Direction::Response));
+        responses.chain([(&self.long_requests, Direction::Request)])
+    }
+
+    /// Moves memory of a connection to the overdraft, if others wait for it and its client is slow. If the connection has
+    /// to end instead, returns the direction in which it is slow.
+    fn let_others_pass(&self, connection: u64, progress: &Progress) -> Option<Direction> {
+        self.pools().find_map(|(pool, direction)| {
+            let (held, waited) = pool.delay_by(connection)?;
+            let pace = progress.pace(direction, held);
+            if pace == Pace::KeepsUp || self.try_overdraw(pool, connection) {
+                return None;
+            }
+            (pace == Pace::VerySlow && waited >= STARVED).then_some(direction)
+        })
+    }
+
+    /// The last connection may exceed the limit, so that a single slow client always fits.
+    fn try_overdraw(&self, pool: &Pool, connection: u64) -> bool {
+        let limit = self.overdraft_max.lock();
+        let has_room = self.pools().map(|(pool, _)| pool.overdraft()).sum::<usize>() < *limit;
+        if has_room {
+            pool.move_to_overdraft(connection);
+        }
+        has_room
     }
 
     /// The accounts of all connections that are not to end. The references are dropped outside of the lock, because

@@ -61,7 +61,7 @@ async fn calls_wait_for_capacity_in_order_and_without_a_time_limit() {
 #[tokio::test(start_paused = true)]
 async fn a_connection_ends_only_if_it_stalls_and_another_waits_for_its_memory() {
     let pool = Pool::new("replies", "replies", 100);
-    let budget = Budget::with_pools(1 << 30, 10, vec![pool.clone()], &Metrics::new());
+    let budget = Budget::with_pools(1 << 30, 10, vec![pool.clone()], 0, &Metrics::new());
     let [stalled, queued, harmless, other] = [0; 4].map(|_| budget.open(None, 1));
     let flow = |account: &Account| Flow { user: 7, connection: account.id() };
     let _held = [pool.force(flow(&stalled), 10), pool.force(flow(&queued), 90)];
@@ -76,6 +76,42 @@ async fn a_connection_ends_only_if_it_stalls_and_another_waits_for_its_memory() 
     assert!(others.as_mut().now_or_never().is_none());
     assert!(!ends(&queued).await && !ends(&harmless).await);
     assert!(ends(&stalled).await);
+}
+
+/// Lets a client send 20 KB a second. Returns whether its connection ends within `seconds`.
+async fn ends_while_slow(account: &Account, seconds: u64) -> bool {
+    let _wait = account.progress.await_client(Direction::Request);
+    let sending = async {
+        for _ in 0..seconds {
+            account.progress.note_received(20_000);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    tokio::select! {
+        _ = account.ended() => true,
+        () = sending => false,
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_client_is_passed_within_seconds_and_ends_only_if_the_overdraft_is_full() {
+    const LONG: usize = 1 << 20;
+    let budget = Budget::with_pools(2 * LONG, 10, Vec::new(), LONG / 2, &Metrics::new());
+    let [first, second, third] = [0; 3].map(|_| budget.open(None, 1));
+    let reserve = |account: &Arc<Account>| Box::pin(account.clone().reserve_request(LONG));
+    let overdrawn = reserve(&first).await;
+    let mut waiting = reserve(&second);
+    assert!(waiting.as_mut().now_or_never().is_none());
+    assert!(!ends_while_slow(&first, 3).await);
+    let _admitted = waiting.now_or_never().expect("the first has made way");
+    assert!(!ends_while_slow(&second, 60).await, "nobody waits");
+
+    let mut waiting = reserve(&third);
+    assert!(waiting.as_mut().now_or_never().is_none());
+    assert!(!ends_while_slow(&second, 2).await && ends_while_slow(&second, 3).await);
+    assert!(!ends_while_slow(&first, 60).await, "it takes no capacity");
+    drop(overdrawn);
+    assert_eq!(budget.long_requests.overdraft(), 0);
 }
 
 #[test]

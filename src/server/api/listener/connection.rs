@@ -1,6 +1,6 @@
 //! Runs hyper on a connection: its protocol settings, and its end.
 //!
-//! The layers from the socket up: TLS, write coalescing, the [`Guard`], hyper, the [`Dispatcher`].
+//! The layers from the socket up: TLS, write coalescing, the [`ReceiveWindow`], the [`Guard`], hyper, the [`Dispatcher`].
 
 use std::error::Error;
 use std::future::poll_fn;
@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate_net::http2_limits;
+use quorate_net::receive_window::ReceiveWindow;
 use quorate_net::write_coalescing::{FlushHandle, coalesce_writes};
 use tokio::sync::watch;
 
@@ -19,6 +20,7 @@ use super::dispatch::Dispatcher;
 use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
 use crate::admission::memory_budget::{Account, Charge, CloseMode};
 use crate::admission::request_charge::{CONNECTION_WINDOW, STREAM_WINDOW};
+use crate::admission::window_memory::WindowMemory;
 use crate::api::poll_if_woken::PollIfWoken;
 use crate::socket::{AcceptedConnection, ConnectionScoped, Stream};
 use quorate_net::connection_guard::{
@@ -166,6 +168,7 @@ pub async fn serve(
     let dispatcher = Dispatcher::new(served, &opened, account.clone(), kept);
     let service = service_fn(move |request| dispatcher.clone().dispatch(request));
     let (stream, flush_handle) = coalesce_writes(opened.stream);
+    let stream = ReceiveWindow::new(stream, STREAM_WINDOW, WindowMemory::new(&account));
     let stream =
         TokioIo::new(Guard::new(stream, &rules).reporting_to(account.progress.sending.clone()));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));

@@ -113,7 +113,9 @@ impl Workers {
             scheduler.oversize_responses.clone(),
         ];
         let (bytes, calls) = (scheduler.plan().connections, calls_max(self.connections_max));
-        Workers { budget: Budget::with_pools(bytes, calls, pools, Metrics::global()), ..self }
+        let overdraft = scheduler.plan().overdraft();
+        let budget = Budget::with_pools(bytes, calls, pools, overdraft, Metrics::global());
+        Workers { budget, ..self }
     }
 
     /// Connections being served.
