@@ -106,13 +106,37 @@ fn a_slow_list_shows_one_revision_under_writes_and_a_compaction() {
 }
 
 #[test]
-fn a_stalled_list_gives_way_to_a_compaction_and_may_be_retried() {
+fn a_list_too_long_to_keep_gives_way_to_a_compaction_and_may_be_retried() {
     let server = filled();
-    let (list, started) = (Call::begin(&server, RANGE, &all()), Instant::now());
+    let op = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(all())) };
+    let twice = pb::TxnRequest { success: vec![op; 2], ..Default::default() };
+    let (list, started) = (Call::begin(&server, TXN, &twice), Instant::now());
     compact(&server, replace_keys(&server), true);
     assert!(started.elapsed() < Duration::from_secs(30));
     assert_eq!(list.read(drop).unwrap_err().reason(), Some(Reason::REFUSED_STREAM));
     server.assert_serves();
+}
+
+#[test]
+fn a_slow_reader_of_an_oversize_reply_holds_up_no_write_and_gets_its_reply() {
+    let server = filled();
+    let sorted = pb::RangeRequest { sort_order: 2, sort_target: 4, ..all() };
+    let slow = Call::begin(&server, RANGE, &sorted);
+    let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
+    let mut length = 0;
+    std::thread::scope(|scope| {
+        let mut other = None;
+        let slowly = |data: Bytes| {
+            length += data.len();
+            let call = || server.call("/etcdserverpb.KV/DeleteRange", &delete);
+            if !other.get_or_insert_with(|| scope.spawn(call)).is_finished() {
+                std::thread::sleep(Duration::from_millis(200));
+            }
+        };
+        slow.read(slowly).unwrap();
+        assert!(other.unwrap().join().unwrap().body.len() > KEYS * VALUE_BYTES);
+    });
+    assert!(length > KEYS * VALUE_BYTES);
 }
 
 #[test]

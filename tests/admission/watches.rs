@@ -43,3 +43,26 @@ async fn a_revision_above_the_share_for_watches_arrives_whole_or_in_fragments() 
     let later = api.put("k", "v").await;
     assert_eq!(revision(watching.next().await.header), later);
 }
+
+#[tokio::test]
+async fn a_compaction_right_after_a_mass_delete_cancels_no_watcher() {
+    const TXNS: usize = 40;
+    const PUTS: usize = 100;
+    let member = Member::with_flags(Kind::Redb, &["--memory-budget-bytes=67108864"]).await;
+    let mut api = member.api();
+    let txn = |success| pb::TxnRequest { success, ..Default::default() };
+    for nth in 0..TXNS {
+        let puts = (0..PUTS).map(|n| op::put(&format!("k{nth}/{n:01000}"), "v"));
+        api.kv.txn(txn(puts.collect())).await.unwrap();
+    }
+    let mut watching = api.watching();
+    let (key, range_end) = ("k".into(), "l".into());
+    watching
+        .created(pb::WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() })
+        .await;
+    api.kv.txn(txn(vec![op::delete("k", "l", false)])).await.unwrap();
+    let revision = api.put("other", "v").await;
+    api.kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+    let deleted = watching.next().await.events;
+    assert_eq!(deleted.iter().filter(|event| event.prev_kv.is_some()).count(), TXNS * PUTS);
+}

@@ -3,7 +3,7 @@
 //! The store moves on during a scan. So the hub keeps the newest changes meanwhile, and replays them to the watchers
 //! that come back. Otherwise no watcher would get synced under steady writes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -44,7 +44,34 @@ impl Tail {
     }
 }
 
+/// The history that the unsynced watchers of a stream still need.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Lag {
+    /// The oldest revision, previous values included.
+    pub revision: i64,
+    /// Whether they wait for their client to read, and not for the server.
+    pub waits_for_client: bool,
+}
+
 impl Hub {
+    /// The streams that need history below `revision`. This visits all watchers, unless all are synced.
+    pub fn lagging_below(&self, revision: i64) -> BTreeMap<StreamId, Lag> {
+        let mut lagging = BTreeMap::new();
+        if self.stats().slow_watchers == 0 {
+            return lagging;
+        }
+        for watcher in self.watchers.iter().flatten().filter(|it| it.state != State::Synced) {
+            let needed = watcher.next - i64::from(watcher.prev_kv);
+            if needed < revision {
+                let waits_for_client = !self.has_capacity(watcher.stream);
+                let lag =
+                    lagging.entry(watcher.stream).or_insert(Lag { revision, waits_for_client });
+                lag.revision = lag.revision.min(needed);
+            }
+        }
+        lagging
+    }
+
     /// Whether [`Hub::begin_scan`] has work now. Watchers whose stream has no room wait for [`Hub::delivered`] instead.
     pub fn has_backlog(&self) -> bool {
         !self.ready.is_empty() && self.scanning.is_none()

@@ -47,6 +47,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use fastrand::Rng;
 use rustc_hash::FxHashMap;
 
+pub use self::catch_up::Lag;
 use self::catch_up::Tail;
 use self::encoder::Positions;
 pub use self::encoder::{Encoder, Selection};

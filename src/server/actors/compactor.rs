@@ -410,7 +410,10 @@ impl Handler<AwaitCompaction> for Compactor {
 
     fn handle(&mut self, mut waiting: AwaitCompaction, ctx: &mut Self::Context) {
         match self.queue.back() {
-            Some(last) => waiting.at = waiting.at.min(last.at),
+            Some(last) => {
+                waiting.at = waiting.at.min(last.at);
+                self.shared.pins.hurry(waiting.at);
+            }
             None => {
                 // No compaction is left to do.
                 self.finished =

@@ -74,13 +74,14 @@ impl Applier {
         self.deps.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
         let published = PublishedState::of(&self.machine, engine, None);
         published.value_cache.set_budget(shared.scheduler.plan().value_cache);
+        shared.pins.lose_below(compacted);
         shared.published.store(Arc::new(published));
         drop(reclaiming);
         // The hub reads the skipped changes from the new store.
         self.deps.watch.do_send(Events {
             revision,
             events: None,
-            compacted: (compacted > before).then_some(compacted),
+            compacted: (compacted > before).then(|| (compacted, shared.pins.pin())),
             bytes: 0,
         });
         let unfinished = restored.unfinished;

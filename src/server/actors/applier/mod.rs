@@ -434,7 +434,7 @@ impl Applier {
                     self.deps.shared.scheduler.plan(),
                     store.revision(),
                     effects.events,
-                    effects.compactions.last().map(|scheduled| scheduled.at),
+                    effects.compactions.last().map(|last| (last.at, self.deps.shared.pins.pin())),
                 ));
             }
         }

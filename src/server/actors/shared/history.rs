@@ -17,12 +17,19 @@ pub struct SharedHistory<'a> {
     now: arc_swap::Guard<Arc<PublishedState>>,
     mode: ReadMode,
     pin: Option<&'a RevisionPin>,
+    until_dropped: bool,
 }
 
 impl<'a> SharedHistory<'a> {
     /// Loads the newest published state.
     pub fn new(shared: &'a Shared) -> Self {
-        SharedHistory { shared, now: shared.published.load(), mode: ReadMode::KeepCache, pin: None }
+        SharedHistory {
+            shared,
+            now: shared.published.load(),
+            mode: ReadMode::KeepCache,
+            pin: None,
+            until_dropped: false,
+        }
     }
 
     /// The same, but [`History::value_at`] also reads the compacted revisions that `pin` keeps.
@@ -34,6 +41,20 @@ impl<'a> SharedHistory<'a> {
     pub fn in_memory(shared: &'a Shared) -> Self {
         SharedHistory { mode: ReadMode::MemoryOnly, ..SharedHistory::new(shared) }
     }
+
+    /// With `true`, compacted revisions stay readable until the compactor may drop them. This is only for watchers
+    /// whose first revision was checked against the compact revision.
+    pub fn until_dropped(self, until_dropped: bool) -> Self {
+        SharedHistory { until_dropped, ..self }
+    }
+
+    /// The first revision that is readable at this moment.
+    fn first_revision(&self) -> i64 {
+        match self.until_dropped {
+            true => self.shared.pins.floor(),
+            false => self.shared.published.load().store.compact_revision(),
+        }
+    }
 }
 
 impl History for SharedHistory<'_> {
@@ -42,7 +63,10 @@ impl History for SharedHistory<'_> {
     }
 
     fn compact_revision(&self) -> i64 {
-        self.now.store.compact_revision()
+        match self.until_dropped {
+            true => self.shared.pins.floor(),
+            false => self.now.store.compact_revision(),
+        }
     }
 
     fn changes(
@@ -61,9 +85,9 @@ impl History for SharedHistory<'_> {
         visit: &mut dyn FnMut(Event) -> bool,
     ) -> Result<(), HistoryError> {
         let view = self.now.engine.view()?;
-        // A compaction is published before it removes anything. So if the view lacks revisions of this range, the
-        // newest state knows the compaction.
-        let compacted = self.shared.published.load().store.compact_revision();
+        // A compaction raises the first revision before it removes anything. So if the view lacks revisions of this
+        // range, that is known by now.
+        let compacted = self.first_revision();
         if from.main < compacted {
             return Err(HistoryError::Compacted { asked: from.main, compacted });
         }
@@ -89,9 +113,7 @@ impl History for SharedHistory<'_> {
 
     fn value_at(&self, key: &[u8], at: i64) -> Result<Option<KeyValueBytes>, HistoryError> {
         let store = &self.now.store;
-        if at < self.shared.published.load().store.compact_revision()
-            && !self.pin.is_some_and(|pin| pin.covers(at))
-        {
+        if at < self.first_revision() && !self.pin.is_some_and(|pin| pin.covers(at)) {
             return Ok(None);
         }
         let Some(found) = store.find(key, at) else { return Ok(None) };

@@ -1,4 +1,5 @@
-//! Revisions that long reads still need. A compaction takes effect at once, but waits a while before it drops them.
+//! Revisions that long reads and lagging watchers still need. A compaction takes effect at once, but waits a while
+//! before it drops them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,16 +11,19 @@ use tokio::time::{Instant, timeout};
 
 /// The longest wait of a compaction. Kubernetes asks for the next one after this time.
 const WAIT_MAX: Duration = Duration::from_secs(300);
+/// The longest wait while a client waits for the deletes: below the default timeout of etcdctl.
+const HURRIED_WAIT_MAX: Duration = Duration::from_secs(3);
 /// A compaction does not wait for a client that has taken no piece of its reply for so long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The time between two looks at these limits.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pins of a member.
 #[derive(Default)]
 pub struct RevisionPins {
     state: Mutex<State>,
     changed: Notify,
+    hurried: Notify,
 }
 
 #[derive(Default)]
@@ -28,6 +32,20 @@ struct State {
     next_id: u64,
     /// Revisions below it may have been dropped.
     floor: i64,
+    /// When the wait ends, for each compaction above the floor that a client waits for.
+    deadlines: BTreeMap<i64, Instant>,
+}
+
+impl State {
+    /// The first deadline for the deletes of a compaction at `at`. Later compactions queue behind it.
+    fn deadline(&self, at: i64) -> Option<Instant> {
+        self.deadlines.range(at..).map(|(_, deadline)| *deadline).min()
+    }
+
+    fn raise_floor(&mut self, at: i64) {
+        self.floor = self.floor.max(at);
+        self.deadlines.retain(|hurried, _| *hurried > at);
+    }
 }
 
 #[derive(Default)]
@@ -56,6 +74,25 @@ impl RevisionPins {
         }
     }
 
+    /// A client waits for the deletes of the compaction at `at`, so the pins below it have only seconds left.
+    pub fn hurry(&self, at: i64) {
+        let mut state = self.state.lock();
+        if at > state.floor {
+            state.deadlines.entry(at).or_insert(Instant::now() + HURRIED_WAIT_MAX);
+            self.hurried.notify_waiters();
+        }
+    }
+
+    /// The pins below `at` are lost at once. Call this before a store that lacks their revisions is published.
+    pub fn lose_below(&self, at: i64) {
+        self.state.lock().raise_floor(at);
+    }
+
+    /// Since the member's start, no revision from this one on was dropped.
+    pub fn floor(&self) -> i64 {
+        self.state.lock().floor
+    }
+
     fn try_release_below(&self, at: i64, is_overdue: bool) -> bool {
         let mut state = self.state.lock();
         let dropped = state.floor..at;
@@ -63,9 +100,11 @@ impl RevisionPins {
             pin.revision.is_none_or(|revision| dropped.contains(&revision))
                 && pin.idle_since.is_none_or(|since| since.elapsed() < IDLE_MAX)
         };
-        let may_drop = is_overdue || !state.pins.values().any(blocks);
+        let may_drop = is_overdue
+            || state.deadline(at).is_some_and(|deadline| deadline <= Instant::now())
+            || !state.pins.values().any(blocks);
         if may_drop {
-            state.floor = state.floor.max(at);
+            state.raise_floor(at);
         }
         may_drop
     }
@@ -88,6 +127,22 @@ impl RevisionPin {
     pub fn set_idle(&self, is_idle: bool) {
         let since = is_idle.then(Instant::now);
         self.pins.state.lock().pins.entry(self.id).or_default().idle_since = since;
+    }
+
+    /// Waits until this pin holds up a client's compaction. Returns the time at which the pin will be lost.
+    pub async fn hurried(&self) -> Instant {
+        loop {
+            let hurried = self.pins.hurried.notified();
+            if let Some(deadline) = self.deadline() {
+                return deadline;
+            }
+            hurried.await;
+        }
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let state = self.pins.state.lock();
+        state.deadline(state.pins[&self.id].revision?.saturating_add(1))
     }
 
     /// Whether nothing of the revision has been dropped. If so, all that was read *before* this call is right.
@@ -144,5 +199,21 @@ mod tests {
             assert!(pin.holds());
         };
         assert_eq!(tokio::join!(wait_of(&pins, 6), read).0, 2 * step);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_waits_hurries_its_compaction_and_earlier_ones() {
+        let pins = Arc::new(RevisionPins::default());
+        let [old, new] = [5, 7].map(|revision| {
+            let pin = pins.pin();
+            pin.narrow(revision);
+            pin
+        });
+        pins.hurry(7);
+        assert_eq!(old.hurried().await, Instant::now() + HURRIED_WAIT_MAX);
+        assert_eq!(new.deadline(), None);
+        assert_eq!(wait_of(&pins, 6).await, HURRIED_WAIT_MAX);
+        assert_eq!(wait_of(&pins, 7).await, Duration::ZERO);
+        assert_eq!(wait_of(&pins, 8).await, WAIT_MAX);
     }
 }

@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Events;
+use crate::actors::shared::RevisionPin;
 use crate::core::admission::MemoryPlan;
 use crate::core::event::{Event, EventBatch};
 
@@ -18,7 +19,7 @@ impl Backlog {
         plan: &MemoryPlan,
         revision: i64,
         events: Vec<Event>,
-        compacted: Option<i64>,
+        compacted: Option<(i64, RevisionPin)>,
     ) -> Events {
         let capacity = plan.watch / 4;
         if self.bytes() >= capacity {

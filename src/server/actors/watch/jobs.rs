@@ -13,7 +13,7 @@ use super::NO_FLOW;
 use crate::actors::exit::Exit;
 use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
 use crate::core::admission::{Cost, Flow, Lane};
-use crate::core::event::HistoryError;
+use crate::core::event::{History, HistoryError};
 use crate::core::watch::{EncodedEvents, Encoder, Job, Payload, Scan, Selection, Step, WINDOW_MIN};
 use crate::scheduler::{Pool, Reservation};
 
@@ -65,9 +65,20 @@ pub(super) struct Jobs {
     pub(super) exit: Exit,
     /// Keeps the previous values of the selection that is being encoded.
     pub(super) pin: Option<Arc<RevisionPin>>,
+    /// See [`SharedHistory::until_dropped`].
+    pub(super) until_dropped: bool,
 }
 
 impl Jobs {
+    /// These jobs, with or without the compacted history that is not dropped yet.
+    pub(super) fn until_dropped(&self, until_dropped: bool) -> Self {
+        Jobs { until_dropped, ..self.clone() }
+    }
+
+    fn history(&self) -> SharedHistory<'_> {
+        SharedHistory::pinned(&self.shared, self.pin.as_deref()).until_dropped(self.until_dropped)
+    }
+
     /// Charges a payload to `flow`, and starts to encode it if it is small. `scan` is the memory of the scan that has
     /// just ended.
     pub(super) fn prepare(
@@ -111,10 +122,10 @@ impl Jobs {
         Prepared::Started(started.boxed().shared())
     }
 
-    /// Pins the revisions from `revision` on that are not compacted yet.
+    /// Pins the revisions from `revision` on that are still readable.
     fn pin_from(&self, revision: i64) -> Arc<RevisionPin> {
         let pin = self.shared.pins.pin();
-        pin.narrow(revision.max(self.shared.published.load().store.compact_revision()));
+        pin.narrow(revision.max(self.history().compact_revision()));
         pin.set_idle(true);
         Arc::new(pin)
     }
@@ -224,8 +235,6 @@ impl Jobs {
             // Restarts the idle time: a compaction waits only for an encoding that advances.
             pin.set_idle(true);
         }
-        job.step(&SharedHistory::pinned(&self.shared, self.pin.as_deref()), bytes_max)
-            .inspect_err(failed)
-            .ok()
+        job.step(&self.history(), bytes_max).inspect_err(failed).ok()
     }
 }

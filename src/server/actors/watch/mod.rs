@@ -15,11 +15,13 @@
 //!
 //! A stream's window is a quarter of the memory that is free for responses, from 64 KiB to 16 MiB.
 //! Beyond that, its watchers read the missed changes from history, in slices, and lose nothing. All
-//! watchers do so when a quarter of the memory share `watch` waits for the hub.
+//! watchers do so when a quarter of the memory share `watch` waits for the hub. A compaction waits
+//! for such watchers as it does for a list (`retention.rs`).
 
 mod backlog;
 mod jobs;
 mod outbox;
+mod retention;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -37,8 +39,9 @@ pub use self::backlog::Backlog;
 use self::jobs::Jobs;
 pub use self::jobs::{Encoded, spare};
 pub use self::outbox::Outbox;
+use self::retention::Retention;
 use crate::actors::exit::Exit;
-use crate::actors::shared::{Shared, SharedHistory};
+use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
 use crate::actors::spawn::{blocking, task};
 use crate::core::admission::{Cost, Flow};
 use crate::core::event::EventBatch;
@@ -53,8 +56,9 @@ pub struct Events {
     pub revision: i64,
     /// `None` if the hub is too far behind. Then watchers read the changes from history.
     pub events: Option<Arc<EventBatch>>,
-    /// A compaction at this revision took effect among them.
-    pub compacted: Option<i64>,
+    /// A compaction at this revision took effect among them. The pin holds it up until the hub has pinned what its
+    /// watchers need.
+    pub compacted: Option<(i64, RevisionPin)>,
     /// The bytes of the events, as the [`Backlog`] counts them.
     pub bytes: usize,
 }
@@ -100,6 +104,8 @@ struct Scanned(Scan, Reservation);
 const SCAN_BUDGET: usize = 2000;
 /// The time after which an idle hub collects deliveries, for its metrics.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two updates of the pins of lagging streams.
+const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
 /// The flow of memory and work that belong to no connection.
 pub const NO_FLOW: Flow = Flow { user: u64::MAX, connection: u64::MAX };
 
@@ -118,6 +124,8 @@ pub struct WatchHub {
     hub: Hub,
     shared: Arc<Shared>,
     jobs: Jobs,
+    retention: Retention,
+    retention_due: bool,
     streams: FxHashMap<StreamId, Stream>,
     /// For [`Hub::overhead`].
     overhead: Reservation,
@@ -136,7 +144,9 @@ impl WatchHub {
         let metrics = Metrics::global();
         WatchHub {
             hub,
-            jobs: Jobs { shared: shared.clone(), exit, pin: None },
+            jobs: Jobs { shared: shared.clone(), exit, pin: None, until_dropped: false },
+            retention: Retention::new(shared.clone()),
+            retention_due: false,
             streams: FxHashMap::default(),
             overhead: shared.scheduler.watch.force(NO_FLOW, 0),
             shared,
@@ -157,6 +167,7 @@ impl WatchHub {
         for id in deliveries {
             if let Some(stream) = self.streams.get(&id) {
                 self.hub.delivered(id, stream.responses.take_delivered());
+                self.retention.note_delivery(id);
                 self.grant_capacity(id, ctx);
             }
         }
@@ -181,11 +192,12 @@ impl WatchHub {
     /// `scan` is the memory of the scan that the responses come from.
     fn send_responses(&mut self, scan: Option<&Arc<Reservation>>) {
         let mut payloads = FxHashMap::default();
+        let retaining = self.retention.is_active().then(|| self.jobs.until_dropped(true));
+        let jobs = retaining.as_ref().unwrap_or(&self.jobs);
         for (id, Response { head, events, others }) in self.hub.drain() {
             let Some(Stream { responses, flow, .. }) = self.streams.get(&id) else { continue };
-            let prepared = payloads
-                .entry(events.id())
-                .or_insert_with(|| self.jobs.prepare(events, *flow, scan));
+            let prepared =
+                payloads.entry(events.id()).or_insert_with(|| jobs.prepare(events, *flow, scan));
             let events = self.jobs.encoding(prepared.clone(), *flow, scan);
             responses.send(Response { head, events, others });
         }
@@ -193,12 +205,14 @@ impl WatchHub {
 
     fn begin_scan(&mut self, ctx: &mut Context<Self>) {
         failpoint!("beforeSyncWatchers");
-        let scan = self.hub.begin_scan(&SharedHistory::in_memory(&self.shared), SCAN_BUDGET);
+        let scan = self
+            .hub
+            .begin_scan(&SharedHistory::in_memory(&self.shared).until_dropped(true), SCAN_BUDGET);
         let Some(scan) = scan else { return };
         let flow = self.streams[&scan.stream()].flow;
         let lane = Cost { keys: scan.lag(), bytes: 0 }.lane();
         // All unsynced watchers wait for this slice, so it must not queue behind one client's reads.
-        let first = self.jobs.slice(scan, self.hub.scan_bytes(), lane, NO_FLOW);
+        let first = self.jobs.until_dropped(true).slice(scan, self.hub.scan_bytes(), lane, NO_FLOW);
         ctx.spawn(first.into_actor(self).map(move |read, this, ctx| match read {
             Some((scan, Step::Done)) => {
                 let memory = this.shared.scheduler.watch.force(flow, scan.bytes());
@@ -216,7 +230,7 @@ impl WatchHub {
         for id in self.hub.set_aside(&scan) {
             self.streams.entry(id).and_modify(|stream| stream.large_scan = Some(interest.clone()));
         }
-        let rest = self.jobs.clone().complete_scan(scan, needs, flow);
+        let rest = self.jobs.until_dropped(true).complete_scan(scan, needs, flow);
         // In a task of its own: the actor polls each of its futures for every message.
         let hub = ctx.address();
         task(async move {
@@ -231,7 +245,7 @@ impl WatchHub {
 
     fn end_scan(&mut self, scan: Scan, memory: Reservation, ctx: &mut Context<Self>) {
         self.before(ctx);
-        self.hub.end_scan(scan, &SharedHistory::in_memory(&self.shared));
+        self.hub.end_scan(scan, &self.retention.history());
         self.send_responses(Some(&Arc::new(memory)));
         // The hub has counted payloads that take no new memory.
         self.before(ctx);
@@ -261,6 +275,15 @@ impl WatchHub {
                 this.tick_due = false;
                 this.before(ctx);
                 this.hub.tick(this.shared.now());
+                this.after(ctx);
+            });
+        }
+        if !self.retention_due && self.retention.has_pins() {
+            self.retention_due = true;
+            ctx.run_later(RETENTION_INTERVAL, |this, ctx| {
+                this.retention_due = false;
+                this.before(ctx);
+                this.retention.update(&mut this.hub);
                 this.after(ctx);
             });
         }
@@ -325,12 +348,14 @@ impl Handler<Events> for WatchHub {
             Some(batch)
                 if batch.events().first().is_none_or(|first| first.revision.main > told) =>
             {
-                self.hub.events(events.revision, batch, &SharedHistory::in_memory(&self.shared));
+                self.hub.events(events.revision, batch, &self.retention.history());
             }
             _ => self.hub.restored(events.revision),
         }
-        if let Some(at) = events.compacted {
-            self.hub.compacted(at);
+        if let Some((at, _pin)) = events.compacted {
+            // These responses pin their previous values.
+            self.send_responses(None);
+            self.retention.compacted(at, &mut self.hub);
         }
         self.after(ctx);
         if let Some(batch) = events.events
@@ -349,6 +374,8 @@ impl Handler<Open> for WatchHub {
         if self.streams.is_empty() {
             let revision = self.shared.set_has_streams(true);
             self.hub.restored(revision);
+            let compacted = self.shared.published.load().store.compact_revision();
+            self.retention.compacted(compacted, &mut self.hub);
         }
         self.hub.open(stream, self.shared.now());
         self.streams

@@ -69,6 +69,15 @@ impl Rig {
         self.hub.send(self.pack(events)).await.unwrap();
     }
 
+    /// Compacts at the current revision, and returns it.
+    async fn compact(&mut self) -> i64 {
+        let revision = self.bench.revision();
+        self.bench.apply(Command::Compaction(CompactionRequest { revision, physical: false }));
+        let compacted = Some((revision, self.bench.shared.pins.pin()));
+        self.hub.send(Events { compacted, ..self.pack(Vec::new()) }).await.unwrap();
+        revision
+    }
+
     pub async fn put(&mut self, key: &str, bytes: usize) {
         let (key, value) = (key.to_owned().into(), vec![b'v'; bytes].into());
         self.apply(Command::Put(PutRequest { key, value, ..Default::default() })).await;
@@ -194,7 +203,7 @@ fn a_compaction_leaves_the_previous_value_of_a_queued_event() {
         let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
         rig.apply(Command::DeleteRange(all)).await;
         let (revision, pins) = (rig.bench.revision(), rig.bench.shared.pins.clone());
-        rig.bench.apply(Command::Compaction(CompactionRequest { revision, physical: false }));
+        rig.compact().await;
         let since = tokio::time::Instant::now();
         assert!(pins.release_below(revision, since).now_or_never().is_none());
         assert!(events(&mut synced).await[0].prev_kv.is_some());
@@ -207,6 +216,59 @@ fn a_compaction_leaves_the_previous_value_of_a_queued_event() {
         let released =
             tokio::time::timeout(Duration::from_secs(12), pins.release_below(revision, since));
         released.await.expect("the stalled stream loses its pin");
+    });
+}
+
+#[test]
+fn a_compaction_waits_for_a_watcher_that_the_server_has_set_back() {
+    const KEYS: usize = 1500;
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        let shared = rig.bench.shared.clone();
+        for n in 0..KEYS {
+            rig.put(&format!("k{n:0100}"), 1).await;
+        }
+        let mut responses = rig.watch(1, prefix("k")).await;
+        // The delete finds no memory, neither at once nor in a scan.
+        let pools = [&shared.scheduler.watch, &shared.scheduler.oversize_scans];
+        let taken = pools.map(|pool| pool.force(NO_FLOW, SHARE));
+        let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+        rig.apply(Command::DeleteRange(all)).await;
+        rig.put("k", 1).await;
+        let at = rig.compact().await;
+        let since = tokio::time::Instant::now();
+        let released =
+            || tokio::time::timeout(Duration::from_secs(60), shared.pins.release_below(at, since));
+        tokio::time::pause();
+        released().await.expect_err("a wait for the server is no idle time");
+        tokio::time::resume();
+
+        let mut late =
+            rig.watch(2, WatchCreateRequest { start_revision: at - 1, ..prefix("k") }).await;
+        assert_eq!(late.next().await.unwrap().0.message().compact_revision, at);
+        drop(taken);
+        let deleted = events(&mut responses).await;
+        assert_eq!(deleted.iter().filter(|event| event.prev_kv.is_some()).count(), KEYS);
+        assert_eq!(keys(&mut responses, 1).await, ["k"]);
+        released().await.expect("it has caught up");
+    });
+}
+
+#[test]
+fn a_watcher_whose_client_does_not_read_loses_its_history() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions { stream_capacity: 2, ..HubOptions::default() });
+        let mut responses = rig.watch(1, prefix("k")).await;
+        for key in ["k1", "k2", "k3", "k4"] {
+            rig.put(key, 1).await;
+        }
+        let at = rig.compact().await;
+        tokio::time::pause();
+        let released = rig.bench.shared.pins.release_below(at, tokio::time::Instant::now());
+        tokio::time::timeout(Duration::from_secs(12), released).await.expect("it is idle");
+        assert_eq!(keys(&mut responses, 1).await, ["k1"]);
+        let cancel = responses.next().await.unwrap().0.message();
+        assert_eq!((cancel.canceled, cancel.compact_revision), (true, at));
     });
 }
 

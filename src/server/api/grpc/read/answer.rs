@@ -269,8 +269,12 @@ fn pieces(
     head: Vec<u8>,
     expansion: usize,
 ) -> Responses<Bytes> {
-    Box::pin(stream::try_unfold(Some((read, layout, head)), move |state| async move {
-        let Some((mut read, mut layout, mut head)) = state else { return Ok(None) };
+    Box::pin(stream::try_unfold(Some((read.park(), layout, head)), move |state| async move {
+        let Some((parked, mut layout, mut head)) = state else { return Ok(None) };
+        // The client learns no reason in the middle of a message.
+        let log =
+            |status: &Status| tracing::warn!(error = status.message(), "aborted a long reply");
+        let mut read = parked.await.inspect_err(log)?;
         loop {
             let mut out = std::mem::take(&mut head);
             let encode = move |rows: Rows, mut memory: Reservation| {
@@ -280,13 +284,9 @@ fn pieces(
                 Ok((layout, memory.attach(out.into())))
             };
             let piece;
-            (read, (layout, piece)) =
-                read.next_piece(expansion, encode).await.inspect_err(|status| {
-                    // The client learns no reason in the middle of a message.
-                    tracing::warn!(error = status.message(), "aborted a long reply");
-                })?;
+            (read, (layout, piece)) = read.next_piece(expansion, encode).await.inspect_err(log)?;
             if !piece.is_empty() {
-                return Ok(Some((piece, read.has_rows().then_some((read, layout, head)))));
+                return Ok(Some((piece, read.has_rows().then(|| (read.park(), layout, head)))));
             }
         }
     }))

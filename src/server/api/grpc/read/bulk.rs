@@ -2,9 +2,10 @@
 //!
 //! A size pass comes first, because a gRPC message begins with its length. It keeps the rows if they are few and memory
 //! is free. Otherwise a second pass reads them as the client takes them. Between slices, a read holds only a pin on its
-//! revision: neither a snapshot nor an engine view.
+//! revision: neither a snapshot nor an engine view. If a physical compaction waits for that pin, the read keeps the rest of
+//! its rows instead.
 //!
-//! **Invariant**: a read holds no reservation while it waits for one.
+//! **Invariant**: a read holds no reservation while it waits for one without a deadline.
 //!
 //! A slow client would keep a snapshot or a view from being freed. Sizes in the index would save
 //! the size pass, but cost memory for every revision.
@@ -14,7 +15,11 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use engine_api::Engine;
+use futures_util::FutureExt;
+use futures_util::future::{self, BoxFuture};
 use quorate_proto::KeyValueBytes;
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
 use tonic::Status;
 
 use super::{Reader, permission_for};
@@ -256,6 +261,58 @@ impl BulkRead {
             encoded
         };
         self.turn(work).await.inspect(|(read, _)| read.set_idle(true))
+    }
+
+    /// Puts the read aside until the result is polled for the next piece. That may take a slow client long, so a task
+    /// looks after the pin meanwhile.
+    pub fn park(self: Box<Self>) -> BoxFuture<'static, Result<Box<Self>, Status>> {
+        if self.pin.is_none() {
+            return future::ok(self).boxed();
+        }
+        let (resume, resumed) = oneshot::channel::<()>();
+        let parked = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                Some(memory) = self.reserve_rest_if_hurried() => self.keep_rest(memory).await,
+                _ = resumed => Ok(self),
+            }
+        });
+        Box::pin(async move {
+            drop(resume);
+            parked.await.map_err(|error| Status::unavailable(error.to_string()))?
+        })
+    }
+
+    /// Waits until the pin is about to be lost. Returns memory for the remaining rows, if there is any by then.
+    fn reserve_rest_if_hurried(&self) -> impl Future<Output = Option<Reservation>> + Send {
+        let BulkRead { member, flow, pin, memory, rows_bytes, .. } = self;
+        async move {
+            let (deadline, scheduler) = (pin.as_ref()?.hurried().await, member.scheduler());
+            if *rows_bytes <= memory.bytes() {
+                // The rows take the place of a sort, which would wait for its own memory.
+                return Some(memory.pool().force(*flow, *rows_bytes));
+            }
+            if *rows_bytes > scheduler.plan().overdraft() {
+                return None;
+            }
+            timeout_at(deadline, scheduler.reserve_indivisible(*flow, *rows_bytes)).await.ok()
+        }
+    }
+
+    /// Reads the remaining rows into `memory`, and releases the pin.
+    async fn keep_rest(mut self: Box<Self>, memory: Reservation) -> Result<Box<Self>, Status> {
+        self.set_idle(false);
+        let (mut kept, rows_bytes) = (VecDeque::new(), self.rows_bytes);
+        while self.has_rows() {
+            let rows;
+            (self, rows) = self.turn(Self::next_rows).await?;
+            kept.push_back(rows);
+        }
+        // Frees a sort.
+        self.scan.rewind();
+        (self.kept, self.rows_bytes, self.memory, self.pin) =
+            (Some(kept), rows_bytes, memory, None);
+        Ok(self)
     }
 
     fn set_idle(&self, is_idle: bool) {

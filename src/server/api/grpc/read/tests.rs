@@ -203,6 +203,37 @@ fn a_reply_fails_if_its_pin_is_lost_or_its_store_is_replaced() {
 }
 
 #[test]
+fn an_unread_list_keeps_its_rows_when_a_client_waits_for_a_compaction() {
+    for list in [query(|_| ()), query(by_value)] {
+        actix::System::new().block_on(async {
+            let (access, mut replies) = (member(), Vec::new());
+            for is_compacted in [false, true] {
+                let reply = encoded::<pb::RangeResponse>(&access, &list, 0, Encoding::Grpc).await;
+                let Encoded::Pieces(mut pieces) = reply else { panic!("it is long") };
+                let mut bytes = pieces.next().await.unwrap().unwrap().to_vec();
+                if is_compacted {
+                    let pins = &access.member.shared().pins;
+                    // The clock stands still while this task runs, so the pin cannot expire.
+                    tokio::time::pause();
+                    pins.hurry(i64::MAX);
+                    let (since, started) = (tokio::time::Instant::now(), Instant::now());
+                    while pins.release_below(i64::MAX, since).now_or_never().is_none() {
+                        assert!(started.elapsed().as_secs() < 60, "the list keeps its pin");
+                        tokio::task::yield_now().await;
+                    }
+                }
+                while let Some(piece) = pieces.next().await {
+                    bytes.extend_from_slice(&piece.unwrap());
+                }
+                replies.push(bytes);
+            }
+            assert!(replies[0] == replies[1]);
+            drop(whole_pool(&access));
+        });
+    }
+}
+
+#[test]
 fn only_a_write_that_may_return_many_rows_is_measured() {
     actix::System::new().block_on(async {
         let access = member();

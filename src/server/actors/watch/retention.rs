@@ -1,0 +1,72 @@
+//! Pins the history that unsynced watchers need when a compaction takes effect.
+//!
+//! The hub sets a watcher back whenever memory is short, however fast its client reads. So a compaction cancels no watcher
+//! until it really drops revisions, and it waits for each lagging stream within the limits of `shared/pins.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::actors::shared::{RevisionPin, Shared, SharedHistory};
+use crate::core::watch::{Hub, StreamId};
+
+pub(super) struct Retention {
+    shared: Arc<Shared>,
+    /// The last compaction that the hub has heard of.
+    compacted: i64,
+    /// One for each stream, so that a stalled one does not use up the time of others.
+    pins: BTreeMap<StreamId, RevisionPin>,
+}
+
+impl Retention {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Retention { shared, compacted: -1, pins: BTreeMap::new() }
+    }
+
+    pub(super) fn has_pins(&self) -> bool {
+        !self.pins.is_empty()
+    }
+
+    /// Whether a watcher may be behind a compaction. At other times, compacted previous values are hidden as in etcd,
+    /// even if they are not dropped yet.
+    pub(super) fn is_active(&self) -> bool {
+        self.has_pins() || self.shared.published.load().store.compact_revision() > self.compacted
+    }
+
+    /// The history from which the hub takes previous values.
+    pub(super) fn history(&self) -> SharedHistory<'_> {
+        SharedHistory::in_memory(&self.shared).until_dropped(self.is_active())
+    }
+
+    /// A compaction at `at` has taken effect.
+    pub(super) fn compacted(&mut self, at: i64, hub: &mut Hub) {
+        self.compacted = self.compacted.max(at);
+        self.update(hub);
+    }
+
+    /// Cancels the watchers whose history is dropped, and pins what the others still need.
+    pub(super) fn update(&mut self, hub: &mut Hub) {
+        let floor = self.shared.pins.floor();
+        hub.compacted(floor);
+        if floor >= self.compacted {
+            return self.pins.clear();
+        }
+        let lagging = hub.lagging_below(self.compacted);
+        self.pins.retain(|stream, _| lagging.contains_key(stream));
+        for (stream, lag) in lagging {
+            let is_new = !self.pins.contains_key(&stream);
+            let pin = self.pins.entry(stream).or_insert_with(|| self.shared.pins.pin());
+            pin.narrow(lag.revision.max(floor));
+            if is_new || !lag.waits_for_client {
+                // Restarts the idle time.
+                pin.set_idle(true);
+            }
+        }
+    }
+
+    /// The client of `stream` has taken a response.
+    pub(super) fn note_delivery(&self, stream: StreamId) {
+        if let Some(pin) = self.pins.get(&stream) {
+            pin.set_idle(true);
+        }
+    }
+}
