@@ -32,6 +32,7 @@ use quorate::socket::Security;
 use quorate::storage::disk::OsDisk;
 use quorate::storage::export::{ExportError, ExportedSnapshot};
 use quorate::storage::snap_dir::SnapDir;
+use quorate::storage::spool::SpoolFile;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{ConfState, Entry, Message as RaftMessage, Snapshot, SnapshotMetadata};
 use tempfile::TempDir;
@@ -112,9 +113,7 @@ impl Export for Canned {
                 0 => Err(ExportError::Empty),
                 _ => Ok(ExportedSnapshot {
                     snapshot: canned(),
-                    db,
-                    size,
-                    crc32c,
+                    db: SpoolFile { file: db, size, crc32c }.into(),
                     has_v2_keys: false,
                 }),
             }
@@ -777,6 +776,32 @@ fn a_snapshot_that_does_not_arrive_is_reported() {
         empty.send(vec![snapshot_message(1, 2)]);
         assert_eq!(empty.told().await, failed);
         assert_eq!(empty.told().await, Told::Unreachable(MemberId(2)));
+    });
+}
+
+#[test]
+fn a_failed_snapshot_is_tried_again_after_growing_pauses() {
+    run(async {
+        let ((a, url_a), (b, url_b)) = (listening(), listening());
+        let both = [(1, &*url_a), (2, &*url_b)];
+        let mut sender = Node::with(a, membership(CLUSTER, 1, &both, &[]), OPTIONS, vec![7; 1000]);
+        let stranger = Node::start(b, membership(ClusterId(5), 2, &both, &[]));
+        let began = std::time::Instant::now();
+        loop {
+            sender.send(vec![snapshot_message(1, 2)]);
+            assert_eq!(
+                sender.told().await,
+                Told::Snapshot(SnapshotDone { to: stranger.id, ok: false })
+            );
+            assert_eq!(sender.told().await, Told::Unreachable(stranger.id));
+            if sender.metric("etcd_network_snapshot_send_failures{To=\"2\"}") == 3.0 {
+                break;
+            }
+            assert!(began.elapsed() < PATIENCE, "it is not tried again");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        // A slow machine only makes this longer.
+        assert!(began.elapsed() >= Duration::from_millis(500 + 1000));
     });
 }
 

@@ -2,16 +2,12 @@
 //!
 //! Index, term, configuration, members and data belong together, so all are read from a single view of the engine.
 
-use std::cell::Cell;
-use std::fs::File;
-use std::path::Path;
-
 use engine_api::{Engine, EngineError, View};
 use quorate_proto::raftpb;
 
-use crate::spool::{SpoolFile, spool};
+use crate::outgoing::{Database, Producer};
 use quorate_core::apply::StoredState;
-use quorate_core::bbolt::{ExportTarget, WriteError};
+use quorate_core::bbolt::WriteError;
 use quorate_core::membership::Membership;
 use quorate_core::types::Index;
 use quorate_core::v2::StoreSnapshot;
@@ -25,17 +21,12 @@ const VIEWS_MAX: usize = 100;
 pub struct ExportedSnapshot {
     /// Position, configuration and, as JSON, the state of the v2 API with the members: all as of the file.
     pub snapshot: raftpb::Snapshot,
-    /// The database, at its beginning. It has no name: it is gone when it is closed.
-    pub db: File,
-    /// Bytes of the database.
-    pub size: u64,
-    /// The CRC-32C of the database as it was written. Whoever reads `db` has to compare it.
-    pub crc32c: u32,
+    pub db: Database,
     /// Whether the state of the v2 API has keys, users or roles.
     pub has_v2_keys: bool,
 }
 
-/// Compares the CRC-32C of what was read from the temporary file of a snapshot with that of what was written.
+/// Compares the CRC-32C of what was read from the temporary file or the stream of a snapshot with that of what was written.
 ///
 /// # Errors
 /// `InvalidData`.
@@ -44,7 +35,7 @@ pub fn verify_read_back(written: u32, read: u32) -> std::io::Result<()> {
         return Ok(());
     }
     let error = format!(
-        "the temporary file of the snapshot was written with CRC-32C {written:08x}, but read with {read:08x}: examine \
+        "the snapshot was written with CRC-32C {written:08x}, but read with {read:08x}: examine \
          this member's disk and memory"
     );
     tracing::error!(error, "aborted a damaged snapshot");
@@ -73,28 +64,23 @@ pub enum ExportError {
     Write(#[from] WriteError),
 }
 
-/// Writes a snapshot for another member to a file in `dir`, as long as it `is_wanted`.
+/// Passes a snapshot for another member to `deliver`, as [`Producer::run`] does with its database.
 ///
 /// # Errors
 /// [`ExportError`]; no file is left.
-pub fn write_in(
+pub fn produce_snapshot(
     engine: &dyn Engine,
     members: &Membership,
     v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
-    dir: &Path,
-    is_wanted: &dyn Fn() -> bool,
-) -> Result<ExportedSnapshot, ExportError> {
-    let has_v2_keys = Cell::new(false);
-    let noted = |index| {
-        let v2 = v2_at(index)?;
-        has_v2_keys.set(v2.tree().is_used());
-        Some(v2)
-    };
-    let (snapshot, SpoolFile { file: db, size, crc32c }) =
-        write_snapshot(engine, members, &noted, |view| {
-            spool(view, ExportTarget::Member, dir, is_wanted)
-        })?;
-    Ok(ExportedSnapshot { snapshot, db, size, crc32c, has_v2_keys: has_v2_keys.get() })
+    producer: &Producer<'_>,
+    deliver: impl FnOnce(ExportedSnapshot),
+) -> Result<(), ExportError> {
+    with_view(engine, members, v2_at, |view, stored, v2| {
+        producer.run(view, |db| {
+            let (snapshot, has_v2_keys) = (describe(stored, v2), v2.tree().is_used());
+            deliver(ExportedSnapshot { snapshot, db, has_v2_keys });
+        })
+    })
 }
 
 /// Lets `write` make the database of a snapshot for another member from a view of `engine`. Returns the snapshot, and
@@ -109,6 +95,18 @@ pub fn write_snapshot<T>(
     v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
     write: impl FnOnce(&dyn View) -> Result<T, WriteError>,
 ) -> Result<(raftpb::Snapshot, T), ExportError> {
+    with_view(engine, members, v2_at, |view, stored, v2| {
+        write(view).map(|written| (describe(stored, v2), written))
+    })
+}
+
+/// Calls `read` with a view, and with the state at its entry.
+fn with_view<T>(
+    engine: &dyn Engine,
+    members: &Membership,
+    v2_at: &dyn Fn(Index) -> Option<StoreSnapshot>,
+    read: impl FnOnce(&dyn View, &StoredState, &StoreSnapshot) -> Result<T, WriteError>,
+) -> Result<T, ExportError> {
     let _reading = InFlight::new(Metrics::global().db_open_read_txns.clone());
     let Membership { cluster_id, local, learners_max, .. } = *members;
     let mut tries = VIEWS_MAX;
@@ -128,14 +126,16 @@ pub fn write_snapshot<T>(
     if v2.is_astray() {
         return Err(ExportError::Astray);
     }
-    let written = write(&*view)?;
-    let snapshot = raftpb::Snapshot {
+    Ok(read(&*view, &stored, &v2)?)
+}
+
+fn describe(stored: &StoredState, v2: &StoreSnapshot) -> raftpb::Snapshot {
+    raftpb::Snapshot {
         data: v2.to_json().into(),
         metadata: Some(raftpb::SnapshotMetadata {
             conf_state: Some(stored.members.conf_state()),
             index: stored.applied.0,
             term: stored.term.0,
         }),
-    };
-    Ok((snapshot, written))
+    }
 }

@@ -17,6 +17,7 @@ pub mod initial_log;
 pub mod install;
 pub mod lock;
 pub mod offline;
+pub mod outgoing;
 pub mod page_cache;
 pub mod repair;
 pub mod scrub;

@@ -16,10 +16,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// A snapshot's file is synced after so many bytes. Gigabytes of dirty pages would be written at once, and hold up the
 /// syncs of the WAL for seconds.
 pub(crate) const SYNC_BYTES: u64 = 8 << 20;
-/// The free space is checked after so many bytes.
-const CHECK_BYTES: u64 = 32 << 20;
 /// The space that is left to the WAL and the engine. A member that cannot write them stops.
-const FREE_BYTES_MIN: u64 = 128 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 128 << 20;
 
 /// A complete database.
 #[derive(Debug)]
@@ -31,21 +29,21 @@ pub struct SpoolFile {
     pub crc32c: u32,
 }
 
-/// Writes `view` to a file in `dir`, as long as it `is_wanted`. Each row is read once.
+/// Writes `view` to a file in `dir`, as long as it `is_wanted`. Each row is read once. `free` returns the free space there.
 ///
 /// # Errors
 /// `Io` also if the file is no longer wanted, or would fill the disk. No file is left.
-pub fn spool(
+pub(crate) fn spool(
     view: &dyn View,
     whom: ExportTarget,
     dir: &Path,
+    free: &dyn Fn() -> Option<u64>,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<SpoolFile, WriteError> {
     let write = || -> Result<SpoolFile, WriteError> {
         let mut file = tempfile::tempfile_in(dir)?;
         file.seek(SeekFrom::Start(HEAD_BYTES))?;
-        let free = || free_bytes(dir);
-        let mut body = Body { out: &file, bytes: 0, crc32c: 0, is_wanted, free: &free };
+        let mut body = Body { out: &file, bytes: 0, crc32c: 0, is_wanted, free };
         let written = write_tables_without_head(
             view,
             whom,
@@ -72,13 +70,17 @@ pub fn spool(
     })
 }
 
-/// Adds `bytes` to a temporary file in `dir` that has `size` bytes, with the same care for the WAL as [`spool`].
+/// Adds `bytes` to a temporary file in `dir` that has `size` bytes, with the same care for the WAL as `spool`.
 ///
 /// # Errors
 /// The disk's; `StorageFull` before the disk is.
 pub fn append(file: &File, size: u64, bytes: &[u8], dir: &Path) -> io::Result<()> {
     let free = || free_bytes(dir);
     Body { out: file, bytes: size, crc32c: 0, is_wanted: &|| true, free: &free }.write_all(bytes)
+}
+
+pub(crate) fn receiver_gone() -> io::Error {
+    io::Error::other("its receiver is gone")
 }
 
 /// The pages behind the head of the file.
@@ -93,14 +95,12 @@ struct Body<'a> {
 impl Write for Body<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !(self.is_wanted)() {
-            return Err(io::Error::other("its receiver is gone"));
+            return Err(receiver_gone());
         }
-        if self.bytes % CHECK_BYTES + bytes.len() as u64 >= CHECK_BYTES
-            && (self.free)().is_some_and(|free| free < FREE_BYTES_MIN)
-        {
+        if (self.free)().is_some_and(|free| free < RESERVE_BYTES + bytes.len() as u64) {
             let why = format!(
                 "the disk is nearly full: it needs room for a copy of the database and {} MiB more",
-                FREE_BYTES_MIN >> 20
+                RESERVE_BYTES >> 20
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
@@ -137,27 +137,26 @@ mod tests {
         let (view, dir) = (engine.view().unwrap(), tempfile::tempdir().unwrap());
         let (mut expected, mut read) = (Vec::new(), Vec::new());
         let size = write_tables(&*view, ExportTarget::Member, &mut expected).unwrap();
-        let mut spooled = spool(&*view, ExportTarget::Member, dir.path(), &|| true).unwrap();
+        let mut spooled =
+            spool(&*view, ExportTarget::Member, dir.path(), &|| None, &|| true).unwrap();
         spooled.file.read_to_end(&mut read).unwrap();
         assert!(read == expected);
         assert_eq!((spooled.size, spooled.crc32c), (size, crc32c::crc32c(&expected)));
 
-        let error = spool(&*view, ExportTarget::Member, dir.path(), &|| false).unwrap_err();
+        let error =
+            spool(&*view, ExportTarget::Member, dir.path(), &|| None, &|| false).unwrap_err();
         assert!(error.to_string().contains("receiver is gone"), "{error}");
     }
 
     #[test]
-    fn a_large_file_leaves_space_for_the_wal() {
+    fn not_even_the_first_write_takes_from_the_reserve() {
         let file = tempfile::tempfile().unwrap();
-        for (bytes, free, is_written) in [
-            (0, Some(1), true),
-            (CHECK_BYTES - 1, Some(FREE_BYTES_MIN), true),
-            (CHECK_BYTES - 1, None, true),
-            (3 * CHECK_BYTES - 1, Some(FREE_BYTES_MIN - 1), false),
-        ] {
+        for (free, is_written) in
+            [(Some(RESERVE_BYTES + 4), true), (None, true), (Some(RESERVE_BYTES + 3), false)]
+        {
             let mut body =
-                Body { out: &file, bytes, crc32c: 0, is_wanted: &|| true, free: &|| free };
-            assert_eq!(body.write(b"page").is_ok(), is_written, "at {bytes}, {free:?} free");
+                Body { out: &file, bytes: 0, crc32c: 0, is_wanted: &|| true, free: &|| free };
+            assert_eq!(body.write(b"page").is_ok(), is_written, "{free:?} free");
         }
     }
 }

@@ -1,20 +1,26 @@
-//! Takes a snapshot for another member or for the backup while entries are applied.
+//! Takes a snapshot for another member, a client or the backup while entries are applied.
 
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
+use bytes::Bytes;
 use engine_api::EngineError;
+use engine_shared::files::free_bytes;
+use futures_util::{Stream, stream};
 use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
 use crate::actors::shared::{PublishedState, Shared};
-use crate::actors::spawn::blocking;
-use crate::storage::export::{ExportError, ExportedSnapshot, write_in};
+use crate::actors::spawn::{blocking, blocks_here};
+use crate::core::bbolt::ExportTarget;
+use crate::storage::export::{ExportError, ExportedSnapshot, produce_snapshot};
+use crate::storage::outgoing::{Database, Producer, STALL_TIMEOUT};
 
-/// Writes a snapshot to a file in `dir`. It has all entries that are applied at the time of this call, and maybe later
-/// entries.
+/// Makes a snapshot for another member. It has all entries that are applied at the time of this call, and maybe later
+/// entries. `dir` takes its temporary file.
 ///
 /// The engine is not synced, because this member's log has all entries, and the receiver syncs the file.
 ///
@@ -26,10 +32,44 @@ pub async fn export(
     dir: &Path,
 ) -> Result<ExportedSnapshot, ExportError> {
     let dir = dir.to_path_buf();
-    with_flushed(shared, applier, move |shared, now, is_wanted| {
-        write_in(&*now.engine, &now.members, &|index| shared.v2_at(index), &dir, is_wanted)
+    let (deliver, delivery) = oneshot::channel();
+    let producing = with_flushed(shared, applier, move |shared, now, is_wanted| {
+        with_producer(ExportTarget::Member, &dir, shared.sizes().live, is_wanted, |producer| {
+            let v2_at = |index| shared.v2_at(index);
+            let deliver = |exported| drop(deliver.send(exported));
+            produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
+        })
+    });
+    // The thread goes on after the delivery if the database is streamed.
+    let exported = tokio::select! {
+        biased;
+        Err(error) = producing => return Err(error),
+        Ok(exported) = delivery => exported,
+    };
+    if shared.exit.failed() { Err(ExportError::Stopped) } else { Ok(exported) }
+}
+
+/// Calls `work` with a producer that watches the disk of `dir`.
+pub fn with_producer<T>(
+    target: ExportTarget,
+    dir: &Path,
+    live_bytes: u64,
+    is_wanted: &dyn Fn() -> bool,
+    work: impl FnOnce(&Producer<'_>) -> T,
+) -> T {
+    // A simulation must not depend on the real disk, and has no second thread to read a stream.
+    let free_bytes = &|| free_bytes(dir).filter(|_| !blocks_here());
+    work(&Producer { target, dir, free_bytes, live_bytes, stall_timeout: STALL_TIMEOUT, is_wanted })
+}
+
+/// Reads `db` in chunks of `bytes`, on threads that may block.
+pub fn chunks(db: Database, bytes: usize) -> impl Stream<Item = io::Result<Bytes>> + Send {
+    stream::try_unfold(db, move |mut db| async move {
+        if db.remaining() == 0 {
+            return Ok(None);
+        }
+        blocking(move || db.read_chunk(bytes).map(|chunk| Some((chunk, db)))).await?
     })
-    .await
 }
 
 /// Lets `write` read the engine on a thread that may block, once the engine has all applied entries. It should give up
@@ -85,7 +125,7 @@ mod tests {
     use super::*;
     use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, TERM, compact, grant, put};
     use crate::core::bbolt::Reader;
-    use crate::core::bbolt::{ExportTarget, write_tables};
+    use crate::core::bbolt::write_tables;
     use crate::core::cluster_version::CLUSTER_VERSION;
     use crate::core::command::Command;
     use crate::core::meta::CONSISTENT_INDEX;
@@ -160,7 +200,7 @@ mod tests {
 
             let mut bytes = Vec::new();
             exported.db.read_to_end(&mut bytes).unwrap();
-            assert_eq!(bytes.len() as u64, exported.size);
+            assert_eq!(bytes.len() as u64, exported.db.size);
             let metadata = exported.snapshot.metadata.unwrap();
             assert_eq!((metadata.index, metadata.term), (last.0, TERM.0));
             let members = metadata.conf_state.unwrap();

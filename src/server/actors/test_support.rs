@@ -398,7 +398,7 @@ pub async fn transfer(from: &Rig, to: &SnapDir, dir: &Path) -> raftpb::Snapshot 
     let index = exported.snapshot.metadata.as_ref().expect("metadata").index;
     let mut receiver = to.receive_db(index).expect("a file");
     let copied = std::io::copy(&mut exported.db, &mut receiver).expect("a copy");
-    assert_eq!(copied, exported.size);
+    assert_eq!(copied, exported.db.size);
     receiver.finish().expect("a database is kept");
     exported.snapshot
 }

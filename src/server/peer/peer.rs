@@ -18,6 +18,7 @@ use super::codec::StreamKind;
 use super::context::PeerContext;
 use super::pipeline::Pipeline;
 use super::prober::{self, Prober};
+use super::snapshot::Backoff;
 use super::stream::{Reader, StreamError, StreamWriter};
 use super::urls::SharedUrls;
 use super::v2_api_support;
@@ -140,6 +141,7 @@ pub struct Peer {
     pub(super) metrics: PeerMetrics,
     pub(super) pipeline: Pipeline,
     pub(super) sending_snapshot: bool,
+    pub(super) snapshot_backoff: Option<Backoff>,
     dial: bool,
     message: StreamPair,
     msgapp: StreamPair,
@@ -158,6 +160,7 @@ impl Peer {
             metrics,
             pipeline: Pipeline::default(),
             sending_snapshot: false,
+            snapshot_backoff: None,
             dial,
             message: StreamPair::default(),
             msgapp: StreamPair::default(),
@@ -314,6 +317,8 @@ impl Peer {
     fn reached(&mut self) {
         if !self.active {
             self.active = true;
+            // A peer that comes back may have been mended.
+            self.snapshot_backoff = None;
             self.net.liveness.up(self.id);
             self.metrics.active.set(1.0);
             tracing::info!("peer-id" = %self.id, "peer became active");

@@ -1,8 +1,8 @@
 //! Snapshots between members: the message, then the database, in one POST
 //! (docs/etcd/peers.md, "Snapshots").
 //!
-//! No database is ever in memory as a whole. The sender reads it from a file while it sends, the receiver writes it to a
-//! file while it arrives. Both do so on threads that may block.
+//! No database is ever in memory as a whole. The sender reads it from a file while it sends, or from the engine if its
+//! disk has no room. The receiver writes it to a file while it arrives. Both do so on threads that may block.
 //!
 //! # The path of a snapshot
 //!
@@ -30,12 +30,10 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use axum::body::Body;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use engine_shared::deferred_delete::DeferredDelete;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use prost::Message as _;
 use quorate_proto::raftpb::Message as RaftMessage;
-use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 
 use super::codec::{CodecError, MESSAGE_BYTES_MAX, decode_message};
@@ -52,8 +50,8 @@ use crate::config::duration::GoDuration;
 use crate::core::raft::MSG_SNAP;
 use crate::core::types::MemberId;
 use crate::logging::with_causes;
-use crate::storage::export::{ExportError, ExportedSnapshot, verify_read_back};
-
+use crate::storage::export::{ExportError, ExportedSnapshot};
+use crate::storage::outgoing::{Database, STALL_TIMEOUT};
 use crate::storage::snap_dir::{SnapDir, SnapError};
 
 /// Snapshots on their way at once, to all members: each is a file of the database's size.
@@ -62,8 +60,9 @@ const SENDING_MAX: usize = 16;
 const READ_BYTES: usize = 256 << 10;
 /// Received chunks that wait for the disk.
 const UNWRITTEN_CHUNKS: usize = 16;
-/// A receiver that reads nothing for this long is gone.
-const STALLED: Duration = Duration::from_secs(30);
+/// The pause after a failed snapshot doubles from the first to the second, because each try reads all data.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(16);
 /// How long a receiver may take to bring the database to its disk.
 const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 
@@ -107,6 +106,20 @@ impl Snapshots {
     }
 }
 
+/// The pause before the next snapshot for a peer.
+#[derive(Clone, Copy)]
+pub(super) struct Backoff {
+    since: Instant,
+    pause: Duration,
+}
+
+impl Backoff {
+    fn after(last: Option<Backoff>) -> Self {
+        let pause = last.map_or(BACKOFF_MIN, |last| BACKOFF_MAX.min(2 * last.pause));
+        Backoff { since: Instant::now(), pause }
+    }
+}
+
 /// Why a snapshot was not sent.
 #[derive(thiserror::Error, Debug)]
 enum SendError {
@@ -114,7 +127,7 @@ enum SendError {
     Export(#[from] ExportError),
     #[error(transparent)]
     Post(#[from] PostError),
-    #[error("the receiver took nothing for {STALLED:?}")]
+    #[error("the receiver took nothing for {STALL_TIMEOUT:?}")]
     Stalled,
     #[error("the receiver did not answer within {ANSWER_WITHIN:?}")]
     Unanswered,
@@ -125,31 +138,29 @@ enum SendError {
     TooLarge(usize),
 }
 
+impl SendError {
+    /// Whether the try got as far as reading the database.
+    fn was_costly(&self) -> bool {
+        match self {
+            SendError::Export(error) => matches!(error, ExportError::Write(_)),
+            _ => true,
+        }
+    }
+}
+
 /// The body of the POST: the envelope, then the file. `sent` counts bytes as the socket takes them.
 ///
-/// If the file does not match `crc32c`, the body fails instead of ending. So the receiver discards it.
+/// If the database is damaged or given up, the body fails instead of ending. So the receiver discards it.
 fn body(
     message: &RaftMessage,
-    db: std::fs::File,
-    crc32c: u32,
+    db: Database,
     sent: Arc<AtomicUsize>,
 ) -> impl Stream<Item = std::io::Result<Bytes>> + Send + 'static {
     let bytes = message.encoded_len();
     let mut envelope = BytesMut::with_capacity(8 + bytes);
     envelope.put_u64(bytes as u64);
     message.encode_raw(&mut envelope);
-    // This handle is dropped after the file.
-    let last = db.try_clone().map(DeferredDelete::new);
-    let mut file = tokio::fs::File::from_std(db);
-    file.set_max_buf_size(READ_BYTES);
-    let chunks = stream::try_unfold((file, last, 0), move |(mut file, last, crc)| async move {
-        let mut chunk = BytesMut::with_capacity(READ_BYTES);
-        if file.read_buf(&mut chunk).await? == 0 {
-            return verify_read_back(crc32c, crc).map(|()| None);
-        }
-        let crc = crc32c::crc32c_append(crc, &chunk);
-        Ok(Some((chunk.freeze(), (file, last, crc))))
-    });
+    let chunks = snapshot_export::chunks(db, READ_BYTES);
     let head = stream::once(std::future::ready(Ok(envelope.freeze())));
     head.chain(chunks).inspect(move |chunk| {
         if let Ok(chunk) = chunk {
@@ -161,7 +172,7 @@ fn body(
 /// Fails when the receiver reads nothing for too long, or does not answer after it has read everything.
 async fn watch(sent: &AtomicUsize, whole: usize) -> SendError {
     let (mut before, mut since) = (0, Instant::now());
-    let mut look = tokio::time::interval(STALLED / 10);
+    let mut look = tokio::time::interval(STALL_TIMEOUT / 10);
     loop {
         look.tick().await;
         let now = sent.load(Ordering::Relaxed);
@@ -169,7 +180,7 @@ async fn watch(sent: &AtomicUsize, whole: usize) -> SendError {
             (before, since) = (now, Instant::now());
         } else if now >= whole && since.elapsed() > ANSWER_WITHIN {
             return SendError::Unanswered;
-        } else if now < whole && since.elapsed() > STALLED {
+        } else if now < whole && since.elapsed() > STALL_TIMEOUT {
             return SendError::Stalled;
         }
     }
@@ -181,12 +192,11 @@ async fn send(
     url: Url,
     mut message: RaftMessage,
 ) -> Result<usize, SendError> {
-    let ExportedSnapshot { snapshot, db, size, crc32c, has_v2_keys } =
-        net.snapshots.export.export().await?;
+    let ExportedSnapshot { snapshot, db, has_v2_keys } = net.snapshots.export.export().await?;
     tracing::info!(
         "snapshot-index" = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index),
         "remote-peer-id" = %to,
-        bytes = size,
+        bytes = db.size,
         "start to send database snapshot"
     );
     message.snapshot = Some(snapshot);
@@ -194,9 +204,9 @@ async fn send(
     if bytes > MESSAGE_BYTES_MAX {
         return Err(SendError::TooLarge(bytes));
     }
-    let whole = 8 + bytes + size as usize;
+    let whole = 8 + bytes + db.size as usize;
     let sent = Arc::<AtomicUsize>::default();
-    let body = Body::from_stream(body(&message, db, crc32c, sent.clone()));
+    let body = Body::from_stream(body(&message, db, sent.clone()));
     let posting = async {
         let mut connection = Connection::open(&net, &url).await?;
         if has_v2_keys {
@@ -224,6 +234,10 @@ impl Peer {
             );
             return;
         }
+        if self.snapshot_backoff.is_some_and(|backoff| backoff.since.elapsed() < backoff.pause) {
+            // Raft asks again after the next heartbeat.
+            return undelivered(&self.net, self.id, &[message]);
+        }
         if sending.load(Ordering::Relaxed) >= SENDING_MAX {
             return self.lost(&[message], &"too many snapshots are being sent");
         }
@@ -250,6 +264,7 @@ impl Peer {
         let metrics = self.net.metrics;
         match result {
             Ok(bytes) => {
+                self.snapshot_backoff = None;
                 metrics.snapshot_send_success.with(&[label]).increment(1);
                 metrics.snapshot_send_seconds.with(&[label]).record(took);
                 self.metrics.sent_bytes.increment(bytes as u64);
@@ -265,6 +280,9 @@ impl Peer {
                 metrics.snapshot_send_failures.with(&[label]).increment(1);
                 self.metrics.sent_failures.increment(1);
                 self.urls.failed(url);
+                if error.was_costly() {
+                    self.snapshot_backoff = Some(Backoff::after(self.snapshot_backoff));
+                }
                 if let SendError::Post(PostError::Removed { .. }) = &error {
                     self.told_of_removal(&error);
                 }

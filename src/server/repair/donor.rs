@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -13,8 +13,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use engine_shared::deferred_delete::DeferredDelete;
-use futures_util::stream;
+use futures_util::{TryStreamExt, stream};
 use http::{Method, StatusCode, header};
 use http_body_util::Full;
 use hyper_util::rt::TokioIo;
@@ -28,19 +27,20 @@ use crate::actors::raft::HoldLog;
 use crate::actors::request::RequestError;
 use crate::actors::shared::Shared;
 use crate::actors::snapshot_export;
-use crate::actors::spawn::{blocking, task};
+use crate::actors::spawn::task;
 use crate::api::http::response::text_error;
 use crate::config::Url;
 use crate::core::command::Command;
 use crate::core::raft::MSG_SNAP;
 use crate::core::repair::DamageKind;
-use crate::core::repair::policy::{Health, Offer, copy_bytes};
+use crate::core::repair::policy::{Health, Offer};
 use crate::core::types::MemberId;
 use crate::logging::with_causes;
 use crate::member::{Actors, Member};
 use crate::peer::client::{self, Dialer};
 use crate::peer::cluster_info::peer_urls;
 use crate::storage::export::{ExportError, ExportedSnapshot};
+use crate::storage::outgoing::Database;
 
 /// The parts of a member that a copy needs.
 pub struct Donor {
@@ -64,8 +64,6 @@ enum DonorError {
     NotSound,
     #[error("the donor is still sending an earlier copy")]
     Busy,
-    #[error("the donor needs {0} bytes of free disk space")]
-    NoSpace(u64),
     #[error("no quorum has committed the barrier")]
     Barrier(#[from] RequestError),
     #[error(transparent)]
@@ -171,15 +169,10 @@ impl Donor {
     /// Checks a request, and commits its barrier. Answers the URL that the copy goes to.
     async fn prepare(&self, request: CopyRequest) -> Result<Url, DonorError> {
         let url = self.confirm(request).await?;
-        let Health::Sound(offer) = self.health() else { return Err(DonorError::NotSound) };
+        let Health::Sound(_) = self.health() else { return Err(DonorError::NotSound) };
         // A barrier that is forwarded to the damaged member would only time out.
         if request.barrier && self.member.leader() == Some(MemberId(request.member_id)) {
             return Err(RequestError::NoLeader.into());
-        }
-        // A full disk would stop this member too.
-        let needed = copy_bytes(offer.live_bytes);
-        if engine_shared::files::free_bytes(&self.dir).is_some_and(|free| free < needed) {
-            return Err(DonorError::NoSpace(needed));
         }
         if request.barrier {
             let list_alarms = Command::Alarm(pb::AlarmRequest::default());
@@ -207,9 +200,9 @@ impl Donor {
 
     /// Sends all that is applied now. Answers the bytes of the database.
     async fn send(&self, request: CopyRequest, url: &Url) -> Result<u64, DonorError> {
-        let ExportedSnapshot { snapshot, db, size, crc32c, .. } =
+        let ExportedSnapshot { snapshot, db, .. } =
             snapshot_export::export(&self.shared, &self.actors.applier, &self.dir).await?;
-        let _deleted_last = db.try_clone().map(DeferredDelete::new);
+        let Database { size, crc32c, .. } = db;
         let message = raftpb::Message {
             r#type: MSG_SNAP,
             from: self.member.id().0,
@@ -233,7 +226,7 @@ impl Donor {
         let connection = task(async move { drop(connection.await) });
         let answer = sender.send_request(put);
         let sent = async {
-            feed(chunks, message, db, size).await?;
+            feed(chunks, message, db).await?;
             let answer = tokio::time::timeout(STALLED, answer).await;
             match answer.map_err(|_| DonorError::Stalled)??.status() {
                 StatusCode::NO_CONTENT => Ok(size),
@@ -246,12 +239,11 @@ impl Donor {
     }
 }
 
-/// Writes the body of a copy: the length of the message, the message, and `size` bytes of `db`.
+/// Writes the body of a copy: the length of the message, the message, and `db`.
 async fn feed(
     body: mpsc::Sender<io::Result<Bytes>>,
     message: Vec<u8>,
-    db: std::fs::File,
-    size: u64,
+    db: Database,
 ) -> Result<(), DonorError> {
     let send = async |chunk: Vec<u8>| {
         body.send_timeout(Ok(chunk.into()), STALLED).await.map_err(|_| DonorError::Stalled)
@@ -260,14 +252,9 @@ async fn feed(
     for chunk in message.chunks(CHUNK_BYTES) {
         send(chunk.to_vec()).await?;
     }
-    let db = Arc::new(db);
-    for at in (0..size).step_by(CHUNK_BYTES) {
-        let db = db.clone();
-        let read = blocking(move || {
-            let mut chunk = vec![0; (size - at).min(CHUNK_BYTES as u64) as usize];
-            db.read_exact_at(&mut chunk, at).map(|()| chunk)
-        });
-        send(read.await.map_err(io::Error::from)??).await?;
+    let mut chunks = pin!(snapshot_export::chunks(db, CHUNK_BYTES));
+    while let Some(chunk) = chunks.try_next().await? {
+        send(chunk.into()).await?;
     }
     Ok(())
 }

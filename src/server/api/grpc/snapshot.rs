@@ -1,37 +1,32 @@
 //! Snapshots of the database for clients: `Maintenance.Snapshot`.
 
-use std::fs::File;
-use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::{Bytes, BytesMut};
-use crc32c::Crc32cReader;
-use engine_api::Table;
-use engine_shared::deferred_delete::DeferredDelete;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxHashMap;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
+use crate::actors::snapshot_export::with_producer;
 use crate::actors::spawn::blocking;
 use crate::config::duration::GoDuration;
-use crate::core::bbolt::{ExportTarget, Sha, WriteError};
+use crate::core::bbolt::{ExportTarget, Sha};
 use crate::member::Member;
 use crate::metrics::InFlight;
 use crate::status;
-use crate::storage::export::verify_read_back;
+use crate::storage::outgoing::Database;
 use crate::storage::sha::FastSha;
-use crate::storage::spool::{SpoolFile, spool};
 
 /// Most bytes of a snapshot in a message.
 const CHUNK: usize = 32 * 1024;
 
-/// Snapshots that are gathered or sent at once: each takes a thread, and as much of the disk as the data.
+/// Snapshots that are gathered or sent at once: each takes a thread, and a copy on disk or a second thread.
 const SNAPSHOTS_MAX: usize = 8;
 /// Snapshots that a connection may ask for at once.
 const SNAPSHOTS_OF_CONNECTION_MAX: usize = 2;
@@ -127,17 +122,13 @@ impl Snapshots {
         };
         member.checkpoint().await?;
         let version = member.storage_version().map(|version| version.to_string());
-        let sink = chunks.clone();
+        let (sink, started) = (chunks.clone(), Instant::now());
+        let db = gather(member.clone(), self.dir.clone(), move || !sink.is_closed()).await?;
         let sending = blocking(move || {
-            let started = Instant::now();
             let io = |error: std::io::Error| {
                 Status::unknown(format!("snapshot in {}: {error}", self.dir.display()))
             };
-            // The engine's view is released when the file is written: a slow client keeps only the file.
-            let SpoolFile { file, size, crc32c } =
-                gather(&member, &self.dir, &|| !sink.is_closed())
-                    .map_err(|error| member.engine_error(&error))?;
-            let file = DeferredDelete::new(file);
+            let size = db.size;
             if member.is_damaged() {
                 return Err(status::damaged());
             }
@@ -145,7 +136,7 @@ impl Snapshots {
             let version = version.unwrap_or_default();
             // From now on the client has to read.
             *slot.sending.moved.lock() = Some(Instant::now());
-            if !send_chunks(&file, size, crc32c, version, &sink, &slot.sending).map_err(io)? {
+            if !send_chunks(db, version, &chunks, &slot.sending).map_err(io)? {
                 return match slot.sending.ended.load(Ordering::Acquire) {
                     true => Err(status::budget_exceeded()),
                     false => Ok(()),
@@ -194,27 +185,32 @@ impl Drop for Slot {
     }
 }
 
-/// Writes everything that the engine holds as a bbolt file.
-fn gather(
-    member: &Member,
-    dir: &Path,
-    is_wanted: &dyn Fn() -> bool,
-) -> Result<SpoolFile, WriteError> {
-    let now = member.now();
-    let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
-    let view = now.engine.view().map_err(|error| WriteError::Source {
-        bucket: Table::Key.name().into(),
-        source: Box::new(error),
-    })?;
-    spool(&*view, ExportTarget::Client, dir, is_wanted)
+/// Returns everything that the engine holds as a bbolt file.
+async fn gather(
+    member: Arc<Member>,
+    dir: PathBuf,
+    is_wanted: impl Fn() -> bool + Send + 'static,
+) -> Result<Database, Status> {
+    let (deliver, delivery) = oneshot::channel();
+    let producing = blocking(move || {
+        let engine = member.now().engine.clone();
+        let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
+        let live_bytes = engine.size_in_use().map_err(|error| member.engine_error(&error))?;
+        let view = engine.view().map_err(|error| member.engine_error(&error))?;
+        with_producer(ExportTarget::Client, &dir, live_bytes, &is_wanted, |producer| {
+            producer.run(&*view, |db| drop(deliver.send(db)))
+        })
+        .map_err(|error| member.engine_error(&error))
+    });
+    match delivery.await {
+        Ok(db) => Ok(db),
+        Err(_) => Err(producing.await.ok().and_then(Result::err).unwrap_or_else(status::stopped)),
+    }
 }
 
-/// Reads `total` bytes from `file` and sends them, then their SHA-256 in a message of its own. Answers false if the client is
-/// gone or has to give its place up.
+/// Sends `db`, then its SHA-256 in a message of its own. Returns false if the client is gone or has to give its place up.
 fn send_chunks(
-    file: &File,
-    total: u64,
-    crc32c: u32,
+    mut db: Database,
     version: String,
     chunks: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
     sending: &Transfer,
@@ -236,19 +232,14 @@ fn send_chunks(
         *sending.moved.lock() = Some(Instant::now());
         sent
     };
-    let (mut file, mut sha) = (Crc32cReader::new(file), FastSha::default());
-    let mut left = total;
-    while left > 0 {
-        let mut blob = BytesMut::zeroed(left.min(CHUNK as u64) as usize);
-        file.read_exact(&mut blob)?;
+    let mut sha = FastSha::default();
+    while db.remaining() > 0 {
+        let blob = db.read_chunk(CHUNK)?;
         sha.add(&blob);
-        left -= blob.len() as u64;
-        if !send(blob.freeze(), left) {
+        if !send(blob, db.remaining()) {
             return Ok(false);
         }
     }
-    // The digest covers only what was read back.
-    verify_read_back(crc32c, file.crc32c())?;
     Ok(send(Bytes::copy_from_slice(&sha.end()), 0))
 }
 
@@ -257,17 +248,19 @@ mod tests {
     use std::io::{Seek, Write};
 
     use super::*;
+    use crate::storage::spool::SpoolFile;
 
     #[tokio::test]
     async fn a_backup_that_changes_on_disk_ends_before_its_digest() {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(&[7; 100]).unwrap();
         let slot = Snapshots::new(PathBuf::new()).enter().await;
-        for (written, expected) in [([7; 100], (true, 2)), ([8; 100], (false, 1))] {
+        for (written, expected) in [([7; 100], (true, 2)), ([8; 100], (false, 0))] {
             file.rewind().unwrap();
             let (sink, chunks) = mpsc::channel(2);
             let crc = crc32c::crc32c(&written);
-            let sent = send_chunks(&file, 100, crc, String::new(), &sink, &slot.sending);
+            let db = SpoolFile { file: file.try_clone().unwrap(), size: 100, crc32c: crc };
+            let sent = send_chunks(db.into(), String::new(), &sink, &slot.sending);
             assert_eq!((sent.is_ok(), chunks.len()), expected);
         }
     }
