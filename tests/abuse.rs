@@ -297,7 +297,7 @@ fn thousands_of_idle_connections() {
 #[test]
 fn connections_that_say_nothing_make_room() {
     needs::require!(OpenFiles(2048));
-    // 250 connections, as 150 files are kept for the member itself.
+    // 188 connections, as the other files are kept for the member itself and its peers.
     let target = Target::of(Server::start_with_files(400, &[]));
     let mut connections = Vec::new();
     let mut working = Raw::connect(target.server.addr);

@@ -226,6 +226,8 @@ impl Node {
             reuse_port: false,
             reuse_address: false,
             write_timeout: Some(options.read_timeout),
+            first_bytes_timeout: None,
+            head_timeout: None,
             connection_age: None,
             connection_age_grace: None,
         };

@@ -5,6 +5,7 @@ mod crash;
 mod damage;
 mod defragment;
 mod direct_io;
+mod file_limit;
 mod full;
 mod index;
 mod limits;

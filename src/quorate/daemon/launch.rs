@@ -122,7 +122,7 @@ pub(super) fn launch(
     let workers = Workers::new(transport_threads(config, &mut arbiters), ports::connections_max()?);
     let client_ports = listeners(workers.within(access.member.scheduler()));
     // The peer port is served where raft and the peers are, so that a message between members changes no thread.
-    let peer_ports = listeners(Workers::new(vec![raft_thread], ports::PEER_CONNECTIONS_MAX));
+    let peer_ports = listeners(Workers::new(vec![raft_thread], ports::peer_connections_max()?));
     let member = access.member.clone();
     Ok(Daemon {
         process,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::ArbiterHandle;
 use tokio::sync::{mpsc, watch};
 
-use super::ports::Socket;
+use super::ports::{METRICS_HEADROOM, Port, Socket};
 use crate::actors::spawn::task;
 use crate::api::listener::{self, ListenerServices, Workers};
 
@@ -44,7 +44,9 @@ impl Listeners {
     pub(super) fn accept(&self, socket: &Socket, served: ListenerServices) {
         let (bound, security, options) =
             (socket.bound.try_clone(), socket.security.clone(), socket.options);
-        let (workers, failures) = (self.workers.clone(), self.failures.clone());
+        let headroom = if socket.port == Port::Metrics { METRICS_HEADROOM } else { 0 };
+        let (workers, failures) =
+            (self.workers.clone().with_headroom(headroom), self.failures.clone());
         let (mut retired, stopped) = (self.retired.subscribe(), self.stopped.subscribe());
         self.thread.spawn_fn(move || {
             task(async move {

@@ -24,10 +24,14 @@ use crate::peer::v2_api_support::Agreement;
 use crate::socket::{ListenerTls, Security};
 use crate::tls;
 
-/// File descriptors that are kept for everything but client connections.
+/// File descriptors for files and outgoing connections, and for the two allowances below.
 const RESERVED_FILES: u64 = 150;
+/// Connections to the peer port that even the lowest file limit allows.
+const PEER_CONNECTIONS_MIN: usize = 32;
+/// Connections to the metrics port beyond the limit of clients, so that busy clients cannot fail a liveness probe.
+pub(super) const METRICS_HEADROOM: usize = 8;
 /// The most connections to the peer port. A member needs only a few.
-pub(super) const PEER_CONNECTIONS_MAX: usize = 4096;
+const PEER_CONNECTIONS_MAX: usize = 4096;
 /// A gRPC message may be larger than a request by this much.
 const GRPC_OVERHEAD: usize = 512 * 1024;
 
@@ -129,14 +133,30 @@ pub(super) fn options(config: &Config) -> listener::Options {
         reuse_port: listen.reuse_port,
         reuse_address: listen.reuse_address,
         write_timeout: None,
+        first_bytes_timeout: None,
+        head_timeout: None,
         connection_age: Some(listen.connection_age).filter(|age| !age.is_zero()),
         connection_age_grace: Some(listen.connection_age_grace).filter(|grace| !grace.is_zero()),
     }
 }
 
+/// The most connections to the ports for clients and metrics.
+pub(super) fn connections_max() -> Result<usize, StartError> {
+    spare_files().map(|files| files - peer_share(files))
+}
+
+/// The most connections to the peer port. Peers have a limit of their own, so that clients cannot lock them out.
+pub(super) fn peer_connections_max() -> Result<usize, StartError> {
+    spare_files().map(|files| PEER_CONNECTIONS_MIN + peer_share(files))
+}
+
+fn peer_share(spare_files: usize) -> usize {
+    (spare_files / 4).min(PEER_CONNECTIONS_MAX - PEER_CONNECTIONS_MIN)
+}
+
 /// Connections that the file limit leaves room for. The soft limit is raised to the hard one first: it
 /// is low for the sake of programs that use select(2), and etcd's runtime raises it likewise.
-pub(super) fn connections_max() -> Result<usize, StartError> {
+fn spare_files() -> Result<usize, StartError> {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let (mut soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)
         .map_err(|error| StartError::Refused(format!("cannot read the file limit: {error}")))?;
@@ -170,7 +190,12 @@ pub(super) fn bind(
     inherited.retain(|(address, _)| urls().any(|url| socket_of(url) == *address));
     for port in Port::ALL {
         let mut options = options(config);
+        if port.is_for_machines() {
+            options.first_bytes_timeout = Some(config.raft.read_timeout);
+        }
         if port == Port::Peer {
+            // As in etcd. On the metrics port, a scraper keeps its connection from one scrape to the next.
+            options.head_timeout = Some(config.raft.read_timeout);
             // A stream takes more for as long as its buffers do: this finds a peer that has gone.
             options.write_timeout = Some(config.raft.write_timeout);
             options.connection_age = None;

@@ -147,7 +147,7 @@ impl Process {
         // The repair opens and moves this file.
         self.lock.release_db();
         let repair = Repair::new(self.repair_deps(), finding);
-        let workers = Workers::new(vec![Arbiter::current()], ports::PEER_CONNECTIONS_MAX);
+        let workers = Workers::new(vec![Arbiter::current()], ports::peer_connections_max()?);
         let peers = Listeners::new(Arbiter::current(), workers, self.listener_failures.clone());
         for socket in self.sockets.iter().filter(|socket| socket.port == Port::Peer) {
             peers.accept(socket, ListenerServices { grpc: None, http: Some(repair.router()) });

@@ -16,7 +16,7 @@ use quorate_net::write_coalescing::{FlushHandle, coalesce_writes};
 use tokio::sync::watch;
 
 use super::dispatch::Dispatcher;
-use super::{HANDSHAKE_TIMEOUT, ListenerServices, Options};
+use super::{ListenerServices, Options};
 use crate::admission::memory_budget::{Account, Charge, CloseMode};
 use crate::admission::request_charge::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::api::poll_if_woken::PollIfWoken;
@@ -87,7 +87,7 @@ fn http_builder(
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(HTTP1_HEAD_TIMEOUT)
+        .header_read_timeout(options.head_timeout.unwrap_or(HTTP1_HEAD_TIMEOUT))
         .keep_alive(true);
     http2_limits::configure(&mut builder, options.max_concurrent_streams);
     builder
@@ -116,7 +116,7 @@ fn rules(served: &ListenerServices, options: &Options, tls: bool) -> Rules {
         PingInterval { open, idle: IDLE_PING_INTERVAL }
     };
     Rules {
-        handshake: HANDSHAKE_TIMEOUT,
+        handshake: options.handshake_timeout(),
         headers: HTTP2_HEADERS_TIMEOUT,
         // These are gRPC's rules. Plain HTTP has no rules about pings.
         ping_interval: served.grpc.is_some().then_some(ping_interval),

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use actix::ArbiterHandle;
 use axum::Router;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 pub use self::bind::{BindError, BoundSocket, bind};
 pub(super) use self::connection::LocalExecutor;
@@ -54,10 +54,20 @@ pub struct Options {
     pub reuse_address: bool,
     /// A connection ends if the client has acknowledged no data for this long. `None` for TCP's own limit.
     pub write_timeout: Option<Duration>,
+    /// Time for the first bytes of a connection. `None` for the long time that clients have.
+    pub first_bytes_timeout: Option<Duration>,
+    /// Time for the head of each HTTP/1.1 request, with the silence before it. `None` for the long time that clients have.
+    pub head_timeout: Option<Duration>,
     /// A connection is asked to end at this age, give or take a tenth. `None`: never.
     pub connection_age: Option<Duration>,
     /// Time that its open calls have after that. `None` for no limit.
     pub connection_age_grace: Option<Duration>,
+}
+
+impl Options {
+    fn handshake_timeout(&self) -> Duration {
+        self.first_bytes_timeout.unwrap_or(HANDSHAKE_TIMEOUT)
+    }
 }
 
 /// Time that a client has for its first bytes, which tell its protocol. gRPC's server allows as much to set a connection
@@ -82,7 +92,7 @@ pub struct ListenerServices {
 pub struct Workers {
     threads: Arc<[ArbiterHandle]>,
     next: Arc<AtomicUsize>,
-    connections: Arc<AtomicUsize>,
+    connections: Arc<Connections>,
     connections_max: usize,
     budget: Arc<Budget>,
 }
@@ -116,9 +126,14 @@ impl Workers {
         Workers { budget: Budget::with_pools(bytes, calls, pools, Metrics::global()), ..self }
     }
 
+    /// The same workers for a listener that still accepts `headroom` connections when the others are at their limit.
+    pub fn with_headroom(self, headroom: usize) -> Self {
+        Workers { connections_max: self.connections_max.saturating_add(headroom), ..self }
+    }
+
     /// Connections being served.
     pub fn connections(&self) -> usize {
-        self.connections.load(Ordering::Acquire)
+        self.connections.count.load(Ordering::Acquire)
     }
 
     /// Serves `socket` on the next thread.
@@ -141,7 +156,8 @@ impl Workers {
                     Ok((socket, remote)) => {
                         // The handshake runs here, so that no other connection waits for it. It is boxed, because it
                         // needs more memory than an idle connection and gives this memory back.
-                        let opened = Box::pin(security.open(socket, remote, HANDSHAKE_TIMEOUT));
+                        let opened =
+                            Box::pin(security.open(socket, remote, options.handshake_timeout()));
                         if let Some(opened) = unless_ended(opened, &account, stop.clone()).await {
                             let kept = ConnectionScoped(held.clone());
                             connection::serve(opened, served, account, kept, options, stop).await;
@@ -160,19 +176,26 @@ fn calls_max(connections_max: usize) -> usize {
         .max(connections_max.saturating_mul(memory_budget::CALLS_PER_CONNECTION))
 }
 
+#[derive(Default)]
+struct Connections {
+    count: AtomicUsize,
+    closed: Notify,
+}
+
 /// Counts a connection for as long as it lives.
-struct ConnectionSlot(Arc<AtomicUsize>);
+struct ConnectionSlot(Arc<Connections>);
 
 impl ConnectionSlot {
-    fn new(counter: &Arc<AtomicUsize>) -> Self {
-        counter.fetch_add(1, Ordering::AcqRel);
-        ConnectionSlot(counter.clone())
+    fn new(connections: &Arc<Connections>) -> Self {
+        connections.count.fetch_add(1, Ordering::AcqRel);
+        ConnectionSlot(connections.clone())
     }
 }
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::AcqRel);
+        self.0.count.fetch_sub(1, Ordering::AcqRel);
+        self.0.closed.notify_waiters();
     }
 }
 
@@ -212,8 +235,10 @@ pub async fn accept(
     loop {
         // Clients above the limit wait in the backlog. Idle connections are asked to end for them.
         while workers.connections() >= workers.connections_max && !*stop.borrow() {
+            // No longer than it takes: a peer may wait behind thousands of silent connections.
+            let closed = workers.connections.closed.notified();
             workers.budget.make_room();
-            tokio::time::sleep(Duration::from_millis(10)).await;
+            tokio::time::timeout(Duration::from_millis(10), closed).await.ok();
         }
         let accepted = async {
             match &listener {

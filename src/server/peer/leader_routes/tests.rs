@@ -89,6 +89,8 @@ fn lead_with(
         reuse_port: false,
         reuse_address: false,
         write_timeout: None,
+        first_bytes_timeout: None,
+        head_timeout: None,
         connection_age: None,
         connection_age_grace: None,
     };
