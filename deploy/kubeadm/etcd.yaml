@@ -1,7 +1,7 @@
 # The static pod of a control plane that kubeadm has made, with Quorate in place of etcd:
 # /etc/kubernetes/manifests/etcd.yaml on the machine control-1, which has the address 192.0.2.10.
 #
-# kubeadm writes this file anew when it upgrades. With patches/, it keeps the image.
+# kubeadm writes this file anew when it upgrades. With patches/, it keeps the image, the variable and the startup probe.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -44,9 +44,12 @@ spec:
     - --peer-client-cert-auth=true
     - --feature-gates=InitialCorruptCheck=true
     - --watch-progress-notify-interval=5s
+    env:
+    # In a container, a host volume that is mounted late looks like a new disk: see deploy/README.md, "kubeadm".
+    - {name: QUORATE_AUTO_REPAIR_EMPTY, value: "false"}
     ports:
     - {name: probe, containerPort: 2381}
-    # A member that waits for the others is alive. A restart would not help it.
+    # A member that waits for the others or repairs itself is alive. A restart would not help it.
     startupProbe:
       httpGet: {host: 127.0.0.1, port: probe, path: /livez}
       periodSeconds: 10

@@ -1,6 +1,7 @@
 //! Rules for the source tree and its texts.
 
 mod citations;
+mod kubeadm;
 mod layers;
 mod skips;
 mod version;

@@ -159,12 +159,10 @@ fn a_member_that_waits_for_help_answers_its_ports_and_systemd() {
         let mut message = [0; 64];
         systemd.recv(&mut message).unwrap();
         assert!(message.starts_with(b"EXTEND_TIMEOUT_USEC="));
-        for path in ["/livez", "/version", "/metrics"] {
+        for path in ["/livez", "/health?serializable=true", "/version", "/metrics"] {
             fetch(address, path).expect(path);
         }
-        for path in
-            ["/readyz", "/health", "/health?serializable=true", "/v2/keys/a", "/v3/kv/range"]
-        {
+        for path in ["/readyz", "/health", "/v2/keys/a", "/v3/kv/range"] {
             let head = fetch(address, path).expect_err(path).to_string();
             assert!(head.contains(" 503 "), "{path}: {head}");
         }

@@ -6,3 +6,10 @@ spec:
     image: quorate:0.3.0
     # No image is published under this name. Remove the next line if you name a registry of yours.
     imagePullPolicy: Never
+    env:
+    # In a container, a host volume that is mounted late looks like a new disk: see deploy/README.md, "kubeadm".
+    - {name: QUORATE_AUTO_REPAIR_EMPTY, value: "false"}
+    # kubeadm's own probe asks /readyz, which fails during a repair. A repair that is killed begins from nothing.
+    startupProbe:
+      httpGet: {path: /livez}
+      failureThreshold: 60

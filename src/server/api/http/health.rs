@@ -74,7 +74,8 @@ async fn health(State(subject): State<Subject>, request: Request) -> Response {
 /// Why `/health` is false. `None` if it is true.
 async fn ill(member: &dyn PageSource, excluded: &[String], serializable: bool) -> Option<String> {
     if member.is_damaged() {
-        return Some("MEMBER DAMAGED".into());
+        // Older kubeadm and RKE2 probe liveness with `serializable=true`, and a restart would only interrupt the repair.
+        return (!serializable).then(|| "MEMBER DAMAGED".into());
     }
     let alarms = member.alarms();
     let alarm = alarms.iter().find(|a| excluded.iter().all(|e| e != a.as_str_name()));
