@@ -15,6 +15,7 @@ mod process;
 mod refusals;
 mod rollback;
 mod scrub;
+mod space;
 mod spread;
 mod table;
 mod upgrade;

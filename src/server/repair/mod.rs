@@ -15,6 +15,7 @@ pub mod donor;
 mod fetch;
 mod port;
 mod refusal;
+mod space;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ pub use self::refusal::{Refusal, RepairError};
 use self::wire::CopyRequest;
 use crate::actors::spawn::blocking;
 use crate::config::{Config, Url};
-use crate::core::repair::policy::{Health, Need, Offer, repair_bytes};
+use crate::core::repair::policy::{Health, Need, Offer};
 use crate::core::repair::witness::Position;
 use crate::core::repair::{DamageKind, Finding};
 use crate::core::types::{Index, Term};
@@ -260,21 +261,6 @@ impl Repair {
             }
             tokio::time::sleep(POLL).await;
         }
-    }
-
-    async fn check_space(&self, need: Need, live_bytes: u64) -> Result<(), Refusal> {
-        // Creates the directory, and removes the part of a copy that a crash has left.
-        let opened =
-            self.with_dir(|dir| SnapDir::open(dir.disk.clone(), dir.snapshots.dir())).await;
-        let check = |dir: &Path, needed| match (self.deps.free_bytes)(dir) {
-            Some(free) if free < needed => {
-                Err(Refusal::NoSpace { dir: dir.to_owned(), needed, free })
-            }
-            _ => Ok(()),
-        };
-        check(opened.map_err(ReplaceError::from)?.dir(), repair_bytes(need, live_bytes))?;
-        // It may be on another disk.
-        check(&self.dir.wal_dir, repair_bytes(need, 0))
     }
 
     fn remedy(&self, finding: &Finding, refusal: &Refusal, cluster: &Cluster<'_>) -> String {

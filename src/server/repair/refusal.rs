@@ -66,19 +66,13 @@ impl Remedies<'_> {
                 "Force a sound member instead, or start this one without that flag, or {restore}"
             ),
             Refusal::TooOften => format!(
-                "Replace the disk and start the member with an empty data directory. To try this disk again, run `rm {}`",
+                "Replace the disk and start the member with an empty data directory. To try this disk again, wait an hour or run `rm {}`",
                 path(&history_path(&self.dir.data_dir))
             ),
-            Refusal::NoSpace { dir, .. } => {
-                let kept = self.dir.kept().into_iter().map(|dir| {
-                    format!(" `rm -r {}` deletes the files of an earlier repair.", path(&dir))
-                });
-                format!(
-                    "Free space in {} and start the member again.{} Or {replace}",
-                    path(dir),
-                    kept.collect::<String>()
-                )
-            }
+            Refusal::NoSpace { dir, .. } => format!(
+                "Enlarge the disk of {} or free space on it, and start the member again. Or {replace}",
+                path(dir)
+            ),
             Refusal::Disk(_) => {
                 format!("Repair or replace the disk and start the member again, or {replace}")
             }

@@ -1,0 +1,154 @@
+//! Makes sure that the disk has room for a repair, if need be at the cost of the files that an earlier repair set aside.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::{Refusal, Repair};
+use crate::core::repair::policy::{Need, copy_bytes, repair_bytes};
+use crate::core::snap::parse_db_name;
+use crate::storage::repair::{DAMAGED, DamagedDir, ReplaceError};
+use crate::storage::snap_dir::SnapDir;
+use crate::storage::{FileError, wal};
+
+impl Repair {
+    /// To be called only once a donor has offered its `live_bytes`.
+    pub(super) async fn check_space(&self, need: Need, live_bytes: u64) -> Result<(), Refusal> {
+        let free_bytes = self.deps.free_bytes;
+        self.with_dir(move |dir| make_room(dir, need, live_bytes, &free_bytes)).await
+    }
+}
+
+/// Deletes nothing unless the repair fits afterwards.
+fn make_room(
+    dir: &DamagedDir,
+    need: Need,
+    live_bytes: u64,
+    free_bytes: &dyn Fn(&Path) -> Option<u64>,
+) -> Result<(), Refusal> {
+    let snap_dir = dir.snapshots.dir();
+    // Creates the directory, and removes the part of a copy that a crash has left.
+    SnapDir::open(dir.disk.clone(), snap_dir).map_err(ReplaceError::from)?;
+
+    let mut to_delete = Vec::new();
+    // The WAL may be on another disk.
+    for (place, live_bytes) in [(snap_dir, live_bytes), (&*dir.wal_dir, 0)] {
+        let Some(mut free) = free_bytes(place) else { continue };
+        // The copy of an interrupted repair goes after the new copy has arrived, and before anything else is written.
+        let released = if device(place) == device(snap_dir) { received_bytes(snap_dir) } else { 0 };
+        let needed =
+            repair_bytes(need, live_bytes).saturating_sub(released).max(copy_bytes(live_bytes));
+        for path in superseded(dir) {
+            if free < needed && device(&path) == device(place) {
+                free += used_bytes(&path);
+                if !to_delete.contains(&path) {
+                    to_delete.push(path);
+                }
+            }
+        }
+        if free < needed {
+            return Err(Refusal::NoSpace { dir: place.to_owned(), needed, free });
+        }
+    }
+    for path in to_delete {
+        let bytes = used_bytes(&path);
+        let removed = dir.disk.remove_dir_all(&path).map_err(FileError::at("remove", &path));
+        removed.map_err(ReplaceError::from)?;
+        tracing::warn!(
+            path = %path.display(),
+            bytes,
+            "deleted the damaged files of an earlier repair to make room"
+        );
+    }
+    Ok(())
+}
+
+/// The directories with an engine or a WAL of which the member has a newer one. After an interrupted repair, the files
+/// that were set aside are the newest that it has.
+fn superseded(dir: &DamagedDir) -> Vec<PathBuf> {
+    let mut kept = dir.kept();
+    kept.retain(|path| match path.ends_with(DAMAGED) {
+        true => dir.home.as_ref().is_none_or(|home| home.path().exists()),
+        false => wal::has_log(&*dir.disk, &dir.wal_dir).unwrap_or(false),
+    });
+    kept
+}
+
+/// The disk space of the received databases in `dir`.
+fn received_bytes(dir: &Path) -> u64 {
+    entries(dir)
+        .filter(|entry| entry.file_name().to_str().and_then(parse_db_name).is_some())
+        .map(|entry| used_bytes(&entry.path()))
+        .sum()
+}
+
+/// The disk space of the files at or below `path`, as far as they can be examined.
+fn used_bytes(path: &Path) -> u64 {
+    match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => entries(path).map(|entry| used_bytes(&entry.path())).sum(),
+        Ok(found) => found.blocks() * 512,
+        Err(_) => 0,
+    }
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+fn device(path: &Path) -> Option<u64> {
+    fs::metadata(path).ok().map(|found| found.dev())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::engines::Home;
+    use crate::storage::disk::{OsDisk, SharedDisk};
+
+    const ENGINE: &str = "engine/data";
+    const WAL: &str = "wal/0000000000000000-0000000000000000.wal";
+    const OLD_ENGINE: &str = "damaged/engine/data";
+    const OLD_WAL: &str = "wal/damaged.tmp/0000000000000000-0000000000000000.wal";
+    const COPY: &str = "snap/0000000000000009.snap.db";
+
+    /// Makes room on a disk that lacks the space of `lacking` of the `files`. Returns whether the repair fits, and the
+    /// files that were deleted.
+    fn outcome(files: &[&'static str], lacking: u64) -> (bool, Vec<&'static str>) {
+        let data_dir = tempfile::tempdir().unwrap();
+        let member = data_dir.path().join("member");
+        for path in files.iter().map(|file| member.join(file)) {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, [1; 16 << 10]).unwrap();
+        }
+        let disk: SharedDisk = Arc::new(OsDisk);
+        let dir = DamagedDir {
+            data_dir: data_dir.path().into(),
+            wal_dir: member.join("wal"),
+            snapshots: SnapDir::at(disk.clone(), &member.join("snap")),
+            home: Some(Home::own(member.join("engine"))),
+            disk,
+        };
+        let free = repair_bytes(Need::Barrier, 1000) - lacking * used_bytes(&member.join(files[0]));
+        let result = make_room(&dir, Need::Barrier, 1000, &|_| Some(free));
+        assert!(matches!(result, Ok(()) | Err(Refusal::NoSpace { .. })), "{result:?}");
+        (result.is_ok(), files.iter().copied().filter(|file| !member.join(file).exists()).collect())
+    }
+
+    #[test]
+    fn earlier_files_are_deleted_only_if_that_is_needed_and_enough() {
+        let files = [ENGINE, WAL, OLD_ENGINE, OLD_WAL];
+        assert_eq!(outcome(&files, 0), (true, vec![]));
+        assert_eq!(outcome(&files, 1), (true, vec![OLD_ENGINE]));
+        assert_eq!(outcome(&files, 2), (true, vec![OLD_ENGINE, OLD_WAL]));
+        assert_eq!(outcome(&files, 3), (false, vec![]));
+    }
+
+    #[test]
+    fn an_interrupted_repair_keeps_its_files_and_needs_no_more_room() {
+        let files = [OLD_ENGINE, OLD_WAL, COPY];
+        assert_eq!(outcome(&files, 1), (true, vec![]));
+        assert_eq!(outcome(&files, 2), (false, vec![]));
+    }
+}
