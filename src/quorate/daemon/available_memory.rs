@@ -10,6 +10,8 @@ struct Controller {
     mount: &'static str,
     /// The files with a limit above which the kernel reclaims pages.
     limits: &'static [&'static str],
+    /// The field of `memory.stat` with the lowest limit of all ancestors, even those that a container cannot see.
+    inherited_limit: Option<&'static str>,
     /// The field of `memory.stat` for anonymous memory. A cgroup's total usage would also count its page cache.
     anonymous: &'static str,
 }
@@ -18,6 +20,7 @@ const V1: Controller = Controller {
     name: "memory",
     mount: "sys/fs/cgroup/memory",
     limits: &["memory.limit_in_bytes"],
+    inherited_limit: Some("hierarchical_memory_limit"),
     anonymous: "total_rss",
 };
 
@@ -25,6 +28,7 @@ const V2: Controller = Controller {
     name: "",
     mount: "sys/fs/cgroup",
     limits: &["memory.max", "memory.high"],
+    inherited_limit: None,
     anonymous: "anon",
 };
 
@@ -68,7 +72,9 @@ impl Controller {
         let with_limit = |path: &Path| {
             let cgroup = root.join(self.mount).join(path);
             let number = |file| fs::read_to_string(cgroup.join(file)).ok()?.trim().parse().ok();
-            let limit: u64 = self.limits.iter().filter_map(number).min()?;
+            let inherited =
+                self.inherited_limit.and_then(|name| field(&cgroup.join("memory.stat"), name));
+            let limit: u64 = self.limits.iter().filter_map(number).chain(inherited).min()?;
             Some((cgroup, limit))
         };
         // A container may see the host's path while its own cgroup is the mount's root. That is the last ancestor.
@@ -147,5 +153,20 @@ mod tests {
             assert_eq!(limit_below(root_with(files).path(), 9000), 5000);
             assert_eq!(limit_below(root_with(files).path(), 3000), 3000);
         }
+    }
+
+    #[test]
+    fn the_limit_of_a_hidden_ancestor_counts_in_v1() {
+        let files = [
+            MEMINFO,
+            ("proc/self/cgroup", "4:memory:/ecs/task/container\n"),
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            (
+                "sys/fs/cgroup/memory/memory.stat",
+                "hierarchical_memory_limit 5000\ntotal_rss 1000\n",
+            ),
+        ];
+        assert_eq!(available(&files), 4000);
+        assert_eq!(limit_below(root_with(&files).path(), 9000), 5000);
     }
 }
