@@ -348,3 +348,36 @@ fn alerts_link_to_the_users_copy_of_the_runbook() {
         "{rules}"
     );
 }
+
+#[test]
+fn without_a_memory_limit_the_budget_follows_the_request() {
+    needs::require!(Program("helm"));
+    const BUDGET: &str = "QUORATE_MEMORY_BUDGET_BYTES";
+    let request = |memory: Value| json!({"resources": {"requests": {"memory": memory}}});
+    for (values, budget) in [
+        (json!({}), Some(128 << 20)),
+        (request(json!("1.5Gi")), Some(384 << 20)),
+        (request(json!("2G")), Some(500_000_000)),
+        (request(json!(1 << 30)), Some(256 << 20)),
+        (request(json!("100Mi")), Some(64 << 20)),
+        (request(json!("{{ 16 }}Gi")), Some(1 << 30)),
+        (json!({"resources": {"limits": {"memory": "2Gi"}}}), None),
+        (json!({"resources": {"requests": null}}), None),
+        (json!({"extraEnvVars": [{"name": BUDGET, "value": "0"}]}), Some(0)),
+    ] {
+        let expected = json!(budget.map(|bytes: u64| bytes.to_string()));
+        assert_eq!(Release::of(values.clone()).variable(BUDGET)["value"], expected, "{values}");
+    }
+}
+
+#[test]
+fn the_default_volume_has_room_for_a_repair_at_the_default_quotas() {
+    use quorate::core::repair::policy::{Need, repair_bytes};
+    needs::require!(Program("helm"));
+    let release = Release::of(json!({}));
+    let size = release.claim()["resources"]["requests"]["storage"].as_str().unwrap();
+    let gib: u64 = size.strip_suffix("Gi").unwrap().parse().unwrap();
+    let (live, engine, wal) = (2 << 30, 4 << 30, 1 << 30);
+    assert!(gib << 30 >= 2 * engine + wal + repair_bytes(Need::Barrier, live));
+    assert!(include_str!("../docs/operations/setup.md").contains(&format!("which is {gib} GiB")));
+}

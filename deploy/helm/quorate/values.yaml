@@ -134,7 +134,7 @@ persistence:
   # Empty: the default class of the cluster. "-": none.
   storageClass: ""
   accessModes: [ReadWriteOnce]
-  # Empty: 10Gi, which is enough for the default quota (docs/operations/setup.md, "Sizing"). Kubernetes refuses another size in an
+  # Empty: 16Gi, enough for the default quota and a repair (docs/operations/setup.md, "Sizing"). Kubernetes refuses another size in an
   # upgrade, so a release keeps its size. `helm template`, and tools that use it, cannot look that up: for a release with
   # volumes of another size, write the size here.
   size: ""
@@ -143,6 +143,8 @@ persistence:
   # Selects among existing volumes.
   selector: {}
 
+# The memory budget (docs/admission.md) is a quarter of the memory limit, or without a limit of the request, from 64 MiB to
+# 1 GiB. QUORATE_MEMORY_BUDGET_BYTES in extraEnvVars overrides it.
 resources:
   requests:
     cpu: 250m

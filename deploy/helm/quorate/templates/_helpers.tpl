@@ -56,7 +56,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 
 {{/* The size of a member's volume. Kubernetes does not let it change, so the size of a StatefulSet that exists stays. */}}
 {{- define "quorate.size" -}}
-{{- $size := "10Gi" -}}
+{{- $size := "16Gi" -}}
 {{- $existing := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.fullname" .) -}}
 {{- range (dig "spec" "volumeClaimTemplates" list $existing) -}}
 {{- if eq .metadata.name "data" -}}
@@ -64,6 +64,22 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 {{- end -}}
 {{- .Values.persistence.size | default $size -}}
+{{- end -}}
+
+{{/*
+The memory budget of a pod that has a memory request but no limit, by the member's own rule for a limit. Otherwise the
+budget would follow the machine's RAM, and pods above their request are evicted first. Empty if the user sets the budget.
+*/}}
+{{- define "quorate.memoryBudget" -}}
+{{- $resources := include "quorate.render" (list . (.Values.resources | default dict)) | fromYaml -}}
+{{- $request := ($resources.requests).memory -}}
+{{- $isSet := include "quorate.render" (list . (.Values.extraEnvVars | default list)) | contains "QUORATE_MEMORY_BUDGET_BYTES" -}}
+{{- if and $request (not ($resources.limits).memory) (not $isSet) -}}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{- $unit := regexFind "[A-Za-z]+$" (toString $request) -}}
+{{- $factor := get $units $unit | required (printf "resources.requests.memory: write %v with a unit such as Mi or Gi" $request) -}}
+{{- mulf (trimSuffix $unit (toString $request)) $factor 0.25 | int64 | max 67108864 | min 1073741824 -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The variables for TLS. `side` is client or peer, `prefix` begins the variables' names. */}}

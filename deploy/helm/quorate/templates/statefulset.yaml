@@ -154,6 +154,10 @@ spec:
               value: {{ .Values.initialClusterToken | quote }}
             - name: ETCD_LOG_LEVEL
               value: {{ .Values.logLevel }}
+            {{- with include "quorate.memoryBudget" . }}
+            - name: QUORATE_MEMORY_BUDGET_BYTES
+              value: {{ quote . }}
+            {{- end }}
             {{- with .Values.autoCompactionMode }}
             - name: ETCD_AUTO_COMPACTION_MODE
               value: {{ . }}
