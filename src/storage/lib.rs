@@ -18,6 +18,7 @@ pub mod install;
 pub mod lineage_file;
 pub mod lock;
 pub mod offline;
+pub mod outgoing;
 pub mod page_cache;
 pub mod repair;
 pub mod scrub;

@@ -18,6 +18,7 @@ mod refusals;
 mod restored;
 mod rollback;
 mod scrub;
+mod space;
 mod spread;
 mod table;
 mod upgrade;
