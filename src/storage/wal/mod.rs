@@ -71,6 +71,8 @@ pub enum WalError {
         path.display(), synced.segment, synced.offset
     )]
     Truncated { path: PathBuf, at: u64, synced: SyncMark },
+    #[error("{} ends in a torn record, which is not cut off without a copy: free some space, and start again", path.display())]
+    NoRoomForTail { path: PathBuf, source: FileError },
     #[error("no WAL in {}", dir.display())]
     Missing { dir: PathBuf },
     #[error("{} already holds a WAL", dir.display())]

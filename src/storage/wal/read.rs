@@ -395,7 +395,8 @@ pub(super) fn read_segments(
 }
 
 /// Keeps a copy of the torn end, and cuts the segment back to its sound part. Answers the path of the copy. On a full
-/// disk there is no copy, because the member has to start there, too.
+/// disk there is no copy, because the member has to start there, too. That takes a sync mark: without one, nothing says
+/// that the end was never acknowledged.
 pub(super) fn repair(
     disk: &dyn Disk,
     dir: &Path,
@@ -407,6 +408,9 @@ pub(super) fn repair(
         Ok(()) => Some(path),
         Err(error) if error.is_full() => {
             disk.remove_file(&path).ok();
+            if sync_mark::read(disk, dir)?.is_none() {
+                return Err(WalError::NoRoomForTail { path: tail.path.clone(), source: error });
+            }
             None
         }
         Err(error) => return Err(error.into()),

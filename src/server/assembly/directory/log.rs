@@ -114,6 +114,7 @@ pub(super) fn open(
         tracing::warn!(
             path = %torn.segment.display(),
             offset = torn.at,
+            "is-copied" = torn.copy.is_some(),
             "repaired a WAL that a crash had cut short"
         );
     }

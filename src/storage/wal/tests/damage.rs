@@ -88,3 +88,19 @@ fn a_new_log_is_not_judged_by_the_mark_of_an_earlier_one() {
     drop(WalLog::create_with(Arc::new(mem.clone()), dir(), &metadata(), SMALL).unwrap());
     assert_eq!(reopen(&mem.crash(0)).unwrap().1.last_index, 0);
 }
+
+#[test]
+fn without_a_sync_mark_no_tail_is_cut_off_before_it_is_copied() {
+    let (mem, disk) = mem();
+    let mut log = WalLog::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    log.append(&[entry(1, 1, 700)], Some(&state(1, 1))).unwrap();
+    log.close().unwrap();
+    let segment = mem.open(&dir().join(&segments(&mem)[0]), OpenMode::Write).unwrap();
+    segment.set_size(512).unwrap();
+    remove_mark(&mem, dir()).unwrap();
+    mem.fail_from(mem.changes(), Fault::NoSpace);
+    assert!(matches!(reopen(&mem), Err(WalError::NoRoomForTail { .. })));
+    assert_eq!(segment.size().unwrap(), 512);
+    mem.heal();
+    assert!(reopen(&mem).unwrap().1.torn.unwrap().copy.is_some());
+}
