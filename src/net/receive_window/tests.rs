@@ -165,6 +165,7 @@ async fn a_permit_is_needed_and_an_idle_connection_returns_it() {
         sleep(2 * IDLE).await;
         assert!(!pair.is_wide());
         call.send.send_reset(Reason::CANCEL);
+        settle().await;
     }
 }
 
