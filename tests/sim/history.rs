@@ -61,6 +61,9 @@ pub struct Watched {
     pub responses: Vec<pb::WatchResponse>,
 }
 
+/// The keys and values of a history that has only puts, from revision 2 on.
+pub type Puts = Vec<(Bytes, Bytes)>;
+
 /// All that is known.
 #[derive(Default)]
 pub struct History {
@@ -327,6 +330,28 @@ impl History {
     /// Leases whose time was up at `at` and that are still there.
     pub fn overdue(&self, at: Instant) -> Vec<i64> {
         self.leases.iter().filter(|(_, l)| l.until < at).map(|(id, _)| *id).collect()
+    }
+
+    /// The puts up to a revision.
+    pub fn puts(&self, revision: i64) -> Puts {
+        let changes = self.revisions.range(..=revision).flat_map(|(_, changes)| changes);
+        changes.filter_map(|change| change.put.clone()).map(|kv| (kv.key, kv.value)).collect()
+    }
+
+    /// Begins a new history that has to start with exactly `kept`. No other value of the old one may appear in it.
+    ///
+    /// # Errors
+    /// A contradiction in the old history.
+    pub fn rewind(&mut self, kept: &Puts) -> Result<(), String> {
+        let old = std::mem::take(self);
+        self.refused.extend(old.puts(i64::MAX).into_iter().map(|(_, value)| value));
+        self.refused.extend(old.refused.iter().cloned());
+        for (revision, (key, value)) in (2..).zip(kept.iter().cloned()) {
+            self.refused.remove(&value);
+            self.writes.push(Write { revision, changes: vec![(key, Some(value))] });
+            self.answered = revision;
+        }
+        old.check()
     }
 
     /// The newest revision that any member has shown.

@@ -19,6 +19,7 @@ pub mod log;
 pub mod machine;
 pub mod members;
 pub mod network;
+pub mod operator;
 pub mod panics;
 mod pipe;
 pub mod report;
@@ -31,10 +32,25 @@ use std::time::Duration;
 
 use report::{Report, Violation};
 
+/// What a life is about.
+#[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Kind {
+    /// Faults of disks, threads, clocks and the network, under all kinds of calls
+    Faults,
+    /// Volumes that are mounted late or never, and hidden directories that return
+    Mounts,
+    /// Former members after a restore
+    Restores,
+    /// Whole clusters that are put back to different moments
+    Rollbacks,
+}
+
 /// What a run is like.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How long faults strike.
+    /// `None` lets the last digit of the seed choose.
+    pub kind: Option<Kind>,
+    /// How long the faults of [`Kind::Faults`] strike.
     pub life: Duration,
     /// Instead of all other faults, the first machine loses power at this change of its disk, counted from 0.
     pub power_lost_at: Option<u64>,
@@ -42,7 +58,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Options { life: Duration::from_secs(20), power_lost_at: None }
+        Options { kind: None, life: Duration::from_secs(20), power_lost_at: None }
     }
 }
 
@@ -52,7 +68,13 @@ impl Default for Options {
 /// The first thing that is wrong.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
     let options = *options;
-    on_own_thread(seed, move || scenario::run(seed, &options))
+    let kind = options.power_lost_at.map(|_| Kind::Faults).or(options.kind);
+    match (kind, seed % 10) {
+        (Some(Kind::Mounts), _) | (None, 7) => operator::lives::mounts(seed),
+        (Some(Kind::Restores), _) | (None, 8) => operator::lives::restores(seed),
+        (Some(Kind::Rollbacks), _) | (None, 9) => operator::lives::rollbacks(seed),
+        _ => on_own_thread(seed, move || scenario::run(seed, &options)),
+    }
 }
 
 fn on_own_thread(

@@ -239,7 +239,7 @@ fn members_with(world: &World, url: &str) -> Option<Vec<String>> {
 
 /// Removes the member at `url`. An unhealthy cluster refuses this, and then the member stays. Without `end`, the
 /// removal is repeated until it succeeds.
-async fn remove(world: &World, at: usize, url: &str, end: Option<Instant>) -> bool {
+pub(crate) async fn remove(world: &World, at: usize, url: &str, end: Option<Instant>) -> bool {
     let mut asked = false;
     while asked || end.is_none_or(|end| Instant::now() < end) {
         let Some((teller, members)) = list(world, at).await else {
@@ -272,7 +272,7 @@ fn is_final(status: &tonic::Status) -> bool {
 }
 
 /// Adds a member of this name; answers the names of all.
-async fn add(world: &World, at: usize, name: &str, is_learner: bool) -> Vec<String> {
+pub(crate) async fn add(world: &World, at: usize, name: &str, is_learner: bool) -> Vec<String> {
     let url = peer_url_of(name);
     loop {
         if let Some(members) = members_with(world, &url) {

@@ -23,6 +23,7 @@ use quorate::actors::shared::Shared;
 use quorate::config::Url;
 use quorate::core::bbolt::{ExportTarget, write_tables};
 use quorate::core::raft::{MSG_APP, MSG_SNAP};
+use quorate::core::repair::lineage::Claim;
 use quorate::core::repair::witness::Report;
 use quorate::core::types::MemberId;
 use quorate::peer::client::{Connection, Network as Pipes};
@@ -57,6 +58,15 @@ pub struct Weather {
 impl Weather {
     pub const FAIR: Weather =
         Weather { lost: 0, doubled: 0, strayed: 0, delay: Duration::from_millis(1) };
+
+    pub fn bad(random: &mut fastrand::Rng) -> Weather {
+        Weather {
+            lost: random.u32(0..300),
+            doubled: random.u32(0..100),
+            strayed: random.u32(0..200),
+            delay: Duration::from_millis(random.u64(1..80)),
+        }
+    }
 }
 
 /// What is on its way.
@@ -73,6 +83,7 @@ struct Flight {
     database: Option<Vec<u8>>,
     /// What the sender has witnessed of the receiver.
     report: Option<Report>,
+    claim: Claim,
 }
 
 impl PartialEq for Flight {
@@ -128,6 +139,8 @@ struct State {
     held: BTreeMap<u64, Vec<Flight>>,
     ports: BTreeMap<u64, Arc<Port>>,
     audit: RaftAudit,
+    /// The machines of former members, whose terms and entries are those of another log.
+    unaudited: BTreeSet<usize>,
     counts: Counts,
 }
 
@@ -164,6 +177,7 @@ impl Network {
             held: BTreeMap::new(),
             ports: BTreeMap::new(),
             audit: RaftAudit::default(),
+            unaudited: BTreeSet::new(),
             counts: Counts::default(),
         };
         Arc::new(Network { state: Mutex::new(state), changed: Notify::new() })
@@ -215,6 +229,19 @@ impl Network {
     /// See [`RaftAudit::started`].
     pub fn audit_start(&self, member: MemberId, state: &raftpb::HardState, has_new_wal: bool) {
         self.state.lock().audit.started(member.0, state, has_new_wal);
+    }
+
+    /// Begins the audit of a new log, without the machines `former`.
+    pub fn restart_audit(&self, former: impl IntoIterator<Item = usize>) {
+        let mut state = self.state.lock();
+        let old = std::mem::take(&mut state.audit);
+        (state.audit.trace, state.audit.violation) = (old.trace, old.violation);
+        state.unaudited.extend(former);
+    }
+
+    /// Includes a machine in the audit again.
+    pub fn audit(&self, at: usize) {
+        self.state.lock().unaudited.remove(&at);
     }
 
     /// The running members that have a peer at `url`.
@@ -326,10 +353,13 @@ impl Network {
 
     /// Sends a message; one that is lost at once is answered by false. `sender` may pass it on for another member.
     fn send(&self, sender: &Shared, message: raftpb::Message, database: Option<Vec<u8>>) -> bool {
+        let claim = sender.claim();
         let (sender, report) = (sender.member_id, sender.report_of(MemberId(message.to)));
         let mut state = self.state.lock();
         let state = &mut *state;
-        state.audit.sent(&message);
+        if !state.unaudited.contains(&state.places[&sender.0]) {
+            state.audit.sent(&message);
+        }
         state.counts.add("snapshot sent", u64::from(message.r#type == MSG_SNAP));
         let way = (sender.0, message.to);
         let is_lost =
@@ -370,6 +400,7 @@ impl Network {
                 message: message.clone(),
                 database: database.clone(),
                 report,
+                claim,
             };
             match state.held.get_mut(&sender.0) {
                 Some(held) => held.push(flight),
@@ -472,15 +503,19 @@ fn admit(sender: u64, message: &raftpb::Message, to: &Port, from: Option<&Port>)
 }
 
 fn deliver(flight: Flight, from: Option<&Port>, target: Option<&Port>) -> Delivered {
-    let Flight { sender, posted, message, database, report, .. } = flight;
+    let Flight { sender, posted, message, database, report, claim, .. } = flight;
     let to = message.to;
+    // A member of another restore is not told of a removal.
+    let target = target.filter(|port| {
+        claim.lineage.restore.is_none()
+            || port.witness.check_restore(MemberId(sender), claim).is_ok()
+    });
     let admitted = match target {
         Some(port) if posted => admit(sender, &message, port, from),
         _ => Delivered::Otherwise,
     };
     let target = target.filter(|_| matches!(admitted, Delivered::Otherwise));
-    let target = target
-        .filter(|port| port.witness.admit(MemberId(sender), Default::default(), report).is_ok());
+    let target = target.filter(|port| port.witness.admit(MemberId(sender), claim, report).is_ok());
     let mut ok = target.is_some();
     if let Some(port) = target {
         if let Some(database) = database {

@@ -286,6 +286,29 @@ pub(crate) async fn within(world: &World, what: &str, wait: impl Future) {
     }
 }
 
+/// Waits for what has to come.
+pub(crate) async fn until(world: &World, what: &str, has_come: impl Fn() -> bool) {
+    let waiting = async {
+        while !has_come() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    within(world, what, waiting).await;
+}
+
+/// Has leadership handed over to a member.
+pub(crate) async fn elect(world: &World, at: usize) {
+    let member = world.process(at).expect("it runs").access.member.clone();
+    let leads = || {
+        let running = world.running().into_iter().filter_map(|at| world.process(at));
+        for leader in running.filter(|it| it.access.member.is_leading() && !member.is_leading()) {
+            leader.actors.raft.do_send(TransferLeader(member.id()));
+        }
+        member.is_leading()
+    };
+    until(world, "the chosen member leads", leads).await;
+}
+
 /// What every member's raft says of itself.
 async fn states(world: &World) -> String {
     let mut states = String::new();
@@ -419,12 +442,7 @@ async fn faults(world: &Rc<World>, random: &mut fastrand::Rng, end: Instant) {
             }
             68..74 => {
                 world.count("fault: bad weather");
-                world.network.set_weather(Weather {
-                    lost: random.u32(0..300),
-                    doubled: random.u32(0..100),
-                    strayed: random.u32(0..200),
-                    delay: Duration::from_millis(random.u64(1..80)),
-                });
+                world.network.set_weather(Weather::bad(random));
             }
             74..80 => {
                 world.count("fault: process paused");

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate::access::Access;
 use quorate::core::repair::Finding;
+use quorate::core::repair::lineage::Lineage;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
@@ -20,7 +21,7 @@ use tonic::Status;
 use crate::damage::judge;
 use crate::engine::without_faults;
 use crate::history::History;
-use crate::machine::{Event, Machine, Process, StartError};
+use crate::machine::{Event, Machine, Process, Standing, StartError};
 use crate::network::Network;
 use crate::panics;
 use crate::report::Counts;
@@ -58,6 +59,8 @@ pub struct World {
     pub machines: RefCell<Vec<Machine>>,
     pub network: Arc<Network>,
     pub history: RefCell<History>,
+    /// That of the first member which has started with this history.
+    pub lineage: Cell<Option<Lineage>>,
     pub counts: RefCell<Counts>,
     random: RefCell<fastrand::Rng>,
     /// The first violation.
@@ -90,6 +93,7 @@ impl World {
             machines: RefCell::new(machines),
             network: Network::new(seed ^ 1),
             history: RefCell::default(),
+            lineage: Cell::new(None),
             counts: RefCell::default(),
             random: RefCell::new(fastrand::Rng::with_seed(seed)),
             violation: RefCell::default(),
@@ -160,10 +164,17 @@ impl World {
         machine.is_idle() && !machine.removed && !self.changing.borrow().contains(&at)
     }
 
-    /// Places of machines on which a member runs.
+    /// Whether the directory of a machine belongs to the history that is checked.
+    pub fn is_current(&self, at: usize) -> bool {
+        self.machines.borrow()[at].standing == Standing::Current
+    }
+
+    /// Places of machines on which a member runs, other than a former member.
     pub fn running(&self) -> Vec<usize> {
         let machines = self.machines.borrow();
-        (0..machines.len()).filter(|at| machines[*at].process.is_some()).collect()
+        (0..machines.len())
+            .filter(|at| machines[*at].process.is_some() && self.is_current(*at))
+            .collect()
     }
 
     /// The machine whose member leads, as far as it knows itself.
@@ -188,7 +199,7 @@ impl World {
         F: Future<Output = Result<T, Status>> + 'static,
     {
         let answer = {
-            let process = self.process(at).ok_or(Failure::Lost)?;
+            let process = self.process(at).filter(|_| self.is_current(at)).ok_or(Failure::Lost)?;
             let (reply, answer) = oneshot::channel();
             let working = work(process.access.clone());
             process.transport.tasks.spawn_local(async move {
@@ -262,6 +273,7 @@ impl World {
     /// Follows the process of a machine.
     fn take(&self, at: usize, event: Event) -> Result<(), String> {
         let disk_has_failed = self.machines.borrow()[at].disk.has_failed();
+        let has_moved = self.machines.borrow()[at].mounts.has_moved;
         match event {
             Event::Started(process) => {
                 if process.has_resumed {
@@ -271,8 +283,23 @@ impl World {
                 machine.id = Some(process.shared.member_id);
                 (machine.starting, machine.process) = (None, Some(process.clone()));
                 self.has_new_threads.set(true);
-                judge::start(self, machine, &process)?;
+                judge::lineage(self, machine, &process)?;
+                if machine.standing == Standing::Current {
+                    self.network.audit(at);
+                    judge::start(self, machine, &process)?;
+                }
             }
+            // Such a finding is not about the files that the next process opens.
+            Event::Found(_) if has_moved => {}
+            Event::Withdrawn(_) | Event::Ended(_) if has_moved => {
+                self.count("member ended by a mount");
+                self.crash(at, false);
+            }
+            Event::Found(finding) if !self.is_current(at) => {
+                self.machines.borrow_mut()[at].damage.finding = Some(finding.cause);
+            }
+            Event::Repaired(_) if !self.is_current(at) => self.count("former member repaired"),
+            Event::MarkLifted => self.count("mark lifted"),
             Event::Found(finding) => judge::finding(self, at, &finding)?,
             Event::Withdrawn(finding) => {
                 self.count("damage found while running");
@@ -297,7 +324,13 @@ impl World {
             }
             Event::Ended(error) => {
                 self.crash(at, false);
+                let is_expected = |text: &mut &str| error.to_string().contains(*text);
+                let expected =
+                    self.machines.borrow_mut()[at].damage.expected_error.take_if(is_expected);
+                let standing = self.machines.borrow()[at].standing;
                 match error {
+                    _ if expected.is_some() => {}
+                    _ if standing == Standing::Former => self.count("former member ended"),
                     StartError::CannotJoin(_) => self.count("joining has to wait"),
                     StartError::Refused(error) => judge::refusal(self, at, &error)?,
                     error => return Err(error.to_string()),
@@ -309,7 +342,7 @@ impl World {
 
     /// Compares the state of a member with the history, if it is new.
     fn compare(&self, at: usize) -> Result<(), String> {
-        let Some(process) = self.process(at) else { return Ok(()) };
+        let Some(process) = self.process(at).filter(|_| self.is_current(at)) else { return Ok(()) };
         // No fault makes rows that are wrong and yet match their checksums.
         if process.shared.diverged.load(Ordering::Acquire) {
             return Err("the comparison of members blames this one".into());

@@ -11,8 +11,26 @@ use quorate::storage::repair::{history, history_path};
 use quorate::storage::scrub::read_time;
 use quorate::storage::wal;
 
-use crate::machine::{DATA_DIR, Machine, Process, Record, WAL_DIR};
+use crate::machine::{DATA_DIR, Machine, Process, Record, Standing, WAL_DIR};
 use crate::world::World;
+
+/// All members of a history start with the same lineage. A former member that has got it counts as one of them.
+pub(crate) fn lineage(
+    world: &World,
+    machine: &mut Machine,
+    process: &Process,
+) -> Result<(), String> {
+    let (own, due) = (process.shared.lineage, world.lineage.get());
+    match machine.standing {
+        Standing::Current if !machine.has_lineage || machine.damage.loss.is_some() => {}
+        Standing::Current if due.is_none_or(|due| due == own) => world.lineage.set(Some(own)),
+        Standing::Current => return Err(format!("it starts with {own:?} instead of {due:?}")),
+        _ if due == Some(own) => machine.set_standing(Standing::Current),
+        Standing::Awaiting => return Err("it starts without the accepted copy".into()),
+        Standing::Former => {}
+    }
+    Ok(())
+}
 
 /// Raft may run only with all that the member has applied, and with its last vote.
 pub(crate) fn start(world: &World, machine: &mut Machine, process: &Process) -> Result<(), String> {
@@ -74,6 +92,7 @@ pub(crate) fn refusal(world: &World, at: usize, error: &RepairError) -> Result<(
             disk.lose(&history_path(Path::new(DATA_DIR)));
             repairs >= REPAIRS_MAX
         }
+        Refusal::Empty => record.loss.is_some() && !machines[at].config.extra().auto_repair_empty,
         // Without a sound peer in reach, it goes by a list of members that may be outdated.
         Refusal::Peers(_) if world.replacements.get() > 0 => true,
         Refusal::Peers(Obstacle::Alone) => machines.len() == 1,

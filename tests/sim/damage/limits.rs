@@ -72,7 +72,7 @@ pub fn may_replace(world: &World, at: usize) -> bool {
 
 /// Whether each peer knows for good that the member's log went beyond `log_end`. A single witness is not enough: the member
 /// might vote for a peer that is none before it hears from this witness.
-fn is_witnessed(world: &World, at: usize, log_end: Position) -> bool {
+pub(crate) fn is_witnessed(world: &World, at: usize, log_end: Position) -> bool {
     let machines = world.machines.borrow();
     let Some(id) = machines[at].id else { return false };
     let knows = |peer: &Machine| {

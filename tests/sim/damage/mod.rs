@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// A cluster that cannot be repaired is watched for so long.
 const STAYS_OUT: Duration = Duration::from_secs(6);
 /// A repair and the start after it make about so many changes to the disk.
-const REPAIR_CHANGES: u64 = 110;
+pub(crate) const REPAIR_CHANGES: u64 = 110;
 
 /// Lets the members scrub often, and follows their scrubs. No member runs yet.
 pub fn prepare(world: &Rc<World>) {

@@ -4,13 +4,12 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::actors::raft::TransferLeader;
 use tokio::time::sleep;
 
 use crate::client::{Client, SUPERVISOR};
 use crate::machine::Machine;
 use crate::report::{Report, Violation};
-use crate::scenario::{heal, recover, restart, simulate, within};
+use crate::scenario::{elect, heal, recover, restart, simulate, until};
 use crate::world::World;
 
 /// The places of the members. `A` leads at first.
@@ -81,28 +80,12 @@ impl Script {
         self.world.process(at).is_some_and(|process| process.is_ready.get())
     }
 
-    /// Waits for what has to come.
     pub async fn until(&self, what: &str, has_come: impl Fn() -> bool) {
-        let waiting = async {
-            while !has_come() {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        within(&self.world, what, waiting).await;
+        until(&self.world, what, has_come).await;
     }
 
-    /// Has leadership handed over to a member.
     pub async fn elect(&self, at: usize) {
-        let member = self.world.process(at).expect("it runs").access.member.clone();
-        let leads = || {
-            let running = self.world.running().into_iter().filter_map(|at| self.world.process(at));
-            for leader in running.filter(|it| it.access.member.is_leading() && !member.is_leading())
-            {
-                leader.actors.raft.do_send(TransferLeader(member.id()));
-            }
-            member.is_leading()
-        };
-        self.until("the chosen member leads", leads).await;
+        elect(&self.world, at).await;
     }
 
     /// Has so many puts acknowledged by a member.

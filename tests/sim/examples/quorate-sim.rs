@@ -5,9 +5,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use quorate_sim::report::{Counts, Violation};
-use quorate_sim::{Options, run};
+use quorate_sim::{Kind, Options, run};
 
 /// Lets whole clusters live in one thread, with faults, and checks what they promise.
 #[derive(Parser, Debug)]
@@ -18,6 +18,9 @@ struct Arguments {
     /// The first one
     #[arg(long, default_value_t = 0)]
     from: u64,
+    /// Only lives of this kind [default: the seed chooses]
+    #[arg(long)]
+    kind: Option<Kind>,
     /// Seconds, in the cluster's own time, in which faults strike
     #[arg(long, default_value_t = 20)]
     life: u64,
@@ -41,6 +44,7 @@ fn main() -> ExitCode {
         quorate_sim::log::show();
     }
     let options = |seed| Options {
+        kind: arguments.kind,
         life: Duration::from_secs(arguments.life),
         power_lost_at: arguments.crash_points.then_some(seed),
     };
@@ -87,9 +91,11 @@ fn main() -> ExitCode {
         simulated.as_secs_f64() / 3600.0,
         simulated.as_secs_f64() / 60.0 / took.as_secs_f64()
     );
+    let kind = arguments.kind.and_then(|kind| kind.to_possible_value());
+    let kind = kind.map(|kind| format!(" --kind {}", kind.get_name())).unwrap_or_default();
     for violation in &found {
         println!(
-            "repeat: quorate-sim --from {} --seeds 1 --life {}",
+            "repeat: quorate-sim --from {} --seeds 1 --life {}{kind}",
             violation.seed, arguments.life
         );
     }

@@ -49,7 +49,7 @@ impl Start {
         founder: Option<InitialMember>,
     ) -> Process {
         let (exit, exits) = Exit::new();
-        let shared = self.share(&found, &exit);
+        let shared = self.share(&found, &exit, founder.as_ref());
         let (config, dialer) = (&self.config, &self.dialer);
         let witness =
             Witness::open(config, storage.disk.clone(), shared.clone(), exit.clone(), &node);
@@ -107,8 +107,13 @@ impl Start {
         transport.tasks.spawn_local(self.network.listen(self.at, &self.url, router));
 
         let (tasks, is_ready) = (&transport.tasks, Rc::new(Cell::new(false)));
+        tasks.spawn_local(witness.clone().examine_peers(dialer.clone()));
+        let (moved, exit) = (assembly::watch_paths(self.pinned.clone()), checks.exit.clone());
+        tasks.spawn_local(async move { exit.fail("data directory", &moved.await) });
         if let Some(founder) = founder {
-            tasks.spawn_local(end_quarantine(founder, checks.clone()));
+            self.note_unknown_dialers(&shared, &net, &witness);
+            let heartbeat = Duration::from_millis(config.raft.heartbeat_ms);
+            tasks.spawn_local(end_quarantine(founder, net.clone(), heartbeat, checks.clone()));
         }
         let reporter = self.has_witnesses.then(|| witness.clone());
         tasks.spawn_local(serve(config.clone(), checks.clone(), reporter, is_ready.clone()));
@@ -135,14 +140,37 @@ impl Start {
         }
     }
 
-    fn share(&mut self, found: &RecoveredMember, exit: &Exit) -> Arc<Shared> {
+    fn share(
+        &mut self,
+        found: &RecoveredMember,
+        exit: &Exit,
+        founder: Option<&InitialMember>,
+    ) -> Arc<Shared> {
         let published = PublishedState::of(&found.machine, found.engine.clone(), None);
         let (unix_ms, seed) = (self.calendar.unix_ms(), self.random.u64(..));
         let mut shared =
             Shared::started_at(found.cluster_id, found.member_id, published, unix_ms, seed);
         shared.exit = exit.clone();
+        if self.has_lineage {
+            let revision = found.machine.store.now().revision();
+            shared.founding_revision = founder.filter(|it| !it.is_alone()).map(|_| revision);
+            shared.lineage = found.lineage;
+        }
         shared.committed_at_start = Index(found.recovered.hard_state.commit);
         Arc::new(shared)
+    }
+
+    /// The simulator has no streams, but a single founder learns from their dials that its cluster has grown.
+    fn note_unknown_dialers(&self, shared: &Shared, net: &PeerContext, witness: &Witness) {
+        for peer in self.network.peers_of(&self.url) {
+            let id = peer.shared.member_id;
+            if self.network.connects(peer.at, self.at)
+                && shared.published.load().members.get(id).is_none()
+                && witness.check_restore(id, peer.shared.claim()).is_ok()
+            {
+                net.unknown_peer.get_or_init(|| id);
+            }
+        }
     }
 
     fn tokens(&self) -> Arc<Tokens> {
@@ -181,9 +209,17 @@ impl Start {
     }
 }
 
-/// A single founder does not wait for dials, because its simulated cluster never grows.
-async fn end_quarantine(founder: InitialMember, checks: Checks) {
-    match founder.wait_for_quorum(&checks.dialer).await {
+async fn end_quarantine(
+    founder: InitialMember,
+    net: Arc<PeerContext>,
+    heartbeat: Duration,
+    checks: Checks,
+) {
+    let checked = match founder.is_alone() {
+        true => founder.wait_for_dials(&net, heartbeat).await,
+        false => founder.wait_for_quorum(&checks.dialer).await,
+    };
+    match checked {
         Ok(()) => checks.actors.raft.do_send(EndQuarantine),
         Err(error) => match error.finding() {
             Some(finding) => checks.exit.damaged(finding),

@@ -2,6 +2,7 @@
 
 pub mod connection;
 mod launch;
+mod mounts;
 mod record;
 mod start;
 mod threads;
@@ -13,25 +14,29 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use engine_api::EngineError;
+use engine_api::{Engine, EngineError};
 use quorate::access::Access;
 use quorate::actors::shared::{PublishedState, Shared};
+use quorate::assembly::{self, DirectoryError, RecoveredMember};
 use quorate::auth::token::Clock;
 use quorate::config::{AuthToken, ClusterState, Config, Gate, Url};
 use quorate::core::repair::Finding;
 use quorate::core::repair::witness::Position;
 use quorate::core::types::{MemberId, Uptime};
+use quorate::core::v2::Timestamp;
 use quorate::member::Actors;
 use quorate::storage::disk::MemDisk;
+use quorate::storage::wal::WalOptions;
 use quorate_proto::raftpb;
 use tokio::time::Instant;
 
 use self::connection::Target;
-pub use self::record::{Loss, Record};
+pub use self::mounts::Mounts;
+pub use self::record::{Loss, Record, Standing};
 use self::start::Start;
 pub use self::start::{Event, StartError};
 pub use self::threads::Loop;
-use crate::engine::{Rows, Shelf};
+use crate::engine::{Rows, Shelf, checked, shared};
 use crate::history::Seen;
 use crate::network::Network;
 use crate::scenario::age;
@@ -53,6 +58,10 @@ impl Calendar {
 
     fn unix_ms(&self) -> u64 {
         self.0.load(Ordering::Relaxed).wrapping_add(age().as_millis() as u64)
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp(self.unix_ms() as i64 * 1_000_000)
     }
 
     fn set(&self, unix_ms: u64) {
@@ -104,6 +113,15 @@ pub struct Volume {
     engines: Shelf,
 }
 
+impl Volume {
+    /// A copy with all writes, synced or not.
+    #[must_use]
+    pub fn duplicate(&self) -> Volume {
+        let engines = self.engines.crash(|buffered| buffered).expect("memory does not fail");
+        Volume { disk: self.disk.crash(1), engines }
+    }
+}
+
 /// A machine: its disk, its clock, and the member that runs on it.
 pub struct Machine {
     pub name: String,
@@ -120,6 +138,10 @@ pub struct Machine {
     /// The newest state that its member has ever shown.
     pub newest: Option<Arc<PublishedState>>,
     pub damage: Record,
+    pub standing: Standing,
+    pub mounts: Mounts,
+    /// Whether its member names its restore and heeds it. etcd and earlier releases do not.
+    pub has_lineage: bool,
     pub segment_bytes: u64,
     /// Its first process writes an engine without checksums, as an earlier release does.
     pub begins_unchecked: bool,
@@ -175,6 +197,9 @@ impl Machine {
             id: None,
             newest: None,
             damage: Record::default(),
+            standing: Standing::Current,
+            mounts: Mounts::default(),
+            has_lineage: true,
             segment_bytes: 16 << 10,
             begins_unchecked: false,
             has_witnesses: true,
@@ -210,6 +235,38 @@ impl Machine {
     /// Sets the clock that tells the date.
     pub fn set_clock(&self, unix_ms: u64) {
         self.calendar.set(unix_ms);
+    }
+
+    pub fn unix_ms(&self) -> u64 {
+        self.calendar.unix_ms()
+    }
+
+    /// Also forgets what is known about its earlier directory.
+    pub fn set_standing(&mut self, standing: Standing) {
+        (self.standing, self.newest, self.removed) = (standing, None, false);
+        self.damage = Record::default();
+    }
+
+    pub fn wal_options(&self) -> WalOptions {
+        WalOptions {
+            segment_bytes: self.segment_bytes,
+            zero_ahead_bytes: 1 << 10,
+            prepare_ahead: false,
+            cached: false,
+        }
+    }
+
+    /// Opens or creates the engine of a stopped member.
+    pub(crate) fn open_engine(&self) -> Result<Arc<dyn Engine>, EngineError> {
+        checked(self.engines.open(&shared(&self.disk), Path::new(ENGINE_DIR))?)
+    }
+
+    /// Reads a copy of its directory as a start does.
+    pub(crate) fn inspect(&self) -> Result<RecoveredMember, DirectoryError> {
+        let copy = Volume { disk: self.disk.clone(), engines: self.engines.clone() }.duplicate();
+        let (wal, now) = (self.wal_options(), self.calendar.now());
+        let storage = start::storage(shared(&copy.disk), copy.engines, false, wal, now)?;
+        assembly::read_directory(&self.config, &storage, None)
     }
 
     /// Lets the engine occupy so many bytes beyond its rows.
@@ -280,6 +337,9 @@ impl Machine {
         }
         // Before anything ends in order, as closing a file may write.
         self.mount(self.copy(random, power)?);
+        if std::mem::take(&mut self.mounts.has_moved) {
+            self.mounts.hidden = self.mounts.hidden.duplicate();
+        }
         (self.starting, self.events) = (None, Rc::default());
         if let Some(process) = self.process.take() {
             network.unplug(process.access.member.id());

@@ -20,8 +20,20 @@ pub struct Record {
     /// The end of its last scrub, and how many have ended since its last fault or start.
     pub scrubbed: Option<Duration>,
     pub scrubs: usize,
+    /// A part of the error with which a script expects its process to end. `None` again once it has.
+    pub expected_error: Option<&'static str>,
     /// Its next repair loses power at this change of the disk.
     pub power_lost_at: Rc<Cell<Option<u64>>>,
+}
+
+/// How a machine's directory relates to the history that is checked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    Current,
+    /// It has a history that a restore or a rollback has given up. Clients do not call its member, which may fail.
+    Former,
+    /// The same, but its member may only start with the accepted copy.
+    Awaiting,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

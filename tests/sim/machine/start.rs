@@ -8,19 +8,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine_api::Table;
 use quorate::actors::backup::Destination;
 use quorate::assembly::{self, DirectoryError, MemberStorage};
 use quorate::bootstrap::prior_run::InitialMember;
 use quorate::bootstrap::{BootstrapError, Plan, join, new_cluster};
 use quorate::config::{Config, Url};
 use quorate::core::membership::server_version;
+use quorate::core::meta::CONSISTENT_INDEX;
 use quorate::core::repair::{DamageKind, Finding};
 use quorate::core::v2::Timestamp;
 use quorate::engines::Home;
 use quorate::logging::with_causes;
 use quorate::peer::client::{self, Dialer};
-use quorate::repair::{self, Repair, RepairError};
-use quorate::storage::disk::{Fault, MemDisk};
+use quorate::repair::{self, Outcome, Repair, RepairError};
+use quorate::storage::disk::{Fault, MemDisk, PinnedDisk, SharedDisk};
 use quorate::storage::initial_log::FOUNDING_TERM;
 use quorate::storage::install::{Installer, OpenEngine};
 use quorate::storage::repair::{Marks, history};
@@ -29,8 +31,8 @@ use quorate::storage::wal::{self, WalOptions};
 use rustc_hash::FxBuildHasher;
 use tokio::task::spawn_local;
 
-use super::{Calendar, DATA_DIR, ENGINE_DIR, Machine, Process, SNAP_DIR, WAL_DIR, peer_url};
-use crate::engine::{Shelf, checked, shared};
+use super::{Calendar, DATA_DIR, ENGINE_DIR, Machine, Process, SNAP_DIR, peer_url};
+use crate::engine::{Shelf, checked};
 use crate::network::Network;
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,6 +44,7 @@ pub enum Event {
     Found(Finding),
     RepairBegun,
     Repaired(DamageKind),
+    MarkLifted,
     Started(Rc<Process>),
     /// The member has recorded its finding and handed leadership over. It executes itself again.
     Withdrawn(Finding),
@@ -75,6 +78,9 @@ pub(super) struct Start {
     pub(super) marks: Marks,
     pub(super) has_witnesses: bool,
     pub(super) backup: Option<Destination>,
+    pub(super) has_lineage: bool,
+    pub(super) pinned: Arc<PinnedDisk>,
+    /// The disk at the start, for its faults.
     disk: MemDisk,
     engines: Shelf,
     wal: WalOptions,
@@ -84,6 +90,8 @@ pub(super) struct Start {
 
 impl Start {
     pub(super) fn new(machine: &mut Machine, at: usize, network: &Arc<Network>, seed: u64) -> Self {
+        let wal_dir = machine.config.member.wal_dir();
+        let pinned = PinnedDisk::new(machine.new_paths(), Path::new(DATA_DIR), &wal_dir);
         Start {
             at,
             url: peer_url(&machine.name),
@@ -93,17 +101,14 @@ impl Start {
             calendar: machine.calendar.clone(),
             random: fastrand::Rng::with_seed(seed),
             events: machine.events.clone(),
-            marks: Marks::new(shared(&machine.disk), Path::new(DATA_DIR)),
+            marks: Marks::new(pinned.clone(), Path::new(DATA_DIR)),
+            pinned,
+            has_lineage: machine.has_lineage,
             has_witnesses: machine.has_witnesses,
             backup: machine.backup.as_ref().map(|to| to.connect(at, machine.id.is_some())),
             disk: machine.disk.clone(),
             engines: machine.engines.clone(),
-            wal: WalOptions {
-                segment_bytes: machine.segment_bytes,
-                zero_ahead_bytes: 1 << 10,
-                prepare_ahead: false,
-                cached: false,
-            },
+            wal: machine.wal_options(),
             is_unchecked: std::mem::take(&mut machine.begins_unchecked),
             power_lost_at: machine.damage.power_lost_at.clone(),
         }
@@ -122,8 +127,9 @@ impl Start {
         &mut self,
         mut finding: Option<Finding>,
     ) -> Result<Process, StartError> {
+        self.check_wal().map_err(failed)?;
         loop {
-            let marked = self.marks.read().expect("names can always be read");
+            let marked = self.marks.read().map_err(failed)?;
             if let Some(worst) = marked.into_iter().chain(finding).max_by_key(|it| it.kind) {
                 self.repair(worst).await?;
             }
@@ -144,7 +150,7 @@ impl Start {
                         | BootstrapError::Incompatible,
                     ),
                 ) => return Err(StartError::CannotJoin(text)),
-                (None, _) => return Err(StartError::Failed(format!("it does not start: {text}"))),
+                (None, error) => return Err(failed(error)),
             }
         }
     }
@@ -156,24 +162,33 @@ impl Start {
         }
         let deps = repair::Dependencies {
             config: self.config.clone(),
-            disk: shared(&self.disk),
+            disk: self.pinned.clone(),
             home: Some(Home::own(PathBuf::from(ENGINE_DIR))),
             wal: self.wal,
             dialer: self.dialer.clone(),
             token: self.random.u64(..),
-            now: self.now(),
+            now: self.calendar.now(),
             free_bytes: |_| None,
         };
         let repair = Repair::new(deps, finding);
         let port = spawn_local(self.network.listen(self.at, &self.url, repair.router()));
         let dials = spawn_local(dial_streams(self.network.clone(), self.url.clone()));
-        let repaired = repair.run().await;
+        let repaired = tokio::select! {
+            biased;
+            repaired = repair.run() => repaired,
+            moved = assembly::watch_paths(self.pinned.clone()) => return Err(failed(moved)),
+        };
         port.abort();
         dials.abort();
-        repaired.map_err(|error| match error.is_removed() {
+        self.pinned.check().map_err(failed)?;
+        let outcome = repaired.map_err(|error| match error.is_removed() {
             true => StartError::Removed,
             false => StartError::Refused(Box::new(error)),
         })?;
+        if outcome == Outcome::MarkLifted {
+            self.tell(Event::MarkLifted);
+            return Ok(());
+        }
         // The repair may have found worse damage than it began with.
         let (_, kind) =
             history(&self.disk, Path::new(DATA_DIR)).0.pop().expect("a repair is recorded");
@@ -183,11 +198,12 @@ impl Start {
 
     /// `None` if the member was removed.
     async fn open(&mut self) -> Result<Option<Process>, DirectoryError> {
-        let (config, dialer, wal_dir) = (&self.config, &self.dialer, Path::new(WAL_DIR));
-        let plan = Plan::of(config, wal::has_log(&self.disk, wal_dir)?);
+        let (config, dialer) = (&self.config, &self.dialer);
+        let (disk, wal_dir) = (&*self.pinned, &config.member.wal_dir());
+        let plan = Plan::of(config, wal::has_log(disk, wal_dir)?);
         let mut founder = None;
-        if plan == Plan::Restart && wal::verify_tail(&self.disk, wal_dir)?.term == FOUNDING_TERM {
-            founder = InitialMember::of(&wal::read(&self.disk, wal_dir, |_| Default::default())?);
+        if plan == Plan::Restart && wal::verify_tail(disk, wal_dir)?.term == FOUNDING_TERM {
+            founder = InitialMember::of(&wal::read(disk, wal_dir, |_| Default::default())?);
         }
         if let Some(founder) = &mut founder {
             founder.check(dialer).await?;
@@ -197,7 +213,8 @@ impl Start {
             Plan::NewCluster => Some(new_cluster::found(config, dialer).await?),
             Plan::Join => Some(join::join(config, dialer, server_version(), &address_of).await?),
         };
-        let storage = self.storage()?;
+        let (engines, now) = (self.engines.clone(), self.calendar.now());
+        let storage = storage(self.pinned.clone(), engines, self.is_unchecked, self.wal, now)?;
         let mut found = assembly::read_directory(config, &storage, initial_log.as_ref())?;
         if found.machine.members.removed().any(|id| id == found.member_id) {
             return Ok(None);
@@ -205,28 +222,45 @@ impl Start {
         if plan == Plan::NewCluster {
             founder = InitialMember::of(&found.recovered);
         }
+        let revision = found.machine.store.now().revision();
+        let founder =
+            founder.map(|it| it.with_revision(revision).with_restore(found.lineage.restore));
         let mut node = assembly::restore_node(config, &mut found, self.random.u64(..))?;
         node.set_quarantined(founder.is_some());
         Ok(Some(self.launch(storage, found, node, founder)))
     }
 
-    fn storage(&self) -> Result<MemberStorage, DirectoryError> {
-        let disk = shared(&self.disk);
-        let snapshots = SnapDir::open(disk.clone(), Path::new(SNAP_DIR))?;
-        let (shelf, files, is_unchecked) = (self.engines.clone(), disk.clone(), self.is_unchecked);
-        let open: OpenEngine = Arc::new(move |dir| {
-            let engine = shelf.open(&files, dir)?;
-            if is_unchecked { Ok(engine) } else { checked(engine) }
-        });
-        let home = Some(Home::own(PathBuf::from(ENGINE_DIR)));
-        let installer =
-            Installer::new(disk.clone(), snapshots.clone(), home, open, server_version());
-        Ok(MemberStorage { disk, snapshots, installer, wal: self.wal, now: self.now() })
+    fn check_wal(&self) -> Result<(), DirectoryError> {
+        let disk: SharedDisk = self.pinned.clone();
+        let applied = || {
+            let engine = checked(self.engines.open(&disk, Path::new(ENGINE_DIR)).ok()?).ok()?;
+            let index = engine.view().ok()?.get(Table::Meta, CONSISTENT_INDEX).ok()??;
+            Some(u64::from_be_bytes(*index.first_chunk()?))
+        };
+        assembly::check_wal_dir(&self.config, &disk, applied)?;
+        Ok(assembly::accept_live_copy(&self.config, &disk)?)
     }
+}
 
-    fn now(&self) -> Timestamp {
-        Timestamp(self.calendar.unix_ms() as i64 * 1_000_000)
-    }
+pub(super) fn storage(
+    disk: SharedDisk,
+    shelf: Shelf,
+    is_unchecked: bool,
+    wal: WalOptions,
+    now: Timestamp,
+) -> Result<MemberStorage, DirectoryError> {
+    let (snapshots, files) = (SnapDir::open(disk.clone(), Path::new(SNAP_DIR))?, disk.clone());
+    let open: OpenEngine = Arc::new(move |dir| {
+        let engine = shelf.open(&files, dir)?;
+        if is_unchecked { Ok(engine) } else { checked(engine) }
+    });
+    let home = Some(Home::own(PathBuf::from(ENGINE_DIR)));
+    let installer = Installer::new(disk.clone(), snapshots.clone(), home, open, server_version());
+    Ok(MemberStorage { disk, snapshots, installer, wal, now })
+}
+
+fn failed(error: impl std::error::Error + 'static) -> StartError {
+    StartError::Failed(format!("it does not start: {}", with_causes(&error)))
 }
 
 /// A made-up address for each host. It is only compared with others.

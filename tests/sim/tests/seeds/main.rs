@@ -1,17 +1,22 @@
 //! Runs some hundred seeds, and checks that a seed repeats. `quorate-sim --seeds 1000000` runs more.
 
 mod backup;
+mod mounts;
 mod repair;
+mod restores;
+mod rollbacks;
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_sim::machine::Machine;
+use quorate_sim::operator::{self, Layout, Operator};
 use quorate_sim::report::{Counts, Report, Violation};
-use quorate_sim::{Options, run};
+use quorate_sim::{Kind, Options, run};
 
 /// At most so many. `SIM_SEEDS` overrides it, `SIM_FROM` the first one.
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 450;
 
 /// After so many, no more are run if all has happened that is expected.
 const SEEDS_AT_A_TIME: u64 = 50;
@@ -48,18 +53,24 @@ const EXPECTED: &[&str] = &[
     "fault: clock jumps",
     "fault: clocks begin anew",
     "fault: clocks drift",
+    "fault: cluster put back",
+    "fault: copies boot before the command",
+    "fault: copy forgotten",
     "fault: directory rolled back",
     "fault: directory wiped",
     "fault: disk fails",
     "fault: disk full",
     "fault: disk slow",
     "fault: engine lost",
+    "fault: former member returns",
+    "fault: hidden directory returns",
     "fault: one-way partition",
     "fault: partition",
     "fault: power lost",
     "fault: power lost at a step",
     "fault: power lost at the end",
     "fault: power lost in a repair",
+    "fault: power lost in accept-rollback",
     "fault: power lost when left alone",
     "fault: process killed",
     "fault: process paused",
@@ -79,21 +90,25 @@ const EXPECTED: &[&str] = &[
     "fault: store takes a request of the dead",
     "fault: store takes a request that has failed",
     "fault: thread hangs",
+    "fault: volume not mounted",
     "fault: WAL bit flipped",
     "fault: WAL block zeroed",
     "fault: WAL cut",
     "fault: WAL segment missing",
     "fault: WAL unreadable",
     "five members",
+    "former member repaired",
     "get of the v2 API",
     "leadership handed over",
     "learner promoted by itself",
     "lease found ended",
     "lease renewed",
     "lease with a checkpoint renewed",
+    "member ended by a mount",
     "member ended by its disk",
     "member left alone",
     "member replaced",
+    "member restored",
     "member sound again",
     "message doubled",
     "message lost",
@@ -107,6 +122,7 @@ const EXPECTED: &[&str] = &[
     "range put",
     "refused for lack of space",
     "repair refused",
+    "rollback accepted",
     "snapshot sent",
     "space given back",
     "start from a saved index",
@@ -116,6 +132,7 @@ const EXPECTED: &[&str] = &[
     "swap of the v2 API refused",
     "transaction",
     "two members added at once",
+    "volume mounted late",
     "WAL repaired",
     "watch found its past compacted",
     "watch opened",
@@ -164,6 +181,28 @@ fn live_all(seeds: &[u64], life: impl Fn(u64) -> Result<Report, Violation> + Syn
     total.into_inner().expect("nobody panics")
 }
 
+/// Long enough for an election, or for a round of reports to the witnesses.
+const A_WHILE: Duration = Duration::from_secs(4);
+
+/// Runs an operator's `steps` with a few seeds.
+fn operate(
+    layout: Layout,
+    prepare: fn(&mut Machine),
+    steps: impl AsyncFnOnce(&Operator) + Copy + Send + 'static,
+) {
+    log_if_asked();
+    let from = number("SIM_FROM", 0);
+    for seed in from..from + number("SIM_SCRIPTED", 2) {
+        operator::run(seed, layout, prepare, steps)
+            .unwrap_or_else(|violation| panic!("{violation}"));
+    }
+}
+
+/// The same, for three founders with the default settings.
+fn operate_three(steps: impl AsyncFnOnce(&Operator) + Copy + Send + 'static) {
+    operate(Layout::Founded(3), |_| {}, steps);
+}
+
 /// What is expected and has not happened.
 fn missing(counts: &Counts) -> Vec<&'static str> {
     EXPECTED.iter().copied().filter(|what| !counts.0.contains_key(what)).collect()
@@ -204,7 +243,7 @@ fn simulated_power_may_be_lost_at_every_change_of_a_disk() {
     let points: Vec<u64> = points.filter(is_tried).collect();
     // So long that the disk has been changed so often.
     let life = |point| Duration::from_secs(2 + point / 100);
-    let options = |point| Options { life: life(point), power_lost_at: Some(point) };
+    let options = |point| Options { kind: None, life: life(point), power_lost_at: Some(point) };
     let total = run_all(&points, options);
     let points = points.len() as u64;
     let [first, later] = ["fault: power lost at the first start", "member ended by its disk"]
@@ -220,5 +259,9 @@ fn a_simulated_life_repeats_to_the_letter() {
     for seed in 0..number("SIM_REPEATED", 6) {
         let [first, second] = [(); 2].map(|()| run(seed, &options));
         assert_eq!(first, second, "seed {seed}");
+    }
+    for kind in [Kind::Mounts, Kind::Restores, Kind::Rollbacks] {
+        let [first, second] = [(); 2].map(|()| run(0, &Options { kind: Some(kind), ..options }));
+        assert_eq!(first, second, "{kind:?}");
     }
 }

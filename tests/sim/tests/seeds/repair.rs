@@ -20,10 +20,7 @@ use quorate_sim::report::Counts;
 use quorate_sim::world::World;
 use tokio::time::sleep;
 
-use super::{log_if_asked, number};
-
-/// Long enough for an election, or for a round of reports to the witnesses.
-const A_WHILE: Duration = Duration::from_secs(4);
+use super::{A_WHILE, log_if_asked, number};
 
 fn live(
     seed: u64,

@@ -1,0 +1,188 @@
+//! For each rule of `quorate utl accept-rollback`, a life that depends on it.
+
+use quorate::core::repair::{DamageKind, Finding};
+use quorate::repair::accept::AcceptError;
+use quorate_sim::damage::inject;
+use quorate_sim::damage::script::{A, B, C};
+use quorate_sim::machine::Standing;
+use quorate_sim::operator::{Image, Operator};
+use tokio::time::sleep;
+
+use super::{A_WHILE, operate_three};
+
+/// Puts all members back. B and C have a later term than A, and have witnessed writes of A that its copy lacks.
+async fn put_back(operator: &Operator) -> [Image; 3] {
+    let oldest = operator.take_image(A);
+    for at in [B, C] {
+        operator.elect(at).await;
+        operator.put(at, 3).await;
+    }
+    sleep(A_WHILE / 2).await;
+    let images = [oldest, operator.take_image(B), operator.take_image(C)];
+    operator.put_all_back(&images);
+    images
+}
+
+#[test]
+fn the_others_wait_for_the_accepted_copy_and_take_it() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        operator.accept(A).await;
+        operator.give_way([B, C], A).await;
+        operator.start([B, C]);
+        sleep(A_WHILE).await;
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn a_copy_that_has_marked_itself_can_be_accepted() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        operator.start([A, B]);
+        operator
+            .until("A is marked", || operator.directory(A).marks().read().unwrap().is_some())
+            .await;
+        operator.stop([A, B]);
+        operator.accept(A).await;
+        operator.give_way([B, C], A).await;
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn reports_from_before_an_accepted_rollback_are_void() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        operator.accept(A).await;
+        operator.give_way([B], A).await;
+        operator.start([A, C]);
+        sleep(A_WHILE).await;
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn a_forgotten_copy_gives_way_only_to_a_quorum() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        operator.accept(A).await;
+        operator.start([A, B, C]);
+        sleep(A_WHILE).await;
+        for at in [B, C] {
+            assert_eq!(
+                operator.machine(at).damage.finding,
+                None,
+                "one copy has stopped a majority"
+            );
+        }
+        assert!(!operator.serves(A), "a forgotten copy has voted");
+        operator.stop([A, B, C]);
+        operator.give_way([B], A).await;
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn a_second_rollback_to_the_same_copy_outranks_the_first() {
+    operate_three(async |operator: &Operator| {
+        let images = put_back(operator).await;
+        operator.accept(A).await;
+        operator.give_way([B, C], A).await;
+        operator.finish().await;
+        operator.stop([B, C]);
+        operator.put_back(A, &images[A]);
+        operator.accept(A).await;
+        operator.give_way([B], A).await;
+        operator.finish().await;
+    });
+}
+
+/// Lets B and C go on from the copy of A, which does not learn of that. Stops all, and returns an image of C from before.
+async fn go_on_without_a(operator: &Operator) -> Image {
+    put_back(operator).await;
+    operator.accept(A).await;
+    operator.give_way([B, C], A).await;
+    let (awaiting, id) = (operator.take_image(C), operator.machine(A).id.unwrap());
+    operator.world.network.hold(id);
+    operator.start([A, B]);
+    operator.until("B has the copy", || operator.world.is_current(B)).await;
+    operator.stop([A]);
+    operator.start([C]);
+    operator.put(B, 3).await;
+    operator.world.network.release(id);
+    operator.stop([B, C]);
+    awaiting
+}
+
+async fn check_that_c_waits(operator: &Operator) {
+    operator.machine(C).set_standing(Standing::Awaiting);
+    operator.start([A, C]);
+    sleep(A_WHILE).await;
+    assert!(!operator.world.is_current(C), "it has taken a copy without a barrier");
+    operator.finish().await;
+}
+
+#[test]
+fn a_copy_needs_a_barrier_once_a_peer_has_gone_on() {
+    operate_three(async |operator: &Operator| {
+        operator.put_back(C, &go_on_without_a(operator).await);
+        operator.world.network.cut(B, A);
+        operator.start([B]);
+        sleep(A_WHILE / 4).await;
+        check_that_c_waits(operator).await;
+    });
+}
+
+#[test]
+fn a_copy_needs_a_barrier_once_its_receiver_has_gone_on() {
+    operate_three(async |operator: &Operator| {
+        go_on_without_a(operator).await;
+        operator.give_way([C], A).await;
+        check_that_c_waits(operator).await;
+    });
+}
+
+#[test]
+fn a_forgotten_copy_is_no_donor_for_the_accepted_one() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        operator.accept(A).await;
+        operator.give_way([B], A).await;
+        operator.start([A, B]);
+        operator.put(B, 1).await;
+        operator.stop([A, B]);
+        inject::lose_engine(&operator.world, B);
+        operator.start([B, C]);
+        sleep(A_WHILE).await;
+        assert_eq!(operator.machine(B).damage.repairs, 0, "it has taken a forgotten copy");
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn the_command_refuses_while_a_peer_runs() {
+    operate_three(async |operator: &Operator| {
+        operator.stop([A, B]);
+        for at in [A, B] {
+            let refused = operator.run_accept_rollback(at, A).await;
+            assert!(matches!(refused, Err(AcceptError::PeerRuns { .. })), "{refused:?}");
+        }
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn the_command_clears_no_checksum_finding() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        let finding = Finding::new(DamageKind::Wal, "a record has a wrong checksum");
+        operator.directory(A).marks().record(&finding).unwrap();
+        let refused = operator.run_accept_rollback(A, A).await;
+        assert!(matches!(refused, Err(AcceptError::Damaged(_))), "{refused:?}");
+        operator.accept(B).await;
+        operator.give_way([A, C], B).await;
+        assert_eq!(operator.directory(A).marks().read().unwrap(), Some(finding));
+        operator.finish().await;
+    });
+}
