@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::repair::{DamageKind, Finding};
 
-use super::{exists, remove, write_durably};
+use super::{exists, remove, sync_parent, write_durably};
 use crate::FileError;
 use crate::disk::{SharedDisk, read_file};
 
@@ -31,7 +31,16 @@ impl Marks {
     /// The disk's.
     pub fn record(&self, finding: &Finding) -> Result<(), FileError> {
         crate::create_dir_durably(&*self.disk, &self.dir)?;
-        write_durably(&*self.disk, &self.path(finding.kind), &format!("{finding}\n"))
+        let (path, text) = (self.path(finding.kind), format!("{finding}\n"));
+        // A crash must not leave the mark of a rollback without its text, which tells it from a checksum finding.
+        let new = self.dir.join("mark.new");
+        if finding.is_rollback()
+            && write_durably(&*self.disk, &new, &text).is_ok()
+            && self.disk.rename(&new, &path).is_ok()
+        {
+            return sync_parent(&*self.disk, &path);
+        }
+        write_durably(&*self.disk, &path, &text)
     }
 
     /// The worst finding that is marked.
