@@ -49,7 +49,7 @@ impl AcceptedRollback {
     ///
     /// The new term has to exceed those of all other copies, which are unknown here and may
     /// descend from an earlier rollback to the same copy. The time does. The step covers a clock
-    /// that was reset.
+    /// that was reset. With a sound clock, it would lead into the future and outrank a later decision.
     pub fn new(source: MemberId, term: Term, unix_ms: u64) -> Self {
         AcceptedRollback { term: Term(unix_ms.max(term.0.saturating_add(Self::STEP))), source }
     }
