@@ -247,8 +247,14 @@ pub async fn join(
     let lists_own = |it: &&RemoteCluster| {
         it.id == existing.id && it.members.iter().any(|member| member.id == own.0)
     };
-    let mut lineages =
-        [&existing].into_iter().chain(&answers).filter(lists_own).filter_map(|it| it.lineage);
+    let mut lists: Vec<_> = [&existing].into_iter().chain(&answers).filter(lists_own).collect();
+    // A member that was restored from the wrong backup has never had a quorum.
+    let has_served =
+        |it: &&RemoteCluster| it.members.iter().any(|member| !member.client_urls.is_empty());
+    if lists.iter().any(has_served) {
+        lists.retain(has_served);
+    }
+    let mut lineages = lists.iter().filter_map(|it| it.lineage);
     Ok(InitialLog {
         lineage: lineages.find(|lineage| *lineage != Lineage::default()).unwrap_or_default(),
         member_id: own,
