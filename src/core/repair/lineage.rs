@@ -49,9 +49,11 @@ impl AcceptedRollback {
     ///
     /// The new term has to exceed those of all other copies, which are unknown here and may
     /// descend from an earlier rollback to the same copy. The time does. The step covers a clock
-    /// that was reset. With a sound clock, it would lead into the future and outrank a later decision.
+    /// that was reset. In microseconds, a step leads only a second into the future, where it would
+    /// outrank later decisions.
     pub fn new(source: MemberId, term: Term, unix_ms: u64) -> Self {
-        AcceptedRollback { term: Term(unix_ms.max(term.0.saturating_add(Self::STEP))), source }
+        let unix_us = unix_ms.saturating_mul(1000);
+        AcceptedRollback { term: Term(unix_us.max(term.0.saturating_add(Self::STEP))), source }
     }
 }
 
