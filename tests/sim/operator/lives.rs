@@ -171,9 +171,10 @@ async fn restore(
     };
     operator.stop(operator.all().filter(|_| random.bool()));
     former.retain(|at| !restored.contains(at));
-    if is_founded && random.u32(0..5) == 0 {
-        operator.restore([former[0]], wrong);
-        operator.machine(former[0]).set_standing(Standing::Former);
+    let mistaken = (is_founded && random.u32(0..5) == 0).then_some(former[0]);
+    if let Some(at) = mistaken {
+        operator.restore([at], wrong);
+        operator.machine(at).set_standing(Standing::Former);
     }
     for &at in &restored {
         operator.restore([at], snapshot);
@@ -200,6 +201,8 @@ async fn restore(
             operator.start([next]);
             operator.await_serving([next]).await;
         } else {
+            // A joiner that reaches only this member cannot know that its backup is the wrong one.
+            operator.stop(mistaken.filter(|at| former.contains(at)));
             operator.join(next).await;
         }
         former.retain(|at| *at != next);

@@ -2,6 +2,7 @@
 
 use std::ops::{Bound::Unbounded, ControlFlow};
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use engine_api::Table;
@@ -11,6 +12,7 @@ use quorate::repair::accept::{AcceptError, DIAL_TIMEOUT, StoppedCopy};
 use quorate::storage::repair::DamagedDir;
 use quorate_proto::etcdserverpb::InternalRaftRequest;
 use quorate_proto::{KeyValue, raftpb};
+use tokio::time::sleep;
 
 use super::Operator;
 use crate::engine::shared;
@@ -53,6 +55,8 @@ impl Operator {
     /// # Errors
     /// The command's.
     pub async fn run_accept_rollback(&self, at: usize, source: usize) -> Result<(), AcceptError> {
+        // Decisions are ordered by the clock, to within a second.
+        sleep(Duration::from_secs(1)).await;
         let copy = StoppedCopy::read(self.directory(at))?;
         copy.check_peers_stopped(&Dialer::through(self.world.network.pipes(at), DIAL_TIMEOUT))
             .await?;

@@ -132,6 +132,24 @@ fn a_wiped_first_member_heeds_the_peers_that_dial_it() {
     );
 }
 
+#[test]
+fn a_wiped_first_member_that_has_started_alone_still_heeds_them() {
+    operate(
+        Layout::Grown { spares: 0 },
+        |_| {},
+        async |operator: &Operator| {
+            operator.await_witnesses(A).await;
+            operator.stop([A, B, C]);
+            inject::wipe(&operator.world, A);
+            operator.start([A]);
+            operator.until("A has founded a cluster", || operator.serves(A)).await;
+            operator.start([B, C]);
+            operator.until("A is repaired", || operator.machine(A).damage.repairs > 0).await;
+            operator.finish().await;
+        },
+    );
+}
+
 /// Stops B with the mark of an empty directory.
 async fn mark_b_as_empty(operator: &Operator) {
     boot_without_volume(operator, B).await;

@@ -5,15 +5,15 @@ use std::path::Path;
 use quorate::storage::disk::Disk;
 use quorate_sim::damage::inject;
 use quorate_sim::damage::script::{A, B, C};
-use quorate_sim::machine::{Loss, Machine, WAL_DIR};
+use quorate_sim::machine::{Loss, Machine, Standing, WAL_DIR};
 use quorate_sim::network::Weather;
 use quorate_sim::operator::{Layout, Operator, Snapshot};
 use tokio::time::sleep;
 
 use super::{A_WHILE, operate, operate_three};
 
-/// The first spare machine.
 const D: usize = 3;
+const E: usize = 4;
 const GROWN: Layout = Layout::Grown { spares: 0 };
 
 /// Goes back to a snapshot. The former members have higher terms and longer logs than the restored ones will, and have
@@ -89,7 +89,9 @@ fn a_sole_voter_follows_no_unlisted_leader() {
         |machine: &mut Machine| (machine.has_lineage, machine.has_witnesses) = (false, false);
     operate(GROWN, prepare, async |operator: &Operator| {
         restore(operator, [A]).await;
-        operator.start([B, C]);
+        // In its first run, a member without an identity may be a wiped founder.
+        operator.stop([A]);
+        operator.start([A, B, C]);
         sleep(A_WHILE).await;
         operator.put(A, 1).await;
     });
@@ -97,16 +99,18 @@ fn a_sole_voter_follows_no_unlisted_leader() {
 
 #[test]
 fn a_member_restored_alone_starts_beside_its_former_peers() {
-    for prepare in [without_lineage, |_: &mut Machine| {}] {
-        operate(GROWN, prepare, async |operator: &Operator| {
+    operate(
+        GROWN,
+        |_| {},
+        async |operator: &Operator| {
             operator.restore([A], &go_back(operator).await);
             operator.start([A]);
             operator.put(A, 1).await;
             operator.join(B).await;
             operator.join(C).await;
             operator.finish().await;
-        });
-    }
+        },
+    );
 }
 
 #[test]
@@ -137,6 +141,25 @@ fn a_member_of_another_restore_is_refused() {
         restore(operator, [A, B, C]).await;
         restore(operator, [A, B]).await;
         meet_former_c(operator).await;
+    });
+}
+
+#[test]
+fn a_member_that_returns_with_its_directory_from_before_the_restore_is_refused() {
+    operate(Layout::Founded(3), without_witnesses, async |operator: &Operator| {
+        let snapshot = go_back(operator).await;
+        let image = operator.take_image(C);
+        operator.restore([A, B, C], &snapshot);
+        operator.finish().await;
+        operator.elect(C).await;
+        operator.put(A, 3).await;
+        operator.put_back(C, &image);
+        operator.machine(C).set_standing(Standing::Former);
+        operator.stop([A, B]);
+        operator.start([A, C]);
+        sleep(A_WHILE).await;
+        inject::wipe(&operator.world, C);
+        operator.finish().await;
     });
 }
 
@@ -232,6 +255,24 @@ fn a_joiner_adopts_the_identity() {
         operator.join(C).await;
         operator.finish().await;
     });
+}
+
+#[test]
+fn a_joiner_ignores_a_member_with_the_wrong_backup() {
+    operate(
+        Layout::Founded(5),
+        |_| {},
+        async |operator: &Operator| {
+            let (wrong, right) = (operator.save(A).await, operator.save(A).await);
+            operator.go_back_to(&right);
+            operator.restore([A], &wrong);
+            operator.machine(A).set_standing(Standing::Former);
+            operator.restore([B, C, D], &right);
+            operator.start([A, B, C, D]);
+            operator.await_serving([B, C, D]).await;
+            operator.join(E).await;
+        },
+    );
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use quorate::core::repair::{DamageKind, Finding};
 use quorate::repair::accept::AcceptError;
+use quorate::storage::disk::Fault;
 use quorate_sim::damage::inject;
 use quorate_sim::damage::script::{A, B, C};
 use quorate_sim::machine::Standing;
@@ -17,7 +18,7 @@ async fn put_back(operator: &Operator) -> [Image; 3] {
         operator.elect(at).await;
         operator.put(at, 3).await;
     }
-    sleep(A_WHILE / 2).await;
+    operator.await_witnesses(A).await;
     let images = [oldest, operator.take_image(B), operator.take_image(C)];
     operator.put_all_back(&images);
     images
@@ -76,9 +77,57 @@ fn a_forgotten_copy_gives_way_only_to_a_quorum() {
                 "one copy has stopped a majority"
             );
         }
-        assert!(!operator.serves(A), "a forgotten copy has voted");
+        assert!(!operator.serves(A), "one copy has replaced a majority");
         operator.stop([A, B, C]);
         operator.give_way([B], A).await;
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn a_forgotten_copy_does_not_vote() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        operator.accept(A).await;
+        operator.give_way([B], A).await;
+        operator.start([A, C]);
+        sleep(A_WHILE).await;
+        assert_eq!(operator.world.leader(), None, "a forgotten copy has voted");
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn power_may_be_lost_at_every_step_of_the_command() {
+    operate_three(async |operator: &Operator| {
+        let images = put_back(operator).await;
+        for change in 0.. {
+            operator.put_back(A, &images[A]);
+            inject::disk(&operator.world, A).fail_from(change, Fault::Io);
+            let is_done = operator.run_accept_rollback(A, A).await.is_ok();
+            operator.put_back(A, &operator.take_image(A));
+            operator.run_accept_rollback(A, A).await.unwrap();
+            if is_done {
+                assert!(change > 10, "only {change} steps");
+                break;
+            }
+        }
+        operator.accept(A).await;
+        operator.give_way([B, C], A).await;
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn the_operator_may_name_another_copy_even_if_its_clock_is_behind() {
+    operate_three(async |operator: &Operator| {
+        put_back(operator).await;
+        operator.run_accept_rollback(A, A).await.unwrap();
+        operator.machine(B).set_clock(0);
+        operator.accept(B).await;
+        operator.give_way([A, C], B).await;
+        operator.start([A, B]);
+        operator.await_serving([A, B]).await;
         operator.finish().await;
     });
 }
@@ -87,6 +136,8 @@ fn a_forgotten_copy_gives_way_only_to_a_quorum() {
 fn a_second_rollback_to_the_same_copy_outranks_the_first() {
     operate_three(async |operator: &Operator| {
         let images = put_back(operator).await;
+        // A repeated command must not run ahead of the clock.
+        operator.run_accept_rollback(A, A).await.unwrap();
         operator.accept(A).await;
         operator.give_way([B, C], A).await;
         operator.finish().await;
