@@ -21,8 +21,8 @@ const CHUNK_BYTES: usize = 128 << 10;
 const QUEUED_CHUNKS: usize = 8;
 /// How often a writer that waits for its reader checks the disk.
 const POLL: Duration = Duration::from_millis(100);
-/// Without a lower bound, one try after the other would halve the free space until none is left.
-const RESERVE_BYTES_MIN: u64 = 16 << 20;
+/// Without a lower bound, one try after the other would halve the free space until the next WAL segment has none.
+const RESERVE_BYTES_MIN: u64 = 72 << 20;
 
 /// The free space below which a stream is given up, if it began with `free` bytes. A stream takes no space by itself,
 /// so it may begin on any disk.

@@ -87,11 +87,11 @@ fn a_stream_is_given_up_if_its_reader_stalls() {
 #[test]
 fn a_stream_is_given_up_at_the_reserve_even_while_it_waits() {
     let (free, loss) = (Cell::new(100 * MIB), Cell::new(0));
-    // The queue is full after eight checks, and the reserve is reached after eleven.
+    // The queue is full after eight checks, and the reserve is reached after ten.
     let shrinking = || Some(free.replace(free.get() - loss.get()));
-    let error = failure(&producer(&shrinking), || loss.set(5 * MIB));
-    assert!(error.contains("down to 45 MiB"), "{error}");
-    for (free, reserve) in [(1000, 128), (90, 45), (20, 16), (3, 3)] {
+    let error = failure(&producer(&shrinking), || loss.set(3 * MIB));
+    assert!(error.contains("down to 70 MiB"), "{error}");
+    for (free, reserve) in [(1000, 128), (200, 100), (90, 72), (3, 3)] {
         assert_eq!(stream::reserve(free * MIB), reserve * MIB);
     }
 }
