@@ -123,6 +123,10 @@ impl<T> FairQueue<T> {
         own().any(|own| own.rank.held > own.overdraft).then(|| own().map(|own| own.rank.held).sum())
     }
 
+    pub fn has_overdraft(&self, connection: u64) -> bool {
+        self.flows_of(connection).any(|flow| self.connections[&flow].overdraft > 0)
+    }
+
     /// Moves all that `connection` holds to the overdraft. It is the last that the connection releases.
     pub fn move_to_overdraft(&mut self, connection: u64) {
         for flow in self.flows_of(connection).collect::<Vec<_>>() {

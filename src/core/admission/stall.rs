@@ -15,8 +15,9 @@ const PROGRESS_MIN: u64 = 4 << 10;
 const SLOW: usize = 2;
 /// The same for a client that is not [`Pace::VerySlow`].
 const VERY_SLOW: usize = 5;
-/// Bytes per sample with which a client is never very slow, however long its reply is.
+/// Bytes per sample with which a client is not very slow, if it frees its memory within [`WAIT_MAX`] samples.
 const RATE_ASSURED: usize = 1 << 20;
+const WAIT_MAX: usize = 20;
 
 /// How soon a client frees its memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,7 +100,8 @@ impl StallDetector {
         let is_below = |bytes: usize, samples: usize| {
             self.samples_waiting >= samples && self.recent[0] - self.recent[samples] < bytes as u64
         };
-        if is_below(held.min(VERY_SLOW * RATE_ASSURED), VERY_SLOW) {
+        let rate = RATE_ASSURED.max(held / WAIT_MAX);
+        if is_below(held.min(VERY_SLOW * rate), VERY_SLOW) {
             Pace::VerySlow
         } else if is_below(held, SLOW) {
             Pace::Slow
@@ -188,6 +190,7 @@ mod tests {
         assert_eq!(pace(200_000, 2, 20 << 20), Pace::Slow);
         assert_eq!(pace(200_000, 5, 20 << 20), Pace::VerySlow);
         assert_eq!(pace(200_000, 50, 300_000), Pace::KeepsUp);
-        assert_eq!(pace(2 << 20, 50, 1 << 30), Pace::Slow);
+        assert_eq!(pace(2 << 20, 50, 30 << 20), Pace::Slow);
+        assert_eq!(pace(2 << 20, 50, 1 << 30), Pace::VerySlow);
     }
 }

@@ -20,6 +20,7 @@ use engine_api::Engine;
 use engine_shared::ONE_AT_A_TIME;
 use failpoint::failpoint;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::AlarmType;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -201,9 +202,20 @@ impl Compactor {
 
     /// Begins to drop revisions when the long reads that need them are done, or have had their time.
     fn await_readers(&mut self, ctx: &mut Context<Self>) {
+        const ALARM_POLL: Duration = Duration::from_millis(500);
         let Some(&Job { at, queued, .. }) = self.queue.front() else { return };
-        let (pins, store) = (self.shared.pins.clone(), self.store);
-        let released = async move { pins.release_below(at, queued).await };
+        let (shared, store) = (self.shared.clone(), self.store);
+        let released = async move {
+            while tokio::time::timeout(ALARM_POLL, shared.pins.release_below(at, queued))
+                .await
+                .is_err()
+            {
+                // All writes of the cluster wait for these deletes then.
+                if shared.published.load().alarms.any(AlarmType::Nospace) {
+                    shared.pins.hurry(at);
+                }
+            }
+        };
         ctx.spawn(released.into_actor(self).map(move |(), this, ctx| {
             if store == this.store {
                 this.slice(true, ctx);
@@ -429,7 +441,8 @@ impl Handler<AwaitCompaction> for Compactor {
 #[cfg(test)]
 mod tests {
     use engine_api::Table;
-    use quorate_proto::etcdserverpb::DeleteRangeRequest;
+    use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+    use quorate_proto::etcdserverpb::{AlarmRequest, DeleteRangeRequest};
 
     use super::*;
     use crate::actors::test_support::{PATIENCE, Rig, compact, put};
@@ -440,6 +453,22 @@ mod tests {
         let (reply, durable) = oneshot::channel();
         rig.applier.do_send(Checkpoint(reply));
         durable.await.unwrap();
+    }
+
+    #[test]
+    fn no_reader_holds_up_the_deletes_that_end_a_nospace_alarm() {
+        actix::System::new().block_on(async {
+            let dir = tempfile::tempdir().unwrap();
+            let mut rig = Rig::start(dir.path(), true);
+            rig.found();
+            let pin = rig.shared.pins.pin();
+            pin.narrow(2);
+            let (action, alarm) = (AlarmAction::Activate as i32, AlarmType::Nospace as i32);
+            let alarm = Command::Alarm(AlarmRequest { action, alarm, member_id: 1 });
+            rig.requests(vec![put("a", "1"), put("a", "2"), compact(3), alarm]);
+            tokio::time::timeout(PATIENCE, pin.hurried()).await.expect("the wait gets a deadline");
+            rig.stop().await;
+        });
     }
 
     #[test]

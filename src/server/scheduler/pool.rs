@@ -79,6 +79,10 @@ impl Pool {
         self.0.state.lock().queue.overdraft()
     }
 
+    pub fn has_overdraft(&self, connection: u64) -> bool {
+        self.0.state.lock().queue.has_overdraft(connection)
+    }
+
     /// Lets others have the capacity that `connection` takes. It keeps its reservations.
     pub fn move_to_overdraft(&self, connection: u64) {
         self.change(|state| state.queue.move_to_overdraft(connection));

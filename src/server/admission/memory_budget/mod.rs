@@ -138,6 +138,9 @@ impl Budget {
     fn needs_memory_of(&self, connection: u64, own: Held) -> bool {
         self.limits.is_needed(own, self.held())
             || self.pools().any(|(pool, _)| pool.is_blocked_by(connection))
+            // All pools share the overdraft.
+            || (self.pools().any(|(pool, _)| pool.has_overdraft(connection))
+                && self.pools().any(|(pool, _)| pool.has_waiters()))
     }
 
     /// Each pool, with the direction in which a client's progress frees it.

@@ -114,6 +114,24 @@ async fn a_slow_client_is_passed_within_seconds_and_ends_only_if_the_overdraft_i
     assert_eq!(budget.long_requests.overdraft(), 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stalled_client_gives_up_its_overdraft_for_a_waiter_in_another_pool() {
+    let [sorts, lists] = [(); 2].map(|()| Pool::new("replies", "replies", 100));
+    let budget =
+        Budget::with_pools(1 << 30, 10, vec![sorts.clone(), lists.clone()], 50, &Metrics::new());
+    let [stalled, slow, other] = [0; 3].map(|_| budget.open(None, 1));
+    let flow = |account: &Account| Flow { user: 7, connection: account.id() };
+    let _held = [sorts.force(flow(&stalled), 100), lists.force(flow(&slow), 100)];
+    sorts.move_to_overdraft(stalled.id());
+    let _wait = stalled.progress.await_client(Direction::Response);
+    let ends = || tokio::time::timeout(Duration::from_secs(60), stalled.ended());
+    assert!(ends().await.is_err(), "nobody waits");
+
+    let mut waiting = Box::pin(lists.reserve(flow(&other), 1));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    assert!(ends().await.is_ok());
+}
+
 #[test]
 fn too_many_calls_are_refused_unless_one_connection_is_to_blame() {
     let budget = budget(1 << 30, CALLS_BLAMED);
