@@ -36,8 +36,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Whether the call has certainly changed nothing, and never will. The answer that there is no space does not count
-    /// as a refusal. As in etcd, a write that exceeds the quota only at apply is applied and still gets this answer.
+    /// Whether the call has certainly changed nothing, and never will.
     pub fn is_refusal(&self) -> bool {
         use tonic::Code;
         let codes = [
@@ -47,7 +46,7 @@ impl Failure {
             Code::FailedPrecondition,
             Code::PermissionDenied,
         ];
-        matches!(self, Failure::Status(status) if codes.contains(&status.code()))
+        matches!(self, Failure::Status(status) if codes.contains(&status.code()) || status.message().ends_with("database space exceeded"))
     }
 }
 
