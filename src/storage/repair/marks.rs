@@ -34,10 +34,10 @@ impl Marks {
         let (path, text) = (self.path(finding.kind), format!("{finding}\n"));
         // A crash must not leave the mark of a rollback without its text, which tells it from a checksum finding.
         let new = self.dir.join("mark.new");
-        if finding.is_rollback()
-            && write_durably(&*self.disk, &new, &text).is_ok()
-            && self.disk.rename(&new, &path).is_ok()
-        {
+        let replace = || {
+            write_durably(&*self.disk, &new, &text).is_ok() && self.disk.rename(&new, &path).is_ok()
+        };
+        if finding.is_rollback() && (replace() || exists(&*self.disk, &path)?) {
             return sync_parent(&*self.disk, &path);
         }
         write_durably(&*self.disk, &path, &text)
