@@ -16,7 +16,7 @@ use quorate_sim::report::{Counts, Report, Violation};
 use quorate_sim::{Kind, Options, run};
 
 /// At most so many. `SIM_SEEDS` overrides it, `SIM_FROM` the first one.
-const SEEDS: u64 = 450;
+const SEEDS: u64 = 300;
 
 /// After so many, no more are run if all has happened that is expected.
 const SEEDS_AT_A_TIME: u64 = 50;
@@ -53,24 +53,18 @@ const EXPECTED: &[&str] = &[
     "fault: clock jumps",
     "fault: clocks begin anew",
     "fault: clocks drift",
-    "fault: cluster put back",
-    "fault: copies boot before the command",
-    "fault: copy forgotten",
     "fault: directory rolled back",
     "fault: directory wiped",
     "fault: disk fails",
     "fault: disk full",
     "fault: disk slow",
     "fault: engine lost",
-    "fault: former member returns",
-    "fault: hidden directory returns",
     "fault: one-way partition",
     "fault: partition",
     "fault: power lost",
     "fault: power lost at a step",
     "fault: power lost at the end",
     "fault: power lost in a repair",
-    "fault: power lost in accept-rollback",
     "fault: power lost when left alone",
     "fault: process killed",
     "fault: process paused",
@@ -90,25 +84,21 @@ const EXPECTED: &[&str] = &[
     "fault: store takes a request of the dead",
     "fault: store takes a request that has failed",
     "fault: thread hangs",
-    "fault: volume not mounted",
     "fault: WAL bit flipped",
     "fault: WAL block zeroed",
     "fault: WAL cut",
     "fault: WAL segment missing",
     "fault: WAL unreadable",
     "five members",
-    "former member repaired",
     "get of the v2 API",
     "leadership handed over",
     "learner promoted by itself",
     "lease found ended",
     "lease renewed",
     "lease with a checkpoint renewed",
-    "member ended by a mount",
     "member ended by its disk",
     "member left alone",
     "member replaced",
-    "member restored",
     "member sound again",
     "message doubled",
     "message lost",
@@ -122,7 +112,6 @@ const EXPECTED: &[&str] = &[
     "range put",
     "refused for lack of space",
     "repair refused",
-    "rollback accepted",
     "snapshot sent",
     "space given back",
     "start from a saved index",
@@ -132,7 +121,6 @@ const EXPECTED: &[&str] = &[
     "swap of the v2 API refused",
     "transaction",
     "two members added at once",
-    "volume mounted late",
     "WAL repaired",
     "watch found its past compacted",
     "watch opened",
@@ -216,7 +204,11 @@ fn simulated_clusters_keep_their_promises() {
     let life = Duration::from_secs(number("SIM_LIFE", LIFE_SECONDS));
     let mut counts = Counts::default();
     for some in seeds.chunks(SEEDS_AT_A_TIME as usize) {
-        counts.merge(&run_all(some, |_| Options { life, ..Options::default() }));
+        counts.merge(&run_all(some, |_| Options {
+            kind: Some(Kind::Faults),
+            life,
+            ..Options::default()
+        }));
         if asked.is_none() && missing(&counts).is_empty() {
             break;
         }
@@ -225,6 +217,39 @@ fn simulated_clusters_keep_their_promises() {
     if seeds.len() as u64 >= SEEDS {
         let missing = missing(&counts);
         assert!(missing.is_empty(), "never happened: {missing:?}");
+    }
+}
+
+const PROCEDURES: [Kind; 3] = [Kind::Mounts, Kind::Restores, Kind::Rollbacks];
+
+/// The seeds of each procedure. `SIM_PROCEDURES` overrides it.
+const PROCEDURE_SEEDS: u64 = 16;
+
+const EXPECTED_OF_PROCEDURES: &[&str] = &[
+    "fault: cluster put back",
+    "fault: copies boot before the command",
+    "fault: copy forgotten",
+    "fault: former member returns",
+    "fault: hidden directory returns",
+    "fault: power lost in accept-rollback",
+    "fault: volume not mounted",
+    "former member repaired",
+    "member ended by a mount",
+    "member restored",
+    "rollback accepted",
+    "volume mounted late",
+];
+
+#[test]
+fn simulated_procedures_lose_nothing() {
+    let (from, count) = (number("SIM_FROM", 0), number("SIM_PROCEDURES", PROCEDURE_SEEDS));
+    let (seeds, mut counts) = (Vec::from_iter(from..from + count), Counts::default());
+    for kind in PROCEDURES {
+        counts.merge(&run_all(&seeds, |_| Options { kind: Some(kind), ..Options::default() }));
+    }
+    println!("{counts}");
+    for what in EXPECTED_OF_PROCEDURES {
+        assert!(count < PROCEDURE_SEEDS || counts.0.contains_key(what), "never happened: {what}");
     }
 }
 
@@ -260,7 +285,7 @@ fn a_simulated_life_repeats_to_the_letter() {
         let [first, second] = [(); 2].map(|()| run(seed, &options));
         assert_eq!(first, second, "seed {seed}");
     }
-    for kind in [Kind::Mounts, Kind::Restores, Kind::Rollbacks] {
+    for kind in PROCEDURES {
         let [first, second] = [(); 2].map(|()| run(0, &Options { kind: Some(kind), ..options }));
         assert_eq!(first, second, "{kind:?}");
     }
