@@ -28,8 +28,15 @@ const CONTESTED: &str = "/1/contested";
 /// A watcher goes to another member after so long without an event.
 const WATCHER_WAITS: Duration = Duration::from_millis(500);
 
-/// Values, and `None` for keys that are gone. A key is not here while nobody knows what became of its last write.
-pub type Known = BTreeMap<String, Option<String>>;
+/// What the writer knows of its keys.
+#[derive(Default)]
+pub struct Known {
+    /// Values, and `None` for keys that are gone, each with the index of its write. A key is not here while nobody knows
+    /// what became of its last write.
+    acknowledged: BTreeMap<String, (Option<String>, u64)>,
+    /// The values of puts without an answer. Such a put may still be under way, and take effect after a later one.
+    unanswered: Vec<String>,
+}
 
 /// Lets a writer, two clients that read and swap, and a watcher work until `end`. Answers what the writer knows.
 pub async fn run(world: Rc<World>, mut random: Rng, end: Instant) -> Known {
@@ -95,21 +102,24 @@ impl Client<'_> {
 
     /// The only one who writes the keys below `/1/k`.
     async fn write(mut self) -> Known {
-        let (mut known, mut written) = (Known::new(), 0);
+        let (mut known, mut written) = (Known::default(), 0);
         while self.goes_on(200).await {
             written += 1;
             let value = (self.random.u32(0..4) > 0).then(|| written.to_string());
             let is_short = self.random.u32(0..4) == 0;
             let path = if is_short { format!("/1/short/{written}") } else { self.key() };
-            known.remove(&path);
+            known.acknowledged.remove(&path);
             let method = if value.is_some() { "PUT" } else { "DELETE" };
             let request = request(method, &path, value.clone().unwrap_or_default());
             // A refusal is as certain as a success: the key was not there.
-            if self.propose(request, is_short).await.is_ok() {
-                self.world.count("write of the v2 API");
-                if !is_short {
-                    known.insert(path, value);
-                }
+            let seen = self.record.borrow().seen;
+            let Ok(event) = self.propose(request, is_short).await else {
+                known.unanswered.extend(value);
+                continue;
+            };
+            self.world.count("write of the v2 API");
+            if !is_short {
+                known.acknowledged.insert(path, (value, event.map_or(seen, |event| event.index())));
             }
         }
         known
@@ -200,11 +210,14 @@ pub fn is_right(world: &World, known: &Known) -> Result<(), String> {
         let now = process.access.member.now();
         let value = |path: &str| {
             let found = now.v2.tree().get(&Path::new(path), true, Timestamp(0)).ok()?;
-            Some(String::from_utf8_lossy(found.node().value.as_deref()?).into_owned())
+            let node = found.node();
+            Some((String::from_utf8_lossy(node.value.as_deref()?).into_owned(), node.modified))
         };
-        for (key, expected) in known {
-            let found = value(key);
-            if found != *expected {
+        for (key, (expected, index)) in &known.acknowledged {
+            let (found, modified) = value(key).unzip();
+            let came_late = modified > Some(*index)
+                && found.as_ref().is_some_and(|it| known.unanswered.contains(it));
+            if found != *expected && !came_late {
                 return Err(format!("{key} is {found:?}, and {expected:?} was acknowledged"));
             }
         }
