@@ -10,7 +10,7 @@ use quorate_core::backup::{Cause, Head, Origin};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Attached, Shipper};
+use super::{Attached, Role, Shipper};
 use crate::catalog::{self, History, if_sound};
 use crate::error::BackupError;
 use crate::frame::Content;
@@ -168,7 +168,7 @@ impl Shipper {
 
     /// Begins a history behind the newest entry. Answers false if another member has just taken its name.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
-        let new = || HistoryId::new(self.source.now(), self.source.random());
+        let new = || self.new_id(found);
         let mut id = self.unanswered.take().unwrap_or_else(new);
         let may_be_own = |it: &&Candidate| {
             matches!(self.relation(&it.head), Relation::Same | Relation::Forgotten)
@@ -216,6 +216,17 @@ impl Shipper {
         }
         self.attach(&Candidate { id, origin, head, asked }).await?;
         Ok(true)
+    }
+
+    /// Under a leader that ships nothing, all followers step in at the same moment. They choose the same name for the
+    /// first history, so that the conditional put lets only one begin it.
+    fn new_id(&self, found: &[Candidate]) -> HistoryId {
+        let now = self.source.now();
+        if found.is_empty() && self.attached().is_none() && self.source.role() == Role::Follower {
+            let common = self.options.cluster ^ self.tap.backlog().newest().entry.term;
+            return HistoryId::new(now - now % 60_000, common as u32);
+        }
+        HistoryId::new(now, self.source.random())
     }
 
     /// Changes to another history of this cluster that is as far as this member's. Answers whether there is one. Two
