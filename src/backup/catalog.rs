@@ -10,7 +10,7 @@ use quorate_core::backup::{Head, Origin};
 
 use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::{Content, Frame, Manifest, Segment};
-use crate::store::{Store, StoreError};
+use crate::store::{Failure, Store, StoreError};
 
 /// The histories of a store, the oldest first.
 ///
@@ -80,7 +80,10 @@ pub struct History<'a> {
 impl History<'_> {
     pub async fn get(self, name: Name) -> Result<Bytes, BackupError> {
         let name = name.of(self.id);
-        Ok(self.store.get(&name).await?.ok_or_else(|| Flaw::Missing.of(&name))?)
+        match self.store.get(&name).await {
+            Err(error) if error.kind == Failure::Archived => Err(Flaw::Archived.of(&name).into()),
+            found => Ok(found?.ok_or_else(|| Flaw::Missing.of(&name))?),
+        }
     }
 
     /// The objects in these folders, and the names there that are not Quorate's.
@@ -126,6 +129,14 @@ impl History<'_> {
     pub async fn last_segment(self, name: LogName) -> Result<Segment, BackupError> {
         let all = segments(self.id, name, self.get(Name::Log(name)).await?)?;
         Ok(all.last().expect("an object has a frame").0)
+    }
+
+    /// The segments that begin after entry `index`, in order and with their sizes.
+    pub async fn segments_after(self, index: u64) -> Result<Vec<(LogName, u64)>, StoreError> {
+        let (folder, after) = (format!("{}/{LOG}", self.id), format!("{index:020}"));
+        let listed = self.store.list_after(&folder, &after).await?;
+        let own = |(name, bytes)| Some((Name::parse(&format!("{LOG}/{name}"))?, bytes));
+        Ok(Inventory::new(listed.into_iter().filter_map(own).collect::<Vec<_>>()).log)
     }
 
     /// The name of the newest segment. Merges and retention leave it.

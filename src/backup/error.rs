@@ -46,6 +46,8 @@ pub struct BadObject {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Flaw {
     Missing,
+    /// A rule of the bucket has moved it to a class that cannot be read at once.
+    Archived,
     Damaged(String),
     /// It is sound, but belongs elsewhere or to another program.
     Foreign(String),
@@ -63,6 +65,9 @@ impl fmt::Display for Flaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Flaw::Missing => f.write_str("is missing"),
+            Flaw::Archived => f.write_str(
+                "is archived (bring it back with the store's tools, and exempt the backup from the bucket's transition rules)",
+            ),
             Flaw::Damaged(what) => write!(f, "is damaged: {what}"),
             Flaw::Foreign(what) => write!(f, "is foreign: {what}"),
             Flaw::Differs(what) => write!(f, "differs from the replay: {what}"),

@@ -11,7 +11,7 @@ use engine_shared::files::free_bytes;
 use object_store::local::LocalFileSystem;
 
 use super::objects::Objects;
-use super::{Listing, Store, StoreError};
+use super::{Failure, Listing, Store, StoreError};
 
 /// The space that a backup leaves on the disk of its member.
 const FREE_BYTES_MIN: u64 = 1 << 30;
@@ -45,9 +45,10 @@ impl Directory {
                 let prefix = Default::default();
                 Ok(Objects { client, prefix, shown, put_timeout: None, overwrites: false })
             }
-            Err(error) => {
-                Err(StoreError { text: format!("directory {shown}: {error}"), is_transient: false })
-            }
+            Err(error) => Err(StoreError {
+                text: format!("directory {shown}: {error}"),
+                kind: Failure::Lasting,
+            }),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The four requests that a backup makes of its store.
+//! The requests that a backup makes of its store.
 
 mod credentials;
 mod directory;
@@ -23,8 +23,26 @@ pub use retry::Retrying;
 pub struct StoreError {
     /// It has no credentials.
     pub text: String,
-    /// Whether the same request may succeed in a moment.
-    pub is_transient: bool,
+    pub kind: Failure,
+}
+
+/// What a caller can do about a [`StoreError`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Failure {
+    /// The same request may succeed in a moment.
+    Transient,
+    /// The credentials, or the user of this process, lack a permission.
+    Denied,
+    /// A rule of the bucket has moved the object to a class that cannot be read at once.
+    Archived,
+    /// Something else that only an operator can change.
+    Lasting,
+}
+
+impl StoreError {
+    pub fn transient(text: String) -> Self {
+        StoreError { text, kind: Failure::Transient }
+    }
 }
 
 /// The direct content of a folder, by names without the folder's.
@@ -45,6 +63,18 @@ pub trait Store: Send + Sync {
 
     /// The empty name is the top.
     async fn list(&self, folder: &str) -> Result<Listing, StoreError>;
+
+    /// The objects of `folder` whose names sort after `after`, with their sizes. In a versioned bucket this skips the
+    /// delete markers in front of them, which can make a whole listing take minutes.
+    async fn list_after(
+        &self,
+        folder: &str,
+        after: &str,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
+        let mut objects = self.list(folder).await?.objects;
+        objects.retain(|(name, _)| name.as_str() > after);
+        Ok(objects)
+    }
 
     /// Deletes in any order. A missing object is no error.
     async fn delete(&self, names: &[String]) -> Result<(), StoreError>;

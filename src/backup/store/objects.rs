@@ -9,7 +9,7 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use quorate_telemetry::logging::with_causes;
 
-use super::{Listing, Store, StoreError};
+use super::{Failure, Listing, Store, StoreError};
 use crate::frame::BYTES_MAX;
 
 /// The objects below a prefix.
@@ -38,7 +38,12 @@ impl Objects {
             matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. })
                 || ["403 Forbidden", "NoSuchBucket"].iter().any(|words| cause.contains(words));
         let text = format!("cannot {request} {}/{name}: {cause}", self.shown);
-        StoreError { text, is_transient: !is_refusal }
+        let kind = match is_refusal {
+            _ if cause.contains("InvalidObjectState") => Failure::Archived,
+            true => Failure::Denied,
+            false => Failure::Transient,
+        };
+        StoreError { text, kind }
     }
 
     async fn put(&self, path: &Path, object: Bytes) -> Result<bool, Error> {
@@ -74,7 +79,7 @@ impl Store for Objects {
             Ok(put) => put.map_err(|error| self.failed("write", name, &error)),
             Err(_) => {
                 let text = format!("cannot write {}/{name}: no answer in {limit:?}", self.shown);
-                Err(StoreError { text, is_transient: true })
+                Err(StoreError::transient(text))
             }
         }
     }

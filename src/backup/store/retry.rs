@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Listing, SharedStore, Store, StoreError};
+use super::{Failure, Listing, SharedStore, Store, StoreError};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -25,7 +25,8 @@ where
     loop {
         match request().await {
             Err(error)
-                if error.is_transient && (tries < TRIES_MIN || began.elapsed() < PATIENCE) => {}
+                if error.kind == Failure::Transient
+                    && (tries < TRIES_MIN || began.elapsed() < PATIENCE) => {}
             result => return result,
         }
         tokio::time::sleep(pause).await;
@@ -42,7 +43,7 @@ impl Store for Retrying {
             if !is_created && self.0.get(name).await?.is_none() {
                 let text =
                     format!("cannot write {name}: it is refused as existing, and is not there");
-                return Err(StoreError { text, is_transient: true });
+                return Err(StoreError::transient(text));
             }
             Ok(is_created)
         })
@@ -55,6 +56,14 @@ impl Store for Retrying {
 
     async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
         retry(|| self.0.list(folder)).await
+    }
+
+    async fn list_after(
+        &self,
+        folder: &str,
+        after: &str,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
+        retry(|| self.0.list_after(folder, after)).await
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {

@@ -63,7 +63,7 @@ impl Connection {
     async fn ask(&self, call: Call, object: Bytes) -> Result<Answer, StoreError> {
         let (reply, answer) = oneshot::channel();
         self.1.send(Request { from: self.0, call, object, reply }).ok();
-        answer.await.map_err(|_| StoreError { text: "no answer".to_owned(), is_transient: true })
+        answer.await.map_err(|_| StoreError::transient("no answer".to_owned()))
     }
 }
 
