@@ -10,7 +10,7 @@ use quorate_core::backup::{Head, Origin};
 
 use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::{Content, Frame, Manifest, Segment};
-use crate::store::{Failure, Store, StoreError};
+use crate::store::{Failure, Store, StoreError, UNREADABLE};
 
 /// The histories of a store, the oldest first.
 ///
@@ -69,6 +69,30 @@ pub(crate) fn misnamed(name: &str) -> BadObject {
     Flaw::Foreign("it holds something else than its name says".to_owned()).of(name)
 }
 
+/// The names that listings of a history have shown.
+#[derive(Default)]
+struct Found {
+    own: Vec<(Name, u64)>,
+    unknown: Vec<String>,
+}
+
+impl Found {
+    fn add(
+        &mut self,
+        id: &HistoryId,
+        folder: &str,
+        objects: impl IntoIterator<Item = (String, u64)>,
+    ) {
+        for (name, bytes) in objects {
+            let name = format!("{folder}/{name}").trim_matches('/').to_owned();
+            match Name::parse(&name) {
+                Some(name) => self.own.push((name, bytes)),
+                None => self.unknown.push(format!("{id}/{name}")),
+            }
+        }
+    }
+}
+
 /// A history in a store.
 #[derive(Clone, Copy)]
 pub struct History<'a> {
@@ -88,18 +112,44 @@ impl History<'_> {
 
     /// The objects in these folders, and the names there that are not Quorate's.
     pub async fn list(self, folders: &[&str]) -> Result<(Inventory, Vec<String>), StoreError> {
-        let (mut own, mut unknown) = (Vec::new(), Vec::new());
+        let mut found = Found::default();
         for folder in folders {
-            let within = |name: &str| format!("{folder}/{name}").trim_matches('/').to_owned();
-            let path = format!("{}/{folder}", self.id);
-            for (name, bytes) in self.store.list(path.trim_end_matches('/')).await?.objects {
-                match Name::parse(&within(&name)) {
-                    Some(name) => own.push((name, bytes)),
-                    None => unknown.push(format!("{}/{}", self.id, within(&name))),
-                }
+            self.list_into(&mut found, folder).await?;
+        }
+        Ok((Inventory::new(found.own), found.unknown))
+    }
+
+    async fn list_into(self, found: &mut Found, folder: &str) -> Result<(), StoreError> {
+        let listing =
+            self.store.list(format!("{}/{folder}", self.id).trim_end_matches('/')).await?;
+        let odd = listing.folders.into_iter().filter(|name| name.contains(UNREADABLE));
+        found.add(self.id, folder, listing.objects.into_iter().chain(odd.map(|name| (name, 0))));
+        Ok(())
+    }
+
+    /// As [`History::list_all`], but without the segments that a restore finds in merged objects. In a versioned
+    /// bucket, their delete markers make a listing slow.
+    pub async fn list_for_reading(self) -> Result<(Inventory, Vec<String>), StoreError> {
+        let mut found = Found::default();
+        for folder in ["", SNAPSHOTS, PARTS] {
+            self.list_into(&mut found, folder).await?;
+        }
+        let oldest =
+            Inventory::new(found.own.clone()).snapshots.first().map_or(0, |it| it.point.index);
+        // Around a damaged segment, others stay unmerged.
+        let mut merged = 0;
+        for (name, _) in self.list(&[MERGED]).await?.0.log {
+            if name.first - 1 <= oldest.max(merged) {
+                merged = name.last;
             }
         }
-        Ok((Inventory::new(own), unknown))
+        let (folder, after) = (format!("{}/{LOG}", self.id), format!("{merged:020}"));
+        match merged {
+            0 => self.list_into(&mut found, LOG).await?,
+            _ => found.add(self.id, LOG, self.store.list_after(&folder, &after).await?),
+        }
+        self.list_into(&mut found, MERGED).await?;
+        Ok((Inventory::new(found.own), found.unknown))
     }
 
     /// All objects. The order of the listings misses nothing that a member moves or adds meanwhile: a snapshot follows
@@ -136,12 +186,13 @@ impl History<'_> {
         let (folder, after) = (format!("{}/{LOG}", self.id), format!("{index:020}"));
         let listed = self.store.list_after(&folder, &after).await?;
         let own = |(name, bytes)| Some((Name::parse(&format!("{LOG}/{name}"))?, bytes));
-        Ok(Inventory::new(listed.into_iter().filter_map(own).collect::<Vec<_>>()).log)
+        Ok(Inventory::new(listed.into_iter().filter_map(own)).log)
     }
 
     /// The name of the newest segment. Merges and retention leave it.
     pub async fn newest_segment(self) -> Result<Option<LogName>, StoreError> {
-        Ok(self.list(&[LOG]).await?.0.log.last().map(|(name, _)| *name))
+        let merged = self.list(&[MERGED]).await?.0.log.last().map_or(0, |(name, _)| name.last);
+        Ok(self.segments_after(merged).await?.last().map(|(name, _)| *name))
     }
 
     pub async fn head(self, origin: &Origin) -> Result<Head, BackupError> {

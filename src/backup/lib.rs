@@ -2,7 +2,7 @@
 //!
 //! | module | does |
 //! | --- | --- |
-//! | [`store`] | reaches S3 or a directory |
+//! | [`store`] | reaches S3, Azure or a directory |
 //! | [`frame`], [`payload`], [`keys`] | the bytes of objects, and their encryption |
 //! | [`catalog`] | finds out what a store holds |
 //! | [`ship`] | writes histories, inside a member |

@@ -25,7 +25,7 @@ const BYTES_MAX: usize = 1 << 30;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupFlags {
-    /// Backup with earlier states, as in the members' --backup-to: file:///DIR or s3://BUCKET/PREFIX
+    /// Backup with earlier states, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or az://CONTAINER/PREFIX
     // A string, because clap would repeat a refused URL, which may hold a secret.
     #[arg(long, value_name = "string")]
     pub from: Option<String>,

@@ -1,10 +1,12 @@
 //! Runs a reader's requests on a thread of their own, so that downloads go on while the caller replays.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_core::backup::layout::{HistoryId, Name};
 use quorate_storage::offline::job::Job;
 use tokio::runtime::{Builder, Handle};
@@ -20,7 +22,11 @@ const AHEAD_OBJECTS: usize = 32;
 const AHEAD_BYTES: u64 = 32 << 20;
 const INTERRUPT_POLL: Duration = Duration::from_millis(50);
 
+/// A warning from the thread of the requests, which the caller shows while it waits.
+type Notice = Arc<Mutex<Option<String>>>;
+
 pub(super) struct Downloader {
+    notice: Notice,
     runtime: Handle,
     /// The thread ends when this is dropped.
     _stop: oneshot::Sender<()>,
@@ -30,6 +36,7 @@ pub(super) struct Downloader {
 pub(super) struct Pending<T> {
     result: mpsc::Receiver<Result<T, BackupError>>,
     task: AbortHandle,
+    notice: Notice,
 }
 
 impl Downloader {
@@ -39,7 +46,12 @@ impl Downloader {
         let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel::<()>());
         let thread = std::thread::Builder::new().name("download".to_owned());
         thread.spawn(move || runtime.block_on(stopped).ok()).map_err(failed)?;
-        Ok(Downloader { runtime: handle, _stop: stop })
+        Ok(Downloader { notice: Notice::default(), runtime: handle, _stop: stop })
+    }
+
+    pub fn notifier(&self) -> impl Fn(String) + Send + Sync + use<> {
+        let notice = self.notice.clone();
+        move |text| *notice.lock() = Some(text)
     }
 
     pub fn start<T: Send + 'static>(
@@ -48,7 +60,7 @@ impl Downloader {
     ) -> Pending<T> {
         let (sender, result) = mpsc::channel();
         let task = self.runtime.spawn(async move { drop(sender.send(request.await)) });
-        Pending { result, task: task.abort_handle() }
+        Pending { result, task: task.abort_handle(), notice: self.notice.clone() }
     }
 }
 
@@ -56,6 +68,9 @@ impl<T> Pending<T> {
     pub fn wait(self, job: &Job<'_>) -> Result<T, BackupError> {
         loop {
             job.check()?;
+            if let Some(notice) = self.notice.lock().take() {
+                job.progress.warn(notice);
+            }
             match self.result.recv_timeout(INTERRUPT_POLL) {
                 Ok(result) => return result,
                 Err(RecvTimeoutError::Timeout) => {}

@@ -5,6 +5,7 @@
 //! | `options.rs` | the flags that name a backup and a moment |
 //! | `download.rs` | runs the requests, ahead of their use |
 //! | `replica.rs` | loads a snapshot into an engine, and applies entries to it |
+//! | `search.rs` | finds the entry that a time means |
 //! | `past.rs` | reads keys as they were |
 //! | `restore.rs` | makes a data directory or a snapshot file |
 //! | `verify.rs` | replays all, and finds bad objects |
@@ -14,14 +15,17 @@ mod options;
 mod past;
 mod replica;
 mod restore;
+mod search;
 mod verify;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_core::backup::choice::{Moment, NoChoice, Span, choose};
+use quorate_core::backup::choice::{Moment, NoChoice, Span, candidates, choose};
 use quorate_core::backup::layout::HistoryId;
 use quorate_core::backup::upkeep::Inventory;
+use quorate_core::backup::{Cause, UnixMs};
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::job::Job;
 
@@ -31,10 +35,10 @@ pub use self::past::Past;
 pub use self::replica::Replica;
 pub use self::restore::{Bump, Renewal, Restoration};
 pub use self::verify::Verified;
-use crate::catalog::{self, History};
+use crate::catalog::History;
 use crate::error::BackupError;
 use crate::keys::PrivateKey;
-use crate::store::{Retrying, SharedStore};
+use crate::store::{Failure, Patient, SharedStore, UNREADABLE};
 use crate::time::{self, Shown};
 
 /// A history, as it was listed.
@@ -57,6 +61,9 @@ pub struct Backup {
     downloader: Downloader,
     /// Takes the engines that are only read.
     temp_dir: PathBuf,
+    opened: UnixMs,
+    /// The newest history that this user may not read.
+    unreadable: Option<HistoryId>,
     /// Whether a replay goes on although the recorded digests differ, as those of a diverged member do.
     pub skips_digests: bool,
     /// The oldest comes first.
@@ -75,26 +82,62 @@ impl Backup {
         temp_dir: PathBuf,
         job: &Job<'_>,
     ) -> Result<Self, BackupError> {
-        let store: SharedStore = Arc::new(Retrying(store));
-        let (downloader, listing) = (Downloader::new()?, store.clone());
-        let listing = downloader.start(async move {
-            let mut all = Vec::new();
-            for id in catalog::histories(&*listing).await? {
-                let history = History { store: &*listing, id: &id };
-                let (inventory, unknown) = history.list_all().await?;
-                let span = history.span(&inventory).await?;
-                all.extend(span.map(|span| Listed { span, inventory, unknown }));
-            }
-            Ok(all)
-        });
-        let mut histories: Vec<Listed> = listing.wait(job)?;
-        histories.sort_by_key(|listed| listed.span.begun());
-        if histories.is_empty() {
-            return Err(BackupError::Refused(format!(
-                "{shown} has no backup: give the URL that the members have in --backup-to"
-            )));
+        let (downloader, opened) = (Downloader::new()?, time::now());
+        let store: SharedStore = Arc::new(Patient::new(store, downloader.notifier()));
+        let listing = store.clone();
+        let top = downloader.start(async move { Ok(listing.list("").await?) }).wait(job)?;
+        let names = top.objects.iter().map(|(name, _)| name).chain(&top.folders);
+        for name in names.filter(|name| name.contains(UNREADABLE)) {
+            job.progress.warn(format!("{name:?} is not Quorate's, and is left alone"));
         }
-        Ok(Backup { shown, store, keys, downloader, temp_dir, skips_digests: false, histories })
+        let (mut histories, mut unreadable) = (Vec::new(), BTreeMap::new());
+        for id in top.folders.iter().filter_map(|name| name.parse::<HistoryId>().ok()) {
+            match downloader.start(list(store.clone(), id.clone())).wait(job) {
+                Err(BackupError::Store(error)) if error.kind == Failure::Denied => {
+                    job.progress.warn(format!("history {id} is left out: {error}"));
+                    unreadable.insert(id, error);
+                }
+                listed => histories.extend(listed?),
+            }
+        }
+        histories.sort_by_key(|listed| (listed.span.begun(), listed.span.id.clone()));
+        let (unreadable, denial) = unreadable.pop_last().unzip();
+        if histories.is_empty() {
+            let what =
+                format!("{shown} has no backup: give the URL that the members have in --backup-to");
+            return Err(denial.map_or(BackupError::Refused(what), BackupError::Store));
+        }
+        Ok(Backup {
+            shown,
+            store,
+            keys,
+            downloader,
+            temp_dir,
+            opened,
+            unreadable,
+            skips_digests: false,
+            histories,
+        })
+    }
+
+    /// An older history must not pass for the newest.
+    fn check_newest_is_readable(&self) -> Result<(), BackupError> {
+        match &self.unreadable {
+            Some(id) if self.histories.iter().all(|listed| listed.span.id < *id) => {
+                Err(BackupError::Refused(format!(
+                    "the newest history {id} cannot be read: get the permission, or choose with --history{}",
+                    self.held()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn list_again(&self, id: &HistoryId, job: &Job<'_>) -> Result<Inventory, BackupError> {
+        let (store, id) = (self.store.clone(), id.clone());
+        let request =
+            async move { Ok(History { store: &*store, id: &id }.list_for_reading().await?.0) };
+        self.downloader.start(request).wait(job)
     }
 
     pub fn spans(&self) -> Vec<Span> {
@@ -119,10 +162,13 @@ impl Backup {
         moment: Moment,
         job: &Job<'_>,
     ) -> Result<&Listed, BackupError> {
-        let spans = match named {
+        let mut spans = match named {
             Some(id) => vec![self.history(id)?.span.clone()],
             None => self.spans(),
         };
+        if let Moment::Time(time) = moment {
+            self.correct_beginnings(&mut spans, time, job)?;
+        }
         let what = match moment {
             Moment::Newest => "a complete snapshot".to_owned(),
             Moment::Revision(revision) => format!("revision {revision}"),
@@ -137,8 +183,25 @@ impl Backup {
                     "histories {one} and {other} are of two clusters, and both may be meant: choose with --history{}",
                     self.held()
                 ),
+                NoChoice::Empty { latest, earlier } => format!(
+                    "history {latest} is of a new cluster that never had a key. For the data before it, add --history {earlier}{}",
+                    self.held()
+                ),
             })
         })?;
+        let others = candidates(&spans, moment).into_iter().filter(|span| span.id != chosen.id);
+        let others: String = others.map(line).collect();
+        if !others.is_empty() {
+            let began = match chosen.origin.as_ref().map(|origin| origin.cause) {
+                Some(Cause::Founding) => "; this history began with a new cluster",
+                Some(Cause::Restore) => "; this history began with a restore",
+                _ => "",
+            };
+            job.progress.warn(format!(
+                "reading {}, which was written last{began}. If you mean another, name it with --history:{others}",
+                chosen.id
+            ));
+        }
         let is_lost = |later: &Span| match moment {
             Moment::Newest => later.first.is_none() && later.begun() >= chosen.last.time,
             Moment::Time(time) => later.follows_gap_in(chosen) && time > chosen.last.time,
@@ -156,13 +219,8 @@ impl Backup {
 
     /// The end of a refusal: the moments that can be restored.
     fn held(&self) -> String {
-        let line = |Listed { span, .. }: &Listed| match span.first {
-            Some(first) => {
-                format!("\n  {}: from {} to {}", span.id, Shown(first), Shown(span.last))
-            }
-            None => format!("\n  {}: nothing, because it has no snapshot", span.id),
-        };
-        format!(". These can be restored:{}", self.histories.iter().map(line).collect::<String>())
+        let lines: String = self.histories.iter().map(|listed| line(&listed.span)).collect();
+        format!(". These can be restored:{lines}")
     }
 
     /// The state at `moment`, in an engine of `new_engine`. If a snapshot is bad, the one before takes its place.
@@ -176,13 +234,14 @@ impl Backup {
         new_engine: NewEngine<'_>,
         job: &Job<'_>,
     ) -> Result<Replica, BackupError> {
-        let snapshots = &history.inventory.snapshots;
+        let (snapshots, entry) =
+            (&history.inventory.snapshots, self.resolve(history, moment, job)?);
         let mut usable =
-            snapshots.iter().rev().filter(|name| moment.includes(name.point)).peekable();
+            snapshots.iter().rev().filter(|name| entry.includes(name.point)).peekable();
         while let Some(name) = usable.next() {
             match self.load(&history.span.id, *name, new_engine()?, job) {
                 Ok(mut replica) => {
-                    self.advance(&mut replica, history, moment, job)?;
+                    self.advance_through(&mut replica, history, entry, moment, job)?;
                     return Ok(replica);
                 }
                 Err(BackupError::Object(bad)) if usable.peek().is_some() => {
@@ -192,7 +251,7 @@ impl Backup {
                     return Err(BackupError::Refused(format!(
                         "{bad}, and history {} has no earlier snapshot. {}",
                         history.span.id,
-                        self.instead_of(history, moment)
+                        self.instead_of(history, entry)
                     )));
                 }
                 Err(error) => return Err(error),
@@ -214,5 +273,20 @@ impl Backup {
         let later = history.inventory.snapshots.iter().find(|name| !moment.includes(name.point));
         text.extend(later.map(|name| format!(". The next snapshot is of {}", Shown(name.point))));
         text
+    }
+}
+
+async fn list(store: SharedStore, id: HistoryId) -> Result<Option<Listed>, BackupError> {
+    let history = History { store: &*store, id: &id };
+    let (inventory, unknown) = history.list_for_reading().await?;
+    let span = history.span(&inventory).await?;
+    Ok(span.map(|span| Listed { span, inventory, unknown }))
+}
+
+/// A history in a list at the end of a message.
+fn line(span: &Span) -> String {
+    match span.first {
+        Some(first) => format!("\n  {}: from {} to {}", span.id, Shown(first), Shown(span.last)),
+        None => format!("\n  {}: nothing, because it has no snapshot", span.id),
     }
 }

@@ -18,11 +18,11 @@ use crate::store::Location;
 use crate::time;
 
 /// A time may lie so far ahead of this machine's clock. A later one has probably the wrong zone.
-const AHEAD_MS: i64 = 60_000;
+pub(super) const AHEAD_MS: i64 = 60_000;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupArgs {
-    /// The backup, as in the members' --backup-to: file:///DIR or s3://BUCKET/PREFIX
+    /// The backup, as in the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or az://CONTAINER/PREFIX
     #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_TO", hide_env_values = true, value_parser = UrlParser)]
     pub from: Location,
     /// File with the private key of an encrypted backup; may be repeated
@@ -72,13 +72,17 @@ impl BackupArgs {
             Some(_) => None,
             None => on_disk,
         });
-        Backup::open(
+        let backup = Backup::open(
             store,
             self.from.to_string(),
             keys,
             temp_dir.unwrap_or_else(std::env::temp_dir),
             job,
-        )
+        )?;
+        if self.history.is_none() {
+            backup.check_newest_is_readable()?;
+        }
+        Ok(backup)
     }
 }
 
@@ -89,7 +93,7 @@ pub struct MomentArgs {
     /// The state at this revision
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     pub revision: Option<i64>,
-    /// The state at this time, such as "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    /// The state at this time, such as "2026-12-24 18:00", "yesterday 6:00 PM", 2026-12-24T17:00:00Z, @1798131600 or "10m ago"
     #[arg(long, value_name = "TIME", value_parser = MomentArgs::past_time)]
     pub at: Option<UnixMs>,
     /// The state after this entry of the raft log; needs --history

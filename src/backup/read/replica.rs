@@ -9,8 +9,8 @@ use prost::Message;
 use quorate_core::apply::{Effects, Fatal, StateMachine};
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::digest::{self, StateDigests};
-use quorate_core::backup::layout::{HistoryId, LOG, LogName, MERGED, Name, SnapshotName};
-use quorate_core::backup::{EntryId, Point};
+use quorate_core::backup::layout::{HistoryId, LogName, Name, SnapshotName};
+use quorate_core::backup::{EntryId, Point, times};
 use quorate_core::compare::State;
 use quorate_core::membership::{Membership, server_version};
 use quorate_core::mvcc::ValueReader;
@@ -45,6 +45,8 @@ pub struct Replica {
     /// The entries that were replayed, and the recorded states that they were compared with.
     pub entries: u64,
     pub comparisons: u64,
+    /// Neighbouring entries between which the time goes back.
+    pub(super) steps_back: Vec<(Point, Point)>,
     /// The end of the last segment that was applied.
     end: Option<EntryId>,
     buffered_bytes: usize,
@@ -124,6 +126,7 @@ impl Backup {
             point: name.point,
             entries: 0,
             comparisons: 0,
+            steps_back: Vec::new(),
             end: None,
             buffered_bytes: 0,
             skips_digests: self.skips_digests,
@@ -132,11 +135,27 @@ impl Backup {
         Ok(replica)
     }
 
+    /// Advances to `entry`, which [`Backup::resolve`] has made of `moment`, and on to `moment`. The second step fails if
+    /// the next object is bad: it may have had entries of that time.
+    pub(super) fn advance_through(
+        &self,
+        replica: &mut Replica,
+        history: &Listed,
+        entry: Moment,
+        moment: Moment,
+        job: &Job<'_>,
+    ) -> Result<(), BackupError> {
+        if entry != moment {
+            self.advance(replica, history, entry, job)?;
+        }
+        self.advance(replica, history, moment, job)
+    }
+
     /// Applies the entries up to `moment`. Afterwards the engine has them, and the replica can be read.
     ///
     /// # Errors
     /// `Broken`; those of the store and the engine.
-    pub(super) fn advance(
+    fn advance(
         &self,
         replica: &mut Replica,
         history: &Listed,
@@ -159,11 +178,7 @@ impl Backup {
                 break bad;
             }
             // The cluster may have merged the object since it was listed.
-            let (store, id) = (self.store.clone(), replica.history.clone());
-            let request = async move {
-                Ok(History { store: &*store, id: &id }.list(&[LOG, MERGED]).await?.0)
-            };
-            let listed = self.downloader.start(request).wait(job)?;
+            let listed = self.list_again(&replica.history, job)?;
             let index = replica.point.index;
             let next = |log: &[(LogName, u64)]| {
                 log.iter().take_while(|(name, _)| name.first - 1 <= index).last().copied()
@@ -277,6 +292,9 @@ impl Replica {
                 .is_some_and(|it| (it, shipped.revision) != (changes, applied.revision))
             {
                 return Err(differs(format!("entry {index} has changed other keys")).into());
+            }
+            if times::goes_back(self.point, applied) {
+                self.steps_back.push((self.point, applied));
             }
             (self.point, self.entries) = (applied, self.entries + 1);
             let compaction = std::mem::take(&mut effects).compactions.pop();

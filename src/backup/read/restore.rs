@@ -95,7 +95,9 @@ impl Backup {
         moment: Moment,
         job: &Job<'_>,
     ) -> Result<Option<crate::frame::Manifest>, BackupError> {
-        match history.inventory.snapshots.iter().rfind(|name| moment.includes(name.point)) {
+        let snapshots = &history.inventory.snapshots;
+        // Under a wrong clock, even the first may have a later time.
+        match snapshots.iter().rfind(|name| moment.includes(name.point)).or(snapshots.first()) {
             Some(name) => if_sound(self.manifest(&history.span.id, *name, job)),
             None => Ok(None),
         }

@@ -10,6 +10,7 @@ use super::past::scratch_engine;
 use super::{Backup, Listed, Replica};
 use crate::catalog::History;
 use crate::error::{BackupError, Flaw};
+use crate::time::Shown;
 
 /// The result of a verification.
 #[derive(Default, Debug)]
@@ -59,8 +60,9 @@ impl Backup {
         let origin = async move { History { store: &*store, id: &own }.origin().await };
         verified.sound(self.downloader.start(origin).wait(job))?;
         let mut snapshots = &history.inventory.snapshots[..];
-        if let Some(moment) = moment {
-            let used = snapshots.iter().rposition(|name| moment.includes(name.point));
+        let entry = moment.map(|moment| self.resolve(history, moment, job)).transpose()?;
+        if let Some(entry) = entry {
+            let used = snapshots.iter().rposition(|name| entry.includes(name.point));
             snapshots = used.map_or(&[], |at| &snapshots[at..=at]);
         }
         // The replica is dropped before its directory.
@@ -82,8 +84,14 @@ impl Backup {
             }
             let Some((replica, _)) = &mut replayed else { continue };
             let next = snapshots.get(at + 1).map(|next| Moment::Index(next.point.index));
-            let advanced =
-                self.advance(replica, history, next.or(moment).unwrap_or(Moment::Newest), job);
+            let [entry, end] = [entry, moment].map(|it| next.or(it).unwrap_or(Moment::Newest));
+            let advanced = self.advance_through(replica, history, entry, end, job);
+            for (from, to) in replica.steps_back.drain(..) {
+                let (from, to) = (Shown(from), Shown(to));
+                job.progress.warn(format!(
+                    "a clock was wrong: in history {id}, the time goes back from {from} to {to}"
+                ));
+            }
             verified.count(replica);
             verified.restorable.last_mut().expect("a snapshot has begun it").1 = replica.point;
             if verified.sound(advanced)?.is_none() {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
-use super::s3::{Env, Settings};
+use super::location::{Env, Settings};
 use crate::keys::read_text;
 
 /// Where the credentials come from.
@@ -41,6 +41,42 @@ pub(super) fn choose(settings: &Settings, env: Env<'_>) -> Result<Credentials, S
                 .to_owned(),
         ),
         _ => Err("set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY".to_owned()),
+    }
+}
+
+/// Who issues the credentials of a cloud role.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Role {
+    WebIdentity,
+    EcsTask,
+    PodIdentity,
+    Ec2Instance,
+}
+
+impl Role {
+    /// The one that the library will take.
+    ///
+    /// # Errors
+    /// For half a setting, with which the library would take the role of the whole machine.
+    pub fn of(env: Env<'_>) -> Result<Role, String> {
+        let pod = ["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"];
+        for (role, names) in [
+            (Role::WebIdentity, &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"][..]),
+            (Role::EcsTask, &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"]),
+            (Role::PodIdentity, &pod),
+        ] {
+            match names.iter().filter(|name| env(name).is_some()).count() {
+                0 => {}
+                set if set == names.len() => return Ok(role),
+                _ => {
+                    return Err(format!(
+                        "cloud-role: set both {}, or neither",
+                        names.join(" and ")
+                    ));
+                }
+            }
+        }
+        Ok(Role::Ec2Instance)
     }
 }
 
@@ -128,6 +164,22 @@ mod tests {
             }
             let explicit = Settings { cloud_role: true, ..Settings::default() };
             assert!(matches!(choose(&explicit, &env), Ok(Credentials::CloudRole)));
+        }
+    }
+
+    #[test]
+    fn half_the_setting_of_a_role_is_refused() {
+        let role = |set: &[&str]| {
+            Role::of(&|name| set.iter().any(|it| name.ends_with(it)).then(String::new))
+        };
+        assert_eq!(role(&[]), Ok(Role::Ec2Instance));
+        assert_eq!(role(&["ROLE_ARN", "IDENTITY_TOKEN_FILE"]), Ok(Role::WebIdentity));
+        assert_eq!(role(&["RELATIVE_URI"]), Ok(Role::EcsTask));
+        assert_eq!(role(&["FULL_URI", "AUTHORIZATION_TOKEN_FILE"]), Ok(Role::PodIdentity));
+        for half in
+            [&["ROLE_ARN"][..], &["IDENTITY_TOKEN_FILE"], &["FULL_URI", "AUTHORIZATION_TOKEN"]]
+        {
+            assert!(role(half).unwrap_err().contains("set both"), "{half:?}");
         }
     }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use engine_shared::files::free_bytes;
 use object_store::local::LocalFileSystem;
 
+use super::names::readable;
 use super::objects::Objects;
 use super::{Failure, Listing, Store, StoreError};
 
@@ -43,7 +44,7 @@ impl Directory {
             Ok(client) => {
                 let client = Box::new(client.with_fsync(true).with_automatic_cleanup(true));
                 let prefix = Default::default();
-                Ok(Objects { client, prefix, shown, put_timeout: None, overwrites: false })
+                Ok(Objects { client, prefix, shown, proxy: None, overwrites: false })
             }
             Err(error) => Err(StoreError {
                 text: format!("directory {shown}: {error}"),
@@ -88,6 +89,34 @@ fn create_private(dir: &Path) -> io::Result<()> {
     }
 }
 
+/// Unlike the library's listing, it gets over odd names and links that lead nowhere or in a circle.
+fn read_folder(dir: &Path) -> io::Result<Listing> {
+    let mut listing = Listing::default();
+    let entries = match fs::read_dir(dir) {
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            return Ok(listing);
+        }
+        entries => entries?,
+    };
+    for entry in entries {
+        let entry = entry?;
+        let name = readable(&entry.file_name().to_string_lossy());
+        // The library's temporary file of a put.
+        if name.split_once('#').is_some_and(|(_, number)| number.parse::<u64>().is_ok()) {
+            continue;
+        }
+        match fs::metadata(entry.path()).or_else(|_| entry.metadata()) {
+            Ok(found) if found.is_dir() => listing.folders.push(name),
+            Ok(found) => listing.objects.push((name, found.len())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(listing)
+}
+
 #[async_trait]
 impl Store for Directory {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
@@ -99,7 +128,16 @@ impl Store for Directory {
     }
 
     async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
-        self.open(None).await?.list(folder).await
+        let (objects, dir) = (self.open(None).await?, self.root.join(folder));
+        let listed = tokio::task::spawn_blocking(move || read_folder(&dir)).await;
+        listed.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            let text = objects.cannot("list", folder, &error.to_string());
+            if error.kind() != io::ErrorKind::PermissionDenied {
+                return StoreError::transient(text);
+            }
+            let text = format!("{text}; all members and the tools need the same numeric user ID");
+            StoreError { text, kind: Failure::Denied }
+        })
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {

@@ -9,9 +9,20 @@ use percent_encoding::percent_decode_str;
 use quorate_flags::value::parse_bool;
 
 use super::directory::Directory;
-use super::{SharedStore, s3};
+use super::{SharedStore, azure, s3};
 
-const FORMS: &str = "want file:///DIR or s3://BUCKET/PREFIX";
+const FORMS: &str = "want file:///DIR or s3://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+const COMMON_OPTIONS: &[&str] = &["endpoint", "ca-file", "cloud-role"];
+const S3_OPTIONS: &[&str] = &[
+    "region",
+    "credentials-file",
+    "profile",
+    "virtual-hosted",
+    "unsafe-overwrite",
+    "sse",
+    "sse-kms-key-id",
+];
+const AZURE_OPTIONS: &[&str] = &["account"];
 
 /// A URL that holds no secret.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -23,7 +34,42 @@ pub struct Location {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Place {
     Directory(PathBuf),
-    S3(s3::Settings),
+    S3(Settings),
+    Azure(Settings),
+}
+
+/// Reads an environment variable.
+pub(super) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// The parts of an `s3://` or `az://` URL.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct Settings {
+    pub bucket: String,
+    pub prefix: String,
+    pub region: Option<String>,
+    pub endpoint: Option<String>,
+    pub ca_file: Option<PathBuf>,
+    pub credentials_file: Option<PathBuf>,
+    pub profile: Option<String>,
+    pub cloud_role: bool,
+    pub virtual_hosted: Option<bool>,
+    pub unsafe_overwrite: bool,
+    /// The value of the header for server-side encryption.
+    pub sse: Option<&'static str>,
+    pub sse_kms_key_id: Option<String>,
+    /// Azure's storage account.
+    pub account: Option<String>,
+}
+
+/// Checks the URL of a server.
+pub(super) fn endpoint(text: &str) -> Result<String, String> {
+    let text = text.trim_end_matches('/');
+    let uri = text.parse::<http::Uri>().ok().filter(|_| !text.contains(['@', '?', '#']));
+    let is_sound = uri.is_some_and(|uri| {
+        matches!(uri.scheme_str(), Some("http" | "https")) && url::Url::parse(text).is_ok()
+    });
+    let what = "endpoint: want http://HOST:PORT or https://HOST, without credentials";
+    if is_sound { Ok(text.to_owned()) } else { Err(what.to_owned()) }
 }
 
 impl Location {
@@ -32,9 +78,14 @@ impl Location {
     /// # Errors
     /// What the settings or the credentials lack.
     pub fn open(&self, data_dir: Option<&Path>) -> Result<SharedStore, String> {
+        // A value from a file often ends in a line break.
+        let env = |name: &str| {
+            Some(std::env::var(name).ok()?.trim().to_owned()).filter(|it| !it.is_empty())
+        };
         Ok(match &self.place {
             Place::Directory(root) => Arc::new(Directory::new(root, data_dir)),
-            Place::S3(settings) => Arc::new(s3::open(settings, &|name| std::env::var(name).ok())?),
+            Place::S3(settings) => Arc::new(s3::open(settings, &env)?),
+            Place::Azure(settings) => Arc::new(azure::open(settings, &env)?),
         })
     }
 
@@ -42,7 +93,7 @@ impl Location {
     pub fn directory(&self) -> Option<&Path> {
         match &self.place {
             Place::Directory(root) => Some(root),
-            Place::S3(_) => None,
+            Place::S3(_) | Place::Azure(_) => None,
         }
     }
 }
@@ -62,7 +113,12 @@ impl FromStr for Location {
                 }
                 Place::Directory(decoded(path)?.into())
             }
-            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => Place::S3(settings(rest)?),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("s3") => {
+                Place::S3(settings(rest, S3_OPTIONS)?)
+            }
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("az") => {
+                Place::Azure(settings(rest, AZURE_OPTIONS)?)
+            }
             _ => return Err(FORMS.to_owned()),
         };
         Ok(Location { text: text.to_owned(), place })
@@ -80,7 +136,7 @@ fn decoded(text: &str) -> Result<String, String> {
     decoded.map(Into::into).map_err(|_| "its %-escapes are not UTF-8".to_owned())
 }
 
-fn settings(url: &str) -> Result<s3::Settings, String> {
+fn settings(url: &str, own_options: &[&str]) -> Result<Settings, String> {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
     let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
     if bucket.contains([':', '@']) {
@@ -93,27 +149,37 @@ fn settings(url: &str) -> Result<s3::Settings, String> {
         return Err(format!("the bucket's name is missing or invalid: {FORMS}"));
     }
     let prefix = decoded(prefix)?.trim_matches('/').to_owned();
-    let mut settings = s3::Settings { bucket: bucket.to_owned(), prefix, ..Default::default() };
+    let mut settings = Settings { bucket: bucket.to_owned(), prefix, ..Default::default() };
+    let known = [COMMON_OPTIONS, own_options].concat();
     for option in query.split('&').filter(|option| !option.is_empty()) {
         let (name, value) = option.split_once('=').unwrap_or((option, "true"));
         let (name, value) = (name.to_lowercase().replace('_', "-"), decoded(value)?);
         let switch = || parse_bool(&value).ok_or_else(|| format!("{name}: want true or false"));
-        match &*name {
+        match known.iter().find(|known| **known == name).copied().unwrap_or_default() {
             "region" => settings.region = Some(value),
-            "endpoint" => settings.endpoint = Some(s3::endpoint(&value)?),
+            "endpoint" => settings.endpoint = Some(endpoint(&value)?),
             "ca-file" => settings.ca_file = Some(value.into()),
             "credentials-file" => settings.credentials_file = Some(value.into()),
             "profile" => settings.profile = Some(value),
             "cloud-role" => settings.cloud_role = switch()?,
             "virtual-hosted" => settings.virtual_hosted = Some(switch()?),
             "unsafe-overwrite" => settings.unsafe_overwrite = switch()?,
-            _ => {
-                return Err(format!(
-                    "option {name:?} is not known: want region, endpoint, ca-file, credentials-file, profile, \
-                     cloud-role, virtual-hosted or unsafe-overwrite"
-                ));
+            "sse" => {
+                let kind = ["AES256", "aws:kms", "aws:kms:dsse"]
+                    .into_iter()
+                    .find(|it| it.eq_ignore_ascii_case(&value));
+                settings.sse = Some(kind.ok_or("sse: want AES256, aws:kms or aws:kms:dsse")?);
             }
+            "sse-kms-key-id" if value.is_empty() || !option.contains('=') => {
+                return Err("sse-kms-key-id: want the ID, alias or ARN of a key".to_owned());
+            }
+            "sse-kms-key-id" => settings.sse_kms_key_id = Some(value),
+            "account" => settings.account = Some(value),
+            _ => return Err(format!("option {name:?} is not known: want {}", known.join(", "))),
         }
+    }
+    if settings.sse_kms_key_id.is_some() && *settings.sse.get_or_insert("aws:kms") == "AES256" {
+        return Err("sse-kms-key-id needs sse=aws:kms or sse=aws:kms:dsse".to_owned());
     }
     Ok(settings)
 }
@@ -131,7 +197,7 @@ mod tests {
         for text in ["file:///a b/c", " FILE:///a%20b/c\n", "file://localhost/a b/c", "/a b/c"] {
             assert_eq!(place(text), Ok(Place::Directory("/a b/c".into())), "{text}");
         }
-        let expected = s3::Settings {
+        let expected = Settings {
             bucket: "backups".to_owned(),
             prefix: "prod/etcd".to_owned(),
             endpoint: Some("http://127.0.0.1:9000".to_owned()),
@@ -158,6 +224,12 @@ mod tests {
             ("s3://backups?endpoint=http://key:sesame@127.0.0.1", "endpoint"),
             ("s3://backups?endpoint=127.0.0.1:9000", "http://"),
             ("s3://backups?secret-key=sesame", "\"secret-key\" is not known"),
+            ("s3://backups?sse=sesame", "want AES256"),
+            ("s3://backups?sse=aes256&sse-kms-key-id=a", "needs sse=aws:kms"),
+            ("s3://backups?sse-kms-key-id=", "sse-kms-key-id: want"),
+            ("s3://backups?account=a", "\"account\" is not known"),
+            ("az://backups?sse=aws:kms", "\"sse\" is not known"),
+            ("az://backups?sig=sesame", "\"sig\" is not known"),
             ("s3://backups?cloud-role=sesame", "true or false"),
         ] {
             let error = place(text).unwrap_err();

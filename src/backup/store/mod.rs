@@ -1,12 +1,16 @@
 //! The requests that a backup makes of its store.
 
+mod azure;
+mod bucket;
 mod credentials;
 mod directory;
 mod location;
 mod memory;
+mod names;
 mod objects;
 mod retry;
 mod s3;
+mod transport;
 
 use std::sync::Arc;
 
@@ -15,6 +19,8 @@ use bytes::Bytes;
 
 pub use location::Location;
 pub use memory::MemoryStore;
+pub(crate) use names::UNREADABLE;
+pub(crate) use retry::Patient;
 pub use retry::Retrying;
 
 /// A request has failed, or its result is not known.
@@ -31,6 +37,8 @@ pub struct StoreError {
 pub enum Failure {
     /// The same request may succeed in a moment.
     Transient,
+    /// The store asks for fewer requests, which may last for minutes.
+    Throttled,
     /// The credentials, or the user of this process, lack a permission.
     Denied,
     /// A rule of the bucket has moved the object to a class that cannot be read at once.

@@ -1,49 +1,59 @@
-//! A [`Store`] over the library `object_store`.
+//! The requests that buckets and directories share, through the library `object_store`.
 
-use std::time::Duration;
-
-use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
 use quorate_telemetry::logging::with_causes;
 
-use super::{Failure, Listing, Store, StoreError};
+use super::{Failure, StoreError};
 use crate::frame::BYTES_MAX;
+
+/// The library has the status and the code of most replies only in its text. The first match counts.
+const FAILURES: [(&str, Failure); 8] = [
+    ("InvalidObjectState", Failure::Archived),
+    ("BlobArchived", Failure::Archived),
+    ("403 Forbidden", Failure::Denied),
+    ("Permission denied", Failure::Denied),
+    ("NoSuchBucket", Failure::Lasting),
+    ("ContainerNotFound", Failure::Lasting),
+    ("503 Service Unavailable", Failure::Throttled),
+    ("429 Too Many Requests", Failure::Throttled),
+];
 
 /// The objects below a prefix.
 pub(super) struct Objects {
     pub client: Box<dyn ObjectStore>,
     pub prefix: Path,
-    /// Names the store in messages.
+    /// Name the store and the way to it in messages.
     pub shown: String,
-    /// The time for a put besides that for its bytes. `None` waits for ever.
-    pub put_timeout: Option<Duration>,
+    pub proxy: Option<String>,
     /// Whether a look before a put has to stand in for a conditional put.
     pub overwrites: bool,
 }
 
-/// A put has a second for so many bytes.
-const SLOWEST_UPLOAD: u64 = 100_000;
-
 impl Objects {
-    fn path(&self, name: &str) -> Path {
+    pub fn path(&self, name: &str) -> Path {
         self.prefix.parts().chain(Path::from(name).parts()).collect()
     }
 
-    fn failed(&self, request: &str, name: &str, error: &Error) -> StoreError {
+    pub fn cannot(&self, request: &str, name: &str, cause: &str) -> String {
+        let way = self.proxy.as_ref().map(|it| format!(" through the proxy {it} (see NO_PROXY)"));
+        format!("cannot {request} {}/{name}{}: {cause}", self.shown, way.unwrap_or_default())
+    }
+
+    pub fn failed(&self, request: &str, name: &str, error: &Error) -> StoreError {
         let cause = without_reply(&with_causes(error));
-        let is_refusal =
-            matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. })
-                || ["403 Forbidden", "NoSuchBucket"].iter().any(|words| cause.contains(words));
-        let text = format!("cannot {request} {}/{name}: {cause}", self.shown);
-        let kind = match is_refusal {
-            _ if cause.contains("InvalidObjectState") => Failure::Archived,
-            true => Failure::Denied,
-            false => Failure::Transient,
+        let kind = match (FAILURES.iter().find(|(words, _)| cause.contains(words)), error) {
+            (Some((_, kind)), _) => *kind,
+            (None, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
+                Failure::Denied
+            }
+            // A second try would meet the same certificate.
+            (None, _) if cause.contains("failed to verify certificate") => Failure::Lasting,
+            (None, _) => Failure::Transient,
         };
-        StoreError { text, kind }
+        StoreError { text: self.cannot(request, name, &cause), kind }
     }
 
     async fn put(&self, path: &Path, object: Bytes) -> Result<bool, Error> {
@@ -59,32 +69,12 @@ impl Objects {
             put => put.map(|_| true),
         }
     }
-}
 
-/// An error's text with only code and message of the server's reply. The rest may repeat the request with its token.
-fn without_reply(text: &str) -> String {
-    let (before, reply) = text.split_at(text.find('<').unwrap_or(text.len()));
-    let field = |name: &str| reply.split_once(&format!("<{name}>"))?.1.split('<').next();
-    let told: Vec<&str> = ["Code", "Message"].into_iter().filter_map(field).collect();
-    let text = format!("{before}{}", told.join(": "));
-    text.chars().map(|char| if char.is_control() { ' ' } else { char }).take(1000).collect()
-}
-
-#[async_trait]
-impl Store for Objects {
-    async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
-        let for_bytes = Duration::from_secs(object.len() as u64 / SLOWEST_UPLOAD);
-        let limit = self.put_timeout.map_or(Duration::MAX, |limit| limit + for_bytes);
-        match tokio::time::timeout(limit, self.put(&self.path(name), object)).await {
-            Ok(put) => put.map_err(|error| self.failed("write", name, &error)),
-            Err(_) => {
-                let text = format!("cannot write {}/{name}: no answer in {limit:?}", self.shown);
-                Err(StoreError::transient(text))
-            }
-        }
+    pub async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+        self.put(&self.path(name), object).await.map_err(|error| self.failed("write", name, &error))
     }
 
-    async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+    pub async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         let read = match self.client.get(&self.path(name)).await {
             Err(Error::NotFound { .. }) => return Ok(None),
             // Its beginning is enough to find that it is not ours.
@@ -97,21 +87,17 @@ impl Store for Objects {
         read.map(Some).map_err(|error| self.failed("read", name, &error))
     }
 
-    async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
-        let listed = self.client.list_with_delimiter(Some(&self.path(folder))).await;
-        let listed = listed.map_err(|error| self.failed("list", folder, &error))?;
-        let name = |path: &Path| path.filename().unwrap_or_default().to_owned();
-        // Some consoles make an empty object for a folder.
-        let objects = listed.objects.iter().filter(|found| found.location != self.path(folder));
-        Ok(Listing {
-            objects: objects.map(|found| (name(&found.location), found.size)).collect(),
-            folders: listed.common_prefixes.iter().map(name).collect(),
-        })
+    pub async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        self.delete_with(&*self.client, names).await
     }
 
-    async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+    pub async fn delete_with(
+        &self,
+        client: &dyn ObjectStore,
+        names: &[String],
+    ) -> Result<(), StoreError> {
         let paths: Vec<_> = names.iter().map(|name| Ok(self.path(name))).collect();
-        let mut results = self.client.delete_stream(stream::iter(paths).boxed());
+        let mut results = client.delete_stream(stream::iter(paths).boxed());
         while let Some(result) = results.next().await {
             match result {
                 Ok(_) | Err(Error::NotFound { .. }) => {}
@@ -120,6 +106,15 @@ impl Store for Objects {
         }
         Ok(())
     }
+}
+
+/// An error's text with only code and message of the server's reply. The rest may repeat the request with its token.
+fn without_reply(text: &str) -> String {
+    let (before, reply) = text.split_at(text.find('<').unwrap_or(text.len()));
+    let field = |name: &str| reply.split_once(&format!("<{name}>"))?.1.split('<').next();
+    let told: Vec<&str> = ["Code", "Message"].into_iter().filter_map(field).collect();
+    let text = format!("{before}{}", told.join(": "));
+    text.chars().map(|char| if char.is_control() { ' ' } else { char }).take(1000).collect()
 }
 
 #[cfg(test)]

@@ -1,20 +1,15 @@
 //! The only place that makes a client for S3.
 
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, Checksum};
-use object_store::client::{DnsFuture, DnsResolver};
-use object_store::path::Path;
-use object_store::{Certificate, ClientOptions, RetryConfig, StaticCredentialProvider};
+use object_store::StaticCredentialProvider;
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredentialProvider, Checksum};
+use quorate_telemetry::logging::with_causes;
 
-use super::credentials::{self, Credentials};
-use super::objects::Objects;
-use crate::keys::read_text;
-
-/// A request fails after so long without a byte.
-const SILENCE: Duration = Duration::from_secs(10);
+use super::bucket::Bucket;
+use super::credentials::{self, Credentials, Role};
+use super::location::{Env, Settings, endpoint};
+use super::transport::{Transport, no_retries};
 
 /// The variables by which a platform tells where its role's credentials are. With none of them, it is EC2's service.
 const ROLE_VARIABLES: [&str; 8] = [
@@ -28,51 +23,7 @@ const ROLE_VARIABLES: [&str; 8] = [
     "AWS_METADATA_ENDPOINT",
 ];
 
-/// Reads an environment variable.
-pub(super) type Env<'a> = &'a dyn Fn(&str) -> Option<String>;
-
-/// The parts of an `s3://` URL.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub(super) struct Settings {
-    pub bucket: String,
-    pub prefix: String,
-    pub region: Option<String>,
-    pub endpoint: Option<String>,
-    pub ca_file: Option<PathBuf>,
-    pub credentials_file: Option<PathBuf>,
-    pub profile: Option<String>,
-    pub cloud_role: bool,
-    pub virtual_hosted: Option<bool>,
-    pub unsafe_overwrite: bool,
-}
-
-/// Checks the URL of a server.
-pub(super) fn endpoint(text: &str) -> Result<String, String> {
-    let text = text.trim_end_matches('/');
-    let uri = text.parse::<http::Uri>().ok().filter(|_| !text.contains(['@', '?', '#']));
-    let is_sound = uri.is_some_and(|uri| {
-        matches!(uri.scheme_str(), Some("http" | "https")) && url::Url::parse(text).is_ok()
-    });
-    let what = "endpoint: want http://HOST:PORT or https://HOST, without credentials";
-    if is_sound { Ok(text.to_owned()) } else { Err(what.to_owned()) }
-}
-
-/// Resolves as the rest of the member does.
-#[derive(Debug)]
-struct Resolver;
-
-impl DnsResolver for Resolver {
-    fn resolve(&self, host: &str) -> DnsFuture {
-        let host = host.to_owned();
-        Box::pin(async move {
-            Ok(quorate_net::dns::lookup(&host, 0).await?.iter().map(|found| found.ip()).collect())
-        })
-    }
-}
-
-pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Objects, String> {
-    // A value from a file often ends in a line break.
-    let env = &|name: &str| env(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
+pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Bucket, String> {
     let credentials = credentials::choose(settings, env)?;
     let either = |first, second| env(first).or_else(|| env(second));
     let server = match &settings.endpoint {
@@ -87,63 +38,56 @@ pub(super) fn open(settings: &Settings, env: Env<'_>) -> Result<Objects, String>
     let region = region.filter(|it| !it.is_empty() && is_name(it)).ok_or(
         "no valid region: add region=NAME to the URL or set AWS_REGION; for another store than AWS, add endpoint=URL",
     )?;
-    let is_clear = server.as_ref().is_some_and(|server| server.starts_with("http:"));
-    let mut options = ClientOptions::new()
-        .with_allow_http(is_clear)
-        // Without TLS, the machine need not have CA certificates.
-        .with_no_system_certificates(settings.ca_file.is_some() || is_clear && !settings.cloud_role)
-        .with_dns_resolver(Arc::new(Resolver))
-        .with_timeout(Duration::from_secs(300))
-        .with_read_timeout(3 * SILENCE);
-    if let Some(path) = &settings.ca_file {
-        let found = Certificate::from_pem_bundle(read_text(path)?.as_bytes()).unwrap_or_default();
-        if found.is_empty() {
-            return Err(format!("ca-file {} has no certificate in PEM", path.display()));
-        }
-        options = found.into_iter().fold(options, ClientOptions::with_root_certificate);
+    let bucket = &settings.bucket;
+    let is_virtual = settings.virtual_hosted.unwrap_or(server.is_none() && !bucket.contains('.'));
+    let mut server = server.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"));
+    if is_virtual {
+        server = server.replacen("://", &format!("://{bucket}."), 1);
     }
-    let is_virtual =
-        settings.virtual_hosted.unwrap_or(server.is_none() && !settings.bucket.contains('.'));
-    let mut builder = AmazonS3Builder::new()
-        .with_bucket_name(&settings.bucket)
+    let ca_file = settings.ca_file.as_deref();
+    let transport = Transport::to_store(&server, ca_file)?;
+    let builder = AmazonS3Builder::new()
+        .with_bucket_name(bucket)
         .with_region(region)
-        .with_virtual_hosted_style_request(is_virtual)
-        .with_client_options(options)
-        // Buckets with an object lock refuse puts without it.
-        .with_checksum_algorithm(Checksum::SHA256)
-        // The callers repeat requests: they know what a lost reply means.
-        .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
-    if let Some(server) = server {
-        builder = builder.with_endpoint(match is_virtual {
-            true => server.replacen("://", &format!("://{}.", settings.bucket), 1),
-            false => server,
-        });
-    }
-    builder = match credentials {
-        Credentials::Variables(keys) => {
-            builder.with_credentials(Arc::new(StaticCredentialProvider::new(keys)))
-        }
+        .with_retry(no_retries());
+    let credentials: AwsCredentialProvider = match credentials {
+        Credentials::Variables(keys) => Arc::new(StaticCredentialProvider::new(keys)),
         Credentials::File(file) => {
             file.read()?;
-            builder.with_credentials(Arc::new(file))
+            Arc::new(file)
         }
-        Credentials::CloudRole => ROLE_VARIABLES.iter().fold(builder, |builder, name| {
-            let key = name.to_lowercase().parse().expect("the library knows these variables");
-            env(name).into_iter().fold(builder, |builder, value| builder.with_config(key, value))
-        }),
+        // The library makes a role's provider only as part of a client.
+        Credentials::CloudRole => {
+            let role = Role::of(env)?;
+            tracing::info!(source = ?role, "the backup uses a cloud role");
+            let transport = Transport::to_role(role != Role::WebIdentity, ca_file)?;
+            let with = |builder, name: &&str| with_option(builder, name, env(name).as_deref());
+            let builder = ROLE_VARIABLES.iter().fold(builder.clone(), with);
+            build(builder.with_http_connector(transport))?.credentials().clone()
+        }
     };
-    let client = builder.build().map_err(|error| {
-        let cause = quorate_telemetry::logging::with_causes(&error);
-        format!("{cause}; on a machine without CA certificates, add ca-file=PATH to the URL")
-    })?;
-    let Settings { bucket, prefix, .. } = settings;
-    Ok(Objects {
-        client: Box::new(client),
-        prefix: Path::parse(prefix).map_err(|error| format!("invalid prefix: {error}"))?,
-        shown: format!("s3://{bucket}/{prefix}").trim_end_matches('/').to_owned(),
-        put_timeout: Some(SILENCE),
-        overwrites: settings.unsafe_overwrite,
-    })
+    let builder = builder
+        .with_credentials(credentials)
+        .with_endpoint(server)
+        .with_virtual_hosted_style_request(is_virtual)
+        .with_http_connector(transport.clone())
+        // Buckets with an object lock refuse puts without it.
+        .with_checksum_algorithm(Checksum::SHA256);
+    let builder = with_option(builder, "aws_server_side_encryption", settings.sse);
+    let builder = with_option(builder, "aws_sse_kms_key_id", settings.sse_kms_key_id.as_deref());
+    let mut bucket = Bucket::new("s3", settings, build(builder.clone())?, transport.proxy)?;
+    bucket.without_bulk_delete = Some(Box::new(build(builder.with_disable_bulk_delete(true))?));
+    bucket.has_start_after = true;
+    Ok(bucket)
+}
+
+fn with_option(builder: AmazonS3Builder, name: &str, value: Option<&str>) -> AmazonS3Builder {
+    let key = name.to_lowercase().parse().expect("the library knows this option");
+    value.into_iter().fold(builder, |builder, value| builder.with_config(key, value))
+}
+
+fn build(builder: AmazonS3Builder) -> Result<AmazonS3, String> {
+    builder.build().map_err(|error| with_causes(&error))
 }
 
 #[cfg(test)]

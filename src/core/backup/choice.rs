@@ -76,6 +76,20 @@ impl Span {
         line.take(spans.len() + 1).last().unwrap_or(&self.id)
     }
 
+    /// Whether this cluster is a copy of that of `other`, which has still written afterwards.
+    fn has_left_behind(&self, other: &Span, spans: &[Span]) -> bool {
+        let parent = |span: &Span| {
+            let id = span.origin.as_ref()?.parent.as_ref()?;
+            spans.iter().find(|span| span.id == *id)
+        };
+        let mut line = std::iter::successors(Some(self), |span| parent(span)).take(spans.len());
+        line.any(|fork| {
+            fork.before_gap().is_none()
+                && fork.begun() < other.last.time
+                && parent(fork).is_some_and(|it| it.before_gaps(spans) == other.before_gaps(spans))
+        })
+    }
+
     fn holds(&self, moment: Moment) -> bool {
         self.first.is_some_and(|first| moment.includes(first))
             && match moment {
@@ -92,13 +106,15 @@ pub enum NoChoice {
     NotHeld,
     /// Two clusters have each had this moment.
     Ambiguous(HistoryId, HistoryId),
+    /// The latest history is that of a cluster that never had a key, as after a start on lost disks.
+    Empty {
+        latest: HistoryId,
+        earlier: HistoryId,
+    },
 }
 
-/// The history that was written last at `moment`.
-///
-/// # Errors
-/// [`NoChoice`].
-pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
+/// The histories that an operator may mean by `moment`: one for each cluster that has it.
+pub fn candidates(spans: &[Span], moment: Moment) -> Vec<&Span> {
     // Histories that gaps connect have one log. The latest need not be the longest: a member that still had the entries
     // may have continued the one before.
     let mut longest: BTreeMap<&HistoryId, &Span> = BTreeMap::new();
@@ -108,7 +124,15 @@ pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
             *best = span;
         }
     }
-    let mut holding: Vec<&Span> = longest.into_values().collect();
+    longest.into_values().collect()
+}
+
+/// The history that was written last at `moment`.
+///
+/// # Errors
+/// [`NoChoice`].
+pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
+    let mut holding = candidates(spans, moment);
     let end = |span: &Span| match moment {
         Moment::Time(time) => span.last.time.min(time),
         _ => span.last.time,
@@ -122,9 +146,14 @@ pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
                 span.origin.as_ref().is_some_and(|origin| origin.cause == Cause::Conflict)
             };
             let overlaps = chosen.begun() < other.last.time || forked(chosen) || forked(other);
-            overlaps && end(chosen).saturating_sub(end(other)) < RIVALS_WITHIN_MS
+            (overlaps && end(chosen).saturating_sub(end(other)) < RIVALS_WITHIN_MS)
+                || chosen.has_left_behind(other, spans)
         }
     };
+    let is_empty = |span: &Span| span.last.revision <= 1;
+    if let Some(earlier) = holding.iter().rfind(|other| is_empty(chosen) && !is_empty(other)) {
+        return Err(NoChoice::Empty { latest: chosen.id.clone(), earlier: earlier.id.clone() });
+    }
     match holding.into_iter().rfind(is_rival) {
         Some(other) => Err(NoChoice::Ambiguous(other.id.clone(), chosen.id.clone())),
         None => Ok(chosen),
@@ -196,6 +225,33 @@ pub(super) mod tests {
         assert!(ambiguous(chosen(&with_drill(Cause::Restore, 2 * HOUR), Moment::Time(HOUR + 1))));
         assert!(ambiguous(chosen(&with_drill(Cause::Restore, 9 * HOUR + 1), Moment::Newest)));
         assert!(ambiguous(chosen(&with_drill(Cause::Conflict, 9 * HOUR - 1), Moment::Newest)));
+    }
+
+    #[test]
+    fn a_copy_is_not_chosen_if_its_parent_went_on() {
+        let mut spans = [
+            span(1, Cause::Founding, None, 0, 2 * HOUR),
+            span(2, Cause::Restore, Some(1), HOUR, 3 * HOUR),
+            span(3, Cause::Gap, Some(2), 4 * HOUR, 9 * HOUR),
+        ];
+        assert_eq!(chosen(&spans, Moment::Newest), Err(NoChoice::Ambiguous(id(1), id(3))));
+        spans[0].last.time = HOUR - 1;
+        assert_eq!(chosen(&spans, Moment::Newest), Ok(id(3)));
+        assert_eq!(candidates(&spans, Moment::Newest).len(), 2);
+    }
+
+    #[test]
+    fn an_empty_refounding_is_not_chosen() {
+        let mut spans =
+            [span(1, Cause::Founding, None, 0, 9), span(2, Cause::Founding, None, 20, 30)];
+        assert_eq!(chosen(&spans, Moment::Newest), Ok(id(2)));
+        spans[1].last.revision = 1;
+        assert_eq!(
+            chosen(&spans, Moment::Newest),
+            Err(NoChoice::Empty { latest: id(2), earlier: id(1) })
+        );
+        assert_eq!(chosen(&spans, Moment::Time(15)), Ok(id(1)));
+        assert_eq!(chosen(&spans[1..], Moment::Newest), Ok(id(2)));
     }
 
     #[test]

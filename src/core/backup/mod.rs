@@ -9,6 +9,7 @@
 //! | [`layout`] | the names of objects |
 //! | [`upkeep`] | when to take a snapshot, what to merge, and what retention deletes |
 //! | [`choice`] | which history holds a moment, and how far a restore raises the revision |
+//! | [`times`] | which entry a time means, if a clock was wrong |
 //! | [`digest`] | what a replay is compared with |
 //! | [`redact`] | what must not leave the cluster |
 
@@ -17,6 +18,7 @@ pub mod choice;
 pub mod digest;
 pub mod layout;
 pub mod redact;
+pub mod times;
 pub mod upkeep;
 
 use serde::{Deserialize, Serialize};

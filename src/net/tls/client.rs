@@ -29,6 +29,17 @@ pub struct ClientSettings {
     pub observer: Arc<dyn Observer>,
 }
 
+impl ClientSettings {
+    /// The configuration for a library that dials by itself. The files are read once.
+    ///
+    /// # Errors
+    /// Which file is wrong, and why.
+    pub fn into_config(self) -> Result<ClientConfig, TlsError> {
+        let built = reload::Files::build(&Files::open(self)?);
+        built.map(Arc::unwrap_or_clone).map_err(TlsError::Library)
+    }
+}
+
 /// The servers that are trusted.
 #[derive(Clone, Debug)]
 pub enum Trust {

@@ -61,9 +61,7 @@ impl Refusal {
 }
 
 /// Runs a handshake. If that fails because its verifier refused a certificate, the error is the refusal.
-pub(super) async fn readable_error<T>(
-    handshake: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
+pub async fn readable_error<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let handshake = async {
         let error = match handshake.await {
             Ok(done) => return Ok(done),

@@ -1,12 +1,11 @@
 //! `backup restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
-use quorate_backup::read::{Backup, BackupArgs, Bump, Listed, MomentArgs, Renewal, Restoration};
+use quorate_backup::read::{BackupArgs, Bump, MomentArgs, Renewal, Restoration};
 use quorate_backup::time::{self, Shown};
-use quorate_core::backup::Cause;
 use quorate_core::backup::choice::safe_revision;
 use quorate_core::backup::layout::HistoryId;
 use quorate_core::membership::MemberRecord;
@@ -126,12 +125,19 @@ pub fn run(
         "{made}; {seconds:.1} s\nthe state is that of {}, in history {id}: {keys} keys, {leases} leases",
         Shown(point)
     ));
-    notes(args, &backup, history, done).for_each(tell);
+    notes(args, done).for_each(tell);
     if reuses_ids {
         tell(
             "warning: the new cluster has member IDs of the old one, so an old member that returns would stop it. To \
              get new IDs, restore again and leave out --initial-cluster-token",
         );
+    }
+    for (flag, dir) in given_dirs(&args.member).filter(|_| !commands.is_empty()) {
+        if let Some(doubt) = doubt_about(dir, &args.member.name) {
+            tell(format_args!(
+                "note: --{flag} {doubt}. Check it: a member that starts on another directory founds an empty cluster"
+            ));
+        }
     }
     if json {
         let result = json!({
@@ -153,7 +159,8 @@ pub fn run(
     }
     if !commands.is_empty() {
         tell(
-            "restore the other members with these commands, each on its machine, and then start all:",
+            "restore the other members with these commands, each on its machine, and then start all. Repeating \
+             your own command there would make separate clusters:",
         );
     }
     print(&commands.iter().map(|words| shell_line(words)).collect::<String>())
@@ -170,19 +177,8 @@ fn apart_from_the_old_cluster(given: &MemberArgs, history: &HistoryId) -> Member
 }
 
 /// What the operator may not expect.
-fn notes(
-    args: &RestoreArgs,
-    backup: &Backup,
-    history: &Listed,
-    done: Restoration,
-) -> impl Iterator<Item = &'static str> {
-    let is_founding = history.span.origin.as_ref().is_some_and(|it| it.cause == Cause::Founding);
-    let has_earlier = backup.histories[0].span.id != history.span.id;
+fn notes(args: &RestoreArgs, done: Restoration) -> impl Iterator<Item = &'static str> {
     let notes = [
-        (
-            is_founding && has_earlier && args.backup.history.is_none(),
-            "note: this history began with a new cluster. For the data of an earlier one, see `quorate utl backup list`",
-        ),
         (
             done.bump == 0,
             "note: the revision was not raised. Clients that have seen later revisions can miss changes: restart them",
@@ -203,16 +199,6 @@ fn command(
     member: &MemberRecord,
     pinned: Vec<String>,
 ) -> Vec<String> {
-    // A path is often named after its member. Otherwise each machine has the same.
-    let own = &args.member.name;
-    let path = |path: &PathBuf| {
-        let part = |part: &std::ffi::OsStr| match part.to_string_lossy().split_once('.') {
-            Some((stem, end)) if stem == own => format!("{}.{end}", member.name),
-            None if part == own.as_str() => member.name.clone(),
-            _ => part.to_string_lossy().into_owned(),
-        };
-        path.iter().map(part).collect::<PathBuf>().display().to_string()
-    };
     let mut flags = vec![("from", args.backup.from.to_string())];
     flags
         .extend(args.backup.private_key.iter().map(|it| ("private-key", it.display().to_string())));
@@ -223,12 +209,45 @@ fn command(
         ("initial-cluster-token", token.to_owned()),
         ("name", member.name.clone()),
         ("initial-advertise-peer-urls", member.peer_urls.join(",")),
-        ("data-dir", path(&plan.data_dir)),
     ]);
-    flags.extend(plan.wal_dir.iter().map(|dir| ("wal-dir", path(dir))));
+    let own = &args.member.name;
+    flags.extend(
+        given_dirs(&args.member).map(|(flag, dir)| (flag, renamed(dir, own, &member.name))),
+    );
     flags.retain(|(name, value)| !value.is_empty() || *name != "engine-options");
     let program = ["quorate", "utl", "backup", "restore"].map(str::to_owned).into();
     [program, pinned, flag_words(flags)].concat()
+}
+
+/// Without its flag, a directory is the default of each member.
+fn given_dirs(member: &MemberArgs) -> impl Iterator<Item = (&'static str, &Path)> {
+    let dirs = [("data-dir", &member.data_dir), ("wal-dir", &member.wal_dir)];
+    dirs.into_iter().filter_map(|(flag, dir)| Some((flag, dir.as_deref()?)))
+}
+
+/// The path for the member `other`. A path often has its member's name as a word. Otherwise each machine has the same.
+fn renamed(path: &Path, own: &str, other: &str) -> String {
+    let part = |part: &str| {
+        let mut places =
+            part.match_indices(own).map(|(at, _)| (&part[..at], &part[at + own.len()..]));
+        let word = places.find(|(before, after)| {
+            !before.ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)
+        });
+        word.map_or(part.to_owned(), |(before, after)| format!("{before}{other}{after}"))
+    };
+    path.to_string_lossy().split('/').map(part).collect::<Vec<_>>().join("/")
+}
+
+/// What [`renamed`] has guessed.
+fn doubt_about(path: &Path, own: &str) -> Option<&'static str> {
+    let (rest, host) = (renamed(path, own, ""), own.split('.').next().unwrap_or(own));
+    if rest.contains(host) {
+        return Some(
+            "seems to have this member's name, which is not replaced in the commands for the others",
+        );
+    }
+    (rest != path.to_string_lossy())
+        .then_some("has this member's name, so the commands for the others have theirs")
 }
 
 fn flag_words(flags: impl IntoIterator<Item = (&'static str, String)>) -> Vec<String> {
@@ -250,6 +269,24 @@ fn shell_line(words: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_path_gets_the_other_name_or_a_note() {
+        for (own, path, adapted, doubt) in [
+            ("n1.example.com", "n1.example.com.etcd", "X.etcd", Some("have theirs")),
+            ("m1", "srv/etcd-m1/", "srv/etcd-X/", Some("have theirs")),
+            ("m1", "/m1/m1_wal", "/X/X_wal", Some("have theirs")),
+            ("m1", "/srv/etcdm1", "/srv/etcdm1", Some("not replaced")),
+            ("n1.example.com", "/srv/n1", "/srv/n1", Some("not replaced")),
+            ("m1", "/var/lib/quorate", "/var/lib/quorate", None),
+        ] {
+            assert_eq!(renamed(path.as_ref(), own, "X"), adapted);
+            match (doubt_about(path.as_ref(), own), doubt) {
+                (Some(said), Some(words)) => assert!(said.contains(words), "{path}: {said}"),
+                (said, _) => assert_eq!(said, doubt, "{path}"),
+            }
+        }
+    }
 
     #[test]
     fn a_shell_reads_a_printed_command_as_its_words() {

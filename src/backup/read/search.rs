@@ -1,0 +1,148 @@
+//! Reads the times in the log, to find the entry that a time means.
+
+use prost::Message;
+use quorate_core::backup::UnixMs;
+use quorate_core::backup::choice::{Moment, Span};
+use quorate_core::backup::layout::Name;
+use quorate_core::backup::times::{Meaning, Search, scope};
+use quorate_core::backup::upkeep::Inventory;
+use quorate_storage::offline::job::Job;
+
+use super::options::AHEAD_MS;
+use super::{Backup, Listed};
+use crate::catalog::{self, if_sound};
+use crate::error::BackupError;
+use crate::payload::{Entries, Entry};
+use crate::time::{self, Shown};
+
+/// A time so shortly before the backup was opened means "now".
+const NOW_MS: i64 = 5000;
+
+impl Backup {
+    /// For a time, the entry up to which a replay must not heed times. Other moments stay as they are.
+    ///
+    /// # Errors
+    /// `Refused` if two entries may be meant; the store's.
+    pub(super) fn resolve(
+        &self,
+        history: &Listed,
+        moment: Moment,
+        job: &Job<'_>,
+    ) -> Result<Moment, BackupError> {
+        let Moment::Time(time) = moment else { return Ok(moment) };
+        let Span { id, last, .. } = &history.span;
+        let warn = |what: String| {
+            job.progress
+                .warn(format!("a clock was wrong: {what}. For an exact point, use --revision"))
+        };
+        if last.time > self.opened + AHEAD_MS {
+            warn(format!("the history ends in the future, at {}", Shown(*last)));
+        }
+        match self.meaning(history, time, job)? {
+            Meaning::Nothing => Ok(moment),
+            Meaning::Entry { point, included, excluded } => {
+                if let Some(later) = included {
+                    warn(format!(
+                        "the state includes writes with later times, from {} on",
+                        Shown(later)
+                    ));
+                }
+                if let Some(next) = excluded {
+                    warn(format!(
+                        "writes from {} on are left out, and may be older than their times",
+                        Shown(next)
+                    ));
+                }
+                Ok(Moment::Index(point.index))
+            }
+            Meaning::Either(one, other) => Err(BackupError::Refused(format!(
+                "a clock was wrong, so {} may mean two states. Choose by the revision, or with these flags:\n  \
+                 {}: --history {id} --index {}\n  {}: --history {id} --index {}",
+                time::local(time),
+                Shown(one),
+                one.index,
+                Shown(other),
+                other.index
+            ))),
+        }
+    }
+
+    /// Lets the histories that began under a clock that was ahead begin early enough for `time`, if they have it.
+    pub(super) fn correct_beginnings(
+        &self,
+        spans: &mut [Span],
+        time: UnixMs,
+        job: &Job<'_>,
+    ) -> Result<(), BackupError> {
+        let covers =
+            |span: &Span| span.first.is_some_and(|it| (it.time..=span.last.time).contains(&time));
+        let is_covered = spans.iter().any(covers);
+        for span in spans {
+            // The history before it may have ended under the same clock, and then only seems to cover the time.
+            let future = span.last.time.min(self.opened + AHEAD_MS);
+            if span.first.is_some_and(|it| it.time > time && (!is_covered || it.time > future))
+                && let Meaning::Entry { point, .. } | Meaning::Either(point, _) =
+                    self.meaning(self.history(&span.id)?, time, job)?
+            {
+                span.first.insert(point).time = point.time.min(time);
+            }
+        }
+        Ok(())
+    }
+
+    fn meaning(
+        &self,
+        history: &Listed,
+        time: UnixMs,
+        job: &Job<'_>,
+    ) -> Result<Meaning, BackupError> {
+        let Listed { span, inventory, .. } = history;
+        // All that the store has was written by now, whatever its times say.
+        if span.last.time > self.opened + AHEAD_MS && time >= self.opened - NOW_MS {
+            return Ok(Meaning::Entry { point: span.last, included: None, excluded: None });
+        }
+        match self.search(span, inventory, time, job)? {
+            (meaning, true) => Ok(meaning),
+            // The cluster may have merged objects since they were listed.
+            _ => Ok(self.search(span, &self.list_again(&span.id, job)?, time, job)?.0),
+        }
+    }
+
+    /// Also returns whether all objects were there. Bad ones are left to the replay, which names them if it needs them.
+    fn search(
+        &self,
+        span: &Span,
+        inventory: &Inventory,
+        time: UnixMs,
+        job: &Job<'_>,
+    ) -> Result<(Meaning, bool), BackupError> {
+        let Some((start, log)) = scope(inventory, span.last, time) else {
+            return Ok((Meaning::Nothing, true));
+        };
+        job.progress.step("searching", log.iter().map(|(_, bytes)| bytes).sum());
+        let (mut search, mut seen, mut is_whole) = (Search::new(time), start.index, true);
+        search.see(start);
+        let names = log.iter().map(|(name, bytes)| (Name::Log(*name), *bytes));
+        for ((name, bytes), (shown, object)) in log.iter().zip(self.download(&span.id, names, job))
+        {
+            job.progress.add(*bytes);
+            let Some(object) = if_sound(object)? else {
+                is_whole = false;
+                continue;
+            };
+            for (segment, frame) in catalog::segments(&span.id, *name, object).unwrap_or_default() {
+                // A segment after the time may need a private key that the operator has not given.
+                let payload = frame.payload(&shown.of(&span.id), &self.keys).ok();
+                let entries =
+                    payload.and_then(|it| Entries::decode(it).ok()).unwrap_or_default().entries;
+                for point in entries.iter().map(Entry::point).chain([segment.head.point()]) {
+                    if point.index > seen && point.index <= span.last.index {
+                        search.see(point);
+                        seen = point.index;
+                    }
+                }
+            }
+        }
+        Ok((search.meaning(), is_whole))
+    }
+}

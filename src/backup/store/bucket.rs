@@ -1,0 +1,161 @@
+//! A bucket of S3 or a container of Azure as a store.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use object_store::ObjectStore;
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::path::Path;
+
+use super::location::Settings;
+use super::objects::Objects;
+use super::{Failure, Listing, Store, StoreError};
+
+/// A put has this time, and a further second for so many bytes.
+const PUT_TIMEOUT: Duration = Duration::from_secs(10);
+const SLOWEST_UPLOAD: u64 = 100_000;
+/// For a page of a listing. Behind millions of delete markers, AWS is reported to need two minutes.
+const PAGE_TIMEOUT: Duration = Duration::from_mins(3);
+
+pub(super) struct Bucket {
+    objects: Objects,
+    pages: Box<dyn PaginatedListStore>,
+    /// A client that deletes objects one by one.
+    pub without_bulk_delete: Option<Box<dyn ObjectStore>>,
+    /// Whether the server can begin a listing after a name.
+    pub has_start_after: bool,
+}
+
+impl Bucket {
+    pub fn new(
+        scheme: &str,
+        settings: &Settings,
+        client: impl ObjectStore + PaginatedListStore + Clone,
+        proxy: Option<String>,
+    ) -> Result<Self, String> {
+        let Settings { bucket, prefix, .. } = settings;
+        let objects = Objects {
+            client: Box::new(client.clone()),
+            prefix: Path::parse(prefix).map_err(|error| format!("invalid prefix: {error}"))?,
+            shown: format!("{scheme}://{bucket}/{prefix}").trim_end_matches('/').to_owned(),
+            proxy,
+            overwrites: settings.unsafe_overwrite,
+        };
+        Ok(Bucket {
+            objects,
+            pages: Box::new(client),
+            without_bulk_delete: None,
+            has_start_after: false,
+        })
+    }
+
+    fn timed_out(&self, request: &str, name: &str, limit: Duration) -> StoreError {
+        StoreError::transient(self.objects.cannot(
+            request,
+            name,
+            &format!("no answer in {limit:?}"),
+        ))
+    }
+
+    async fn listing(&self, folder: &str, after: Option<&str>) -> Result<Listing, StoreError> {
+        let prefix = format!("{}/", self.objects.path(folder));
+        let prefix = prefix.trim_start_matches('/');
+        // This also drops the empty object that some consoles make for the folder itself.
+        let name = |path: &Path| path.as_ref().strip_prefix(prefix).map(str::to_owned);
+        let (mut listing, mut page_token) = (Listing::default(), None);
+        loop {
+            let offset = after.map(|after| format!("{prefix}{after}"));
+            let delimiter = Some("/".into());
+            let options =
+                PaginatedListOptions { offset, delimiter, page_token, ..Default::default() };
+            let page = self.pages.list_paginated(Some(prefix).filter(|it| !it.is_empty()), options);
+            let page = tokio::time::timeout(PAGE_TIMEOUT, page).await;
+            let page = page.map_err(|_| self.timed_out("list", folder, PAGE_TIMEOUT))?;
+            let page = page.map_err(|error| self.objects.failed("list", folder, &error))?;
+            let objects = page.result.objects.iter();
+            listing.objects.extend(objects.filter_map(|it| Some((name(&it.location)?, it.size))));
+            listing.folders.extend(page.result.common_prefixes.iter().filter_map(name));
+            page_token = page.page_token.filter(|token| !token.is_empty());
+            if page_token.is_none() {
+                // A folder may be on several pages.
+                listing.folders.sort();
+                listing.folders.dedup();
+                return Ok(listing);
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Store for Bucket {
+    async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+        let limit = PUT_TIMEOUT + Duration::from_secs(object.len() as u64 / SLOWEST_UPLOAD);
+        let put = tokio::time::timeout(limit, self.objects.create(name, object)).await;
+        put.map_err(|_| self.timed_out("write", name, limit))?
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        self.objects.get(name).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
+        self.listing(folder, None).await
+    }
+
+    async fn list_after(
+        &self,
+        folder: &str,
+        after: &str,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
+        let mut objects =
+            self.listing(folder, self.has_start_after.then_some(after)).await?.objects;
+        objects.retain(|(name, _)| name.as_str() > after);
+        Ok(objects)
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        match (self.objects.delete(names).await, &self.without_bulk_delete) {
+            // Stores that lack the request refuse it in all kinds of ways.
+            (Err(error), Some(client)) if error.kind != Failure::Throttled => {
+                self.objects.delete_with(&**client, names).await
+            }
+            (result, _) => result,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::store::s3;
+
+    /// The time that passes on a paused clock until `request` gives up on a server that takes it and never answers.
+    async fn patience(request: impl AsyncFnOnce(&Bucket) -> StoreError) -> u64 {
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));
+        let settings = Settings { bucket: "b".to_owned(), endpoint, ..Settings::default() };
+        let keys = |name: &str| name.contains("ACCESS_KEY").then(|| "static".to_owned());
+        let (bucket, began) = (s3::open(&settings, &keys).unwrap(), Instant::now());
+        // The clock stands still while this task runs.
+        let _connection = tokio::task::spawn_blocking(move || {
+            let (connection, _) = server.accept().unwrap();
+            connection.peek(&mut [0]).unwrap();
+            connection
+        });
+        assert_eq!(request(&bucket).await.kind, Failure::Transient);
+        began.elapsed().as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_puts_and_listings_get_more_time_than_a_silent_download() {
+        let part = Bytes::from(vec![0; 8_000_000]);
+        assert_eq!(patience(async |it| it.create("part", part).await.unwrap_err()).await, 90);
+        assert_eq!(patience(async |it| it.list("log").await.unwrap_err()).await, 180);
+        assert_eq!(patience(async |it| it.get("part").await.unwrap_err()).await, 30);
+    }
+}

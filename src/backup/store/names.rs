@@ -1,0 +1,58 @@
+//! Makes the names of other programs fit for a listing. The library fails a whole listing on one name that it dislikes.
+
+use std::borrow::Cow;
+
+use object_store::path::Path;
+use quick_xml::escape::{escape, unescape};
+
+/// Stands for what could not be listed of a name. None of Quorate's names has it, so such an object is left alone.
+pub(crate) const UNREADABLE: &str = "\u{fffd}";
+
+/// A part of a path, in a form that the library takes.
+pub(super) fn readable(part: &str) -> String {
+    match part {
+        "" | "." | ".." => format!("{UNREADABLE}{part}"),
+        _ => part.replace(|char: char| char.is_ascii_control(), UNREADABLE),
+    }
+}
+
+/// A listing of S3 or Azure in which all names are [`readable`].
+pub(super) fn readable_listing(xml: &[u8]) -> String {
+    let xml = String::from_utf8_lossy(xml);
+    let pieces = xml.split('<').map(|piece| {
+        let Some((tag @ ("Key" | "Prefix" | "Name"), text)) = piece.split_once('>') else {
+            return Cow::Borrowed(piece);
+        };
+        let name = match unescape(text) {
+            Ok(name) if Path::parse(&name).is_ok() => return Cow::Borrowed(piece),
+            Ok(name) => name,
+            Err(_) => text.replace('&', UNREADABLE).into(),
+        };
+        let parts: Vec<String> = name.split_terminator('/').map(readable).collect();
+        format!("{tag}>{}", escape(parts.join("/"))).into()
+    });
+    pieces.collect::<Vec<_>>().join("<")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_that_the_library_refuses_are_changed() {
+        for (name, listed) in [
+            ("a/log/1", "a/log/1"),
+            ("a &amp; b/", "a &amp; b/"),
+            ("", ""),
+            ("a//", "a/?"),
+            ("a//1", "a/?/1"),
+            ("a/../1", "a/?../1"),
+            ("a/Icon&#xD;&lt;", "a/Icon?&lt;"),
+            ("a/&#x0;", "a/?#x0;"),
+        ] {
+            let xml = |name: &str| format!("<C><Key>{name}</Key><Token>a//</Token></C>");
+            let expected = xml(&listed.replace('?', UNREADABLE));
+            assert_eq!(readable_listing(xml(name).as_bytes()), expected);
+        }
+    }
+}

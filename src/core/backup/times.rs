@@ -1,0 +1,164 @@
+//! Finds the entry that a time means. Entries have the times of the members that shipped them, and a clock may have
+//! been wrong for a while, so the first later time does not end the search.
+
+use super::layout::LogName;
+use super::upkeep::Inventory;
+use super::{Point, UnixMs};
+
+/// Clocks that differ by less are not worth a word.
+const SKEW_MS: i64 = 5000;
+/// A search reads at least so much of the log.
+const SEARCH_BYTES: u64 = 64 << 20;
+
+/// Whether the time goes back from `earlier` to the entry `later`.
+pub fn goes_back(earlier: Point, later: Point) -> bool {
+    earlier.time.saturating_sub(later.time) > SKEW_MS
+}
+
+/// The snapshot at which a search for `time` begins, and the objects that it reads. `last` is the history's end.
+///
+/// The log of a week is too much to read. So the search ends at the second later snapshot whose time nothing
+/// contradicts: a clock that jumps ahead causes one snapshot by itself.
+pub fn scope(
+    inventory: &Inventory,
+    last: Point,
+    time: UnixMs,
+) -> Option<(Point, &[(LogName, u64)])> {
+    let snapshots = inventory.snapshots.iter().map(|name| name.point);
+    let nearest = snapshots.clone().filter(|it| it.time <= time).max_by_key(|it| it.time);
+    let start = nearest.or(snapshots.clone().next())?;
+    let (mut earliest, mut ends) = (last.time, [u64::MAX; 2]);
+    for snapshot in snapshots.rev().take_while(|it| it.time > time) {
+        if snapshot.time <= earliest {
+            (earliest, ends) = (snapshot.time, [snapshot.index, ends[0]]);
+        }
+    }
+    let (log, mut sum) = (inventory.log_after(start.index), 0);
+    let read = log.iter().take_while(|(name, bytes)| {
+        sum += bytes;
+        name.first <= ends[1] || sum <= SEARCH_BYTES
+    });
+    Some((start, &log[..read.count()]))
+}
+
+/// What a time means.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Meaning {
+    /// All entries have later times.
+    Nothing,
+    /// The last entry that is not beyond the time.
+    Entry {
+        point: Point,
+        /// The first entry before it that has a later time.
+        included: Option<Point>,
+        /// The next entry, if the time goes back below its own afterwards.
+        excluded: Option<Point>,
+    },
+    /// The first is nearer to the time, and the second is later in the log: its clock may have been behind.
+    Either(Point, Point),
+}
+
+/// Is shown the entries in the order of the log.
+pub struct Search {
+    time: UnixMs,
+    /// The last entry that is not beyond the time, and the one after it.
+    last: Option<Point>,
+    next: Option<Point>,
+    is_next_doubtful: bool,
+    included: Option<Point>,
+    /// Of the earlier entries that a later time has followed, the one that is nearest to the time.
+    rival: Option<Point>,
+}
+
+impl Search {
+    pub fn new(time: UnixMs) -> Self {
+        Search {
+            time,
+            last: None,
+            next: None,
+            is_next_doubtful: false,
+            included: None,
+            rival: None,
+        }
+    }
+
+    pub fn see(&mut self, point: Point) {
+        if point.time > self.time {
+            self.is_next_doubtful |= goes_back(*self.next.get_or_insert(point), point);
+            return;
+        }
+        if let Some(next) = self.next.take() {
+            self.included.get_or_insert(next);
+            self.rival = self.rival.into_iter().chain(self.last).max_by_key(|it| it.time);
+        }
+        (self.last, self.is_next_doubtful) = (Some(point), false);
+    }
+
+    pub fn meaning(&self) -> Meaning {
+        match (self.rival, self.last) {
+            (_, None) => Meaning::Nothing,
+            (Some(rival), Some(last)) if goes_back(rival, last) => Meaning::Either(rival, last),
+            (_, Some(point)) => {
+                let excluded = self.next.filter(|_| self.is_next_doubtful);
+                Meaning::Entry { point, included: self.included, excluded }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::layout::{Name, SnapshotName};
+    use super::*;
+
+    const MINUTE: i64 = 60_000;
+
+    fn points<const N: usize>(minutes: [i64; N]) -> [Point; N] {
+        std::array::from_fn(|at| Point {
+            index: at as u64,
+            revision: 1,
+            time: minutes[at] * MINUTE,
+        })
+    }
+
+    fn meaning(log: &[Point], minute: i64) -> Meaning {
+        let mut search = Search::new(minute * MINUTE);
+        log.iter().for_each(|point| search.see(*point));
+        search.meaning()
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_hides_no_later_writes() {
+        let log = points([10, 131, 132, 14, 20]);
+        let entry =
+            |at: usize, included, excluded| Meaning::Entry { point: log[at], included, excluded };
+        assert_eq!(meaning(&log, 9), Meaning::Nothing);
+        assert_eq!(meaning(&log, 12), entry(0, None, Some(log[1])));
+        assert_eq!(meaning(&log, 15), entry(3, Some(log[1]), None));
+        assert_eq!(meaning(&log, 131), Meaning::Either(log[1], log[4]));
+        assert_eq!(meaning(&log, 140), entry(4, None, None));
+    }
+
+    #[test]
+    fn a_clock_that_was_behind_brings_in_no_later_writes() {
+        let log = points([100, 110, 120, 1, 122]);
+        assert_eq!(meaning(&log, 115), Meaning::Either(log[1], log[3]));
+    }
+
+    #[test]
+    fn a_search_reads_past_snapshots_with_false_times() {
+        for (minutes, first, last) in [
+            ([1, 2, 6, 7, 8, 9, 10], 1, 3),
+            ([1, 90, 91, 92, 8, 9, 10], 0, 5),
+            ([1, 2, 6, 0, 8, 9, 10], 1, 5),
+            ([90, 6, 7, 8, 9, 10, 11], 0, 2),
+        ] {
+            let points = points(minutes);
+            let snapshots = points.map(|point| Name::Snapshot(SnapshotName { point, id: 0 }));
+            let names = (1..7).map(|first| Name::Log(LogName::segment(first))).chain(snapshots);
+            let inventory = Inventory::new(names.map(|name| (name, SEARCH_BYTES)));
+            let (start, log) = scope(&inventory, points[6], 5 * MINUTE).unwrap();
+            assert_eq!((start.index, log.last().unwrap().0.first), (first, last), "{minutes:?}");
+        }
+    }
+}
