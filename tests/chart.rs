@@ -12,7 +12,7 @@ use crate::process::copy_dir;
 /// A further template, by which Helm itself converts the objects to JSON.
 const AS_JSON: &str = r#"
 {{- $objects := list }}
-{{- range list "statefulset" "services" "configmap" "pdb" "prometheus" }}
+{{- range list "statefulset" "services" "configmap" "pdb" "prometheus" "verify" }}
 {{- range include (printf "%s/%s.yaml" $.Template.BasePath .) $ | splitList "\n---\n" }}
 {{- $objects = append $objects (fromYaml .) }}
 {{- end }}
@@ -21,11 +21,11 @@ const AS_JSON: &str = r#"
 "#;
 
 /// The objects of the release `prod`.
-struct Release(Vec<Value>);
+pub struct Release(Vec<Value>);
 
 impl Release {
     /// Runs `helm template`. The error is Helm's message.
-    fn render(values: &Value, args: &[&str]) -> Result<Release, String> {
+    pub fn render(values: &Value, args: &[&str]) -> Result<Release, String> {
         let dir = tempfile::tempdir().unwrap();
         let chart = dir.path().join("chart");
         copy_dir(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/helm/quorate"), &chart);
@@ -52,11 +52,11 @@ impl Release {
         Self::render(&json!({}), &["--set", values]).unwrap()
     }
 
-    fn object(&self, kind: &str) -> &Value {
+    pub fn object(&self, kind: &str) -> &Value {
         self.0.iter().find(|object| object["kind"] == kind).unwrap_or_else(|| panic!("no {kind}"))
     }
 
-    fn pod(&self) -> &Value {
+    pub fn pod(&self) -> &Value {
         &self.object("StatefulSet")["spec"]["template"]
     }
 
@@ -286,7 +286,8 @@ fn the_backup_reaches_the_members_and_a_restore_goes_before_them() {
     assert!(plain.pod()["spec"]["initContainers"].is_null());
 
     let to = "s3://backups/prod?region=eu-west-1&profile=a";
-    let flags = "--history 20261224-170000-1a2b3c4d --index 9  --bump-revision 1000000000\n";
+    let flags = "--history 20261224-170000-1a2b3c4d --index 9  --bump-revision 1000000000 \
+                 --new-history 20261225-170000-1a2b3c4d\n";
     let restore = json!({"flags": flags, "privateKeySecret": "key"});
     let backup = json!({"to": to, "retention": 0, "existingSecret": "s3", "restore": restore});
     let release = Release::of(json!({ "backup": backup }));
@@ -307,6 +308,7 @@ fn the_backup_reaches_the_members_and_a_restore_goes_before_them() {
         let value = release.variable(variable)["value"].as_str().unwrap();
         assert!(words.contains(&&*format!("--{flag}={value}")), "{flag} in {words:?}");
     }
+    assert_eq!(restore["env"], release.container()["env"]);
     // Only the restore sees the private key.
     assert!(!release.container().to_string().contains("backup-key"));
 
@@ -318,10 +320,35 @@ fn the_backup_reaches_the_members_and_a_restore_goes_before_them() {
         (json!({"publicKey": "key"}), "needs backup.to"),
         (json!({"to": to, "publickey": "key"}), "backup.publickey:"),
         (json!({"to": to, "restore": {"flags": "--revision 5"}}), "backup.restore.flags:"),
+        (
+            json!({"to": to, "restore": {"flags": flags.split("--new").next()}}),
+            "backup.restore.flags:",
+        ),
+        (json!({"to": "az://b?ca-file=/a", "caSecret": "ca"}), "backup.caSecret:"),
+        (json!({"to": to, "publicKey": "k", "verify": {"schedule": "@daily"}}), "privateKeySecret"),
     ] {
         let error = Release::render(&json!({ "backup": backup }), &[]).err().unwrap();
         assert!(error.contains(named), "{error}");
     }
+}
+
+#[test]
+fn the_pod_that_verifies_is_not_taken_for_a_member() {
+    needs::require!(Program("helm"));
+    let release = Release::of(json!({
+        "backup": {"to": "az://backups", "caSecret": "ca", "verify": {"schedule": "@daily"}},
+        "selectorLabels": {"app": "etcd"},
+        "podLabels": {"app": "etcd", "team": "a"},
+    }));
+    let pod = &release.object("CronJob")["spec"]["jobTemplate"]["spec"]["template"];
+    assert_eq!(
+        pod["metadata"]["labels"],
+        json!({"app.kubernetes.io/component": "backup-verify", "team": "a"})
+    );
+    assert_eq!(
+        pod["spec"]["containers"][0]["args"][0],
+        "--from=az://backups?ca-file=/etc/quorate/store/ca.crt"
+    );
 }
 
 #[test]

@@ -94,19 +94,30 @@ auth:
 
 # Continuous backup: see docs/backup.md.
 backup:
-  # s3://BUCKET/PREFIX?region=REGION, or file:///backup/NAME with existingClaim. Empty: no backup.
+  # s3://BUCKET/PREFIX?region=REGION, az://CONTAINER/PREFIX?account=NAME, or file:///backup/NAME with existingClaim.
+  # Empty: no backup.
   to: ""
   # Empty: 500ms and 7d.
   interval: ""
   retention: ""
   # From `quorate utl backup keygen`. Empty: no encryption.
   publicKey: ""
-  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or with AZURE_STORAGE_KEY.
   existingSecret: ""
+  # A secret with the CA certificate of the store, or its self-signed certificate, under the name `ca.crt`.
+  caSecret: ""
   # The account of the pods, if `to` has cloud-role=true.
   serviceAccountName: ""
   # A ReadWriteMany claim, which all members mount at /backup.
   existingClaim: ""
+  # A CronJob that replays the whole backup. Its machine needs room for two copies of the database.
+  verify:
+    # Such as "17 3 * * 0". Empty: none.
+    schedule: ""
+    # As for `restore`. Only the job mounts it.
+    privateKeySecret: ""
+    # Empty: those of a member.
+    resources: {}
   # After the loss of all volumes: each member whose volume is empty is restored from `to`. Remove this afterwards.
   restore:
     # The flags that `quorate utl backup restore --dry-run` prints.

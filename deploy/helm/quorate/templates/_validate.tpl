@@ -27,12 +27,14 @@
 {{- $auth := .Values.auth -}}
 {{- $backup := .Values.backup | default dict -}}
 {{- $restore := $backup.restore | default dict -}}
+{{- $verify := $backup.verify | default dict -}}
 {{- $unknown := dict
   "auth" (omit $auth "client" "peer" "token" "rbac")
   "auth.rbac" (omit ($auth.rbac | default dict) "create" "enabled" "rootPassword" "existingSecret" "existingSecretPasswordKey" "allowNoneAuthentication")
   "auth.token" (omit $auth.token "enabled" "type" "privateKey" "signMethod" "ttl")
   "auth.token.privateKey" (omit $auth.token.privateKey "existingSecret" "filename")
-  "backup" (omit $backup "to" "interval" "retention" "publicKey" "existingSecret" "serviceAccountName" "existingClaim" "restore")
+  "backup" (omit $backup "to" "interval" "retention" "publicKey" "existingSecret" "serviceAccountName" "existingClaim" "caSecret" "restore" "verify")
+  "backup.verify" (omit $verify "schedule" "privateKeySecret" "resources")
   "backup.restore" (omit $restore "flags" "privateKeySecret") -}}
 {{- range $side, $tls := pick $auth "client" "peer" -}}
   {{- $rest := omit $tls "secureTransport" "useAutoTLS" "existingSecret" "enableAuthentication" "certFilename" "certKeyFilename" "caFilename" -}}
@@ -50,13 +52,19 @@
 {{- end -}}
 
 {{- $to := $backup.to | default "" -}}
-{{- if and (not $to) (or $backup.publicKey $backup.existingSecret $backup.existingClaim $restore.flags) -}}
+{{- if and (not $to) (or $backup.publicKey $backup.existingSecret $backup.existingClaim $backup.caSecret $restore.flags $verify.schedule) -}}
   {{- $faults = append $faults "backup: it needs backup.to" -}}
 {{- end -}}
-{{- if ne (hasPrefix "file:///backup" $to) (not (empty $backup.existingClaim)) | or (and $to (not (regexMatch "^(s3://|file:///backup(/|$))" $to))) -}}
-  {{- $faults = append $faults "backup.to: it is s3://BUCKET/PREFIX, or file:///backup/NAME with backup.existingClaim" -}}
+{{- if ne (hasPrefix "file:///backup" $to) (not (empty $backup.existingClaim)) | or (and $to (not (regexMatch "^(s3://|az://|file:///backup(/|$))" $to))) -}}
+  {{- $faults = append $faults "backup.to: it is s3://BUCKET/PREFIX, az://CONTAINER/PREFIX, or file:///backup/NAME with backup.existingClaim" -}}
 {{- end -}}
-{{- if and $restore.flags (not (and (contains "--history" $restore.flags) (contains "--bump-revision" $restore.flags))) -}}
+{{- if and $backup.caSecret (regexMatch "^file:|[?&]ca[-_]file=" $to) -}}
+  {{- $faults = append $faults "backup.caSecret: it needs a backup.to with s3:// or az://, and without ca-file" -}}
+{{- end -}}
+{{- if and $verify.schedule $backup.publicKey (not $verify.privateKeySecret) -}}
+  {{- $faults = append $faults "backup.verify.schedule: an encrypted backup needs backup.verify.privateKeySecret" -}}
+{{- end -}}
+{{- if and $restore.flags (not (and (contains "--history" $restore.flags) (contains "--bump-revision" $restore.flags) (contains "--new-history" $restore.flags))) -}}
   {{- $faults = append $faults "backup.restore.flags: all members need the same state. Take the flags from `quorate utl backup restore --dry-run`" -}}
 {{- end -}}
 
