@@ -6,6 +6,8 @@
 // What several suites need.
 #[path = "kit/apiserver.rs"]
 mod apiserver;
+#[path = "kit/azurite/mod.rs"]
+mod azurite;
 #[path = "kit/check/mod.rs"]
 mod check;
 #[path = "kit/ctl.rs"]

@@ -81,10 +81,34 @@ fn a_cluster_that_is_founded_anew_by_mistake_leaves_the_old_data_restorable() {
         let state = keys(&client, 0).await;
         destroy(&mut cluster);
         start(&mut cluster).await;
+        store
+            .wait_for_history("the new one", |it| id(it) != id(&old) && !it["first"].is_null())
+            .await;
+        for task in ["restore", "show"] {
+            assert_has(&store.refused(task, &[]), &[&format!("add --history {}", id(&old))]);
+        }
         let new = store.wait_for(write(&cluster.client(0), 20).await).await;
         assert!(id(&new) != id(&old) && new["cluster_id"] == old["cluster_id"], "{new}");
         assert_eq!(store.show(&["--history", id(&old)]), state);
         let said = super::text(&store.tool("restore", &["--dry-run"]).stderr);
-        assert_has(&said, &["this history began with a new cluster"]);
+        assert_has(&said, &["this history began with a new cluster", id(&old)]);
+    });
+}
+
+#[test]
+fn a_drill_with_the_url_of_production_is_not_taken_for_it_in_silence() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let (_production, client) = store.member(&[OFTEN]).await;
+        let old = store.histories().remove(0);
+        let mut drill = store.prepare(1, Options::brisk().with(&[OFTEN]));
+        store.restore(&drill, &[]);
+        start(&mut drill).await;
+        store.wait_for(write(&drill.client(0), 1).await).await;
+        let said = super::text(&store.tool("show", &[]).stderr);
+        assert_has(&said, &["this history began with a restore", id(&old)]);
+        let last = write(&client, 1).await;
+        store.wait_for_history("production to go on", |it| it["last"]["revision"] == last).await;
+        assert_has(&store.refused("show", &[]), &["choose with --history"]);
     });
 }

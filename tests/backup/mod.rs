@@ -1,9 +1,11 @@
 //! Continuous backup as an operator uses it: members with `--backup-to`, and `quorate utl backup`.
 
+mod clocks;
 mod damage;
 mod disaster;
 mod histories;
 mod kubernetes;
+mod manual;
 mod outage;
 mod past;
 mod refusals;
@@ -11,6 +13,7 @@ mod restore;
 mod secrets;
 mod servers;
 mod shipping;
+mod stores;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -42,13 +45,16 @@ struct Store {
     program: PathBuf,
     /// The working directory of the tools.
     dir: TempDir,
+    /// For members and tools.
+    env: Vec<(&'static str, String)>,
 }
 
 impl Store {
     fn at(url: String) -> Store {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("tmp")).unwrap();
-        Store { url, program: BINARY.into(), dir }
+        let env = CREDENTIALS.map(|(name, value)| (name, value.to_owned())).into();
+        Store { url, program: BINARY.into(), dir, env }
     }
 
     /// A directory, whose name a shell needs quotes for.
@@ -80,7 +86,7 @@ impl Store {
         let mut cluster = Cluster::prepare(Program::Quorate, members, options);
         for member in &mut cluster.members {
             member.args.push(format!("--backup-to={}", self.url));
-            member.env.extend(CREDENTIALS.map(|(name, value)| (name, value.into())));
+            member.env.extend(self.env.iter().map(|(name, value)| (*name, value.into())));
         }
         cluster
     }
@@ -95,7 +101,7 @@ impl Store {
     }
 
     fn run(&self, mut command: Command) -> Output {
-        command.env_clear().envs(CREDENTIALS).env("TZ", "UTC").env("TMPDIR", self.path("tmp"));
+        command.env_clear().env("TZ", "UTC").envs(self.env.clone()).env("TMPDIR", self.path("tmp"));
         let output = command.current_dir(self.dir.path()).stdin(Stdio::null()).output().unwrap();
         assert_eq!(names(&self.path("tmp")), [""; 0], "{command:?} has left temporary files");
         output

@@ -1,6 +1,7 @@
-//! The commands that the pages in docs/operations/ name, so that tests carry out their procedures as an operator does.
+//! The commands that the manual names, so that tests carry out their procedures as an operator does.
 
-const PAGES: [&str; 8] = [
+const PAGES: [&str; 9] = [
+    include_str!("../../docs/backup.md"),
     include_str!("../../docs/operations/members.md"),
     include_str!("../../docs/operations/migration.md"),
     include_str!("../../docs/operations/network.md"),

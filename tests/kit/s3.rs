@@ -4,6 +4,7 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,6 +20,8 @@ const KEY_ID: &str = "test-key-id";
 pub const SECRET: &str = "test-secret-0f3c9a71";
 pub const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", KEY_ID), ("AWS_SECRET_ACCESS_KEY", SECRET)];
+/// The only key in the KMS of MinIO.
+pub const KMS_KEY: &str = "backup-key";
 const BUCKET: &str = "backups";
 
 /// The URL of a prefix in the bucket of the server or proxy at `endpoint`.
@@ -37,13 +40,19 @@ pub struct S3Server {
 
 impl S3Server {
     pub fn minio() -> S3Server {
+        S3Server::minio_with(None)
+    }
+
+    /// `certificates` is a directory of [`self_signed`].
+    pub fn minio_with(certificates: Option<&Path>) -> S3Server {
         let (mut command, address) = (Command::new(needs::path("minio")), free_address());
         command.env_clear().env("MINIO_ROOT_USER", KEY_ID).env("MINIO_ROOT_PASSWORD", SECRET);
         let to_its_makers = ["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"];
         command.envs(to_its_makers.map(|name| (name, "off")));
-        command.args(["server", "--quiet", "--certs-dir=certs", &format!("--address={address}")]);
-        command.arg("data");
-        S3Server::start(command, address)
+        command.args(["server", "--quiet", &format!("--address={address}")]);
+        command.env("MINIO_KMS_SECRET_KEY", format!("{KMS_KEY}:{}=", "A".repeat(43)));
+        command.arg("--certs-dir").arg(certificates.unwrap_or("certs".as_ref())).arg("data");
+        S3Server::start(command, address, certificates)
     }
 
     pub fn seaweedfs() -> S3Server {
@@ -61,10 +70,10 @@ impl S3Server {
             command.arg(format!("-{part}.port.grpc={port}"));
             TempPath::try_from_path(format!("/tmp/seaweedfs-{part}-grpc-{port}.sock")).unwrap()
         });
-        S3Server { _sockets: sockets.into(), ..S3Server::start(command, address) }
+        S3Server { _sockets: sockets.into(), ..S3Server::start(command, address, None) }
     }
 
-    fn start(mut command: Command, address: SocketAddr) -> S3Server {
+    fn start(mut command: Command, address: SocketAddr, certificates: Option<&Path>) -> S3Server {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("data")).unwrap();
         command.current_dir(dir.path()).env("HOME", dir.path());
@@ -75,20 +84,37 @@ impl S3Server {
             assert_eq!(process.ended(), None, "{}", said());
             TcpStream::connect(address).map_err(|error| format!("{error}: {}", said()))?;
             // The bucket may be there from the last try.
-            put(address, BUCKET, "").ok();
-            put(address, &format!("{BUCKET}/ready"), "yes")
+            put(address, certificates, BUCKET, "").ok();
+            put(address, certificates, &format!("{BUCKET}/ready"), "yes")
         });
         S3Server { address, _process: process, _dir: dir, _sockets: Vec::new() }
     }
 }
 
-fn put(server: SocketAddr, path: &str, body: &str) -> Result<(), String> {
+/// A directory with `public.crt` and `private.key`, as most guides make them: the certificate is also a CA.
+pub fn self_signed() -> TempDir {
+    let (dir, mut openssl) = (tempfile::tempdir().unwrap(), Command::new(needs::path("openssl")));
+    let args = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout private.key -out public.crt \
+                -subj /CN=store -addext subjectAltName=IP:127.0.0.1";
+    let output = openssl.args(args.split(' ')).current_dir(&dir).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    dir
+}
+
+fn put(
+    server: SocketAddr,
+    certificates: Option<&Path>,
+    path: &str,
+    body: &str,
+) -> Result<(), String> {
     let mut curl = Command::new(needs::path("curl"));
     curl.env_clear().args(["--disable", "--silent", "--fail-with-body", "--max-time", "20"]);
     curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", &format!("{KEY_ID}:{SECRET}")]);
     curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--request", "PUT"]);
     curl.args(["--header", "content-type: text/plain", "--data-binary", body]);
-    let output = curl.arg(format!("http://{server}/{path}")).output().unwrap();
+    curl.args(certificates.iter().flat_map(|dir| ["--cacert".into(), dir.join("public.crt")]));
+    let scheme = if certificates.is_some() { "https" } else { "http" };
+    let output = curl.arg(format!("{scheme}://{server}/{path}")).output().unwrap();
     output.status.success().then_some(()).ok_or(format!("{output:?}"))
 }
 
@@ -111,6 +137,10 @@ pub enum Fault {
     Hang,
     /// A put succeeds although its condition has failed.
     IgnoredCondition,
+    NotImplemented,
+    Archived,
+    /// A listing also has keys that AWS allows, and MinIO does not.
+    OddNames,
 }
 
 /// An HTTP proxy before an [`S3Server`]. Each connection carries one request.
@@ -125,13 +155,15 @@ struct State {
     /// The faults of the next puts, the first at the end.
     next_puts: Vec<Fault>,
     hanging: Vec<TcpStream>,
+    rule: fn(&str) -> Option<Fault>,
 }
 
 impl S3Proxy {
     pub fn before(server: &S3Server, seed: u64) -> S3Proxy {
         let (listener, server) = (free_listener(), server.address);
         let (faults, random) = (vec![Fault::None], Random::new(seed));
-        let state = State { faults, random, next_puts: Vec::new(), hanging: Vec::new() };
+        let state =
+            State { faults, random, next_puts: Vec::new(), hanging: Vec::new(), rule: |_| None };
         let (address, state) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(state)));
         let shared = Arc::downgrade(&state);
         std::thread::spawn(move || {
@@ -153,6 +185,11 @@ impl S3Proxy {
     /// The next puts meet these faults in turn, instead of drawing one.
     pub fn set_for_puts(&self, faults: &[Fault]) {
         self.state.lock().unwrap().next_puts = faults.iter().rev().copied().collect();
+    }
+
+    /// From now on, `rule` chooses a fault by the line and the headers of a request, or leaves it to the draw.
+    pub fn set_rule(&self, rule: fn(&str) -> Option<Fault>) {
+        self.state.lock().unwrap().rule = rule;
     }
 
     /// How many of those faults have met no put yet.
@@ -188,7 +225,8 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
     let fault = {
         let state = &mut *state.lock().unwrap();
         let planned = state.next_puts.pop_if(|_| head.starts_with("PUT "));
-        let fault = planned.unwrap_or_else(|| *state.random.pick(&state.faults));
+        let fault =
+            planned.or((state.rule)(&head)).unwrap_or_else(|| *state.random.pick(&state.faults));
         if fault == Fault::Hang {
             state.hanging.push(client);
             return Ok(());
@@ -207,6 +245,9 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         Fault::InternalError => internal_error(),
         Fault::SlowDown => error("503 Slow Down", "SlowDown"),
         Fault::AccessDenied => error("403 Forbidden", "AccessDenied"),
+        Fault::NotImplemented => error("501 Not Implemented", "NotImplemented"),
+        Fault::Archived => error("403 Forbidden", "InvalidObjectState"),
+        Fault::OddNames => reply("200 OK", &with_odd_names(&String::from_utf8_lossy(&ask()?))),
         Fault::CutRequest | Fault::Hang => Vec::new(),
         Fault::LostReply => ask().map(|_| Vec::new())?,
         Fault::CutReply => ask().map(|whole| whole[..whole.len().saturating_sub(20)].to_vec())?,
@@ -216,6 +257,16 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
             other => other,
         },
     })
+}
+
+fn with_odd_names(reply: &str) -> String {
+    let listing = reply.split_once("\r\n\r\n").unwrap().1;
+    let prefix = listing.split_once("<Prefix>").unwrap().1.split('<').next().unwrap();
+    let odd = format!(
+        "<CommonPrefixes><Prefix>{prefix}/</Prefix></CommonPrefixes><Contents><Key>{prefix}Icon&#xD;</Key>\
+         <Size>1</Size><LastModified>2026-12-24T17:00:00Z</LastModified></Contents></ListBucketResult>"
+    );
+    listing.replace("</ListBucketResult>", &odd)
 }
 
 fn reply(status: &str, body: &str) -> Vec<u8> {
