@@ -63,8 +63,8 @@ pub struct Replay {
     hard_state: raftpb::HardState,
     entries: Vec<raftpb::Entry>,
     last_index: u64,
-    /// Term of the entry at the start's own index, if the log holds it.
-    term_at_start: Option<u64>,
+    /// The entry at the start's own index, if the log holds it.
+    start_entry: Option<raftpb::Entry>,
     start_seen: bool,
 }
 
@@ -77,7 +77,7 @@ impl Replay {
             hard_state: raftpb::HardState::default(),
             entries: Vec::new(),
             last_index: index,
-            term_at_start: None,
+            start_entry: None,
             start_seen: false,
         }
     }
@@ -116,7 +116,7 @@ impl Replay {
                     self.entries.clear();
                     self.last_index = start_index;
                     if entry.index == start_index {
-                        self.term_at_start = Some(entry.term);
+                        self.start_entry = Some(entry);
                     }
                 }
             }
@@ -133,7 +133,8 @@ impl Replay {
                     }
                     // If this member made the snapshot, the log has the snapshot's last entry. A snapshot from a leader
                     // replaced the log, so older entries at higher indexes are void.
-                    if start_index > 0 && self.term_at_start != Some(start_term) {
+                    let term_at_start = self.start_entry.as_ref().map(|entry| entry.term);
+                    if start_index > 0 && term_at_start != Some(start_term) {
                         self.entries.clear();
                         self.last_index = start_index;
                     }
@@ -156,6 +157,7 @@ impl Replay {
         Ok(ReplayedState {
             metadata,
             hard_state: self.hard_state,
+            start_entry: self.start_entry.filter(|entry| entry.term == self.start.1),
             entries: self.entries,
             last_index: self.last_index,
         })
@@ -169,6 +171,8 @@ pub struct ReplayedState {
     pub metadata: Bytes,
     /// The last hard state that was written; all zero if there is none.
     pub hard_state: raftpb::HardState,
+    /// The snapshot's last entry, if the log holds it.
+    pub start_entry: Option<raftpb::Entry>,
     /// The entries after the snapshot, without holes, committed or not.
     pub entries: Vec<raftpb::Entry>,
     /// Index of the last entry, or of the snapshot if none follows it.

@@ -183,6 +183,7 @@ mod tests {
         let entries: Vec<raftpb::Entry> =
             (start + 1..).zip(entries).map(|(index, data)| entry(2, index, *data)).collect();
         RecoveredWal {
+            start_entry: None,
             metadata: walpb::Metadata { node_id: Some(1), cluster_id: Some(9) },
             hard_state: raftpb::HardState { term: 3, vote: 2, commit },
             last_index: start + entries.len() as u64,

@@ -49,7 +49,6 @@ use crate::metrics::Metrics;
 use crate::peer::client::Dialer;
 use crate::storage::disk::{Disk, SharedDisk};
 use crate::storage::repair::{DamagedDir, ReceivedCopy, ReplaceError, history};
-use crate::storage::snap_dir::SnapDir;
 use crate::storage::wal::{WalError, WalOptions};
 
 /// The pause between two rounds of questions to the peers.

@@ -27,6 +27,8 @@ pub struct RecoveredWal {
     /// The last hard state in the log, or all zero if there is none. Its commit index can be behind the engine's
     /// applied index, because it is synced only together with other records.
     pub hard_state: raftpb::HardState,
+    /// The last entry of `start`, if the log holds it.
+    pub start_entry: Option<raftpb::Entry>,
     /// The entries after `start`, without holes, committed or not.
     pub entries: Vec<raftpb::Entry>,
     /// Snapshot records that may be started from, in the order of the log. Older ones may be missing after
@@ -381,6 +383,7 @@ pub(super) fn read_segments(
         recovered: RecoveredWal {
             metadata,
             hard_state: replayed.hard_state,
+            start_entry: replayed.start_entry,
             entries: replayed.entries,
             snapshots,
             start,

@@ -504,7 +504,8 @@ pub fn restore_node(
 ) -> Result<Node, DirectoryError> {
     let recovered = &mut found.recovered;
     if config.backup().is_some() {
-        found.log_tail.clone_from(&recovered.entries);
+        // The backup may end with the snapshot's last entry, and is recognised by it.
+        found.log_tail = recovered.start_entry.iter().chain(&recovered.entries).cloned().collect();
     }
     let raft = raft::Config {
         election_ticks: config.raft.election_ticks() as usize,
