@@ -18,7 +18,14 @@ CONFIGURATION = {
 }
 # The format demands an address, and the project has none.
 MAINTAINER = "The Quorate authors <nobody@quorate.invalid>"
-UNITS = ["quorate.service", "quorate-proxy.service", "quorate-backup.service", "quorate-backup.timer"]
+UNITS = [
+    "quorate.service",
+    "quorate-proxy.service",
+    "quorate-backup.service",
+    "quorate-backup.timer",
+    "quorate-verify.service",
+    "quorate-verify.timer",
+]
 
 
 def content(release, binary, manual):

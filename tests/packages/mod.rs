@@ -135,6 +135,7 @@ fn packages_have_the_files_that_units_alerts_and_pages_link_to() {
     for file in [
         "systemd/quorate.service",
         "systemd/quorate-backup.service",
+        "systemd/quorate-verify.service",
         "systemd/quorate-proxy.service",
         "prometheus/quorate.rules.yml",
     ] {

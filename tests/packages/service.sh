@@ -93,7 +93,8 @@ took "first put"
 [ "$(ps -o user= -p "$(systemctl show --property=MainPID --value quorate)")" = quorate ] || fail "the wrong user"
 
 begin "the units"
-systemd-analyze verify quorate.service quorate-proxy.service quorate-backup.service quorate-backup.timer || fail "a unit"
+systemd-analyze verify quorate.service quorate-proxy.service quorate-backup.service quorate-backup.timer \
+    quorate-verify.service quorate-verify.timer || fail "a unit"
 systemd-analyze security quorate.service | tail -n 1
 
 begin "a scheduled backup"
