@@ -424,7 +424,8 @@ quorate:
   backup-to: ""
   # Shortest time between two segments, from 10ms to 1h. Risk: a disaster loses the writes of this time and of one upload.
   backup-interval: 500ms
-  # How far back the backup can be restored, such as 36h or 7d. 0: nothing is deleted. Risk: a full store ends the backup.
+  # How far back the backup can be restored, such as 36h, 7d, 4w or 1y. 0: nothing is deleted.
+  # Risk: a full store ends the backup.
   backup-retention: 7d
   # Public key to encrypt to, from `quorate utl backup keygen`, or a file with it. Empty: no encryption.
   # Risk: without the private key, nothing can be restored.
@@ -432,6 +433,13 @@ quorate:
   # Bytes of memory for entries that wait for the store, on top of memory-budget-bytes. 0: a quarter of that.
   # Risk: with little, a short outage of the store leaves a gap.
   backup-backlog-bytes: 0
+  # Continue an encrypted backup in clear if backup-public-key is empty. Risk: a forgotten key uploads all keys in clear.
+  backup-allow-unencrypted: false
+  # Time between two checks that the newest state can be restored, from 100ms to 1h. Risk: the store bills the requests.
+  backup-check-interval: 1h
+  # Bytes a day that the checks download to verify checksums. 0: only names, sizes and the chain are checked.
+  # Risk: with little, a changed byte goes unnoticed for long.
+  backup-check-bytes: 4294967296
 
   # Serve the API of etcd 3.5 and older below /v2/. The same for all members. Its keys are kept either way.
   # Risk: it has users and roles of its own. Until these are set up, any client can read and write its keys.

@@ -293,6 +293,35 @@ fn direct_io_is_switched_off_by_flag_variable_or_key() {
 }
 
 #[test]
+fn a_retention_that_may_mean_months_expires_nothing() {
+    for (text, minutes) in
+        [("6M", None), ("1y6m", None), ("6m", Some(6)), ("4w", Some(40_320)), ("1y", Some(525_600))]
+    {
+        let config = flags(&["--backup-to=file:///b", "--backup-retention", text]);
+        assert_eq!(
+            config.backup().unwrap().retention.map(|it| it.as_secs() / 60),
+            minutes,
+            "{text}"
+        );
+        assert_eq!(config.extra().warnings.is_empty(), minutes.is_some(), "{text}");
+    }
+}
+
+#[test]
+fn backup_settings_beside_a_file_are_named() {
+    let written = Written::new("quorate: {backup-check-interval: 5m}");
+    let path = written.path.to_str().unwrap();
+    let (config, _) = served(load(
+        &["--backup-to=file:///b", "--config-file", path],
+        &[("QUORATE_BACKUP_PUBLIC_KEY", "key"), ("QUORATE_BACKUP_RETENTION", "")],
+    ));
+    let named: Vec<_> =
+        config.extra().warnings.iter().filter_map(|it| it.split(' ').next()).collect();
+    assert_eq!(named, ["--backup-to", "QUORATE_BACKUP_PUBLIC_KEY"]);
+    assert_eq!(config.extra().backup_check_interval.as_secs(), 300);
+}
+
+#[test]
 fn secrets_are_not_told() {
     let (_, notices) = load(&[], &[("ETCD_DISCOVERY_PASSWORD", "hunter2")]);
     assert!(!notices.is_empty());
@@ -508,7 +537,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              audit-log-compress, \
              wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
-             auto-repair-unmounted)",
+             auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

@@ -190,6 +190,21 @@ groups:
       summary: "The backup of {{ $labels.instance }} keeps failing."
       description: "Requests to the store or snapshots have failed for 30 minutes. Restores may get slow, and the store may fill."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupfails
+  - alert: QuorateBackupFlawed
+    expr: increase(quorate_backup_flaws_total[1h]) > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.instance }} has found an object of the backup missing or damaged."
+      description: "A new snapshot protects the newest state. Earlier moments may be lost."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupflawed
+  - alert: QuorateBackupUnchecked
+    expr: time() - quorate_backup_last_check_timestamp_seconds > 3 * 3600 and quorate_backup_shipping == 1
+    for: 30m
+    labels: {severity: critical}
+    annotations:
+      summary: "The backup of {{ $labels.instance }} has passed no check for three hours."
+      description: "Nothing shows that the newest state can be restored."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupunchecked
   - alert: QuorateCertificateExpires
     expr: quorate_tls_certificate_expiry_timestamp_seconds - time() < 7 * 86400
     for: 1h

@@ -43,6 +43,11 @@ tests:
   - {series: 'quorate_backup_unshipped_age_seconds{instance="store away"}', values: '0x50 30+60x10'}
   - {series: 'quorate_backup_gaps_total{instance="backup gap"}', values: '0x50 1x10'}
   - {series: 'quorate_backup_failures_total{instance="no deletes"}', values: '0+2x60'}
+  - {series: 'quorate_backup_flaws_total{instance="lost part"}', values: '0x50 1x10'}
+  - {series: 'quorate_backup_last_check_timestamp_seconds{instance="unchecked"}', values: '-20000x60'}
+  - {series: 'quorate_backup_shipping{instance="unchecked"}', values: '1x60'}
+  - {series: 'quorate_backup_last_check_timestamp_seconds{instance="follower"}', values: '-20000x60'}
+  - {series: 'quorate_backup_shipping{instance="follower"}', values: '0x60'}
   - {series: 'quorate_tls_certificate_expiry_timestamp_seconds{instance="old certificate", side="peer", use="server"}', values: '500000x70'}
   - {series: 'quorate_tls_files_unusable{instance="bad file", side="client", file="certificate"}', values: '_x50 1x10'}
   - {series: 'quorate_repair_in_progress{instance="waits"}', values: '0x40 1x30'}
@@ -80,6 +85,8 @@ tests:
     - {labels: '{alertname="QuorateBackupBehind", instance="store away"}', value: 1}
     - {labels: '{alertname="QuorateBackupGap", instance="backup gap"}', value: 1}
     - {labels: '{alertname="QuorateBackupFails", instance="no deletes"}', value: 1}
+    - {labels: '{alertname="QuorateBackupFlawed", instance="lost part"}', value: 1}
+    - {labels: '{alertname="QuorateBackupUnchecked", instance="unchecked"}', value: 1}
     - {labels: '{alertname="QuorateCertificateExpires", instance="old certificate"}', value: 1}
     - {labels: '{alertname="QuorateTlsFilesNotRead", instance="bad file"}', value: 1}
 
@@ -119,6 +126,9 @@ tests:
   - {series: 'quorate_backup_unshipped_age_seconds{instance="well"}', values: '3x99 30 3x1339'}
   - {series: 'quorate_backup_failures_total{instance="well"}', values: '0x99 20x1340'}
   - {series: 'quorate_backup_gaps_total{instance="well"}', values: '0x1440'}
+  - {series: 'quorate_backup_flaws_total{instance="well"}', values: '0x1440'}
+  - {series: 'quorate_backup_shipping{instance="well"}', values: '1x1440'}
+  - {series: 'quorate_backup_last_check_timestamp_seconds{instance="well"}', values: '-3600+60x1440'}
   # A scrape meets a write of the audit log.
   - {series: 'quorate_audit_pending_since_timestamp_seconds{instance="well"}', values: '0x99 5999 0x1339'}
   - {series: 'quorate_audit_lines_dropped_total{instance="well"}', values: '0x1440'}

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::backup::choice::Span;
 use quorate_core::backup::layout::{
-    HistoryId, LOG, LogName, MERGED, Name, PARTS, SNAPSHOTS, SnapshotName,
+    CHECKS, HistoryId, LOG, LogName, MERGED, Name, PARTS, SNAPSHOTS, SnapshotName,
 };
 use quorate_core::backup::upkeep::Inventory;
 use quorate_core::backup::{Head, Origin};
@@ -105,7 +105,7 @@ impl History<'_> {
     /// All objects. The order of the listings misses nothing that a member moves or adds meanwhile: a snapshot follows
     /// its parts and its log, and a merged object comes before its segments go.
     pub async fn list_all(self) -> Result<(Inventory, Vec<String>), StoreError> {
-        self.list(&["", SNAPSHOTS, PARTS, LOG, MERGED]).await
+        self.list(&["", CHECKS, SNAPSHOTS, PARTS, LOG, MERGED]).await
     }
 
     async fn header(self, name: Name) -> Result<Content, BackupError> {

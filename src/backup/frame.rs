@@ -8,7 +8,8 @@
 //! cannot decrypt.
 
 use bytes::{Buf, Bytes};
-use quorate_core::backup::layout::HistoryId;
+use quorate_core::backup::check::CheckRecord;
+use quorate_core::backup::layout::{HistoryId, SnapshotName};
 use quorate_core::backup::{EntryId, Head, Origin, Point};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,7 @@ pub enum Content {
     Origin(Origin),
     Segment(Segment),
     Snapshot(Manifest),
+    Check(CheckRecord),
     /// Rows of a table, or a piece of the v2 API's state. The frames of a snapshot are numbered from 0.
     Rows {
         snapshot: u32,
@@ -54,6 +56,9 @@ pub struct Manifest {
     pub point: Point,
     pub id: u32,
     pub parts: u32,
+    /// The size of each part. Release 0.3.0 did not write it.
+    #[serde(default)]
+    pub part_bytes: Vec<u64>,
     pub frames: u64,
     /// The size of the payloads before compression.
     pub bytes: u64,
@@ -64,6 +69,12 @@ pub struct Manifest {
     pub ttl_min: i64,
     /// The public key of the parts.
     pub key: Option<String>,
+}
+
+impl Manifest {
+    pub fn name(&self) -> SnapshotName {
+        SnapshotName { point: self.point, id: self.id }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -182,6 +193,10 @@ impl Frame {
             return Err(Flaw::Foreign(format!("it belongs to history {}", header.history)));
         }
         Ok(Frame { content: header.content, encoding: header.payload, header: text, stored })
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.encoding.as_ref().is_some_and(|encoding| encoding.key.is_some())
     }
 
     /// The size of the frame in its object.

@@ -5,6 +5,7 @@
 //! | [`store`] | reaches S3 or a directory |
 //! | [`frame`], [`payload`], [`keys`] | the bytes of objects, and their encryption |
 //! | [`catalog`] | finds out what a store holds |
+//! | `check` | checks what a restore of the newest state reads |
 //! | [`ship`] | writes histories, inside a member |
 //! | [`read`] | replays, verifies and restores them |
 //! | [`time`] | reads and prints moments |
@@ -23,6 +24,7 @@
 //! entries alike, as it does for old WALs.
 
 pub mod catalog;
+mod check;
 pub mod error;
 pub mod frame;
 pub mod keys;

@@ -1,8 +1,11 @@
 //! The settings of continuous backup. The crate `quorate-backup` reads the URL and the key.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::error::ConfigError;
+use super::extra::Extra;
+use super::flags::FLAGS;
 
 /// `--backup-to`, and the settings that go with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,7 +39,7 @@ impl Default for Backup {
 
 impl Backup {
     /// Reads the texts.
-    pub(super) fn validate(&mut self) -> Result<(), ConfigError> {
+    pub(super) fn validate(&mut self, extra: &mut Extra) -> Result<(), ConfigError> {
         let refused = |flag, value: &str, what: &str| ConfigError::FlagValue {
             flag,
             value: value.to_owned(),
@@ -48,23 +51,66 @@ impl Backup {
             .ok_or_else(|| {
                 refused("backup-interval", interval, "want 10ms to 1h, with its unit")
             })?;
-        let what = "want at least 1s, with its unit, such as 36h or 7d; or 0 to delete nothing";
+        let check = &extra.backup_check_interval_text;
+        extra.backup_check_interval = with_days(check)
+            .filter(|it| (Duration::from_millis(100)..=Duration::from_hours(1)).contains(it))
+            .ok_or_else(|| {
+                refused("backup-check-interval", check, "want 100ms to 1h, with its unit")
+            })?;
+        let what =
+            "want at least 1s, with its unit, such as 36h, 7d, 4w or 1y; or 0 to delete nothing";
         let kept = with_days(retention).filter(|it| it.is_zero() || it.as_secs() > 0);
         let kept = kept.ok_or_else(|| refused("backup-retention", retention, what))?;
         self.retention = Some(kept).filter(|kept| !kept.is_zero());
+        // Release 0.3.0 has started with such a value, so it is no error.
+        if self.retention.take_if(|_| may_mean_months(retention)).is_some() {
+            extra.warnings.push(format!("--backup-retention {retention} may mean minutes or months, so nothing expires: give it in s, h, d, w or y, such as 180d"));
+        }
         Ok(())
     }
 }
 
-/// One of Go's durations, which may begin with days.
+/// A warning for each of the backup's flags and variables that the configuration file `path` overrules.
+pub(super) fn ignored(
+    flags: &BTreeSet<&str>,
+    is_in_env: impl Fn(&str) -> bool,
+    path: &str,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for flag in FLAGS.iter().filter(|flag| flag.name.starts_with("backup-")) {
+        let name = flag.name;
+        let given = [
+            flags.contains(name).then(|| format!("--{name}")),
+            Some(flag.env()).filter(|variable| is_in_env(variable)),
+        ];
+        warnings.extend(given.into_iter().flatten().map(|given| {
+            format!("{given} is ignored beside a configuration file: set {name} in {path}")
+        }));
+    }
+    warnings
+}
+
+/// Whether a duration has the unit `M`, or `m` after years.
+fn may_mean_months(text: &str) -> bool {
+    let mut units = text.split(|char: char| !char.is_alphabetic());
+    units.any(|unit| unit == "M" || (unit == "m" && text.contains(['y', 'Y'])))
+}
+
+/// One of Go's durations, which may begin with years of 365 days, weeks and days.
 fn with_days(text: &str) -> Option<Duration> {
     let text = text.trim().to_lowercase();
     let go = |text: &str| quorate_flags::value::duration(text).ok();
-    match text.split_once('d') {
-        None => go(&text),
-        Some((days, "")) => go(&format!("{days}h"))?.checked_mul(24),
-        Some((days, rest)) => with_days(&format!("{days}d"))?.checked_add(go(rest)?),
+    let (mut sum, mut rest) = (Duration::ZERO, &*text);
+    for (unit, hours) in [('y', 365 * 24), ('w', 7 * 24), ('d', 24)] {
+        if let Some((count, after)) = rest.split_once(unit) {
+            sum = sum.checked_add(go(&format!("{count}h"))?.checked_mul(hours)?)?;
+            if after.is_empty() {
+                return Some(sum);
+            }
+            rest = after;
+        }
     }
+    sum.checked_add(go(rest)?)
 }
 
 #[cfg(test)]
@@ -73,14 +119,23 @@ mod tests {
 
     #[test]
     fn durations_have_days_and_need_a_unit() {
-        for (text, hours) in [("7d", 168), (" 1D12h", 36), ("0.5d", 12), ("36h", 36), ("0", 0)] {
+        for (text, hours) in [
+            ("7d", 168),
+            (" 1D12h", 36),
+            ("0.5d", 12),
+            ("36h", 36),
+            ("0", 0),
+            ("4w", 672),
+            ("1y1w1d", 8952),
+        ] {
             assert_eq!(with_days(text), Some(Duration::from_hours(hours)), "{text}");
         }
-        for text in ["7", "", "d", "-1d", "1d1d", "7 days"] {
+        for text in ["7", "", "d", "-1d", "1d1d", "7 days", "1d1w", "1mo"] {
             assert_eq!(with_days(text), None, "{text}");
         }
         let mut backup = Backup::default();
-        backup.validate().unwrap();
-        assert_eq!(backup, Backup::default());
+        let mut extra = Extra::default();
+        backup.validate(&mut extra).unwrap();
+        assert_eq!((backup, extra), Default::default());
     }
 }

@@ -1,5 +1,7 @@
 //! The home of new settings.
 
+use std::time::Duration;
+
 /// Settings that the released structs have no field for. Other programs cannot construct this
 /// struct, so it can grow without breaking them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -9,10 +11,29 @@ pub struct Extra {
     pub auto_repair_empty: bool,
     /// Whether a repair goes ahead although a volume of the member seems not to be mounted.
     pub auto_repair_unmounted: bool,
+    /// Whether a member without a public key continues an encrypted backup.
+    pub backup_allow_unencrypted: bool,
+    /// The time between two checks of the backup.
+    pub backup_check_interval: Duration,
+    /// A text, so that a file can have `1h`, as for the backup's other times.
+    pub(crate) backup_check_interval_text: String,
+    /// What the checks may download in a day to verify checksums.
+    pub backup_check_bytes: u64,
+    /// Log lines for which [`Notice`](crate::Notice) has no variant.
+    #[doc(hidden)]
+    pub warnings: Vec<String>,
 }
 
 impl Default for Extra {
     fn default() -> Self {
-        Extra { auto_repair_empty: true, auto_repair_unmounted: false }
+        Extra {
+            auto_repair_empty: true,
+            auto_repair_unmounted: false,
+            backup_allow_unencrypted: false,
+            backup_check_interval: Duration::from_hours(1),
+            backup_check_interval_text: "1h".to_owned(),
+            backup_check_bytes: 4 << 30,
+            warnings: Vec::new(),
+        }
     }
 }

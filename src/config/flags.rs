@@ -341,14 +341,17 @@ pub const FLAGS: &[Flag] = &[
     flag("scrub-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.given.scrub_interval), "Time between background scrubs, which verify engine, WAL and snapshots; 0 never scrubs."),
     flag("compare-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.given.compare_interval), "Time between comparisons of keys, leases, users and members with the peers, which raise no alarm; 0 never compares."),
     flag("auto-promote", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.auto_promote), "As a learner, ask to become a voter once this member has caught up."),
-    flag("backup-to", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.backup.to), "URL for continuous backup, the same on all members: file:///DIR or s3://BUCKET/PREFIX?region=REGION. Empty: no backup."),
+    flag("backup-to", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.backup.to), "URL for continuous backup, the same on all members: file:///DIR, s3://BUCKET/PREFIX?region=REGION or az://CONTAINER/PREFIX. Empty: no backup."),
     flag("backup-interval", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.backup.interval_text), "Shortest time between two segments of the backup, from 10ms to 1h. A disaster loses the writes of this time and of one upload."),
-    flag("backup-retention", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.backup.retention_text), "How far back the backup can be restored, such as 36h or 7d; 0 deletes nothing."),
+    flag("backup-retention", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.backup.retention_text), "How far back the backup can be restored, such as 36h, 7d, 4w or 1y; 0 deletes nothing."),
     flag("backup-public-key", Group::Own, Key::Same, |c| Slot::Text(&mut c.given.backup.public_key), "Public key to encrypt the backup to, from `quorate utl backup keygen`, or a file with it. Empty: no encryption."),
     flag("backup-backlog-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.given.backup.backlog_bytes), "Memory for entries that wait for the backup's store; beyond it, the backup has a gap. 0 stands for a quarter of --memory-budget-bytes, on top of it."),
     flag("memory-budget-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.given.memory_budget_bytes), "Memory for requests, replies, watch backlogs, proposals and caches. Backpressure: when it is used up, requests wait. At least 64 MiB; 0 stands for a quarter of the cgroup's limit or of RAM, at most 1 GiB."),
     flag("auto-repair-empty", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().auto_repair_empty), "Also repair an empty directory; false stops the member instead, as in etcd. Use false in a container whose host may mount the volume late."),
     flag("auto-repair-unmounted", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().auto_repair_unmounted), "Repair a member on the root file system although its directory was on a volume before; false waits for the mount."),
+    flag("backup-allow-unencrypted", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().backup_allow_unencrypted), "Continue an encrypted backup in clear if this member has no --backup-public-key; false refuses to ship."),
+    flag("backup-check-interval", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup_check_interval_text), "Time between two checks that the backup has all that a restore of the newest state reads, from 100ms to 1h."),
+    flag("backup-check-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().backup_check_bytes), "Bytes a day that the checks download to verify the backup's checksums in rotation; 0 checks only names, sizes and the chain."),
 ];
 
 #[cfg(test)]

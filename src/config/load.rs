@@ -74,6 +74,11 @@ fn load_with(
         adjust_command_line(&mut config, &sources.set);
     } else {
         config = Config::default();
+        config.extra_mut().warnings = super::backup::ignored(
+            &sources.set,
+            |name| surroundings.env.get(name).is_some_and(|value| !value.is_empty()),
+            &path,
+        );
         *sources = Sources::default();
         file::read(Path::new(&path), &mut config, sources)?;
         sources.notices.push(Notice::FileUsed { path: path.into() });

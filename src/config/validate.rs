@@ -81,7 +81,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
             ),
         });
     }
-    config.given.backup.validate()?;
+    config.given.backup.validate(&mut config.given.extra)?;
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {
         return Err(ConfigError::NoAdvertise);

@@ -140,6 +140,9 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
         }
     };
     notices.iter().for_each(Notice::log);
+    for warning in &config.extra().warnings {
+        tracing::warn!("{warning}");
+    }
     log_args(args);
     serve(*config, logging)
 }

@@ -1,5 +1,6 @@
 //! Continuous backup as an operator uses it: members with `--backup-to`, and `quorate utl backup`.
 
+mod checks;
 mod damage;
 mod disaster;
 mod histories;
@@ -10,7 +11,10 @@ mod refusals;
 mod restore;
 mod secrets;
 mod servers;
+mod shipper;
 mod shipping;
+mod slips;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

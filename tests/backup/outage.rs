@@ -7,7 +7,7 @@ use crate::s3::{self, Fault, S3Proxy, S3Server};
 use crate::scenario::{fill, metric, page, with_own_cluster};
 
 /// Waits until the metric `quorate_backup_NAME` is `wanted`, and answers it.
-async fn wait_until(cluster: &Cluster, name: &str, wanted: impl Fn(f64) -> bool) -> f64 {
+pub async fn wait_until(cluster: &Cluster, name: &str, wanted: impl Fn(f64) -> bool) -> f64 {
     let name = &format!("quorate_backup_{name}");
     wait_for(name, || async {
         let value = metric(cluster, 0, name).await;

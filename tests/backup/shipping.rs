@@ -37,6 +37,7 @@ fn nothing_is_shipped_while_clients_only_read_and_keep_leases_alive() {
         let mut leases = client.lease.clone();
         leases.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 1 }).await.unwrap();
         store.wait_for(write(&client, 1).await).await;
+        store.wait_for_history("the first check", |it| !it["check"].is_null()).await;
         let before = store.objects("");
         for _ in 0..15 {
             keys(&client, 0).await;
@@ -205,6 +206,7 @@ fn retention_keeps_the_chain_and_what_is_not_its_own() {
         })
         .await;
         store.wait_for(last).await;
+        assert_has(&cluster.members[0].log_text(), &["deleting expired objects of the backup"]);
         // Retention must not run beside the checks.
         cluster.kill(0);
         cluster.members[0].args.clear();

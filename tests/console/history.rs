@@ -119,7 +119,11 @@ async fn a_backup_brings_back_what_a_compaction_has_removed() {
     let saved = json!({ "key": b64("p/a"), "moment": "now" });
     page.poll("backup/get", saved, |reply| reply["entry"]["value"] == b64("precious")).await;
     let backup = |cluster: &Value| cluster["members"][0]["metrics"]["backup"].clone();
-    let cluster = page.until("cluster", |it| backup(it)["lastSnapshot"].is_number()).await;
+    let cluster = page
+        .until("cluster", |it| {
+            backup(it)["lastSnapshot"].is_number() && backup(it)["lastCheck"].is_number()
+        })
+        .await;
     assert_eq!([&backup(&cluster)["enabled"], &backup(&cluster)["shipping"]], [true; 2]);
 
     // A moment has whole milliseconds.

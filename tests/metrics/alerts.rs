@@ -52,8 +52,8 @@ const FAULTS: &[(&str, &[&str])] = &[
     ("etcd-hangs", &["QuorateLogDiskHangs"]),
     ("etcd-clients", &["QuorateWatchBacklog", "QuorateConnectionsClosed"]),
     ("etcd-audit", &["QuorateAuditLogFails"]),
-    ("etcd-no-store", &["QuorateBackupBehind", "QuorateBackupFails"]),
-    ("etcd-gap", &["QuorateBackupGap"]),
+    ("etcd-no-store", &["QuorateBackupBehind", "QuorateBackupFails", "QuorateBackupUnchecked"]),
+    ("etcd-gap", &["QuorateBackupGap", "QuorateBackupFlawed"]),
     ("etcd-tls", &["QuorateCertificateExpires", "QuorateTlsFilesNotRead"]),
     (
         "etcd-down",

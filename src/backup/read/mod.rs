@@ -7,6 +7,7 @@
 //! | `replica.rs` | loads a snapshot into an engine, and applies entries to it |
 //! | `past.rs` | reads keys as they were |
 //! | `restore.rs` | makes a data directory or a snapshot file |
+//! | `summary.rs` | finds keys and flaws without a replay |
 //! | `verify.rs` | replays all, and finds bad objects |
 
 mod download;
@@ -14,6 +15,7 @@ mod options;
 mod past;
 mod replica;
 mod restore;
+mod summary;
 mod verify;
 
 use std::path::PathBuf;
@@ -30,6 +32,7 @@ pub use self::options::{BackupArgs, MomentArgs};
 pub use self::past::Past;
 pub use self::replica::Replica;
 pub use self::restore::{Bump, Renewal, Restoration};
+pub use self::summary::Summary;
 pub use self::verify::Verified;
 use crate::catalog::{self, History};
 use crate::error::BackupError;

@@ -4,16 +4,18 @@
 //! cluster's if its last entry is in this member's log.
 
 use quorate_core::backup::backlog::Relation;
-use quorate_core::backup::layout::{HistoryId, Name, SNAPSHOTS};
+use quorate_core::backup::clock::RetentionClock;
+use quorate_core::backup::layout::{HistoryId, LogName, MERGED, Name, SNAPSHOTS};
 use quorate_core::backup::upkeep::LastSnapshot;
 use quorate_core::backup::{Cause, Head, Origin};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Attached, Shipper};
+use super::{Attached, Shipper, if_permitted, refused_in_vain};
 use crate::catalog::{self, History, if_sound};
 use crate::error::BackupError;
 use crate::frame::Content;
+use crate::store::Failure;
 
 /// The file in a restored member's directory that holds [`Restored`], until the cluster has a history.
 pub const RESTORED_FILE: &str = "backup-history.json";
@@ -33,8 +35,17 @@ pub(super) struct Candidate {
     pub id: HistoryId,
     pub origin: Origin,
     pub head: Head,
+    segment: Option<LogName>,
     /// Before the request that has shown `head`.
     asked: Instant,
+}
+
+/// A history that cannot be continued, and may be this cluster's.
+struct Unusable {
+    id: HistoryId,
+    error: BackupError,
+    /// Whether one of its entries is in this member's log.
+    is_own: bool,
 }
 
 impl Shipper {
@@ -53,13 +64,47 @@ impl Shipper {
 
     /// A history with a bad origin or head cannot be continued, so it is none.
     async fn candidate(&self, id: HistoryId) -> Result<Option<Candidate>, BackupError> {
+        if self.is_abandoned(&id) {
+            return Ok(None);
+        }
         let origin = if_sound(self.history(&id).origin().await)?;
         let Some(origin) = origin.filter(|origin| origin.cluster == self.options.cluster) else {
             return Ok(None);
         };
-        let asked = Instant::now();
-        let head = if_sound(self.history(&id).head(&origin).await)?;
-        Ok(head.map(|head| Candidate { id, origin, head, asked }))
+        self.with_head(id, origin).await
+    }
+
+    async fn with_head(
+        &self,
+        id: HistoryId,
+        origin: Origin,
+    ) -> Result<Option<Candidate>, BackupError> {
+        let (history, asked) = (self.history(&id), Instant::now());
+        let mut segment = None;
+        if let Some(known) = self.attached().filter(|it| it.id == id).and_then(|it| it.segment) {
+            segment = self.newest_segment_from(&id, known).await?;
+        }
+        if segment.is_none() {
+            segment = history.newest_segment().await?;
+        }
+        let head = match segment {
+            None => Some(origin.start),
+            Some(name) => match if_sound(history.last_segment(name).await)? {
+                Some(last) => Some(last.head),
+                // It may have been merged since the listing.
+                None => if_sound(history.head(&origin).await)?,
+            },
+        };
+        Ok(head.map(|head| Candidate { id, origin, head, segment, asked }))
+    }
+
+    /// The newest segment, if it is `from` or later.
+    pub(super) async fn newest_segment_from(
+        &self,
+        id: &HistoryId,
+        from: LogName,
+    ) -> Result<Option<LogName>, BackupError> {
+        Ok(self.history(id).segments_after(from.first - 1).await?.pop().map(|(name, _)| name))
     }
 
     pub(super) async fn candidates(&self) -> Result<Vec<Candidate>, BackupError> {
@@ -68,7 +113,8 @@ impl Shipper {
         let older: Vec<_> = ids.drain(..ids.len().saturating_sub(CANDIDATES_MAX)).collect();
         let mut found = Vec::new();
         for id in known.filter(|id| older.contains(id)).into_iter().chain(ids) {
-            found.extend(self.candidate(id).await?);
+            let (is_own, read) = (self.is_own(&id), self.candidate(id).await);
+            found.extend(if is_own { read? } else { if_permitted(read)?.flatten() });
         }
         Ok(found)
     }
@@ -76,13 +122,15 @@ impl Shipper {
     /// Attaches to the longest of this cluster's histories. Answers false if there is none.
     pub(super) async fn attach_to_best(&self, found: &[Candidate]) -> Result<bool, BackupError> {
         let own = found.iter().filter(|found| self.relation(&found.head) == Relation::Same);
-        let Some(best) = own.max_by_key(|found| found.head.entry.index) else { return Ok(false) };
+        let Some(best) = own.max_by_key(|it| (it.head.entry.index, it.origin.start.time)) else {
+            return Ok(false);
+        };
         self.attach(best).await?;
         Ok(true)
     }
 
     async fn attach(&self, to: &Candidate) -> Result<(), BackupError> {
-        let Candidate { id, origin, head, asked } = to;
+        let Candidate { id, origin, head, segment, asked } = to;
         let before = self.attached().filter(|attached| attached.id == *id);
         let snapshot = match before.as_ref().and_then(|attached| attached.snapshot) {
             Some(snapshot) => Some(snapshot),
@@ -93,11 +141,22 @@ impl Shipper {
             let is_news = is_gap && origin.start.time >= self.started;
             self.metrics.backup_gaps.increment(is_news.into());
             self.source.forget_restore();
-            self.unanswered.set(None);
+            self.unanswered.take();
             tracing::info!(history = %id, revision = head.revision, "found this cluster's backup");
         }
-        let confirmed = Some(*asked);
-        self.attached.replace(Some(Attached { id: id.clone(), head: *head, snapshot, confirmed }));
+        if self.clock.get().is_none() {
+            self.clock
+                .set(Some((RetentionClock::new(head.time, self.source.now()), Instant::now())));
+        }
+        self.attached.replace(Some(Attached {
+            id: id.clone(),
+            origin: origin.clone(),
+            head: *head,
+            segment: *segment,
+            may_upload: false,
+            snapshot,
+            confirmed: Some(*asked),
+        }));
         self.update(|_| ());
         Ok(())
     }
@@ -113,21 +172,33 @@ impl Shipper {
         };
         let key = self.options.key.as_ref().map(ToString::to_string);
         let manifest = if_sound(history.manifest(name).await)?;
-        // A follower with another key must not raise the alert, so it only counts for the member that ships.
-        let usable = manifest.filter(|manifest| manifest.key == key || !self.is_shipping.get());
+        if manifest.as_ref().is_some_and(|manifest| manifest.key.is_some()) {
+            self.is_encrypted.set(true);
+        }
+        if self.flawed_snapshot.get().is_some_and(|flawed| name.rank() <= flawed.rank()) {
+            return Ok(None);
+        }
+        // Another key must raise the alert only on the member that is going to replace the snapshot.
+        let would_replace = self.is_shipping.get() && self.may_change_key();
+        let usable = manifest.filter(|manifest| manifest.key == key || !would_replace);
         Ok(usable.map(|it| LastSnapshot { name, bytes: it.bytes, log_bytes: it.log_bytes }))
     }
 
     /// Reads the head of the attached history again. Answers whether it is still in this member's log.
     pub(super) async fn follow_head(&self) -> Result<bool, BackupError> {
-        let Some(Attached { id, .. }) = self.attached() else { return Ok(false) };
-        self.attach_to_best(self.candidate(id).await?.as_slice()).await
+        let attached = self.attached().filter(|attached| !self.is_abandoned(&attached.id));
+        let Some(Attached { id, origin, .. }) = attached else { return Ok(false) };
+        // A follower looks every few seconds, and leaves the origin to the member that ships.
+        let found = match self.is_shipping.get() {
+            true => self.candidate(id).await?,
+            false => self.with_head(id, origin).await?,
+        };
+        self.attach_to_best(found.as_slice()).await
     }
 
     /// Makes sure of the head, without beginning a history. Answers false if the store has none of this cluster.
     pub(super) async fn is_attached(&self) -> Result<bool, BackupError> {
-        let is_confirmed = self.attached().is_some_and(|attached| attached.confirmed.is_some());
-        Ok((is_confirmed || self.follow_head().await?) && self.can_continue()
+        Ok((self.is_confirmed() || self.follow_head().await?) && self.can_continue()
             || self.attach_to_best(&self.candidates().await?).await?)
     }
 
@@ -146,6 +217,7 @@ impl Shipper {
                 }
             }
         }
+        self.guard_encryption().await?;
         self.probe(self.attached().map(|attached| attached.id).as_ref()).await?;
         Ok(true)
     }
@@ -153,7 +225,9 @@ impl Shipper {
     /// Checks once that the store has conditional puts. One that ignores the condition gets the same bytes again.
     async fn probe(&self, history: Option<&HistoryId>) -> Result<(), BackupError> {
         let Some(id) = history.filter(|_| !self.is_probed.get()) else { return Ok(()) };
-        let origin = self.history(id).get(Name::Origin).await?;
+        let origin = self.history(id).get(Name::Origin).await;
+        // If it is gone, the next round has to look for another history.
+        let origin = origin.inspect_err(|_| self.update(|attached| attached.confirmed = None))?;
         if self.store.create(&Name::Origin.of(id), origin).await? {
             return Err(BackupError::Refused(
                 "the store ignores conditional puts (If-None-Match), so two writers could spoil the backup: use another \
@@ -166,10 +240,55 @@ impl Shipper {
         Ok(())
     }
 
+    /// The attached history, or else the store's newest, if its origin or its head cannot be read.
+    async fn unusable_history(&self, found: &[Candidate]) -> Result<Option<Unusable>, BackupError> {
+        let id = match self.attached() {
+            Some(attached) => Some(attached.id),
+            None => catalog::histories(&*self.store).await?.pop(),
+        };
+        let is_known =
+            |id: &HistoryId| self.is_abandoned(id) || found.iter().any(|it| it.id == *id);
+        let Some(id) = id.filter(|id| !is_known(id)) else { return Ok(None) };
+        let history = self.history(&id);
+        let (mut last, read) = match history.origin().await {
+            Ok(origin) if origin.cluster != self.options.cluster => return Ok(None),
+            Ok(origin) => (Some(origin.start), history.head(&origin).await),
+            Err(error) => (None, Err(error)),
+        };
+        let error = match read {
+            Ok(_) => return Ok(None),
+            Err(BackupError::Store(error)) if error.kind != Failure::Denied => {
+                return Err(error.into());
+            }
+            Err(error) => error,
+        };
+        if matches!(error, BackupError::Object(_)) {
+            let (listed, _) = history.list(&["", SNAPSHOTS, MERGED]).await?;
+            let segments = history.segments_after(listed.segment_floor(u64::MAX)).await?;
+            // In a directory, a history's folder is there a moment before its origin.
+            if !listed.has_origin
+                && listed.snapshots.is_empty()
+                && segments.is_empty()
+                && !self.is_own(&id)
+            {
+                return Ok(None);
+            }
+            for (name, _) in segments.into_iter().rev() {
+                if let Some(segment) = if_sound(history.last_segment(name).await)? {
+                    last = Some(segment.head);
+                    break;
+                }
+            }
+        }
+        let is_own = last.is_some_and(|head| self.relation(&head) == Relation::Same);
+        Ok(Some(Unusable { id, error, is_own }))
+    }
+
     /// Begins a history behind the newest entry. Answers false if another member has just taken its name.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
         let new = || HistoryId::new(self.source.now(), self.source.random());
-        let mut id = self.unanswered.take().unwrap_or_else(new);
+        let mut id = self.unanswered.borrow().clone().unwrap_or_else(new);
+        let unusable = self.unusable_history(found).await?;
         let may_be_own = |it: &&Candidate| {
             matches!(self.relation(&it.head), Relation::Same | Relation::Forgotten)
         };
@@ -185,22 +304,56 @@ impl Shipper {
                 }
                 (Cause::Restore, Some(restored.parent.clone()))
             }
-            (None, None) => match found.last().filter(may_be_own) {
-                Some(earlier) => (Cause::Gap, Some(earlier.id.clone())),
-                None => (Cause::Founding, None),
+            (None, None) => match (&unusable, found.last().filter(may_be_own)) {
+                (Some(Unusable { id, is_own: true, .. }), _) | (_, Some(Candidate { id, .. })) => {
+                    (Cause::Gap, Some(id.clone()))
+                }
+                _ => (Cause::Founding, None),
             },
         };
-        let head = self.tap.backlog().newest();
+        let earlier = unusable.as_ref().map(|it| &it.id).or(found.last().map(|it| &it.id));
+        self.guard_encryption_of(parent.as_ref().or(earlier)).await?;
+        let mut head = self.tap.backlog().newest();
+        if cause == Cause::Gap {
+            // An idle cluster's last entry is older than the parent's snapshot, and this history has to sort after that.
+            head.time = head.time.max(self.source.now());
+        }
         let origin = Origin { cluster: self.options.cluster, cause, parent, start: head };
         let object = self.encoder(&id).header(Content::Origin(origin.clone()));
         let asked = Instant::now();
-        let created = self.create(&*self.store, &id, Name::Origin, object).await;
-        if !created.inspect_err(|_| self.unanswered.set(Some(id.clone())))? {
+        self.unanswered.replace(Some(id.clone()));
+        let is_created = self.create(&*self.store, &id, Name::Origin, object).await?;
+        if !is_created && self.store.get(&Name::Origin.of(&id)).await?.is_none() {
+            return Err(refused_in_vain(&Name::Origin.of(&id)));
+        }
+        self.unanswered.take();
+        if !is_created {
             return Ok(false);
+        }
+        match unusable.as_ref().map(|it| &it.error) {
+            Some(BackupError::Object(bad)) => self.report_flaw(bad),
+            Some(error) => {
+                tracing::warn!(%error, "passed over a history that this member may not read")
+            }
+            None => {}
         }
         let (history, revision) = (id.to_string(), head.revision);
         let parent = origin.parent.as_ref().map(ToString::to_string);
         match cause {
+            Cause::Founding if earlier.is_some() => {
+                self.metrics.backup_gaps.increment(1);
+                tracing::warn!(
+                    history,
+                    revision,
+                    earlier = earlier.map(ToString::to_string),
+                    "this cluster does not continue the earlier history in its backup; if it has lost its data, restore that history"
+                );
+            }
+            Cause::Founding if self.tap.has_past => tracing::warn!(
+                history,
+                revision,
+                "the store has no backup of this cluster, so one begins; if there was one, check --backup-to and its mount"
+            ),
             Cause::Founding | Cause::Restore => {
                 tracing::info!(history, revision, parent, "began a history of the backup");
             }
@@ -214,7 +367,7 @@ impl Shipper {
                 "another cluster has continued this cluster's backup, so it begins again; give each its own --backup-to"
             ),
         }
-        self.attach(&Candidate { id, origin, head, asked }).await?;
+        self.attach(&Candidate { id, origin, head, segment: None, asked }).await?;
         Ok(true)
     }
 

@@ -10,26 +10,34 @@
 //! | --- | --- |
 //! | `attach.rs` | finds this cluster's history, or begins one |
 //! | `segments.rs` | ships entries |
-//! | `upkeep.rs` | takes snapshots, merges and expires, beside the segments |
+//! | `upkeep.rs` | takes snapshots and merges, and runs the next two, beside the segments |
+//! | `checks.rs` | checks the backup, and has flaws healed |
+//! | `retention.rs` | deletes what has expired |
+//! | `encryption.rs` | refuses to continue an encrypted backup in clear |
 //! | `snapshot.rs` | turns an engine's rows into parts |
 //! | `tap.rs` | takes the entries from the applier |
 
 mod attach;
+mod checks;
+mod encryption;
+mod retention;
 mod segments;
 mod snapshot;
 mod tap;
 mod upkeep;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use quorate_core::backup::clock::RetentionClock;
 use quorate_core::backup::digest::StateDigests;
-use quorate_core::backup::layout::{HistoryId, Name};
+use quorate_core::backup::layout::{HistoryId, LogName, Name, SnapshotName};
 use quorate_core::backup::upkeep::{LastSnapshot, Thresholds};
-use quorate_core::backup::{Head, UnixMs};
+use quorate_core::backup::{Head, Origin, UnixMs};
 use quorate_telemetry::metrics::Metrics;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -40,7 +48,7 @@ pub use self::tap::Tap;
 use crate::error::BackupError;
 use crate::frame::Encoder;
 use crate::keys::PublicKey;
-use crate::store::{Retrying, SharedStore, Store, StoreError};
+use crate::store::{Failure, Retrying, SharedStore, Store, StoreError};
 
 /// The shortest time between a follower's looks at the store.
 const POLL_MIN: Duration = Duration::from_secs(3);
@@ -104,6 +112,11 @@ pub struct Options {
     pub interval: Duration,
     pub retention: Option<Duration>,
     pub key: Option<PublicKey>,
+    /// Whether a member without a key may continue an encrypted backup.
+    pub allows_unencrypted: bool,
+    pub check_interval: Duration,
+    /// What checks may download in a day.
+    pub check_bytes: u64,
     pub thresholds: Thresholds,
     pub restored: Option<Restored>,
 }
@@ -112,7 +125,12 @@ pub struct Options {
 #[derive(Clone)]
 struct Attached {
     id: HistoryId,
+    origin: Origin,
     head: Head,
+    /// A recent segment. Listings begin there.
+    segment: Option<LogName>,
+    /// Whether the encryption was checked since another member could have written.
+    may_upload: bool,
     snapshot: Option<LastSnapshot>,
     /// When `head` was last known to be the head. `None` if it has to be read again.
     confirmed: Option<Instant>,
@@ -133,13 +151,21 @@ pub struct Shipper {
     /// Whether the store has refused to overwrite an object.
     is_probed: Cell<bool>,
     /// The history whose origin was put without an answer. It may still arrive, so the next try takes the same name.
-    unanswered: Cell<Option<HistoryId>>,
+    unanswered: RefCell<Option<HistoryId>>,
     /// A snapshot waits until the history has this entry.
     wanted_index: Cell<u64>,
     /// The time of the oldest write that has left the backlog for a history without a snapshot.
     unprotected_since: Cell<Option<UnixMs>>,
     /// When a segment has had digests last.
     digested: Cell<Option<Instant>>,
+    /// Histories with a flaw that no snapshot heals.
+    abandoned: RefCell<BTreeSet<HistoryId>>,
+    /// The newest snapshot when a check found a flaw, until a check passes.
+    flawed_snapshot: Cell<Option<SnapshotName>>,
+    /// Whether the backup was encrypted when this member last looked.
+    is_encrypted: Cell<bool>,
+    /// With the moment of its last advance.
+    clock: Cell<Option<(RetentionClock, Instant)>>,
     /// Signals each change of `attached`, `is_shipping` and `is_probed`.
     changed: watch::Sender<()>,
     /// Held for a round, because a stop makes rounds of its own.
@@ -173,10 +199,14 @@ impl Shipper {
             attached: RefCell::new(None),
             is_shipping: Cell::new(false),
             is_probed: Cell::new(false),
-            unanswered: Cell::new(None),
+            unanswered: RefCell::new(None),
             wanted_index: Cell::new(0),
             unprotected_since: Cell::new(None),
             digested: Cell::new(None),
+            abandoned: RefCell::default(),
+            flawed_snapshot: Cell::new(None),
+            is_encrypted: Cell::new(false),
+            clock: Cell::new(None),
             changed: watch::Sender::new(()),
             round: Mutex::new(()),
         }
@@ -207,7 +237,7 @@ impl Shipper {
         let mut rounds = Rounds { stands_in: false, polled: Instant::now(), heads: None };
         let (mut failures, mut retry) = (Failures::new("ship to the backup"), FIRST_RETRY);
         loop {
-            // Retention goes on while the cluster is idle, so a leader has to know that it leads.
+            // Upkeep goes on while the cluster is idle, so a leader has to know that it leads.
             timeout(self.expiry_interval(), self.tap.wait(|| self.has_work())).await.ok();
             let began = Instant::now();
             match self.one_round(&mut rounds).await {
@@ -235,12 +265,14 @@ impl Shipper {
         }
     }
 
-    /// Whether a leader has yet to begin, or a snapshot waits for its entry. An idle cluster has such work too.
+    /// Whether this member has yet to begin shipping, or a snapshot waits for its entry. An idle cluster has such work too.
     fn is_urgent(&self) -> bool {
         let head = self.attached().map(|attached| attached.head.entry.index);
-        let has_not_begun = head.is_none() || !self.is_shipping.get();
-        (has_not_begun && self.source.role() == Role::Leader)
-            || self.wanted_index.get() > head.unwrap_or(0)
+        let has_not_begun = match self.is_shipping.get() {
+            true => !self.is_confirmed() || !self.is_probed.get(),
+            false => self.source.role() == Role::Leader,
+        };
+        has_not_begun || self.wanted_index.get() > head.unwrap_or(0)
     }
 
     fn has_work(&self) -> bool {
@@ -307,12 +339,25 @@ impl Shipper {
     fn set_shipping(&self, is_shipping: bool) {
         if self.is_shipping.replace(is_shipping) != is_shipping {
             self.metrics.backup_shipping.set(f64::from(u8::from(is_shipping)));
-            self.update(|attached| attached.confirmed = None);
+            self.update(|attached| (attached.confirmed, attached.may_upload) = (None, false));
         }
     }
 
     fn attached(&self) -> Option<Attached> {
         self.attached.borrow().clone()
+    }
+
+    fn is_own(&self, id: &HistoryId) -> bool {
+        self.attached.borrow().as_ref().is_some_and(|attached| attached.id == *id)
+    }
+
+    fn is_abandoned(&self, id: &HistoryId) -> bool {
+        self.abandoned.borrow().contains(id)
+    }
+
+    /// Whether this member knows the head of a history that it may continue.
+    fn is_confirmed(&self) -> bool {
+        self.attached().is_some_and(|it| it.confirmed.is_some() && !self.is_abandoned(&it.id))
     }
 
     /// Changes what is known of the history, and frees the entries that it has.
@@ -370,6 +415,26 @@ impl Shipper {
         self.metrics.backup_uploaded.increment(if created { bytes } else { 0 });
         Ok(created)
     }
+}
+
+fn millis(time: Duration) -> i64 {
+    time.as_millis().try_into().unwrap_or(i64::MAX)
+}
+
+/// A denied request as `None`: another user's history must not stop this member's.
+fn if_permitted<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    match read {
+        Err(BackupError::Store(error)) if error.kind == Failure::Denied => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// S3 refuses a put while another one of that name is under way. If that lasts, nothing is shipped.
+fn refused_in_vain(name: &str) -> BackupError {
+    StoreError::transient(format!(
+        "cannot write {name}: it is refused as existing, and is not there"
+    ))
+    .into()
 }
 
 /// Counts the failures of a duty, and logs them without a flood.

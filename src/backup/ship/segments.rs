@@ -8,7 +8,7 @@ use quorate_core::backup::digest::StateDigests;
 use quorate_core::backup::layout::{LogName, Name};
 use tokio::time::Instant;
 
-use super::{Shipper, StateAt};
+use super::{Shipper, StateAt, refused_in_vain};
 use crate::catalog::if_sound;
 use crate::error::BackupError;
 use crate::frame::{Content, Segment};
@@ -30,6 +30,7 @@ pub(super) enum Shipped {
 impl Shipper {
     /// Continues the attached history, if anything is due.
     pub(super) async fn ship_segment(&self) -> Result<Shipped, BackupError> {
+        self.guard_encryption().await?;
         let attached = self.attached().expect("the caller has attached");
         let (id, before) = (&attached.id, attached.head);
         let (state, limit) = (self.source.state(), self.options.thresholds.object_bytes);
@@ -63,6 +64,9 @@ impl Shipper {
         if !self.create(&*self.store, id, Name::Log(name), object).await? {
             self.update(|attached| attached.confirmed = None);
             let winner = if_sound(self.history(id).last_segment(name).await)?;
+            if winner.is_none() && self.newest_segment_from(id, name).await?.is_none() {
+                return Err(refused_in_vain(&Name::Log(name).of(id)));
+            }
             return Ok(match winner {
                 Some(winner) if winner.member != self.options.member => Shipped::ByAnother,
                 _ => Shipped::Part,
@@ -72,11 +76,13 @@ impl Shipper {
         let is_recent = attached.confirmed.is_some_and(|at| at.elapsed() < self.merge_interval());
         if !is_recent {
             self.update(|attached| attached.confirmed = None);
-            if self.history(id).newest_segment().await? != Some(name) {
+            if self.newest_segment_from(id, name).await? != Some(name) {
                 return Ok(Shipped::Part);
             }
         }
-        self.update(|attached| (attached.head, attached.confirmed) = (head, Some(asked)));
+        self.update(|attached| {
+            (attached.head, attached.segment, attached.confirmed) = (head, Some(name), Some(asked));
+        });
         Ok(if is_all { Shipped::All } else { Shipped::Part })
     }
 

@@ -102,10 +102,15 @@ impl SnapshotWriter {
         if !self.part.is_empty() {
             self.end_part()?;
         }
+        let size = |part: &Part| match part {
+            Part::Memory(part) => part.len() as u64,
+            Part::File { bytes, .. } => *bytes as u64,
+        };
         let manifest = Manifest {
             point,
             id: self.id,
             parts: self.parts.len() as u32,
+            part_bytes: self.parts.iter().map(size).collect(),
             frames: self.frames,
             bytes: self.bytes,
             log_bytes: 0,

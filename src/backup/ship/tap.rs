@@ -13,11 +13,14 @@ pub struct Tap {
     backlog: Mutex<Backlog>,
     /// Wakes an idle shipper.
     stirred: Notify,
+    /// Whether the member has started with data.
+    pub(super) has_past: bool,
 }
 
 impl Tap {
     pub fn new(backlog: Backlog) -> Self {
-        Tap { backlog: Mutex::new(backlog), stirred: Notify::new() }
+        let has_past = backlog.newest().entry.index > 0;
+        Tap { backlog: Mutex::new(backlog), stirred: Notify::new(), has_past }
     }
 
     /// Takes the entries that were applied just now, before their state is published.

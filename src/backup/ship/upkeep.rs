@@ -1,16 +1,19 @@
-//! Takes snapshots, merges segments and deletes what has expired. Segments never wait for any of this.
+//! Takes snapshots, merges segments, and runs checks and retention. Segments never wait for any of this.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use quorate_core::backup::layout::{HistoryId, LOG, LogName, MERGED, Name, SnapshotName};
-use quorate_core::backup::upkeep::{Inventory, LastSnapshot, expired_histories};
-use quorate_core::backup::{EntryId, UnixMs};
+use quorate_core::backup::check::Reading;
+use quorate_core::backup::layout::{HistoryId, LogName, MERGED, Name};
+use quorate_core::backup::upkeep::{Inventory, LastSnapshot};
+use quorate_core::backup::{Cause, EntryId, UnixMs};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Attached, Failures, Shipper, SnapshotWriter};
-use crate::catalog::{self, History, if_sound};
+use super::checks::{Checks, Pace};
+use super::{Attached, Failures, Shipper, SnapshotWriter, millis};
+use crate::catalog::{self, History};
+use crate::check::list_log;
 use crate::error::{BackupError, Flaw};
 use crate::frame::{Content, Manifest};
 use crate::store::Store;
@@ -27,8 +30,9 @@ struct Upkeep {
     /// Whether the newest snapshot was looked up. Another member may have taken it.
     knows_snapshot: bool,
     expire_at: Instant,
-    /// The time at the last pass of retention.
-    clock: (UnixMs, Instant),
+    checks: Checks,
+    /// The listings for merges begin after this entry.
+    floor: Option<u64>,
     merge_at: Instant,
     /// The first entry of the newest segment at the last listing for a merge.
     listed: u64,
@@ -45,7 +49,7 @@ struct Upkeep {
 
 impl Shipper {
     fn retention_ms(&self) -> Option<UnixMs> {
-        self.options.retention.map(|kept| kept.as_millis().try_into().unwrap_or(UnixMs::MAX))
+        self.options.retention.map(millis)
     }
 
     pub(super) fn expiry_interval(&self) -> Duration {
@@ -54,22 +58,28 @@ impl Shipper {
     }
 
     /// The history that this member ships, if it is `id`.
-    fn shipping(&self, id: &HistoryId) -> Option<Attached> {
-        self.attached().filter(|attached| self.is_shipping.get() && attached.id == *id)
+    pub(super) fn shipping(&self, id: &HistoryId) -> Option<Attached> {
+        self.attached().filter(|attached| {
+            self.is_shipping.get() && attached.id == *id && !self.is_abandoned(id)
+        })
     }
 
     pub(super) async fn run_upkeep(&self) {
         let mut changed = self.changed.subscribe();
         let mut failures = [
             Failures::new("delete expired objects of the backup"),
+            Failures::new("check the backup"),
             Failures::new("take a snapshot for the backup"),
             Failures::new("merge segments of the backup"),
         ];
+        let mut pace = Pace::new(self.options.check_bytes);
         let mut upkeep: Option<Upkeep> = None;
         loop {
             let now = Instant::now();
             let is_ready = self.is_shipping.get() && self.is_probed.get();
-            let Some(Attached { id, .. }) = self.attached().filter(|_| is_ready) else {
+            let Some(Attached { id, .. }) =
+                self.attached().filter(|it| is_ready && !self.is_abandoned(&it.id))
+            else {
                 upkeep = None;
                 changed.changed().await.expect("the shipper has the sender");
                 continue;
@@ -78,7 +88,8 @@ impl Shipper {
             let upkeep = upkeep.get_or_insert_with(|| Upkeep {
                 id,
                 knows_snapshot: false,
-                clock: (self.source.now(), now),
+                checks: Checks::new(now),
+                floor: None,
                 expire_at: now + self.merge_interval().min(self.expiry_interval()),
                 merge_at: now + self.merge_interval(),
                 listed: 0,
@@ -91,6 +102,7 @@ impl Shipper {
             // Deletions come first: the store may be full.
             let results = [
                 self.expire_if_due(upkeep).await,
+                self.check_if_due(&upkeep.id, &mut upkeep.checks, &mut pace).await,
                 self.snapshot_if_due(upkeep).await,
                 self.merge_if_due(upkeep).await,
             ];
@@ -103,7 +115,8 @@ impl Shipper {
             }
             let is_owed = upkeep.snapshot_at > now || upkeep.damaged.len() > upkeep.bypassed;
             let retry = Some(upkeep.snapshot_at).filter(|_| is_owed);
-            let next = retry.unwrap_or(upkeep.expire_at).min(upkeep.expire_at);
+            let next =
+                retry.unwrap_or(upkeep.expire_at).min(upkeep.expire_at).min(upkeep.checks.due);
             timeout_at(next, changed.changed()).await.ok();
         }
     }
@@ -113,7 +126,7 @@ impl Shipper {
         self.options.interval * self.options.thresholds.merge_objects as u32 / 2
     }
 
-    /// Each of the three duties answers whether it has run.
+    /// Each duty answers whether it has run.
     async fn snapshot_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
         let began = Instant::now();
         if began < upkeep.snapshot_at {
@@ -137,6 +150,9 @@ impl Shipper {
             let is_taken = self.take_snapshot(&upkeep.id).await?;
             if is_taken {
                 upkeep.bypassed = upkeep.damaged.len();
+                if !upkeep.checks.has_passed {
+                    upkeep.checks.due = Instant::now();
+                }
             }
             Ok(is_taken)
         };
@@ -151,8 +167,8 @@ impl Shipper {
         taken
     }
 
-    fn note_snapshot(&self, id: &HistoryId, snapshot: Option<LastSnapshot>) {
-        if self.attached().is_some_and(|attached| attached.id == *id) {
+    pub(super) fn note_snapshot(&self, id: &HistoryId, snapshot: Option<LastSnapshot>) {
+        if self.is_own(id) {
             self.update(|attached| attached.snapshot = snapshot);
             self.tap.wake();
         }
@@ -160,13 +176,14 @@ impl Shipper {
 
     /// Answers false if this member has ceased to ship the history meanwhile.
     async fn take_snapshot(&self, id: &HistoryId) -> Result<bool, BackupError> {
+        self.guard_encryption().await?;
         let (began, encoder) = (Instant::now(), self.encoder(id));
         let Some(Attached { head, .. }) = self.shipping(id) else { return Ok(false) };
         let part_bytes = self.options.thresholds.object_bytes;
         let writer = SnapshotWriter::new(encoder.clone(), self.source.random(), part_bytes);
         let spooled = self.source.snapshot(writer).await.map_err(BackupError::Refused)?;
         let manifest = Manifest { log_bytes: head.log_bytes, ..spooled.manifest.clone() };
-        let name = SnapshotName { point: manifest.point, id: manifest.id };
+        let name = manifest.name();
 
         // Another cluster may win the history at any entry that it does not have yet. This state would then be none of
         // that history.
@@ -208,21 +225,34 @@ impl Shipper {
         }
         upkeep.merge_at = Instant::now() + self.merge_interval();
         let history = History { store: &self.retrying, id: &upkeep.id };
-        let (mut inventory, _) = history.list(&["", LOG, MERGED]).await?;
-        if !self.is_intact(&upkeep.id, &inventory) {
+        if !self.has_origin(history).await? {
             return Ok(false);
         }
+        let floor = match upkeep.floor {
+            Some(floor) => floor,
+            None => history.list(&[MERGED]).await?.0.segment_floor(u64::MAX),
+        };
+        let mut inventory = list_log(history, floor).await?;
         upkeep.merge_at = Instant::now() + self.merge_interval();
         let newest = inventory.log.last().map_or(0, |(name, _)| name.first);
         upkeep.settled = std::mem::replace(&mut upkeep.listed, newest);
         self.finish_merges(history, &inventory).await?;
+        upkeep.floor = Some(inventory.segment_floor(u64::MAX));
         while let Some(run) = inventory.next_merge(&upkeep.damaged, self.options.thresholds)
             && run.iter().all(|name| name.first <= upkeep.settled)
             && self.shipping(&upkeep.id).is_some()
         {
-            let (merged, bytes) = self.merge(history, &run, &mut upkeep.damaged).await?;
+            let known = upkeep.damaged.len();
+            let merged = self.merge(history, &run, &mut upkeep.damaged).await;
+            if let Err(BackupError::Object(bad)) = &merged
+                && upkeep.damaged.len() > known
+            {
+                self.report_flaw(bad);
+            }
+            let (merged, reading) = merged?;
+            upkeep.checks.readings.insert(Name::Log(merged).to_string(), reading);
             let at = inventory.log.partition_point(|(name, _)| *name < run[0]);
-            inventory.log.splice(at..at + run.len(), [(merged, bytes)]);
+            inventory.log.splice(at..at + run.len(), [(merged, reading.bytes)]);
         }
         Ok(true)
     }
@@ -254,14 +284,18 @@ impl Shipper {
         history: History<'_>,
         run: &[LogName],
         damaged: &mut BTreeSet<LogName>,
-    ) -> Result<(LogName, u64), BackupError> {
+    ) -> Result<(LogName, Reading), BackupError> {
         let id = history.id;
         let mut objects =
             stream::iter(run).map(|name| history.get(Name::Log(*name))).buffered(READS);
-        let (mut joined, mut end) = (Vec::new(), None::<EntryId>);
+        let (mut joined, mut start, mut end) = (Vec::new(), None, None::<EntryId>);
         for name in run {
+            let object = objects.next().await.expect("each name has a result");
             // If it is missing, another member has merged it.
-            let mut object = objects.next().await.expect("each name has a result")?;
+            if matches!(&object, Err(BackupError::Object(bad)) if bad.flaw != Flaw::Missing) {
+                damaged.insert(*name);
+            }
+            let mut object = object?;
             let segments = catalog::segments(id, *name, object.clone()).inspect_err(|_| {
                 damaged.insert(*name);
             })?;
@@ -279,6 +313,7 @@ impl Shipper {
                     }
                     _ => joined.extend_from_slice(&bytes),
                 }
+                start = start.or(Some(segment.after));
                 end = Some(segment.head.entry);
             }
         }
@@ -290,16 +325,21 @@ impl Shipper {
         history.last_segment(merged).await?;
         let sources: Vec<Name> = run.iter().map(|name| Name::Log(*name)).collect();
         self.delete(id, &sources).await?;
-        Ok((merged, bytes))
+        Ok((merged, Reading { bytes, time: self.source.now(), entries: start.zip(end) }))
     }
 
     /// If somebody has deleted the history, the next round begins a new one.
-    fn is_intact(&self, id: &HistoryId, inventory: &Inventory) -> bool {
-        if !inventory.has_origin && self.shipping(id).is_some() {
-            self.update(|attached| (attached.confirmed, attached.snapshot) = (None, None));
-            self.tap.wake();
+    async fn has_origin(&self, history: History<'_>) -> Result<bool, BackupError> {
+        match history.origin().await {
+            Err(BackupError::Object(bad)) => {
+                if self.shipping(history.id).is_some_and(|it| it.confirmed.is_some()) {
+                    self.report_flaw(&bad);
+                    self.abandon(history.id);
+                }
+                Ok(false)
+            }
+            read => read.map(|_| true),
         }
-        inventory.has_origin
     }
 
     async fn expire_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
@@ -307,52 +347,26 @@ impl Shipper {
             return Ok(false);
         }
         upkeep.expire_at = Instant::now() + self.expiry_interval();
-        let (own, store) = (&upkeep.id, &self.retrying);
-        let (mut inventory, _) = History { store, id: own }.list_all().await?;
-        if !self.is_intact(own, &inventory) {
+        let Some(retention) = self.retention_ms() else { return Ok(false) };
+        let history = History { store: &self.retrying, id: &upkeep.id };
+        self.load_record(history, &mut upkeep.checks).await?;
+        let (inventory, _) = history.list_all().await?;
+        if !inventory.has_origin {
             return Ok(false);
         }
-        upkeep.knows_snapshot = false;
-        let Some(retention) = self.retention_ms() else { return Ok(true) };
-        // A clock that jumps ahead counts only if it is still there at the next pass.
-        let now = (self.source.now(), Instant::now());
-        let (before, at) = std::mem::replace(&mut upkeep.clock, now);
-        let steady = before.saturating_add(at.elapsed().as_millis() as UnixMs);
-        let cutoff = now.0.min(steady).saturating_sub(retention);
-        // All before a snapshot goes only if that snapshot is whole.
-        while let Some(at) = inventory.snapshots.iter().rposition(|it| it.point.time <= cutoff) {
-            let base = inventory.snapshots[at];
-            let manifest = if_sound(History { store, id: own }.manifest(base).await)?;
-            let has_part =
-                |number| inventory.parts.iter().any(|(name, _)| *name == base.part(number));
-            if manifest.is_some_and(|manifest| (0..manifest.parts).all(has_part)) {
-                break;
-            }
-            inventory.snapshots.remove(at);
-        }
-        let mut expired = inventory.expired(cutoff);
-        // Whatever the date says, a young segment keeps its name.
-        expired.retain(|name| !matches!(name, Name::Log(log) if log.first > upkeep.settled));
-        self.delete(own, &expired).await?;
-
-        let (mut spans, mut inventories) = (Vec::new(), Vec::new());
-        for id in catalog::histories(store).await? {
-            let history = History { store, id: &id };
-            let (inventory, _) = history.list_all().await?;
-            spans.extend(history.span(&inventory).await?);
-            inventories.push((id, inventory));
-        }
-        for span in expired_histories(&spans, own, cutoff) {
-            let found = inventories.iter().find(|(id, _)| *id == span.id);
-            self.delete(&span.id, &found.expect("a span has an inventory").1.content()).await?;
-            self.delete(&span.id, &[Name::Origin]).await?;
-            tracing::info!(history = %span.id, "deleted an expired history of the backup");
+        let cutoff = self.cutoff(retention);
+        self.expire_objects(history, inventory, cutoff, upkeep.settled).await?;
+        // While a flaw is not healed, an earlier history may be all that can be restored.
+        if self.shipping(&upkeep.id).is_some_and(|it| it.origin.cause == Cause::Gap)
+            && self.flawed_snapshot.get().is_none()
+        {
+            self.expire_histories(history, cutoff).await?;
         }
         Ok(true)
     }
 
     /// Deletes the snapshots among `names` before the others.
-    async fn delete(&self, id: &HistoryId, names: &[Name]) -> Result<(), BackupError> {
+    pub(super) async fn delete(&self, id: &HistoryId, names: &[Name]) -> Result<(), BackupError> {
         let is_snapshot = |name: &Name| matches!(name, Name::Snapshot(_));
         for some in names.chunk_by(|a, b| is_snapshot(a) == is_snapshot(b)) {
             let some: Vec<String> = some.iter().map(|name| name.of(id)).collect();

@@ -91,6 +91,8 @@ pub(super) struct Backup {
     pub shipping: bool,
     pub unshipped_age_seconds: f64,
     pub last_snapshot: Option<f64>,
+    pub last_check: Option<f64>,
+    pub flaws: f64,
     pub gaps: f64,
     pub failures: f64,
 }
@@ -142,6 +144,8 @@ impl Metrics {
                 shipping: is_set("quorate_backup_shipping"),
                 unshipped_age_seconds: number("quorate_backup_unshipped_age_seconds"),
                 last_snapshot: positive("quorate_backup_last_snapshot_timestamp_seconds"),
+                last_check: positive("quorate_backup_last_check_timestamp_seconds"),
+                flaws: number("quorate_backup_flaws_total"),
                 gaps: number("quorate_backup_gaps_total"),
                 failures: number("quorate_backup_failures_total"),
             }),
@@ -207,7 +211,7 @@ mod tests {
                     quorate_backup_last_snapshot_timestamp_seconds 0\nquorate_backup_failures_total 4";
         let wanted = json!({
             "enabled": true, "shipping": false, "unshippedAgeSeconds": 2.5, "lastSnapshot": null,
-            "gaps": 3.0, "failures": 4.0,
+            "gaps": 3.0, "failures": 4.0, "lastCheck": null, "flaws": 0.0,
         });
         assert_eq!(json!(Metrics::read(text).backup), wanted);
         assert!(Metrics::read("etcd_mvcc_put_total 1").backup.is_none());

@@ -11,6 +11,7 @@ const LAG_ENTRIES: u64 = 5000;
 const DAY: f64 = 86400.0;
 const CERTIFICATE_DAYS: f64 = 7.0;
 const UNSHIPPED_SECONDS: f64 = 60.0;
+const UNCHECKED_SECONDS: f64 = 3.0 * 3600.0;
 const REPAIR_RECENT_SECONDS: f64 = 3600.0;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -130,6 +131,20 @@ fn of_backup(cluster: &Cluster) -> Option<Problem> {
             format!("The backup is {age:.0} s behind"),
             "Newer writes would be lost with the cluster. Read the leader's log, and check that it can \
              write to the backup's location.",
+        ));
+    }
+    let checked = backups().filter(|backup| backup.shipping).find_map(|backup| backup.last_check);
+    if checked.is_some_and(|time| cluster.time as f64 / 1000.0 - time > UNCHECKED_SECONDS) {
+        return Some(warning(
+            "The backup has passed no check for hours",
+            "It may not restore. Read the leader's log, and run `quorate utl backup verify --newest`.",
+        ));
+    }
+    if backups().any(|backup| backup.flaws > 0.0) {
+        return Some(warning(
+            "An object of the backup was lost or damaged",
+            "A new snapshot protects the newest state, and `quorate utl backup verify` shows which earlier \
+             moments are lost. Find out what else changes the backup's location.",
         ));
     }
     backups().any(|backup| backup.gaps > 0.0).then(|| {
@@ -284,6 +299,14 @@ mod tests {
             ("quorate_scrub_unrepaired 1", "m1 has corrupt files"),
             ("quorate_repair_last_timestamp_seconds 999000", "m1 was repaired in the last hour"),
             ("quorate_members_differ 1", "m1 has found that members hold different data"),
+            (
+                "quorate_backup_enabled 1\nquorate_backup_flaws_total 1",
+                "An object of the backup was lost or damaged",
+            ),
+            (
+                "quorate_backup_enabled 1\nquorate_backup_shipping 1\nquorate_backup_last_check_timestamp_seconds 9",
+                "The backup has passed no check for hours",
+            ),
             ("quorate_backup_enabled 1\nquorate_backup_gaps_total 1", "The backup has a gap"),
             (
                 "quorate_backup_enabled 1\nquorate_backup_unshipped_age_seconds 90",

@@ -12,6 +12,7 @@ pub const LOG: &str = "log";
 pub const MERGED: &str = "merged";
 pub const SNAPSHOTS: &str = "snapshots";
 pub const PARTS: &str = "parts";
+pub const CHECKS: &str = "checks";
 
 /// The name of a history, such as `20261224-170000-1a2b3c4d`: the time in UTC when it was named, and a random number.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -78,7 +79,7 @@ impl LogName {
 }
 
 /// A complete snapshot. The name has all that retention and the choice of a moment need.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SnapshotName {
     pub point: Point,
     /// Tells apart the snapshots that two members take at one index.
@@ -86,6 +87,11 @@ pub struct SnapshotName {
 }
 
 impl SnapshotName {
+    /// A restore prefers the snapshot with the higher rank.
+    pub fn rank(&self) -> (u64, UnixMs) {
+        (self.point.index, self.point.time)
+    }
+
     pub fn part(self, number: u32) -> Name {
         Name::Part { index: self.point.index, id: self.id, number }
     }
@@ -98,6 +104,7 @@ pub enum Name {
     Log(LogName),
     Snapshot(SnapshotName),
     Part { index: u64, id: u32, number: u32 },
+    Check(u64),
 }
 
 impl Name {
@@ -127,6 +134,7 @@ impl Name {
                 id: hex(id)?,
                 number: number.parse().ok()?,
             },
+            (CHECKS, [number]) => Name::Check(number.parse().ok()?),
             _ => return None,
         };
         let is_sound = !matches!(name, Name::Log(log) if !(1..=log.last).contains(&log.first));
@@ -138,6 +146,7 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Name::Origin => f.write_str("origin"),
+            Name::Check(number) => write!(f, "{CHECKS}/{number:020}"),
             Name::Log(LogName { first, level: 0, .. }) => write!(f, "{LOG}/{first:020}"),
             Name::Log(LogName { first, last, level }) => {
                 write!(f, "{MERGED}/{first:020}-{last:020}-{level}")
@@ -162,6 +171,7 @@ mod tests {
         let snapshot = SnapshotName { point, id: 0xab };
         for (name, text) in [
             (Name::Origin, "origin"),
+            (Name::Check(3), "checks/00000000000000000003"),
             (Name::Log(LogName::segment(7)), "log/00000000000000000007"),
             (
                 Name::Log(LogName { first: 7, last: 9, level: 1 }),

@@ -8,12 +8,16 @@
 //! | [`backlog`] | which entries wait to be shipped, and whether a history is this cluster's |
 //! | [`layout`] | the names of objects |
 //! | [`upkeep`] | when to take a snapshot, what to merge, and what retention deletes |
+//! | [`clock`] | which time retention goes by |
+//! | [`check`] | what a check of the backup remembers, and how much it may download |
 //! | [`choice`] | which history holds a moment, and how far a restore raises the revision |
 //! | [`digest`] | what a replay is compared with |
 //! | [`redact`] | what must not leave the cluster |
 
 pub mod backlog;
+pub mod check;
 pub mod choice;
+pub mod clock;
 pub mod digest;
 pub mod layout;
 pub mod redact;
@@ -25,6 +29,8 @@ use self::layout::HistoryId;
 
 /// Milliseconds since 1970.
 pub type UnixMs = i64;
+
+const DAY: i64 = 24 * 3_600_000;
 
 /// Identifies an entry among the logs of all clusters. Index and term alone repeat after each restore.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::choice::Span;
 use super::layout::{HistoryId, LogName, Name, SnapshotName};
-use super::{Head, UnixMs};
+use super::{Cause, DAY, Head, UnixMs};
 
 /// The thresholds of upkeep. Tests lower them.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,6 @@ impl Default for Thresholds {
 
 /// After two merges, an object holds half an hour.
 const LEVEL_MAX: u8 = 2;
-const DAY: i64 = 24 * 3_600_000;
 
 /// The newest snapshot of a history.
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +57,18 @@ pub struct Inventory {
     pub superseded: Vec<LogName>,
     /// The oldest comes first.
     pub snapshots: Vec<SnapshotName>,
+    /// In the order of their names.
     pub parts: Vec<(Name, u64)>,
+    /// The numbers of the records of checks, in order.
+    pub checks: Vec<u64>,
     pub has_origin: bool,
+}
+
+fn part_order(name: Name) -> Option<(u64, u32, u32)> {
+    match name {
+        Name::Part { index, id, number } => Some((index, id, number)),
+        _ => None,
+    }
 }
 
 impl Inventory {
@@ -71,9 +80,12 @@ impl Inventory {
                 Name::Log(name) => log.push((name, bytes)),
                 Name::Snapshot(name) => all.snapshots.push(name),
                 Name::Part { .. } => all.parts.push((name, bytes)),
+                Name::Check(number) => all.checks.push(number),
             }
         }
-        all.snapshots.sort_by_key(|name| (name.point.index, name.point.time));
+        all.checks.sort_unstable();
+        all.parts.sort_by_key(|(name, _)| part_order(*name));
+        all.snapshots.sort_by_key(SnapshotName::rank);
         log.sort_by_key(|(name, _)| (name.first, Reverse((name.last, name.level))));
         for (name, bytes) in log {
             match all.log.last() {
@@ -94,6 +106,24 @@ impl Inventory {
         }
     }
 
+    /// The size of a part, if it is listed.
+    pub fn part_bytes(&self, part: Name) -> Option<u64> {
+        let at = self.parts.binary_search_by_key(&part_order(part), |(name, _)| part_order(*name));
+        Some(self.parts[at.ok()?].1)
+    }
+
+    /// An entry up to which no segment begins that a replay from `index` needs, judged by the merged objects. The
+    /// sources of the last of them lie after it, in case its merge was interrupted.
+    pub fn segment_floor(&self, index: u64) -> u64 {
+        let (mut floor, mut reached) = (0, index);
+        for (name, _) in self.log.iter().filter(|(name, _)| name.level > 0) {
+            if name.first - 1 <= reached {
+                (floor, reached) = (name.first - 1, reached.max(name.last));
+            }
+        }
+        floor
+    }
+
     /// The next objects to merge, none of them `damaged`. The newest segments stay: their names are what stops a
     /// member that continues the history from an outdated head.
     pub fn next_merge(&self, damaged: &BTreeSet<LogName>, at: Thresholds) -> Option<Vec<LogName>> {
@@ -103,7 +133,10 @@ impl Inventory {
             let is_final =
                 name.level >= LEVEL_MAX || (name.level > 0 && bytes >= at.object_bytes as u64);
             let stays = is_final || damaged.contains(&name);
-            if stays || run.last().is_some_and(|last| last.level != name.level) {
+            let is_apart = |last: &LogName| {
+                last.level != name.level || (last.level > 0 && last.last < name.first - 1)
+            };
+            if stays || run.last().is_some_and(is_apart) {
                 (run, sum) = (Vec::new(), 0);
             }
             if !stays {
@@ -117,12 +150,17 @@ impl Inventory {
         None
     }
 
+    /// The oldest snapshot that the moments from `cutoff` on need, if it is not later than that.
+    pub fn base(&self, cutoff: UnixMs) -> Option<SnapshotName> {
+        // A snapshot with a wrong date must not take those before it along.
+        let old = self.snapshots.iter().take_while(|name| name.point.time <= cutoff);
+        old.max_by_key(|name| name.point.time).copied()
+    }
+
     /// The objects that no moment from `cutoff` on needs. Snapshots come first, so that an interrupted deletion leaves
     /// none without its parts or its log.
     pub fn expired(&self, cutoff: UnixMs) -> Vec<Name> {
-        // A snapshot with a wrong date must not take those before it along.
-        let old = self.snapshots.iter().take_while(|name| name.point.time <= cutoff).count();
-        let Some(base) = self.snapshots[..old].last() else { return Vec::new() };
+        let Some(base) = self.base(cutoff) else { return Vec::new() };
         let base = base.point.index;
         let snapshots = self.snapshots.iter().filter(|name| name.point.index < base);
         let needed = self.log_after(base).len().max(1);
@@ -133,38 +171,66 @@ impl Inventory {
         snapshots.map(|name| Name::Snapshot(*name)).chain(log).chain(parts).collect()
     }
 
-    /// All objects but the origin, in the order of [`Inventory::expired`].
+    /// All objects but the origin, each before those that it refers to.
     pub fn content(&self) -> Vec<Name> {
         let log = self.log.iter().map(|(name, _)| name).chain(&self.superseded);
         let snapshots = self.snapshots.iter().map(|name| Name::Snapshot(*name));
         let parts = self.parts.iter().map(|(name, _)| *name);
-        snapshots.chain(log.map(|name| Name::Log(*name))).chain(parts).collect()
+        let checks = self.checks.iter().copied().map(Name::Check);
+        checks.chain(snapshots).chain(log.map(|name| Name::Log(*name))).chain(parts).collect()
     }
 }
 
-/// The histories that retention on behalf of `own` deletes whole, the oldest first: earlier ones of the same cluster,
-/// and those that it was restored from. They go only once a successor has been restorable since `cutoff`. So a cluster
-/// that was founded anew by mistake does not take the last backup of its idle predecessor away at once.
+/// `id`, and the histories that only gaps separate from it, backwards. The last may have expired.
+fn line<'a>(spans: &'a [Span], id: &'a HistoryId) -> impl Iterator<Item = &'a HistoryId> {
+    let before = move |id: &&HistoryId| {
+        let origin = spans.iter().find(|span| span.id == **id)?.origin.as_ref()?;
+        origin.parent.as_ref().filter(|_| origin.cause == Cause::Gap)
+    };
+    std::iter::successors(Some(id), before).take(spans.len() + 1)
+}
+
+fn share_a_log(spans: &[Span], one: &HistoryId, other: &HistoryId) -> bool {
+    line(spans, one).last() == line(spans, other).last()
+}
+
+/// The histories that retention on behalf of `own` deletes whole, the oldest first: those of the same log whose
+/// successor has been restorable since `cutoff`. A restore, a conflict or a founding replaces nothing, because the
+/// cluster before it may still run, or be the one that matters.
 pub fn expired_histories<'a>(spans: &'a [Span], own: &HistoryId, cutoff: UnixMs) -> Vec<&'a Span> {
-    let find = |id: &HistoryId| spans.iter().find(|span| span.id == *id);
-    let parent = |span: &&Span| find(span.origin.as_ref()?.parent.as_ref()?);
-    let ancestors = std::iter::successors(find(own), parent).take(spans.len());
-    let cluster = |span: &Span| span.origin.as_ref().map(|origin| origin.cluster);
-    let clusters: BTreeSet<u64> = ancestors.filter_map(cluster).collect();
-    let related =
-        || spans.iter().filter(|span| cluster(span).is_some_and(|id| clusters.contains(&id)));
-    let successors = related().filter(|span| span.first.is_some_and(|first| first.time <= cutoff));
-    let Some(succeeded) = successors.map(Span::begun).max() else { return Vec::new() };
-    let is_over = |span: &&Span| span.id != *own && span.last.time < succeeded.min(cutoff);
-    let mut expired: Vec<&Span> = related().filter(is_over).collect();
+    let successor = line(spans, own).find_map(|id| {
+        let span = spans.iter().find(|span| span.id == *id)?;
+        Some((span, span.first.filter(|first| first.time <= cutoff)?))
+    });
+    let Some((successor, first)) = successor else { return Vec::new() };
+    let younger: Vec<_> = line(spans, own).take_while(|id| **id != successor.id).collect();
+    let is_replaced = |span: &&Span| {
+        span.id != successor.id
+            && !younger.contains(&&span.id)
+            && span.last.index <= first.index
+            && span.last.time < first.time
+            && share_a_log(spans, &span.id, own)
+    };
+    let mut expired: Vec<&Span> = spans.iter().filter(is_replaced).collect();
     expired.sort_by_key(|span| span.begun());
     expired
 }
 
+/// The histories without a snapshot that no restorable history has overtaken. They hold the newest state.
+pub fn unrestorable_ends(spans: &[Span]) -> impl Iterator<Item = &Span> {
+    spans.iter().filter(move |span| {
+        let overtakes = |other: &Span| match share_a_log(spans, &span.id, &other.id) {
+            true => other.last.index >= span.last.index,
+            false => other.last.time >= span.last.time,
+        };
+        span.first.is_none() && !spans.iter().any(|other| other.first.is_some() && overtakes(other))
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use super::super::Point;
     use super::super::choice::tests::{id, span};
-    use super::super::{Cause, Point};
     use super::*;
 
     const SMALL: Thresholds = Thresholds { replay_bytes: 100, merge_objects: 4, object_bytes: 100 };
@@ -243,19 +309,59 @@ mod tests {
     }
 
     #[test]
-    fn only_succeeded_histories_of_the_own_line_expire() {
-        let mut spans = [
-            span(1, Cause::Founding, None, 0, 10),
-            span(2, Cause::Restore, Some(1), 100, 150),
-            span(3, Cause::Gap, Some(2), 200, 900),
-            span(4, Cause::Founding, None, 0, 5),
-        ];
-        spans[0].origin.as_mut().unwrap().cluster = 8;
-        spans[3].origin.as_mut().unwrap().cluster = 9;
-        for (cutoff, expired) in [(99, &[][..]), (160, &[1]), (800, &[1, 2])] {
-            let found = expired_histories(&spans, &id(3), cutoff);
-            let found: Vec<_> = found.iter().map(|span| span.id.clone()).collect();
-            assert_eq!(found, expired.iter().map(|n| id(*n)).collect::<Vec<_>>(), "at {cutoff}");
+    fn a_snapshot_with_a_wrong_date_takes_none_along() {
+        for times in [[50, 1, 200], [50, 900, 60]] {
+            let names = (1..).zip(times).map(|(at, time)| (Name::Snapshot(snapshot(at, time)), 1));
+            assert_eq!(Inventory::new(names).expired(100), [], "{times:?}");
+        }
+    }
+
+    #[test]
+    fn segments_between_merged_objects_are_listed_and_not_merged_over() {
+        let merged = [1, 11, 31, 41, 51, 61, 71, 81].map(|first| LogName {
+            first,
+            last: first + 9,
+            level: 1,
+        });
+        let inventory = Inventory::new(merged.map(|name| (Name::Log(name), 1)));
+        assert_eq!([5, 25, 30, u64::MAX].map(|at| inventory.segment_floor(at)), [10, 10, 80, 80]);
+        assert_eq!(inventory.next_merge(&BTreeSet::new(), SMALL).unwrap(), merged[2..6]);
+    }
+
+    #[test]
+    fn only_histories_that_the_own_log_has_replaced_expire() {
+        for cause in [Cause::Restore, Cause::Conflict, Cause::Founding] {
+            let mut spans = [
+                span(1, Cause::Founding, None, 0, 10),
+                span(2, cause, Some(1), 100, 150),
+                span(3, Cause::Gap, Some(2), 200, 250),
+                span(4, Cause::Gap, Some(3), 300, 900),
+                span(5, Cause::Gap, Some(2), 160, 170),
+                span(6, Cause::Gap, Some(2), 160, 170),
+            ];
+            spans[5].last.index = 1000;
+            for (cutoff, expired) in [(199, &[][..]), (260, &[2, 5]), (800, &[2, 5, 3])] {
+                let found = expired_histories(&spans, &id(4), cutoff);
+                let found: Vec<_> = found.iter().map(|span| span.id.clone()).collect();
+                assert_eq!(
+                    found,
+                    expired.iter().map(|n| id(*n)).collect::<Vec<_>>(),
+                    "at {cutoff}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_history_without_a_snapshot_matters_until_another_overtakes_it() {
+        for cause in [Cause::Gap, Cause::Founding] {
+            let spans = [
+                span(1, Cause::Founding, None, 0, 10),
+                Span { first: None, ..span(2, cause, Some(1), 20, 30) },
+                span(3, cause, Some(2), 40, 50),
+            ];
+            assert!(unrestorable_ends(&spans[..2]).map(|span| &span.id).eq([&id(2)]));
+            assert_eq!(unrestorable_ends(&spans).count(), 0);
         }
     }
 }

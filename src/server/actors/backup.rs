@@ -4,10 +4,12 @@
 //! out: `Flush` to the applier, for a snapshot; a read index, before a history begins
 
 use std::cell::Cell;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use actix::prelude::*;
 use async_trait::async_trait;
@@ -64,9 +66,35 @@ impl Destination {
         let key = key.map(|key| PublicKey::of_setting(key)).transpose();
         let key = key.map_err(|what| format!("invalid --backup-public-key: {what}"))?;
         let (to, encrypted) = (location.to_string(), key.is_some());
-        tracing::info!(to, encrypted, interval = ?backup.interval, "continuous backup is on");
+        let retention = backup.retention.map_or("unlimited".to_owned(), in_words);
+        tracing::info!(to, encrypted, interval = ?backup.interval, retention, "continuous backup is on");
+        if let Some(dir) = location.directory() {
+            warn_of_shared_disk(dir.to_path_buf(), data_dir);
+        }
         Ok(Some(Destination { store, key, thresholds: Thresholds::default() }))
     }
+}
+
+/// A time with its unit spelled out, so that nobody takes minutes for months.
+fn in_words(time: Duration) -> String {
+    let seconds = time.as_secs();
+    let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
+    let (length, unit) = units
+        .into_iter()
+        .find(|(length, _)| seconds.is_multiple_of(*length))
+        .unwrap_or((1, "second"));
+    format!("{} {unit}{}", seconds / length, if seconds == length { "" } else { "s" })
+}
+
+/// Looks on a thread of its own, because a network mount may hang.
+fn warn_of_shared_disk(store: PathBuf, data_dir: PathBuf) {
+    let device = |dir: &Path| dir.ancestors().find_map(|dir| Some(dir.metadata().ok()?.dev()));
+    let look = move || {
+        if device(&store) == device(&data_dir) {
+            tracing::warn!(directory = %store.display(), "the backup is on the member's own file system, and would be lost with it; check its mount");
+        }
+    };
+    std::thread::Builder::new().name("backup-mount".to_owned()).spawn(look).ok();
 }
 
 /// The parts that the shipper is connected to.
@@ -92,6 +120,9 @@ impl BackupShipper {
             interval: config.given.backup.interval,
             retention: config.given.backup.retention,
             key: to.key,
+            allows_unencrypted: config.extra().backup_allow_unencrypted,
+            check_interval: config.extra().backup_check_interval,
+            check_bytes: config.extra().backup_check_bytes,
             thresholds: to.thresholds,
             restored: restored.as_ref().and_then(|json| serde_json::from_slice(json).ok()),
         };

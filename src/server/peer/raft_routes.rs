@@ -106,7 +106,8 @@ fn refuse_cluster(net: &PeerContext, headers: &HeaderMap) -> Option<Response> {
                 "remote-peer-id" = from,
                 "remote-peer-cluster-id" = %String::from_utf8_lossy(cluster),
                 "request cluster ID mismatch; one of the two has founded a cluster of its own: a member \
-                 that joins is started with --initial-cluster-state=existing"
+                 that joins is started with --initial-cluster-state=existing, and after `backup restore` the other \
+                 members are restored by the commands that the first restore has printed"
             );
         }
         return Some(refuse(net, StatusCode::PRECONDITION_FAILED, "cluster ID mismatch"));

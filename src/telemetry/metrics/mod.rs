@@ -471,9 +471,15 @@ catalogue! {
     backup_uploaded: Counter = "quorate_backup_uploaded_bytes_total", [], NONE,
         "Bytes of segments, merges and snapshots that this member has written to the backup's store.";
     backup_gaps: Counter = "quorate_backup_gaps_total", [], NONE,
-        "Times that the backup had to begin a new history, after a gap or a conflict with another cluster.";
+        "Times that the backup had to begin a new history, after a gap, a conflict with another cluster, or a founding beside an earlier history.";
     backup_failures: Counter = "quorate_backup_failures_total", [], NONE,
-        "Attempts to ship, to take a snapshot, to merge or to delete that have failed.";
+        "Attempts to ship, to take a snapshot, to merge, to check or to delete that have failed.";
+    backup_flaws: Counter = "quorate_backup_flaws_total", [], NONE,
+        "Times that this member has found an object of the backup missing, damaged or archived.";
+    backup_last_check: Gauge = "quorate_backup_last_check_timestamp_seconds", [], NONE,
+        "Unix time of the last check that found all that a restore of the newest state reads; 0 if none is known. Current on the member that ships.";
+    backup_checksums: Gauge = "quorate_backup_checksums_timestamp_seconds", [], NONE,
+        "Unix time since which each object of the last check was written, or read with right checksums; 0 if no check is known.";
 
     ["Quorate: audit log"]
     audit_written: Counter = "quorate_audit_lines_written_total", [], NONE,

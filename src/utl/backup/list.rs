@@ -1,6 +1,6 @@
 //! `backup list`.
 
-use quorate_backup::read::{BackupArgs, Listed};
+use quorate_backup::read::{BackupArgs, Listed, Summary};
 use quorate_backup::time::{self, Shown};
 use quorate_core::backup::Cause;
 use quorate_core::backup::choice::Span;
@@ -12,7 +12,8 @@ use super::point_json;
 use crate::error::UtlError;
 use crate::output::print;
 
-const HEADING: [&str; 7] = ["history", "began by", "from", "to", "revisions", "snapshots", "size"];
+const HEADING: [&str; 8] =
+    ["history", "began by", "from", "to", "revisions", "snapshots", "size", "checked"];
 
 pub fn run(args: &BackupArgs, json: bool, job: &Job<'_>) -> Result<(), UtlError> {
     let backup = args.open(job)?;
@@ -20,21 +21,34 @@ pub fn run(args: &BackupArgs, json: bool, job: &Job<'_>) -> Result<(), UtlError>
         Some(id) => vec![backup.history(id)?],
         None => backup.histories.iter().collect(),
     };
+    let summaries = shown.iter().map(|listed| Ok((*listed, backup.summary(listed, job)?)));
+    let summaries = summaries.collect::<Result<Vec<_>, UtlError>>()?;
     let spans = backup.spans();
     let gaps = shown.iter().filter_map(|Listed { span: after, .. }| {
         Some((spans.iter().find(|before| after.follows_gap_in(before))?, after))
     });
     if json {
         let gap = |(before, after): (&Span, &Span)| json!({ "history": after.id, "from": point_json(before.last), "to": after.first.map(point_json) });
-        let histories: Vec<Value> = shown.iter().map(|listed| history_json(listed)).collect();
+        let histories: Vec<Value> =
+            summaries.iter().map(|(listed, it)| history_json(listed, it)).collect();
         let gaps: Vec<Value> = gaps.map(gap).collect();
         return print(&format!("{}\n", json!({ "histories": histories, "gaps": gaps })));
     }
-    let rows: Vec<_> = shown.iter().map(|listed| row(listed)).collect();
+    let rows: Vec<_> = summaries.iter().map(|(listed, it)| row(listed, it)).collect();
     let mut text = quorate_ctl::table(&HEADING, &rows);
     for (before, after) in gaps {
         let end = after.first.map_or("the next snapshot".to_owned(), |it| Shown(it).to_string());
         text += &format!("gap: nothing can be restored between {} and {end}\n", Shown(before.last));
+    }
+    let has_keys = summaries.iter().flat_map(|(_, it)| &it.keys).any(|(key, _)| key.is_some());
+    for (Listed { span, .. }, summary) in &summaries {
+        for (key, from) in summary.keys.iter().filter(|_| has_keys) {
+            let how = key.as_ref().map_or("NOT encrypted".to_owned(), |key| {
+                format!("encrypted to {}", key.escape_default())
+            });
+            text += &format!("key: from {}, history {} is {how}\n", Shown(*from), span.id);
+        }
+        text.extend(summary.flaws.iter().map(|bad| format!("flaw: {bad}\n")));
     }
     for name in shown.iter().flat_map(|listed| &listed.unknown) {
         text += &format!("note: object {name:?} is not Quorate's, and is left alone\n");
@@ -47,7 +61,7 @@ fn bytes(Listed { inventory, .. }: &Listed) -> u64 {
     log.chain(inventory.parts.iter().map(|(_, bytes)| bytes)).sum()
 }
 
-fn row(listed: &Listed) -> Vec<String> {
+fn row(listed: &Listed, summary: &Summary) -> Vec<String> {
     let Span { id, origin, first, last } = &listed.span;
     let began = match origin.as_ref().map(|origin| (origin.cause, &origin.parent)) {
         None => "unknown: bad origin".to_owned(),
@@ -64,12 +78,23 @@ fn row(listed: &Listed) -> Vec<String> {
         None => ["no snapshot yet", "", ""].map(str::to_owned),
     };
     let snapshots = listed.inventory.snapshots.len().to_string();
-    vec![id.to_string(), began, from, to, revisions, snapshots, size(bytes(listed))]
+    let checked = summary.check.as_ref().map_or("never".to_owned(), |it| time::local(it.time));
+    vec![id.to_string(), began, from, to, revisions, snapshots, size(bytes(listed)), checked]
 }
 
-fn history_json(listed: &Listed) -> Value {
+fn history_json(listed: &Listed, summary: &Summary) -> Value {
     let Span { id, origin, first, last } = &listed.span;
     let snapshots = listed.inventory.snapshots.iter().map(|name| point_json(name.point));
+    let keys =
+        summary.keys.iter().map(|(key, from)| json!({ "key": key, "from": point_json(*from) }));
+    let check = summary.check.as_ref().map(|check| {
+        json!({
+            "time": time::rfc3339(check.time),
+            "checksums_since": time::rfc3339(check.checksums_since),
+            "index": check.index,
+            "earlier_flaws": check.flaws,
+        })
+    });
     json!({
         "id": id,
         "cluster_id": origin.as_ref().map(|origin| format!("{:x}", origin.cluster)),
@@ -79,6 +104,9 @@ fn history_json(listed: &Listed) -> Value {
         "last": point_json(*last),
         "snapshots": snapshots.collect::<Vec<_>>(),
         "bytes": bytes(listed),
+        "check": check,
+        "keys": keys.collect::<Vec<_>>(),
+        "flaws": summary.flaws.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "unknown_objects": listed.unknown,
     })
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use quorate_backup::read::{BackupArgs, Listed, MomentArgs, Verified};
 use quorate_backup::time::Shown;
 use quorate_core::backup::choice::Moment;
+use quorate_core::backup::upkeep::unrestorable_ends;
 use quorate_storage::offline::job::Job;
 use serde_json::{Value, json};
 
@@ -33,14 +34,36 @@ pub fn run(
 ) -> Result<ExitCode, UtlError> {
     let (backup, named) = (args.backup.open(job)?, args.backup.history.as_ref());
     let moment = Some(args.moment.moment()).filter(|it| args.newest || *it != Moment::Newest);
-    let histories: Vec<&Listed> = match (moment, named) {
+    let mut histories: Vec<&Listed> = match (moment, named) {
         (Some(moment), _) => vec![backup.find(named, moment, job)?],
         (None, Some(id)) => vec![backup.history(id)?],
         (None, None) => backup.histories.iter().collect(),
     };
+    let (spans, wants_newest) = (backup.spans(), moment.is_none_or(|it| it == Moment::Newest));
+    let lost: Vec<_> =
+        unrestorable_ends(&spans).filter(|_| wants_newest && named.is_none()).collect();
+    if moment.is_some() {
+        for span in &lost {
+            histories.push(backup.history(&span.id)?);
+        }
+    }
     let mut all = Vec::new();
     for history in histories {
-        all.push((history, backup.verify(history, moment, job)?));
+        // A running cluster deletes the record before a long replay ends.
+        let check = backup.last_check(history, job)?.filter(|_| wants_newest);
+        let mut verified = backup.verify(history, moment, job)?;
+        if lost.iter().any(|span| span.id == history.span.id) {
+            verified.problems.push(format!(
+                "it has no snapshot, so the newest state cannot be restored: {}",
+                Shown(history.span.last)
+            ));
+        }
+        if verified.problems.is_empty() {
+            verified.problems.extend(
+                check.and_then(|check| history.lost_end(&check)).map(|bad| bad.to_string()),
+            );
+        }
+        all.push((history, verified));
     }
     progress.finish();
     let problems: usize = all.iter().map(|(_, verified)| verified.problems.len()).sum();

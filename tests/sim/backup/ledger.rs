@@ -129,6 +129,11 @@ impl Ledger {
                 }
             }
             Content::Rows { .. } => {}
+            // Nothing here damages an object. Only the retention of another history can take one away.
+            Content::Check(check) if check.flaws > 0 && self.histories() == 1 => {
+                return Err(format!("{name} reports a flaw in a sound backup"));
+            }
+            Content::Check(_) => world.count("backup: check passed"),
         }
         Ok(())
     }

@@ -30,6 +30,7 @@ const SMALL_BACKLOG: u64 = 16 << 10;
 struct Settings {
     interval: Duration,
     retention: Option<Duration>,
+    check_interval: Duration,
     backlog_bytes: u64,
     thresholds: Thresholds,
     key: Option<PrivateKey>,
@@ -45,6 +46,7 @@ pub fn prepare(world: &Rc<World>, seed: u64, life: Duration) -> Option<Rc<Bucket
     let settings = Settings {
         interval: Duration::from_millis(random.u64(50..300)),
         retention: random.bool().then(|| Duration::from_millis(random.u64(1000..4000))),
+        check_interval: Duration::from_millis(500 + seed % 4000),
         backlog_bytes: if random.u32(0..3) == 0 { SMALL_BACKLOG } else { LARGE_BACKLOG },
         thresholds: Thresholds {
             replay_bytes: 16 << random.u32(10..13),

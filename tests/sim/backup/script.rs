@@ -46,6 +46,7 @@ pub(super) fn step(call: &Call) -> &'static str {
             Name::Log(LogName { level: 1, .. }) => "fault: killed at a merge",
             Name::Log(_) => "fault: killed at a second merge",
             Name::Part { .. } => "fault: killed at a part",
+            Name::Check(_) => "fault: killed at the record of a check",
             Name::Snapshot(_) => "fault: killed at a manifest",
         },
         Call::Delete(names) => match names.last().map(|name| parse(name).1) {
@@ -71,6 +72,7 @@ pub fn run(seed: u64, kill: Option<Kill>) -> Result<Report, Violation> {
             let settings = Settings {
                 interval: Duration::from_millis(200),
                 retention: Some(Duration::from_millis(1600)),
+                check_interval: Duration::from_hours(1),
                 backlog_bytes: LARGE_BACKLOG,
                 thresholds: Thresholds {
                     replay_bytes: 1 << 20,

@@ -56,6 +56,7 @@ impl Bucket {
             given.to = "s3://simulated".to_owned();
             (given.interval, given.retention) = (with.interval, with.retention);
             given.backlog_bytes = with.backlog_bytes;
+            machine.config.extra_mut().backup_check_interval = with.check_interval;
             machine.backup = Some(target.clone());
         }
         let bucket = Rc::new(Bucket {

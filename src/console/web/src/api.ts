@@ -188,6 +188,8 @@ export interface MemberMetrics {
     shipping: boolean;
     unshippedAgeSeconds: number;
     lastSnapshot: number | null;
+    lastCheck: number | null;
+    flaws: number;
     gaps: number;
     failures: number;
   } | null;

@@ -4,7 +4,7 @@ use quorate_sim::backup::script::{self, AT_A_READ, Kill, REQUEST};
 
 use super::{live_all, number};
 
-const STEPS: [&str; 9] = [
+const STEPS: [&str; 10] = [
     "a deletion of segments",
     "a manifest",
     "a merge",
@@ -14,6 +14,7 @@ const STEPS: [&str; 9] = [
     "an origin",
     "the expiry of a snapshot",
     "the expiry of parts",
+    "the record of a check",
 ];
 
 /// A life for each request to the store. A request that writes has two: it takes effect in one.

@@ -25,6 +25,7 @@ const EXPECTED: &[&str] = &[
     "all feature gates off",
     "all feature gates on",
     "authentication switched on",
+    "backup: check passed",
     "backup: encrypted",
     "backup: gap",
     "backup: newest state restored",

@@ -52,10 +52,11 @@ export function Maintenance({ cluster }: { cluster: Cluster }): JSX.Element {
           backup.unshippedAgeSeconds > 0 ? `${duration(Math.ceil(backup.unshippedAgeSeconds))} ago` : "none",
         ],
         ["Last snapshot", ago(backup.lastSnapshot)],
+        ["Last passed check", ago(backup.lastCheck)],
         [
           "Trouble",
-          backup.gaps + backup.failures > 0
-            ? `${plural(backup.gaps, "gap")}, ${plural(backup.failures, "failure")}`
+          backup.gaps + backup.flaws + backup.failures > 0
+            ? `${plural(backup.gaps, "gap")}, ${plural(backup.flaws, "flaw")}, ${plural(backup.failures, "failure")}`
             : "none",
         ],
       ]

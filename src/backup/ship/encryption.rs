@@ -1,0 +1,86 @@
+//! Keeps a member without a public key from continuing an encrypted backup in clear.
+
+use quorate_core::backup::layout::{HistoryId, Name, PARTS, SNAPSHOTS};
+
+use super::{Shipper, if_permitted};
+use crate::catalog::{self, History, if_sound};
+use crate::error::BackupError;
+use crate::frame::Frame;
+
+/// So many histories without content are searched for an ancestor that has some.
+const ANCESTORS_MAX: usize = 16;
+
+impl Shipper {
+    /// Whether this member may write, however the backup is encrypted so far.
+    pub(super) fn may_change_key(&self) -> bool {
+        self.options.key.is_some() || self.options.allows_unencrypted
+    }
+
+    /// Has to precede each upload of keys and values to the attached history.
+    pub(super) async fn guard_encryption(&self) -> Result<(), BackupError> {
+        let Some(attached) = self.attached().filter(|it| !it.may_upload) else { return Ok(()) };
+        let verdict = self.guard_encryption_of(Some(&attached.id)).await;
+        self.update(|now| match verdict {
+            Ok(()) => now.may_upload |= now.id == attached.id,
+            // The next round frees what the members with the key have shipped.
+            Err(_) => now.confirmed = None,
+        });
+        verdict
+    }
+
+    /// Fails if this member would continue or succeed an encrypted history in clear. If the store no longer tells, the
+    /// last answer holds.
+    pub(super) async fn guard_encryption_of(
+        &self,
+        id: Option<&HistoryId>,
+    ) -> Result<(), BackupError> {
+        if self.may_change_key() {
+            return Ok(());
+        }
+        let mut next = id.cloned();
+        for _ in 0..ANCESTORS_MAX {
+            let Some(id) = next.take() else { break };
+            let history = History { store: &self.retrying, id: &id };
+            let found = ends_encrypted(history).await;
+            let found = if self.is_own(&id) { Some(found?) } else { if_permitted(found)? };
+            match found {
+                Some(Some(is_encrypted)) => self.is_encrypted.set(is_encrypted),
+                Some(None) => next = if_sound(history.origin().await)?.and_then(|it| it.parent),
+                None => {}
+            }
+        }
+        match self.is_encrypted.get() {
+            false => Ok(()),
+            true => Err(BackupError::Refused(
+                "the backup is encrypted, and this member has no --backup-public-key: give it the key, or \
+                 --backup-allow-unencrypted to continue in clear"
+                    .to_owned(),
+            )),
+        }
+    }
+}
+
+/// Whether the newest snapshot, or the newest segment after it, is encrypted. `None` if no sound object tells.
+async fn ends_encrypted(history: History<'_>) -> Result<Option<bool>, BackupError> {
+    let mut manifest = None;
+    if let Some(name) = history.list(&[SNAPSHOTS]).await?.0.snapshots.pop() {
+        manifest = if_sound(history.manifest(name).await)?;
+    }
+    let mut found = manifest.as_ref().map(|manifest| manifest.key.is_some());
+    if found != Some(true)
+        && let Some(name) = history.newest_segment().await?
+        && let Some(object) = if_sound(history.get(Name::Log(name)).await)?
+        && let Ok([.., (segment, frame)]) = catalog::segments(history.id, name, object).as_deref()
+        && manifest.is_none_or(|manifest| manifest.point.index < segment.head.entry.index)
+    {
+        found = Some(frame.is_encrypted());
+    }
+    if found.is_none()
+        && let Some((name, _)) = history.list(&[PARTS]).await?.0.parts.pop()
+        && let Some(object) = if_sound(history.get(name).await)?
+        && let Ok(frames) = Frame::all(history.id, &name.of(history.id), object)
+    {
+        found = Some(frames[0].is_encrypted());
+    }
+    Ok(found)
+}

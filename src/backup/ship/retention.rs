@@ -1,0 +1,114 @@
+//! Deletes what has expired, and logs it.
+
+use quorate_core::backup::UnixMs;
+use quorate_core::backup::check::CheckRecord;
+use quorate_core::backup::clock::RetentionClock;
+use quorate_core::backup::layout::Name;
+use quorate_core::backup::upkeep::{Inventory, expired_histories};
+use tokio::time::Instant;
+
+use super::{Shipper, if_permitted, millis};
+use crate::catalog::{self, History, if_sound};
+use crate::check::bad_part;
+use crate::error::BackupError;
+use crate::time::rfc3339;
+
+/// Restarts explain a smaller lag of retention's clock.
+const LOGGED_LAG_MS: i64 = 6 * 3_600_000;
+
+impl Shipper {
+    pub(super) fn retention_clock(&self) -> RetentionClock {
+        let (clock, at) = self.clock.get().expect("the first attach has set it");
+        let clock = clock.advanced(millis(at.elapsed()), self.source.now());
+        self.clock.set(Some((clock, Instant::now())));
+        clock
+    }
+
+    /// Continues the clock of the last check. The times of entries will not do: a wrong clock may have written them.
+    pub(super) fn resume_clock(&self, record: &CheckRecord) {
+        let now = self.source.now();
+        let since = now.saturating_sub(record.time);
+        let is_plausible = (0..=millis(self.expiry_interval())).contains(&since);
+        let clock = record.clock.advanced(if is_plausible { since } else { 0 }, now);
+        self.clock.set(Some((clock, Instant::now())));
+    }
+
+    /// The oldest moment that has to stay restorable.
+    pub(super) fn cutoff(&self, retention_ms: i64) -> UnixMs {
+        let trusted = self.retention_clock().time();
+        if self.source.now().saturating_sub(trusted) > LOGGED_LAG_MS {
+            tracing::warn!(
+                "backup-time" = rfc3339(trusted),
+                "the clock is ahead of the backup's time; retention follows it after one to two days, so correct it if it is wrong"
+            );
+        }
+        trusted.saturating_sub(retention_ms)
+    }
+
+    /// Shortens this member's history. Segments after entry `settled` stay.
+    pub(super) async fn expire_objects(
+        &self,
+        history: History<'_>,
+        mut inventory: Inventory,
+        cutoff: UnixMs,
+        settled: u64,
+    ) -> Result<(), BackupError> {
+        // All before a snapshot goes only if that snapshot is whole.
+        let base = loop {
+            let Some(base) = inventory.base(cutoff) else { return Ok(()) };
+            let manifest = if_sound(history.manifest(base).await)?;
+            if manifest.is_some_and(|manifest| bad_part(&manifest, &inventory).is_none())
+                && self.flawed_snapshot.get() != Some(base)
+            {
+                break base;
+            }
+            inventory.snapshots.retain(|name| *name != base);
+        };
+        let mut expired = inventory.expired(cutoff);
+        // Whatever the date says, a young segment keeps its name.
+        expired.retain(|name| !matches!(name, Name::Log(log) if log.first > settled));
+        let Some(first) = expired.first() else { return Ok(()) };
+        tracing::info!(
+            history = %history.id,
+            objects = expired.len(),
+            %first,
+            "kept-from" = rfc3339(base.point.time),
+            "kept-from-revision" = base.point.revision,
+            "deleting expired objects of the backup"
+        );
+        self.delete(history.id, &expired).await
+    }
+
+    /// Deletes the histories that `own` has replaced.
+    pub(super) async fn expire_histories(
+        &self,
+        own: History<'_>,
+        cutoff: UnixMs,
+    ) -> Result<(), BackupError> {
+        let (mut spans, mut inventories) = (Vec::new(), Vec::new());
+        for id in catalog::histories(own.store).await? {
+            let history = History { store: own.store, id: &id };
+            let read = async {
+                let (inventory, _) = history.list_all().await?;
+                Ok((history.span(&inventory).await?, inventory))
+            };
+            if let Some((Some(span), inventory)) = if_permitted(read.await)? {
+                spans.push(span);
+                inventories.push((id, inventory));
+            }
+        }
+        for span in expired_histories(&spans, own.id, cutoff) {
+            let found = inventories.iter().find(|(id, _)| *id == span.id);
+            let names = found.expect("a span has an inventory").1.content();
+            tracing::info!(
+                history = %span.id,
+                objects = names.len() + 1,
+                ended = rfc3339(span.last.time),
+                "deleting an expired history of the backup"
+            );
+            self.delete(&span.id, &names).await?;
+            self.delete(&span.id, &[Name::Origin]).await?;
+        }
+        Ok(())
+    }
+}

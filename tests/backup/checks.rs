@@ -1,0 +1,149 @@
+//! The cluster finds the flaws of its backup and heals them, and the tools call no broken backup sound.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quorate::backup::time;
+
+use super::outage::wait_until;
+use super::{OFTEN, Store, assert_has, destroy, id, keys, names, start, write};
+use crate::rig::cluster::{Cluster, Options};
+use crate::rig::wait_for;
+use crate::scenario::{metric, with_own_cluster};
+
+const KEY: &str = "--private-key=key";
+
+fn delete(path: &Path) {
+    fs::remove_file(path).unwrap();
+}
+
+fn flip(path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    let at = bytes.len() * 2 / 3;
+    bytes[at] ^= 4;
+    crate::pki::replace(path, &bytes);
+}
+
+/// The objects in a folder of a history, the newest first.
+fn newest_first(history: &Path, folder: &str) -> Vec<PathBuf> {
+    let all = names(&history.join(folder)).into_iter().rev().filter(|name| !name.contains('#'));
+    all.map(|name| history.join(folder).join(name)).collect()
+}
+
+async fn passes_a_check(cluster: &Cluster) {
+    let now = time::now() as f64 / 1000.0;
+    for name in ["last_check_timestamp_seconds", "checksums_timestamp_seconds"] {
+        wait_until(cluster, name, |time| time > now).await;
+    }
+}
+
+/// Harms each kind of object in turn. No write follows the harm, so only a check can find it.
+async fn assert_heals(harm: fn(&Path)) {
+    let store = Store::directory();
+    let key = format!("--backup-public-key={}", store.keygen("key"));
+    let flags = [OFTEN, &key, "--backup-check-interval=200ms"];
+    let mut cluster = store.prepare(3, Options::calm().with(&flags));
+    start(&mut cluster).await;
+    cluster.let_lead(0).await;
+    let client = cluster.client(0);
+    let mut history = store.root().join(id(&store.wait_for(1).await));
+    wait_for("a merge", || async {
+        write(&client, 1).await;
+        let merged = newest_first(&history, "merged").pop().ok_or("there is none")?;
+        let last = merged.to_str().unwrap().rsplit('-').nth(1).unwrap().to_owned();
+        (names(&history.join("log"))[0] > last).then_some(()).ok_or("its sources stay".to_owned())
+    })
+    .await;
+    let kinds = [
+        ("merged", 0, 1),
+        ("parts", 0, 1),
+        ("snapshots", 0, 1),
+        ("log", 1, 1),
+        ("log", 0, 2),
+        ("origin", 0, 3),
+    ];
+    for (folder, back, histories) in kinds {
+        for _ in 0..3 {
+            history = store.root().join(id(&store.wait_for(write(&client, 1).await).await));
+        }
+        passes_a_check(&cluster).await;
+        let flaws = metric(&cluster, 0, "quorate_backup_flaws_total").await;
+        assert!(folder != "merged" || flaws == 0.0, "a sound backup has a flaw");
+        let object = match folder {
+            "origin" => history.join(folder),
+            _ => newest_first(&history, folder).remove(back),
+        };
+        println!("harming {}", object.display());
+        harm(&object);
+        wait_until(&cluster, "flaws_total", |now| now > flaws).await;
+        passes_a_check(&cluster).await;
+        assert_eq!(store.show(&[KEY]), keys(&client, 0).await);
+        store.ok("verify", &[KEY, "--newest"]);
+        assert_eq!(store.histories().len(), histories);
+    }
+    let state = keys(&client, 0).await;
+    destroy(&mut cluster);
+    let (_cluster, restored) = store.restored(&[KEY], &[]).await;
+    assert_eq!(keys(&restored, 0).await, state);
+}
+
+#[test]
+fn each_kind_of_deleted_object_is_counted_and_healed() {
+    with_own_cluster(assert_heals(delete));
+}
+
+#[test]
+fn each_kind_of_damaged_object_is_counted_and_healed() {
+    with_own_cluster(assert_heals(flip));
+}
+
+#[test]
+fn a_start_finds_what_was_lost_meanwhile() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let (mut cluster, _) = store.member(&[OFTEN]).await;
+        for kind in ["/parts/", "/snapshots/", "/origin"] {
+            write(&cluster.client(0), 1).await;
+            cluster.terminate(0).await;
+            let object = store.objects(kind).pop().unwrap();
+            delete(&store.root().join(&object));
+            if kind == "/parts/" {
+                assert_has(&store.ok("list", &[]), &[&format!("flaw: object {object} is missing")]);
+            }
+            let stopped = time::rfc3339(time::now());
+            start(&mut cluster).await;
+            wait_until(&cluster, "flaws_total", |flaws| flaws == 1.0).await;
+            store
+                .wait_for_history("a check", |it| it["check"]["time"].as_str() > Some(&stopped))
+                .await;
+            assert_eq!(store.show(&[]), keys(&cluster.client(0), 0).await);
+            store.ok("verify", &["--newest"]);
+        }
+    });
+}
+
+#[test]
+fn verify_fails_unless_the_newest_state_can_be_restored() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let (mut cluster, _) = store.member(&[OFTEN, "--backup-check-interval=100ms"]).await;
+        destroy(&mut cluster);
+        start(&mut cluster).await;
+        wait_until(&cluster, "gaps_total", |gaps| gaps == 1.0).await;
+        cluster.wait_logged(0, 0, "does not continue the earlier history").await;
+        store.wait_for(write(&cluster.client(0), 3).await).await;
+        let new = store.wait_for(write(&cluster.client(0), 1).await).await;
+        let is_checked = |it: &serde_json::Value| it["check"]["index"] == it["last"]["index"];
+        store.wait_for_history("a check", |it| id(it) == id(&new) && is_checked(it)).await;
+        cluster.kill(0);
+        store.ok("verify", &[]);
+        for (folder, why) in [("log", "is missing"), ("snapshots", "it has no snapshot")] {
+            delete(&newest_first(&store.root().join(id(&new)), folder)[0]);
+            assert_has(&store.refused("verify", &[]), &[why]);
+            assert_has(
+                &store.refused("verify", &["--newest", "-w=json"]),
+                &[why, "\"sound\":false"],
+            );
+        }
+    });
+}

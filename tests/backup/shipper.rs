@@ -1,0 +1,323 @@
+//! A shipper without a member, on a store in memory and a paused clock: days of checks and retention in moments.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::backup::keys::PrivateKey;
+use quorate::backup::ship::{
+    Options, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
+};
+use quorate::backup::store::{Failure, Listing, MemoryStore, Store, StoreError};
+use quorate::core::backup::backlog::{AppliedEntry, Backlog};
+use quorate::core::backup::upkeep::Thresholds;
+use quorate::core::backup::{Head, Point};
+use quorate_proto::raftpb;
+use tokio::time::{Instant, sleep};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY_MS: i64 = 86_400_000;
+
+#[derive(Default)]
+struct Bucket {
+    objects: MemoryStore,
+    requests: Mutex<Vec<String>>,
+    /// Requests that contain the text fail. A put is refused as existing instead.
+    fault: Mutex<Option<(String, Failure)>>,
+}
+
+impl Bucket {
+    fn note(&self, text: String) -> Result<(), StoreError> {
+        self.requests.lock().unwrap().push(text.clone());
+        match &*self.fault.lock().unwrap() {
+            Some((part, kind)) if text.contains(part) => Err(StoreError { text, kind: *kind }),
+            _ => Ok(()),
+        }
+    }
+
+    fn fail(&self, part: &str, kind: Failure) {
+        *self.fault.lock().unwrap() = Some((part.to_owned(), kind));
+    }
+
+    fn names(&self, part: &str) -> Vec<String> {
+        self.objects.0.lock().keys().filter(|name| name.contains(part)).cloned().collect()
+    }
+
+    /// The matching requests since the last call.
+    fn take(&self, method: &str, part: &str) -> Vec<String> {
+        let all = std::mem::take(&mut *self.requests.lock().unwrap());
+        all.into_iter().filter(|it| it.starts_with(method) && it.contains(part)).collect()
+    }
+}
+
+#[tonic::async_trait]
+impl Store for Bucket {
+    async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
+        let folder = name.split('/').nth(1).unwrap();
+        Ok(self.note(format!("put {folder}")).is_ok() && self.objects.create(name, object).await?)
+    }
+
+    async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        self.note(format!("get {name}"))?;
+        self.objects.get(name).await
+    }
+
+    async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
+        self.note(format!("list {folder} after {:020}", 0))?;
+        self.objects.list(folder).await
+    }
+
+    async fn list_after(
+        &self,
+        folder: &str,
+        after: &str,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
+        self.note(format!("list {folder} after {after}"))?;
+        self.objects.list_after(folder, after).await
+    }
+
+    async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        self.objects.delete(names).await
+    }
+}
+
+#[derive(Clone)]
+struct Member {
+    began: Instant,
+    ahead_ms: i64,
+    index: Rc<Cell<u64>>,
+    /// The state, of which each MiB makes a part.
+    state: Bytes,
+    tap: Arc<Tap>,
+    bucket: Arc<Bucket>,
+    options: Options,
+}
+
+#[tonic::async_trait(?Send)]
+impl Source for Member {
+    fn role(&self) -> Role {
+        Role::Leader
+    }
+
+    fn now(&self) -> i64 {
+        20_000 * DAY_MS + self.ahead_ms + self.began.elapsed().as_millis() as i64
+    }
+
+    fn random(&self) -> u32 {
+        self.now() as u32
+    }
+
+    fn state(&self) -> StateAt {
+        StateAt { index: self.index.get(), items: 0, digests: Box::new(Default::default) }
+    }
+
+    async fn catch_up(&self) -> bool {
+        true
+    }
+
+    async fn snapshot(&self, writer: SnapshotWriter) -> Result<SpooledSnapshot, String> {
+        sleep(Duration::from_millis(5)).await;
+        let index = self.index.get();
+        let point = Point { index, revision: index as i64, time: self.now() };
+        Ok(writer.finish(&self.state, point, "memory", 1).unwrap())
+    }
+
+    fn forget_restore(&self) {}
+}
+
+impl Member {
+    fn new() -> Self {
+        let options = Options {
+            cluster: 1,
+            member: 1,
+            learners_max: 1,
+            interval: Duration::from_millis(500),
+            retention: Some(7 * 24 * HOUR),
+            key: None,
+            allows_unencrypted: false,
+            check_interval: HOUR,
+            check_bytes: 1 << 30,
+            thresholds: Thresholds::default(),
+            restored: None,
+        };
+        let tap = Arc::new(Tap::new(Backlog::behind(Head::default(), 1 << 20)));
+        let (ahead_ms, index, bucket) = Default::default();
+        Member { began: Instant::now(), ahead_ms, index, state: "{}".into(), tap, bucket, options }
+    }
+
+    /// Runs a new shipper during `work`.
+    async fn run(&self, work: impl Future<Output = ()>) {
+        let shipper = Shipper::new(
+            Box::new(self.clone()),
+            self.tap.clone(),
+            self.bucket.clone(),
+            self.options.clone(),
+        );
+        tokio::select! { biased; () = work => {}, () = shipper.run() => unreachable!() }
+        shipper.flush().await;
+    }
+
+    async fn write(&self, count: usize, pause: Duration) {
+        for _ in 0..count {
+            self.index.update(|index| index + 1);
+            let (index, time) = (self.index.get(), self.now());
+            let entry = raftpb::Entry { index, term: 1, ..Default::default() };
+            let revision = index as i64;
+            self.tap.push(vec![AppliedEntry {
+                entry,
+                request: index,
+                revision,
+                changes: None,
+                time,
+                is_write: true,
+            }]);
+            sleep(pause).await;
+        }
+    }
+
+    async fn run_and_write(&self, count: usize, pause: Duration) {
+        self.run(self.write(count, pause)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_ahead_expires_nothing_for_a_day_across_restarts() {
+    // Release 0.3.0 has left no records.
+    for has_records in [true, false] {
+        let mut member = Member::new();
+        member.run_and_write(16, 6 * HOUR).await;
+        member.bucket.objects.0.lock().retain(|name, _| has_records || !name.contains("/checks/"));
+        let oldest = member.bucket.names("/snapshots/").remove(0);
+        member.ahead_ms = 30 * DAY_MS;
+        for hours in (4..=52).step_by(4) {
+            member.run_and_write(2, 2 * HOUR - MINUTE).await;
+            assert!(hours > 24 || member.bucket.names(&oldest).len() == 1, "after {hours} hours");
+        }
+        assert!(member.bucket.names(&oldest).is_empty(), "a lasting date has to count");
+        assert_eq!(member.bucket.names("/checks/").len(), 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn checksums_rotate_within_the_budget_and_sizes_need_none() {
+    let mut member = Member::new();
+    (member.state, member.options.thresholds.object_bytes) = (vec![0; 4 << 20].into(), 1);
+    member.options.check_bytes = 0;
+    member.run_and_write(1, 3 * HOUR).await;
+    assert_eq!(member.bucket.take("get", "/parts/"), [""; 0]);
+    let parts = member.bucket.names("/parts/");
+    assert_eq!(parts.len(), 4);
+    member.options.check_bytes = 1;
+    for part in parts.iter().cycle().take(6) {
+        member.run(sleep(3 * HOUR)).await;
+        assert_eq!(member.bucket.take("get", "/parts/"), [format!("get {part}")]);
+    }
+    member.options.check_bytes = 0;
+    member.bucket.objects.0.lock().get_mut(&parts[2]).unwrap().truncate(9);
+    member.run(sleep(MINUTE)).await;
+    assert_eq!(member.bucket.names("/snapshots/").len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_archived_object_is_replaced_within_one_interval() {
+    for kind in ["/origin", "/snapshots/", "/parts/", "/merged/", "/log/"] {
+        let member = Member::new();
+        let work = async {
+            member.write(110, MINUTE).await;
+            member.bucket.fail(&member.bucket.names(kind)[0], Failure::Archived);
+            for wait in [HOUR, 5 * HOUR] {
+                sleep(wait).await;
+                assert_eq!(member.bucket.names("/snapshots/").len(), 2, "{kind}");
+            }
+        };
+        member.run(work).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_passes_over_a_history_that_it_cannot_read() {
+    for kind in [Failure::Archived, Failure::Denied] {
+        let member = Member::new();
+        member.run_and_write(2, MINUTE).await;
+        member.bucket.fail(member.bucket.names("/origin")[0].split('/').next().unwrap(), kind);
+        if kind == Failure::Archived {
+            member.bucket.fail(&member.bucket.names("/origin")[0], kind);
+        }
+        member.run_and_write(2, MINUTE).await;
+        assert_eq!(["/origin", "/snapshots/"].map(|it| member.bucket.names(it).len()), [2, 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flawed_snapshot_from_the_future_leads_to_a_new_history() {
+    let mut member = Member { ahead_ms: DAY_MS, ..Member::new() };
+    member.run_and_write(1, MINUTE).await;
+    member.ahead_ms = 0;
+    member.bucket.fail(&member.bucket.names("/parts/")[0], Failure::Archived);
+    member.run(sleep(5 * HOUR)).await;
+    assert_eq!(["/origin", "/snapshots/"].map(|it| member.bucket.names(it).len()), [2, 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_spoils_every_snapshot_gets_one_in_an_interval() {
+    let member = Member::new();
+    member.bucket.fail("/parts/", Failure::Archived);
+    member.run_and_write(1, 10 * HOUR).await;
+    assert!((10..=14).contains(&member.bucket.names("/snapshots/").len()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lasting_conflict_is_retried_as_a_failure() {
+    for put in ["put log", "put origin"] {
+        let member = Member::new();
+        member.bucket.fail(put, Failure::Transient);
+        member.run_and_write(2, MINUTE).await;
+        let tries = member.bucket.take(put, "").len();
+        assert!((20..80).contains(&tries), "{put}: {tries}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shipping_merges_and_checks_do_not_list_the_names_of_merged_segments() {
+    let mut member = Member::new();
+    member.options.retention = None;
+    let work = async {
+        member.write(200, MINUTE).await;
+        member.bucket.take("", "");
+        member.write(130, MINUTE).await;
+    };
+    member.run(work).await;
+    let lists = member.bucket.take("list", "/log after");
+    let after = |list: &String| list.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
+    assert!(lists.iter().map(after).min().unwrap() >= 64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_lost_object_lets_a_member_without_the_key_upload() {
+    for lost in [&[][..], &["/origin"], &["/log/"], &["/snapshots/"], &["/snapshots/", "/log/"]] {
+        let mut member = Member::new();
+        member.options.key = Some(PrivateKey::generate().public);
+        member.run_and_write(3, MINUTE).await;
+        member.bucket.objects.0.lock().retain(|name, _| !lost.iter().any(|it| name.contains(it)));
+        let before = member.bucket.names("");
+        member.options.key = None;
+        member.run_and_write(1, MINUTE).await;
+        assert_eq!(member.bucket.names(""), before, "without {lost:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_history_that_a_flaw_has_ended_expires() {
+    let mut member = Member::new();
+    member.options.retention = Some(4 * HOUR);
+    member.run_and_write(3, MINUTE).await;
+    let origin = member.bucket.names("/origin").remove(0);
+    member.bucket.objects.0.lock().remove(&origin);
+    for is_kept in [true, false] {
+        member.run_and_write(3, HOUR - MINUTE).await;
+        assert_eq!(member.bucket.names(origin.trim_end_matches("origin")).is_empty(), !is_kept);
+    }
+}

@@ -1,0 +1,58 @@
+//! Backups and members of release 0.3.0.
+
+use std::path::{Path, PathBuf};
+
+use super::{OFTEN, Store, keys, start, write};
+use crate::process::{BINARY, copy_dir};
+use crate::rig::cluster::Options;
+use crate::scenario::{metric, with_own_cluster};
+
+#[test]
+fn a_backup_of_release_0_3_0_restores() {
+    with_own_cluster(async {
+        let store = Store::directory();
+        let written = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backup/release-0.3.0");
+        copy_dir(&written, &store.root());
+        store.ok("verify", &[]);
+        assert_eq!(store.histories()[0]["flaws"], serde_json::json!([]));
+        let (_cluster, client) = store.restored(&[], &[]).await;
+        let found = keys(&client, 0).await;
+        let found: Vec<_> = found.iter().map(|it| (&it.key[..], &it.value[..])).collect();
+        assert_eq!(found, [(&b"a"[..], &b"in the snapshot"[..]), (b"c", b"in the log")]);
+    });
+}
+
+#[test]
+#[ignore = "needs the program of release 0.3.0 or later in UPGRADE_FROM"]
+fn a_rolling_upgrade_continues_the_history() {
+    let old =
+        PathBuf::from(std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program"));
+    with_own_cluster(async {
+        let mut store = Store::directory();
+        let options = Options { binary: Some(old.clone()), ..Options::calm() };
+        let mut cluster = store.prepare(3, options.with(&[OFTEN]));
+        start(&mut cluster).await;
+        store.wait_for(1).await;
+        super::shipping::write_until_merged(&store, &cluster.client(0)).await;
+        store.assert_has_all(&cluster.client(0)).await;
+        for node in 0..3 {
+            cluster.terminate(node).await;
+            cluster.members[node].binary = Some(BINARY.into());
+            cluster.members[node].args.push("--backup-check-interval=200ms".to_owned());
+            start(&mut cluster).await;
+            for leader in [node, 2] {
+                cluster.let_lead(leader).await;
+                store.wait_for(write(&cluster.client(leader), 100).await).await;
+            }
+        }
+        store.wait_for_history("a check", |it| it["check"]["index"] == it["last"]["index"]).await;
+        for node in 0..3 {
+            assert_eq!(metric(&cluster, node, "quorate_backup_flaws_total").await, 0.0);
+        }
+        for program in [BINARY.into(), old] {
+            store.program = program;
+            store.assert_has_all(&cluster.client(0)).await;
+            assert_eq!(store.histories().len(), 1);
+        }
+    });
+}
