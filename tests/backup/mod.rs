@@ -1,5 +1,6 @@
 //! Continuous backup as an operator uses it: members with `--backup-to`, and `quorate utl backup`.
 
+mod checks;
 mod clocks;
 mod damage;
 mod disaster;
@@ -12,8 +13,11 @@ mod refusals;
 mod restore;
 mod secrets;
 mod servers;
+mod shipper;
 mod shipping;
+mod slips;
 mod stores;
+mod upgrade;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

@@ -8,6 +8,7 @@
 //! | `search.rs` | finds the entry that a time means |
 //! | `past.rs` | reads keys as they were |
 //! | `restore.rs` | makes a data directory or a snapshot file |
+//! | `summary.rs` | finds keys and flaws without a replay |
 //! | `verify.rs` | replays all, and finds bad objects |
 
 mod download;
@@ -16,6 +17,7 @@ mod past;
 mod replica;
 mod restore;
 mod search;
+mod summary;
 mod verify;
 
 use std::collections::BTreeMap;
@@ -34,6 +36,7 @@ pub use self::options::{BackupArgs, MomentArgs};
 pub use self::past::Past;
 pub use self::replica::Replica;
 pub use self::restore::{Bump, Renewal, Restoration};
+pub use self::summary::Summary;
 pub use self::verify::Verified;
 use crate::catalog::History;
 use crate::error::BackupError;

@@ -29,8 +29,15 @@ impl Azurite {
         let mut command = Command::new(needs::path("node"));
         command.env_clear().env("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{KEY}"));
         command.env("APPLICATION_INSIGHTS_NO_STATSBEAT", "true").current_dir(dir.path());
-        command.arg(needs::path("azurite-blob")).args(["--disableTelemetry", "--inMemoryPersistence"]);
-        command.args(["--blobHost", &address.ip().to_string(), "--blobPort", &address.port().to_string()]);
+        command
+            .arg(needs::path("azurite-blob"))
+            .args(["--disableTelemetry", "--inMemoryPersistence"]);
+        command.args([
+            "--blobHost",
+            &address.ip().to_string(),
+            "--blobPort",
+            &address.port().to_string(),
+        ]);
         let log = dir.path().join("log");
         let mut process = Process::spawn(command, &log);
         let path = format!("/{ACCOUNT}/backups?restype=container&{}", sas_token("c"));
@@ -39,7 +46,8 @@ impl Azurite {
             try_http(address, "PUT", &path, &[("Content-Length", "0")]).map_err(|it| it.to_string())
         });
         assert_eq!(made.status, 201, "{}", made.body);
-        let url = format!("az://backups/prod/etcd?account={ACCOUNT}&endpoint=http://{address}/{ACCOUNT}");
+        let url =
+            format!("az://backups/prod/etcd?account={ACCOUNT}&endpoint=http://{address}/{ACCOUNT}");
         Azurite { url, _process: process, _dir: dir }
     }
 }
