@@ -1,6 +1,6 @@
 //! Real S3 servers, behind a proxy that injects errors, throttling and cut replies.
 
-use super::{OFTEN, Store, destroy, keys, start, write};
+use super::{OFTEN, Store, destroy, keys, number, start, write};
 use crate::rig::cluster::Options;
 use crate::rig::random::Random;
 use crate::rig::{env_number, wait_for};
@@ -47,14 +47,21 @@ async fn survives_faults(server: S3Server) {
     cluster.options = Options::brisk().with(&[OFTEN, "--backup-retention=1s"]);
     start(&mut cluster).await;
     assert_eq!(keys(&cluster.client(0), 0).await, state);
-    // Retention deletes the history before the restore.
-    wait_for("the first history to expire", || async {
-        let histories = direct.histories();
-        let is_alone = histories.len() == 1 && histories[0]["cause"] == "restore";
+    // Retention shortens the new history, and leaves the one before the restore alone.
+    let before = direct.histories().remove(0);
+    let revision = write(&cluster.client(0), 1).await;
+    let first = number(&direct.wait_for(revision).await["first"]["revision"]);
+    wait_for("the first snapshot to expire", || async {
+        let history = direct.wait_for(write(&cluster.client(0), 1).await).await;
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-        is_alone.then_some(()).ok_or(format!("{histories:?}"))
+        (number(&history["first"]["revision"]) > first).then_some(()).ok_or(history.to_string())
     })
     .await;
+    // Retention must not run beside the checks.
+    cluster.kill(0);
+    cluster.options = Options::brisk().with(&[OFTEN]);
+    start(&mut cluster).await;
+    assert_eq!(direct.histories()[0], before);
     direct.assert_has_all(&cluster.client(0)).await;
 }
 

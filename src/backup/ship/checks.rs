@@ -47,13 +47,15 @@ pub(super) struct Checks {
     records: Option<Vec<u64>>,
     /// The newest snapshot that the history is known to have had.
     snapshot: Option<SnapshotName>,
+    /// The last entry that an earlier check has reached. The head alone would hide a lost end.
+    index: u64,
     flaws: u64,
 }
 
 impl Checks {
     pub fn new(due: Instant) -> Self {
-        let (has_passed, readings, records, snapshot, flaws) = Default::default();
-        Checks { due, has_passed, readings, records, snapshot, flaws }
+        let (has_passed, readings, records, snapshot, index, flaws) = Default::default();
+        Checks { due, has_passed, readings, records, snapshot, index, flaws }
     }
 }
 
@@ -74,6 +76,7 @@ impl Shipper {
             self.resume_clock(&record);
             self.show_check(&record);
             (checks.snapshot, checks.flaws) = (Some(record.snapshot), record.flaws);
+            checks.index = record.index;
             checks.readings.extend(record.readings);
         }
         checks.records = Some(numbers);
@@ -99,7 +102,10 @@ impl Shipper {
             return Ok(false);
         }
         // The other members may have left this history while this one followed.
-        let Some(attached) = self.shipping(id).filter(|it| it.confirmed.is_some()) else {
+        // And a history that the backlog does not continue lacks the newest state, whatever a check finds.
+        let Some(attached) =
+            self.shipping(id).filter(|it| it.confirmed.is_some() && self.can_continue())
+        else {
             checks.due = began + SECOND_LOOK;
             return Ok(false);
         };
@@ -152,7 +158,7 @@ impl Shipper {
         let known = [checks.snapshot, attached.snapshot.map(|last| last.name), listed];
         checks.snapshot = known.into_iter().flatten().max_by_key(SnapshotName::rank);
         let Some(snapshot) = checks.snapshot else { return Ok(None) };
-        let (now, last) = (self.source.now(), attached.head.entry.index);
+        let (now, last) = (self.source.now(), attached.head.entry.index.max(checks.index));
         let pass = Pass { history, snapshot, last, now, readings: &mut checks.readings, budget };
         let checksums_since = pass.run().await?;
         Ok(Some(CheckRecord {
