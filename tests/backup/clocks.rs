@@ -64,6 +64,7 @@ fn a_spell_of_a_wrong_clock_hides_no_writes() {
         }
         shift(&store, last..=last, 2);
         assert_eq!((restored(&at), restored("now")), (meant, last));
+        assert_has(&said("show", &["--at", &at]), &["ends in the future"]);
         shift(&store, last..=last, -4);
         let both = [meant, last].map(|revision| format!("revision {revision}: --history"));
         assert_has(&store.refused("show", &["--at", &at]), &[&both[0], &both[1]]);

@@ -170,7 +170,9 @@ fn container(
             .iter()
             .fold(string(json), |text, (name, value)| text.replace(&format!("$({name})"), value));
         let text = places.iter().fold(text, |text, (from, to)| text.replace(from, to));
-        let strays = [".svc.", "0.0.0.0", "/var/lib/quorate", "/etc/quorate"];
+        // The job that verifies has the variable for the data directory, and no such volume.
+        let text = text.replace("/var/lib/quorate", "unmounted");
+        let strays = [".svc.", "0.0.0.0", "/etc/quorate"];
         assert!(!strays.iter().any(|it| text.contains(it)), "{text} is not the test's own");
         text
     };
@@ -187,6 +189,7 @@ fn container(
     }
     let words = [list(&container["command"]), list(&container["args"])].concat();
     let mut command = Command::new(BINARY);
+    command.current_dir(&machine.dir);
     command.args(words[1..].iter().map(|word| expanded(word, &env))).env_clear().envs(env);
     command
 }

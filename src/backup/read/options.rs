@@ -19,6 +19,8 @@ use crate::time;
 
 /// A time may lie so far ahead of this machine's clock. A later one has probably the wrong zone.
 pub(super) const AHEAD_MS: i64 = 60_000;
+/// Stands for "now", which means the newest state: all that a store has was written by now, whatever its times say.
+const NOW: UnixMs = UnixMs::MAX;
 
 #[derive(Args, Clone, Debug)]
 pub struct BackupArgs {
@@ -94,7 +96,7 @@ pub struct MomentArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     pub revision: Option<i64>,
     /// The state at this time, such as "2026-12-24 18:00", "yesterday 6:00 PM", 2026-12-24T17:00:00Z, @1798131600 or "10m ago"
-    #[arg(long, value_name = "TIME", value_parser = MomentArgs::past_time)]
+    #[arg(long, value_name = "TIME", value_parser = MomentArgs::past_time_or_now)]
     pub at: Option<UnixMs>,
     /// The state after this entry of the raft log; needs --history
     #[arg(long, value_name = "N", requires = "history")]
@@ -115,8 +117,15 @@ impl MomentArgs {
         Ok(time)
     }
 
+    fn past_time_or_now(text: &str) -> Result<UnixMs, String> {
+        if text.trim().eq_ignore_ascii_case("now") { Ok(NOW) } else { Self::past_time(text) }
+    }
+
     pub fn moment(self) -> Moment {
-        let named = self.revision.map(Moment::Revision).or(self.at.map(Moment::Time));
+        let named = self
+            .revision
+            .map(Moment::Revision)
+            .or(self.at.filter(|at| *at != NOW).map(Moment::Time));
         named.or(self.index.map(Moment::Index)).unwrap_or(Moment::Newest)
     }
 }

@@ -15,9 +15,6 @@ use crate::error::BackupError;
 use crate::payload::{Entries, Entry};
 use crate::time::{self, Shown};
 
-/// A time so shortly before the backup was opened means "now".
-const NOW_MS: i64 = 5000;
-
 impl Backup {
     /// For a time, the entry up to which a replay must not heed times. Other moments stay as they are.
     ///
@@ -97,10 +94,6 @@ impl Backup {
         job: &Job<'_>,
     ) -> Result<Meaning, BackupError> {
         let Listed { span, inventory, .. } = history;
-        // All that the store has was written by now, whatever its times say.
-        if span.last.time > self.opened + AHEAD_MS && time >= self.opened - NOW_MS {
-            return Ok(Meaning::Entry { point: span.last, included: None, excluded: None });
-        }
         match self.search(span, inventory, time, job)? {
             (meaning, true) => Ok(meaning),
             // The cluster may have merged objects since they were listed.
