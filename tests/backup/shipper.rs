@@ -86,6 +86,7 @@ impl Store for Bucket {
 
 #[derive(Clone)]
 struct Member {
+    role: Role,
     began: Instant,
     ahead_ms: i64,
     index: Rc<Cell<u64>>,
@@ -99,7 +100,7 @@ struct Member {
 #[tonic::async_trait(?Send)]
 impl Source for Member {
     fn role(&self) -> Role {
-        Role::Leader
+        self.role
     }
 
     fn now(&self) -> i64 {
@@ -115,6 +116,9 @@ impl Source for Member {
     }
 
     async fn catch_up(&self) -> bool {
+        if self.role == Role::Follower {
+            sleep(Duration::from_millis(5)).await;
+        }
         true
     }
 
@@ -145,7 +149,16 @@ impl Member {
         };
         let tap = Arc::new(Tap::new(Backlog::behind(Head::default(), 1 << 20)));
         let (ahead_ms, index, bucket) = Default::default();
-        Member { began: Instant::now(), ahead_ms, index, state: "{}".into(), tap, bucket, options }
+        Member {
+            role: Role::Leader,
+            began: Instant::now(),
+            ahead_ms,
+            index,
+            state: "{}".into(),
+            tap,
+            bucket,
+            options,
+        }
     }
 
     /// Runs a new shipper during `work`.
@@ -240,11 +253,15 @@ async fn an_archived_object_is_replaced_within_one_interval() {
 #[tokio::test(start_paused = true)]
 async fn a_start_passes_over_a_history_that_it_cannot_read() {
     for kind in [Failure::Archived, Failure::Denied] {
-        let member = Member::new();
+        let mut member = Member::new();
         member.run_and_write(2, MINUTE).await;
         member.bucket.fail(member.bucket.names("/origin")[0].split('/').next().unwrap(), kind);
         if kind == Failure::Archived {
             member.bucket.fail(&member.bucket.names("/origin")[0], kind);
+        } else {
+            member.run_and_write(2, MINUTE).await;
+            assert_eq!(member.bucket.names("/origin").len(), 1, "it may be encrypted");
+            member.options.allows_unencrypted = true;
         }
         member.run_and_write(2, MINUTE).await;
         assert_eq!(["/origin", "/snapshots/"].map(|it| member.bucket.names(it).len()), [2, 2]);
@@ -281,9 +298,8 @@ async fn a_lasting_conflict_is_retried_as_a_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shipping_merges_and_checks_do_not_list_the_names_of_merged_segments() {
-    let mut member = Member::new();
-    member.options.retention = None;
+async fn shipping_merges_checks_and_retention_do_not_list_the_names_of_merged_segments() {
+    let member = Member::new();
     let work = async {
         member.write(200, MINUTE).await;
         member.bucket.take("", "");
@@ -320,4 +336,46 @@ async fn a_history_that_a_flaw_has_ended_expires() {
         member.run_and_write(3, HOUR - MINUTE).await;
         assert_eq!(member.bucket.names(origin.trim_end_matches("origin")).is_empty(), !is_kept);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retention_keeps_the_snapshot_before_a_damaged_one() {
+    let mut member = Member::new();
+    member.options.retention = Some(4 * HOUR);
+    member.run_and_write(1, MINUTE).await;
+    // Another key is a reason for a second snapshot.
+    member.options.key = Some(PrivateKey::generate().public);
+    member.run_and_write(1, MINUTE).await;
+    let snapshots = member.bucket.names("/snapshots/");
+    assert_eq!(snapshots.len(), 2);
+    member.run_and_write(1, 2 * HOUR + MINUTE).await;
+    member.bucket.fail(&member.bucket.names("/parts/")[1], Failure::Archived);
+    member.run_and_write(1, MINUTE).await;
+    for (pause, kept) in [(3 * HOUR + MINUTE, 1), (4 * HOUR, 0)] {
+        member.run_and_write(1, pause).await;
+        assert_eq!(member.bucket.names(&snapshots[0]).len(), kept);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_ahead_at_a_gap_expires_no_history() {
+    let mut member = Member::new();
+    member.run_and_write(3, MINUTE).await;
+    let oldest = member.bucket.names("/snapshots/").remove(0);
+    for ahead_ms in [0, 30 * DAY_MS] {
+        member.bucket.fail(&member.bucket.names("/log/").pop().unwrap(), Failure::Archived);
+        member.ahead_ms = ahead_ms;
+        member.run_and_write(3, MINUTE).await;
+    }
+    assert_eq!(member.bucket.names("/origin").len(), 3);
+    assert_eq!(member.bucket.names(&oldest).len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn followers_that_step_in_together_begin_one_history() {
+    let one = Member { role: Role::Follower, ..Member::new() };
+    let other =
+        Member { role: Role::Follower, bucket: one.bucket.clone(), ahead_ms: 1, ..Member::new() };
+    tokio::join!(one.run_and_write(2, MINUTE), other.run_and_write(2, MINUTE));
+    assert_eq!(one.bucket.names("/origin").len(), 1);
 }

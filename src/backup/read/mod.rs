@@ -193,6 +193,18 @@ impl Backup {
             })
         })?;
         let others = candidates(&spans, moment).into_iter().filter(|span| span.id != chosen.id);
+        // A wrong clock must not make a lost cluster look newer than its restore.
+        let is_ahead = |span: &Span| span.last.time > self.opened.saturating_add(options::AHEAD_MS);
+        if moment == Moment::Newest
+            && is_ahead(chosen)
+            && others.clone().any(|other| !is_ahead(other))
+        {
+            return Err(BackupError::Refused(format!(
+                "history {} ends in the future, so it may not be the newest: choose with --history{}",
+                chosen.id,
+                self.held()
+            )));
+        }
         let others: String = others.map(line).collect();
         if !others.is_empty() {
             let began = match chosen.origin.as_ref().map(|origin| origin.cause) {

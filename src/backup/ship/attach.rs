@@ -4,7 +4,6 @@
 //! cluster's if its last entry is in this member's log.
 
 use quorate_core::backup::backlog::Relation;
-use quorate_core::backup::clock::RetentionClock;
 use quorate_core::backup::layout::{HistoryId, LogName, MERGED, Name, SNAPSHOTS};
 use quorate_core::backup::upkeep::LastSnapshot;
 use quorate_core::backup::{Cause, Head, Origin};
@@ -46,6 +45,8 @@ struct Unusable {
     error: BackupError,
     /// Whether one of its entries is in this member's log.
     is_own: bool,
+    /// Its last entry that can be read.
+    last: Option<Head>,
 }
 
 impl Shipper {
@@ -144,10 +145,7 @@ impl Shipper {
             self.unanswered.take();
             tracing::info!(history = %id, revision = head.revision, "found this cluster's backup");
         }
-        if self.clock.get().is_none() {
-            self.clock
-                .set(Some((RetentionClock::new(head.time, self.source.now()), Instant::now())));
-        }
+        self.start_clock(head.time);
         self.attached.replace(Some(Attached {
             id: id.clone(),
             origin: origin.clone(),
@@ -281,7 +279,7 @@ impl Shipper {
             }
         }
         let is_own = last.is_some_and(|head| self.relation(&head) == Relation::Same);
-        Ok(Some(Unusable { id, error, is_own }))
+        Ok(Some(Unusable { id, error, is_own, last }))
     }
 
     /// Begins a history behind the newest entry. Answers false if another member has just taken its name.
@@ -315,6 +313,12 @@ impl Shipper {
         self.guard_encryption_of(parent.as_ref().or(earlier)).await?;
         let mut head = self.tap.backlog().newest();
         if cause == Cause::Gap {
+            // This member's date may be wrong, so retention goes on from that of the parent.
+            let readable =
+                found.iter().find(|it| Some(&it.id) == parent.as_ref()).map(|it| it.head);
+            self.start_clock(
+                readable.or(unusable.as_ref().and_then(|it| it.last)).unwrap_or(head).time,
+            );
             // An idle cluster's last entry is older than the parent's snapshot, and this history has to sort after that.
             head.time = head.time.max(self.source.now());
         }

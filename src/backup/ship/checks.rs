@@ -19,6 +19,8 @@ use crate::frame::Content;
 /// Another member's merge or retention can move an object away during a check. So a flaw counts only if a second look
 /// finds it too, after this pause.
 const SECOND_LOOK: Duration = Duration::from_millis(250);
+/// Bounds a record. A store that spoils every snapshot adds one an hour.
+const DAMAGED_MAX: usize = 256;
 const LOOKS_MAX: usize = 8;
 const RETRY: Duration = Duration::from_secs(60);
 
@@ -50,12 +52,14 @@ pub(super) struct Checks {
     /// The last entry that an earlier check has reached. The head alone would hide a lost end.
     index: u64,
     flaws: u64,
+    /// See [`CheckRecord::damaged`].
+    pub damaged: Vec<SnapshotName>,
 }
 
 impl Checks {
     pub fn new(due: Instant) -> Self {
-        let (has_passed, readings, records, snapshot, index, flaws) = Default::default();
-        Checks { due, has_passed, readings, records, snapshot, index, flaws }
+        let (has_passed, readings, records, snapshot, index, flaws, damaged) = Default::default();
+        Checks { due, has_passed, readings, records, snapshot, index, flaws, damaged }
     }
 }
 
@@ -77,6 +81,7 @@ impl Shipper {
             self.show_check(&record);
             (checks.snapshot, checks.flaws) = (Some(record.snapshot), record.flaws);
             checks.index = record.index;
+            checks.damaged = record.damaged;
             checks.readings.extend(record.readings);
         }
         checks.records = Some(numbers);
@@ -167,6 +172,7 @@ impl Shipper {
             snapshot,
             index: last,
             flaws: checks.flaws,
+            damaged: checks.damaged.clone(),
             clock: self.retention_clock(),
             readings: checks.readings.clone(),
         }))
@@ -198,7 +204,12 @@ impl Shipper {
         checks: &mut Checks,
         bad: &BadObject,
     ) -> Result<(), BackupError> {
-        let is_at_an_end = match bad.name.split_once('/').and_then(|(_, name)| Name::parse(name)) {
+        let name = bad.name.split_once('/').and_then(|(_, name)| Name::parse(name));
+        if matches!(name, Some(Name::Part { .. })) {
+            checks.damaged.splice(..0, checks.snapshot);
+            checks.damaged.truncate(DAMAGED_MAX);
+        }
+        let is_at_an_end = match name {
             Some(Name::Origin) => true,
             Some(Name::Log(name)) => history.newest_segment().await? <= Some(name),
             _ => false,

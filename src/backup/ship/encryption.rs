@@ -46,7 +46,12 @@ impl Shipper {
             match found {
                 Some(Some(is_encrypted)) => self.is_encrypted.set(is_encrypted),
                 Some(None) => next = if_sound(history.origin().await)?.and_then(|it| it.parent),
-                None => {}
+                None => {
+                    return Err(BackupError::Refused(format!(
+                        "history {id} may be encrypted, and this member may not read it: give it the permission, a \
+                         --backup-public-key, or --backup-allow-unencrypted to continue in clear"
+                    )));
+                }
             }
         }
         match self.is_encrypted.get() {

@@ -3,7 +3,7 @@
 use quorate_core::backup::UnixMs;
 use quorate_core::backup::check::CheckRecord;
 use quorate_core::backup::clock::RetentionClock;
-use quorate_core::backup::layout::Name;
+use quorate_core::backup::layout::{Name, SnapshotName};
 use quorate_core::backup::upkeep::{Inventory, expired_histories};
 use tokio::time::Instant;
 
@@ -17,6 +17,13 @@ use crate::time::rfc3339;
 const LOGGED_LAG_MS: i64 = 6 * 3_600_000;
 
 impl Shipper {
+    /// Starts retention's clock at the last time in the backup, unless it runs.
+    pub(super) fn start_clock(&self, last: UnixMs) {
+        if self.clock.get().is_none() {
+            self.clock.set(Some((RetentionClock::new(last, self.source.now()), Instant::now())));
+        }
+    }
+
     pub(super) fn retention_clock(&self) -> RetentionClock {
         let (clock, at) = self.clock.get().expect("the first attach has set it");
         let clock = clock.advanced(millis(at.elapsed()), self.source.now());
@@ -52,6 +59,7 @@ impl Shipper {
         mut inventory: Inventory,
         cutoff: UnixMs,
         settled: u64,
+        damaged: &[SnapshotName],
     ) -> Result<(), BackupError> {
         // All before a snapshot goes only if that snapshot is whole.
         let base = loop {
@@ -59,6 +67,7 @@ impl Shipper {
             let manifest = if_sound(history.manifest(base).await)?;
             if manifest.is_some_and(|manifest| bad_part(&manifest, &inventory).is_none())
                 && self.flawed_snapshot.get() != Some(base)
+                && !damaged.contains(&base)
             {
                 break base;
             }
@@ -85,21 +94,14 @@ impl Shipper {
         own: History<'_>,
         cutoff: UnixMs,
     ) -> Result<(), BackupError> {
-        let (mut spans, mut inventories) = (Vec::new(), Vec::new());
+        let mut spans = Vec::new();
         for id in catalog::histories(own.store).await? {
             let history = History { store: own.store, id: &id };
-            let read = async {
-                let (inventory, _) = history.list_all().await?;
-                Ok((history.span(&inventory).await?, inventory))
-            };
-            if let Some((Some(span), inventory)) = if_permitted(read.await)? {
-                spans.push(span);
-                inventories.push((id, inventory));
-            }
+            let read = async { history.span(&history.list_for_reading().await?.0).await };
+            spans.extend(if_permitted(read.await)?.flatten());
         }
         for span in expired_histories(&spans, own.id, cutoff) {
-            let found = inventories.iter().find(|(id, _)| *id == span.id);
-            let names = found.expect("a span has an inventory").1.content();
+            let names = History { store: own.store, id: &span.id }.list_all().await?.0.content();
             tracing::info!(
                 history = %span.id,
                 objects = names.len() + 1,

@@ -332,7 +332,9 @@ impl Shipper {
     async fn has_origin(&self, history: History<'_>) -> Result<bool, BackupError> {
         match history.origin().await {
             Err(BackupError::Object(bad)) => {
-                if self.shipping(history.id).is_some_and(|it| it.confirmed.is_some()) {
+                // A store that keeps spoiling origins is left to the checks, which are paced.
+                let is_rare = self.abandoned.borrow().len() < 3;
+                if is_rare && self.shipping(history.id).is_some_and(|it| it.confirmed.is_some()) {
                     self.report_flaw(&bad);
                     self.abandon(history.id);
                 }
@@ -350,12 +352,17 @@ impl Shipper {
         let Some(retention) = self.retention_ms() else { return Ok(false) };
         let history = History { store: &self.retrying, id: &upkeep.id };
         self.load_record(history, &mut upkeep.checks).await?;
-        let (inventory, _) = history.list_all().await?;
+        let (mut inventory, _) = history.list_for_reading().await?;
         if !inventory.has_origin {
             return Ok(false);
         }
         let cutoff = self.cutoff(retention);
-        self.expire_objects(history, inventory, cutoff, upkeep.settled).await?;
+        // A versioned bucket is slow to list the names that merges have deleted.
+        if !inventory.expired(cutoff).is_empty() {
+            inventory = history.list_all().await?.0;
+        }
+        self.expire_objects(history, inventory, cutoff, upkeep.settled, &upkeep.checks.damaged)
+            .await?;
         // While a flaw is not healed, an earlier history may be all that can be restored.
         if self.shipping(&upkeep.id).is_some_and(|it| it.origin.cause == Cause::Gap)
             && self.flawed_snapshot.get().is_none()

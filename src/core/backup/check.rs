@@ -31,6 +31,8 @@ pub struct CheckRecord {
     pub index: u64,
     /// The flaws that were found in this history before.
     pub flaws: u64,
+    /// The snapshots with a bad part, the newest first. Retention must not rely on them, and sizes need not show it.
+    pub damaged: Vec<SnapshotName>,
     pub clock: RetentionClock,
     pub readings: Readings,
 }
