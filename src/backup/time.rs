@@ -44,8 +44,10 @@ fn parse_at(text: &str, now: Timestamp, local: LocalZone) -> Result<Timestamp, S
         return Ok(now);
     }
     if let Some(seconds) = text.strip_prefix('@') {
-        let read = Timestamp::strptime("%s%.f", seconds);
-        return read.map_err(|_| "want seconds since 1970, such as @1798131600".to_owned());
+        let seconds = seconds.parse::<f64>().ok().filter(|it| it.is_finite());
+        let read =
+            seconds.and_then(|it| Timestamp::from_millisecond((it * 1e3).round() as i64).ok());
+        return read.ok_or_else(|| "want seconds since 1970, such as @1798131600".to_owned());
     }
     // Chicago and Santiago are zones.
     if let Some(ago) = lower.strip_suffix("ago").or_else(|| lower.strip_prefix('-'))
