@@ -253,11 +253,14 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     // A long silence in each life would take long to simulate.
     if random.u32(0..8) == 0 {
         let durable = async {
-            // Each by itself: there may be a write now and then.
-            let mut waiting = world.running();
+            // Each by itself: there may be a write now and then, also right after a durable commit.
+            let since = |at: usize| world.machines.borrow()[at].buffered_since();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let mut waiting: Vec<_> =
+                world.running().into_iter().filter_map(|at| Some((at, since(at)?))).collect();
             while !waiting.is_empty() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                waiting.retain(|at| world.machines.borrow()[*at].is_buffered());
+                waiting.retain(|(at, first)| since(*at) == Some(*first));
             }
         };
         if tokio::time::timeout(DURABLE_WITHIN, durable).await.is_err() {

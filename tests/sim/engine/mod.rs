@@ -47,6 +47,7 @@ pub struct Rows {
     durable: Memory,
     /// The batches since the last durable commit, in order.
     buffered: Mutex<Vec<Batch>>,
+    durable_commits: AtomicU64,
     /// The rows after all commits.
     live: Memory,
     faults: Mutex<Faults>,
@@ -75,6 +76,7 @@ impl Rows {
         let mut buffered = self.buffered.lock();
         buffered.push(batch.clone());
         if durability == Durability::Durable {
+            self.durable_commits.fetch_add(1, Ordering::Relaxed);
             for batch in buffered.drain(..) {
                 self.durable.commit(&batch, durability)?;
             }
@@ -153,10 +155,11 @@ impl Shelf {
         self.ballast.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the engine that was opened last would lose anything in a crash.
-    pub fn is_buffered(&self) -> bool {
-        let open = self.open.load(Ordering::Relaxed);
-        self.rows.lock().get(&open).is_some_and(|rows| !rows.buffered.lock().is_empty())
+    /// If the engine that was opened last would lose anything in a crash: its number of durable commits.
+    pub fn buffered_since(&self) -> Option<u64> {
+        let rows = self.rows.lock().get(&self.open.load(Ordering::Relaxed))?.clone();
+        let is_buffered = !rows.buffered.lock().is_empty();
+        is_buffered.then(|| rows.durable_commits.load(Ordering::Relaxed))
     }
 
     /// The engines after a crash. For each engine, `pick` gets the number of buffered commits and chooses how many

@@ -274,9 +274,9 @@ impl Machine {
         self.engines.load(bytes);
     }
 
-    /// Whether the engine would lose commits in a crash.
-    pub fn is_buffered(&self) -> bool {
-        self.engines.is_buffered()
+    /// See [`Shelf::buffered_since`].
+    pub fn buffered_since(&self) -> Option<u64> {
+        self.engines.buffered_since()
     }
 
     /// Lets the clock that its raft counts by go at so many percent of the world's.
