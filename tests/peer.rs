@@ -284,10 +284,13 @@ impl Node {
         names.filter(|name| quorate::storage::snap_dir::checksum_index(name).is_none()).collect()
     }
 
+    /// `None` for a counter with labels that has not counted yet.
+    fn find_metric(&self, line: &str) -> Option<f64> {
+        self.metrics.render().lines().find_map(|each| each.strip_prefix(line)?.trim().parse().ok())
+    }
+
     fn metric(&self, line: &str) -> f64 {
-        let page = self.metrics.render();
-        let found = page.lines().find_map(|each| each.strip_prefix(line)?.trim().parse().ok());
-        found.unwrap_or_else(|| panic!("no {line} in {page}"))
+        self.find_metric(line).unwrap_or_else(|| panic!("no {line} in {}", self.metrics.render()))
     }
 }
 
@@ -1149,7 +1152,7 @@ fn a_real_etcd_sends_a_snapshot_to_who_is_too_far_behind() {
         .unwrap();
         assert_eq!(revisions, 5300);
         let received = format!("etcd_network_snapshot_receive_success{{From=\"{leader}\"}}");
-        until("the snapshot is counted", async || node.metric(&received) == 1.0).await;
+        until("the snapshot is counted", async || node.find_metric(&received) == Some(1.0)).await;
         // The log goes on behind it.
         etcd.fill_one(9000).await;
         follower.follow(&mut node, |follower| follower.puts() == [put(9000)]).await;
