@@ -31,7 +31,7 @@ pub fn etcdctl() -> PathBuf {
     followed().map_or(env!("CARGO_BIN_EXE_quorate").into(), |folder| folder.join("etcdctl"))
 }
 
-/// The alerts that the followed release publishes, as Prometheus reads them. `None`, and a recorded skip, where
+/// The alerts that etcd 3.7 publishes, as Prometheus reads them. `None`, and a recorded skip, where
 /// they have not been rendered.
 pub fn mixin() -> Option<PathBuf> {
     let file = release(FOLLOWED)?.join("alerts.json");
