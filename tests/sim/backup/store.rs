@@ -117,7 +117,8 @@ impl Bucket {
             Duration::from_millis(random.u64(10..2500)),
         );
         let mut reply = Some(reply);
-        match is_faulty.then(|| random.u32(0..10)) {
+        // Most requests are reads, so the faults that only a write can have count more.
+        match is_faulty.then(|| random.u32(0..if is_write { 20 } else { 10 })) {
             Some(0..3) => return world.count("fault: store fails a request"),
             Some(3..6) => {
                 world.count("fault: store loses a reply");
@@ -132,12 +133,14 @@ impl Bucket {
                 self.execute(from, &call, object).await;
                 return;
             }
-            Some(6) if is_write => {
+            Some(6 | 10..15) if is_write => {
                 world.count("fault: store takes a request that has failed");
                 reply = None;
                 sleep(delay).await;
             }
-            Some(7) if is_write && reply.as_ref().is_some_and(|reply| !reply.is_closed()) => {
+            Some(7 | 15..)
+                if is_write && reply.as_ref().is_some_and(|reply| !reply.is_closed()) =>
+            {
                 let power = random.bool();
                 crash(world, &mut random, from.at, power);
                 sleep(delay).await;
