@@ -10,7 +10,7 @@ use quorate_core::backup::{Cause, Head, Origin};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Attached, Role, Shipper, if_permitted, refused_in_vain};
+use super::{Attached, Shipper, if_permitted, refused_in_vain};
 use crate::catalog::{self, History, if_sound};
 use crate::error::BackupError;
 use crate::frame::Content;
@@ -284,9 +284,9 @@ impl Shipper {
 
     /// Begins a history behind the newest entry. Answers false if another member has just taken its name.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
-        let new = || self.new_id(found);
-        let mut id = self.unanswered.borrow().clone().unwrap_or_else(new);
         let unusable = self.unusable_history(found).await?;
+        let is_first = found.is_empty() && unusable.is_none() && self.attached().is_none();
+        let mut id = self.unanswered.borrow().clone().unwrap_or_else(|| self.new_id(is_first));
         let may_be_own = |it: &&Candidate| {
             matches!(self.relation(&it.head), Relation::Same | Relation::Forgotten)
         };
@@ -375,11 +375,11 @@ impl Shipper {
         Ok(true)
     }
 
-    /// Under a leader that ships nothing, all followers step in at the same moment. They choose the same name for the
-    /// first history, so that the conditional put lets only one begin it.
-    fn new_id(&self, found: &[Candidate]) -> HistoryId {
+    /// Followers that step in, and a new leader, may all begin at the same moment. They choose the same name for the
+    /// cluster's first history, so that the conditional put lets only one begin it.
+    fn new_id(&self, is_first: bool) -> HistoryId {
         let now = self.source.now();
-        if found.is_empty() && self.attached().is_none() && self.source.role() == Role::Follower {
+        if is_first {
             let common = self.options.cluster ^ self.tap.backlog().newest().entry.term;
             return HistoryId::new(now - now % 60_000, common as u32);
         }
