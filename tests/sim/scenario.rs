@@ -453,7 +453,8 @@ async fn faults(world: &Rc<World>, random: &mut fastrand::Rng, end: Instant) {
             }
             80..87 => {
                 world.count("fault: thread hangs");
-                let threads = ["wal", "committer", "applier", "raft", "watch", "cold", "transport"];
+                let threads =
+                    ["wal", "committer", "applier", "raft", "watch", "leases", "cold", "transport"];
                 let name = threads[random.usize(0..threads.len())];
                 world.stop(at, Some(name), Duration::from_millis(random.u64(10..4000)));
             }

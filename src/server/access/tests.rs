@@ -17,7 +17,7 @@ use crate::core::auth::AuthStore;
 use crate::core::auth::password::{Salt, Stamp};
 use crate::core::membership::{Membership, Version};
 use crate::core::types::{ClusterId, Index, LeaseId, MemberId};
-use crate::member::tests::{Silent, asked_reads, silent_over};
+use crate::member::tests::{Silent, silent_over};
 
 const TIMEOUT: Duration = Duration::from_millis(30);
 const SECRET_LEASE: i64 = 7;
@@ -66,7 +66,7 @@ pub fn test_access(member: Arc<Member>) -> Arc<Access> {
 /// A member whose actors never answer, with its access control.
 struct Guarded {
     access: Arc<Access>,
-    _silent: Silent,
+    silent: Silent,
 }
 
 fn guarded(enabled: bool) -> Guarded {
@@ -80,7 +80,7 @@ fn guarded_within(enabled: bool, request_timeout: Duration) -> Guarded {
         let (username, token) = (username.to_string(), token(username, index));
         access.tokens.changed(&TokenChange::Assigned { username, token });
     }
-    Guarded { access, _silent: silent }
+    Guarded { access, silent }
 }
 
 fn token(user: &str, index: u64) -> String {
@@ -305,7 +305,7 @@ fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is
         };
         let up_to_date = async || loop {
             tokio::task::yield_now().await;
-            if let Some(reply) = asked_reads().pop() {
+            if let Some(reply) = guarded.silent.requests.take_read().await {
                 break reply;
             }
         };
@@ -435,7 +435,7 @@ fn signing() -> Guarded {
     let clock = Box::new(SystemClock::default());
     let tokens = Tokens::new(&AuthToken::Jwt(options), TIMEOUT, clock).unwrap();
     let silent = silent_over(&machine(true), Duration::from_secs(60));
-    Guarded { access: Access::new(silent.member.clone(), Arc::new(tokens), 4), _silent: silent }
+    Guarded { access: Access::new(silent.member.clone(), Arc::new(tokens), 4), silent }
 }
 
 fn signed(access: &Access, user: &str, revision: u64, hash: &[u8]) -> String {
@@ -470,19 +470,19 @@ fn a_signed_token_is_of_the_revision_that_it_names() {
 
 /// Runs `call` at a member that applies `change` only while the call waits for its read index.
 async fn behind<T>(
-    member: &Member,
+    guarded: &Guarded,
     call: impl Future<Output = T>,
     change: impl FnOnce(&mut AuthStore),
 ) -> T {
     let mut call = std::pin::pin!(call);
     let reply = loop {
         assert!(futures_util::FutureExt::now_or_never(&mut call).is_none(), "it does not wait");
-        if let Some(reply) = asked_reads().pop() {
+        if let Some(reply) = guarded.silent.requests.take_read().await {
             break reply;
         }
         tokio::task::yield_now().await;
     };
-    change_users(member, change);
+    change_users(&guarded.access.member, change);
     reply.send(Ok(())).unwrap();
     call.await
 }
@@ -494,12 +494,14 @@ fn a_member_that_is_behind_catches_up_before_it_judges_the_password_of_a_token()
         let (access, member) = (&guarded.access, &guarded.access.member);
         let token = signed(access, "carol", member.now().auth.revision() + 1, b"");
         let identify = access.principal(Credentials::handed_on(Some(&token)));
-        let principal = behind(member, identify, |auth| user(auth, "carol")).await.unwrap();
-        behind(member, access.confirm_token(&principal), |auth| user(auth, "dave")).await.unwrap();
+        let principal = behind(&guarded, identify, |auth| user(auth, "carol")).await.unwrap();
+        behind(&guarded, access.confirm_token(&principal), |auth| user(auth, "dave"))
+            .await
+            .unwrap();
         let delete =
             |auth: &mut AuthStore| auth.user_delete("carol", &mut Batch::default()).unwrap();
         assert!(
-            text(behind(member, access.confirm_token(&principal), delete).await).ends_with(BAD)
+            text(behind(&guarded, access.confirm_token(&principal), delete).await).ends_with(BAD)
         );
     });
 }

@@ -1,16 +1,13 @@
 //! The lease manager: drives [`Lessor`] by the clock while this member leads.
 //!
 //! in:  `LeaseChanges`, `LeasesReplaced` and `Promoted` from actors/applier/mod.rs, `LeaderChanged` from actors/raft/mod.rs,
-//!      `Renewals`, `GetTimeToLive`, `ListLeases` from member/
+//!      `Renewals` from the transport actors, `TryRenew`, `GetTimeToLive`, `ListLeases` from member/
 //! out: `LeaderProposals` (revokes, checkpoints) to actors/raft/mod.rs
 //!
-//! A keep-alive never enters the log. The thread that receives it puts the deadline off by itself, see [`renew_now`].
-//! Only the keep-alives of unknown, expired and checkpointed leases come to this actor.
-//!
-//! A keep-alive also becomes a message while this actor holds the deadlines. The actor answers
-//! after it has heard of every change that was answered before. With the gate `LeaseCheckpoint`, a
-//! long lease counts as checkpointed after a restart. A follower passes its keep-alives to the
-//! leader (`peer/renewals.rs`).
+//! A keep-alive never enters the raft log. The applier sends each grant and revoke here before it
+//! replies, so a keep-alive always finds the changes that were acknowledged before it. With the
+//! gate `LeaseCheckpoint`, a lease with a long TTL counts as checkpointed after a restart. A
+//! follower forwards its keep-alives to the leader (`peer/renewals.rs`).
 //!
 //! The revoke of an expired lease is proposed as the user `root`, because this entry needs a
 //! permission. A member's other own proposals carry no user.
@@ -22,7 +19,6 @@ use actix::prelude::*;
 use failpoint::failpoint;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
@@ -70,6 +66,11 @@ pub struct LeaderChanged {
 #[rtype(result = "()")]
 pub struct Renewals(pub Vec<(LeaseId, oneshot::Sender<RenewResult>)>);
 
+/// Renews the leases that need not wait for raft, and returns their TTLs.
+#[derive(Message)]
+#[rtype(result = "Vec<Option<i64>>")]
+pub struct TryRenew(pub Vec<LeaseId>);
+
 /// The answer to a keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenewResult {
@@ -91,47 +92,9 @@ pub struct GetTimeToLive(pub LeaseId);
 #[rtype(result = "Vec<LeaseId>")]
 pub struct ListLeases;
 
-/// The deadlines of all leases. The lease manager sets them, and any thread may put them off.
-pub struct Deadlines(Mutex<LessorState>);
-
-struct LessorState {
-    lessor: Lessor,
-    /// The term in which this member last began to keep the deadlines.
-    since: Term,
-}
-
-impl Default for Deadlines {
-    /// No lease is known before there is a lease manager.
-    fn default() -> Self {
-        let lessor = Lessor::new(LessorOptions::default());
-        Deadlines(Mutex::new(LessorState { lessor, since: Term::default() }))
-    }
-}
-
-/// Renews a lease on the caller's thread. Answers its TTL in seconds.
-///
-/// `None`: the lease manager has to answer. It hears of all changes in their order, while here a lease may be granted,
-/// revoked or checkpointed and its deadline not know of that yet.
-pub fn renew_now(shared: &Shared, id: LeaseId) -> Option<i64> {
-    // The lease manager may be at work on thousands of leases.
-    let mut kept = shared.deadlines.0.try_lock()?;
-    let is_current = kept.since == shared.term();
-    if !is_current || !shared.is_leading() {
-        return None;
-    }
-    let Renewal::Renewed { ttl } = kept.lessor.renew(id, shared.now()) else { return None };
-    drop(kept);
-    failpoint!("beforeCheckpointInLeaseRenew");
-    let applied = shared.published.load();
-    let lease = applied.leases.get(id)?;
-    (lease.ttl == ttl && lease.remaining <= 0).then(|| {
-        Metrics::global().lease_renewed.increment(1);
-        ttl
-    })
-}
-
 /// Ends leases whose time is up.
 pub struct LeaseManager {
+    lessor: Lessor,
     options: LessorOptions,
     shared: Arc<Shared>,
     raft: Addr<RaftActor>,
@@ -145,6 +108,13 @@ pub struct LeaseManager {
     ticking: bool,
 }
 
+/// Returns a lessor with the leases of `table`. They get deadlines when it is promoted.
+fn restore(options: LessorOptions, table: &LeaseTable) -> Lessor {
+    let mut lessor = Lessor::new(options);
+    lessor.restored(table.iter().map(|(id, lease)| (id, lease.ttl, lease.remaining)));
+    lessor
+}
+
 impl LeaseManager {
     /// A manager of the leases that `shared` holds.
     pub fn new(
@@ -154,7 +124,9 @@ impl LeaseManager {
         election: Duration,
     ) -> Self {
         let retry = Duration::from_millis(options.retry_ms);
-        let manager = LeaseManager {
+        let lessor = restore(options, &shared.published.load().leases);
+        LeaseManager {
+            lessor,
             options,
             shared,
             raft,
@@ -164,29 +136,14 @@ impl LeaseManager {
             revokes: RevokeWindow::default(),
             parked: FxHashMap::default(),
             ticking: false,
-        };
-        manager.restore(&manager.shared.published.load().leases);
-        manager
-    }
-
-    fn lessor(&self) -> MappedMutexGuard<'_, Lessor> {
-        MutexGuard::map(self.shared.deadlines.0.lock(), |kept| &mut kept.lessor)
-    }
-
-    /// Takes over the leases of `table`, without deadlines.
-    fn restore(&self, table: &LeaseTable) {
-        let mut lessor = Lessor::new(self.options);
-        lessor.restored(table.iter().map(|(id, lease)| (id, lease.ttl, lease.remaining)));
-        *self.lessor() = lessor;
+        }
     }
 
     /// Sets a timer that looks for expired leases. A member without leases has no timer.
     fn schedule(&mut self, ctx: &mut Context<Self>) {
-        let lessor = self.lessor();
-        if self.ticking || !lessor.is_primary() || lessor.is_empty() {
+        if self.ticking || !self.lessor.is_primary() || self.lessor.is_empty() {
             return;
         }
-        drop(lessor);
         self.ticking = true;
         ctx.run_later(Duration::from_millis(EXPIRY_TICK_MS), |this, ctx| {
             this.ticking = false;
@@ -205,7 +162,7 @@ impl LeaseManager {
                 .any(|member| self.shared.reachable.runs_etcd(MemberId(member.id))),
         );
         self.revoke_expired(ctx);
-        let due = self.lessor().checkpoints_due(now, CHECKPOINT_BATCH);
+        let due = self.lessor.checkpoints_due(now, CHECKPOINT_BATCH);
         if !due.is_empty() && !self.shared.exit.failed() {
             // A lost checkpoint is made again at the next interval. But raft drops proposals without a caller, so a task
             // waits.
@@ -219,8 +176,7 @@ impl LeaseManager {
             return;
         }
         let (published, now) = (self.shared.published.load(), self.shared.now());
-        let batch =
-            self.revokes.start(&mut self.shared.deadlines.0.lock().lessor, &published.leases, now);
+        let batch = self.revokes.start(&mut self.lessor, &published.leases, now);
         let Some(batch) = batch else { return };
         let revoke = |id: &LeaseId| {
             tracing::debug!("lease-id" = %id, "lease expired");
@@ -292,21 +248,20 @@ impl LeaseManager {
         )
     }
 
+    /// Whether a lease that the lessor has just renewed still exists. Its revoke may have been
+    /// acknowledged while `LeaseChanges` is still in the mailbox.
+    fn confirm_renewal(&self, id: LeaseId) -> bool {
+        failpoint!("beforeCheckpointInLeaseRenew");
+        let exists = self.shared.published.load().leases.contains(id);
+        self.metrics.lease_renewed.increment(u64::from(exists));
+        exists
+    }
+
     fn renew(&mut self, id: LeaseId, reply: oneshot::Sender<RenewResult>, ctx: &mut Context<Self>) {
-        let renewal = self.lessor().renew(id, self.shared.now());
+        let renewal = self.lessor.renew(id, self.shared.now());
         let renewed = match renewal {
-            Renewal::Renewed { ttl } => {
-                failpoint!("beforeCheckpointInLeaseRenew");
-                // A revocation may have been answered while its news is on the way to this actor. Then no client may
-                // hear of a longer life.
-                if self.shared.published.load().leases.contains(id) {
-                    self.metrics.lease_renewed.increment(1);
-                    RenewResult::Ttl(ttl)
-                } else {
-                    RenewResult::Gone
-                }
-            }
-            Renewal::Unknown => RenewResult::Gone,
+            Renewal::Renewed { ttl } if self.confirm_renewal(id) => RenewResult::Ttl(ttl),
+            Renewal::Renewed { .. } | Renewal::Unknown => RenewResult::Gone,
             Renewal::NotPrimary => RenewResult::NotPrimary,
             Renewal::Expired => {
                 return self.parked.entry(id).or_default().push(reply);
@@ -339,19 +294,19 @@ impl Handler<LeaseChanges> for LeaseManager {
         for change in changes {
             match change {
                 LeaseChange::Granted { id, ttl, remaining } => {
-                    self.lessor().granted(id, ttl, remaining, now);
+                    self.lessor.granted(id, ttl, remaining, now);
                     self.metrics.lease_granted.increment(1);
                     self.metrics.lease_ttl_seconds.record(ttl as f64);
                 }
                 LeaseChange::Revoked(id) => {
-                    self.lessor().revoked(id);
+                    self.lessor.revoked(id);
                     self.metrics.lease_revoked.increment(1);
                     for reply in self.parked.remove(&id).unwrap_or_default() {
                         answer(reply, RenewResult::Gone);
                     }
                 }
                 LeaseChange::Checkpointed { id, remaining } => {
-                    self.lessor().checkpointed(id, remaining, now);
+                    self.lessor.checkpointed(id, remaining, now);
                     if remaining == 0 {
                         self.renew_parked(id, ctx);
                     }
@@ -367,7 +322,7 @@ impl Handler<LeasesReplaced> for LeaseManager {
 
     fn handle(&mut self, LeasesReplaced(leases): LeasesReplaced, _: &mut Self::Context) {
         // Only a follower receives a snapshot. It keeps no deadlines until it is promoted.
-        self.restore(&leases);
+        self.lessor = restore(self.options, &leases);
         for reply in self.parked.drain().flat_map(|(_, replies)| replies) {
             answer(reply, RenewResult::NotPrimary);
         }
@@ -380,10 +335,7 @@ impl Handler<Promoted> for LeaseManager {
     fn handle(&mut self, Promoted(term): Promoted, ctx: &mut Self::Context) {
         let current = self.shared.term() == term;
         if current && self.shared.is_leading() {
-            let mut kept = self.shared.deadlines.0.lock();
-            kept.lessor.promote(self.shared.now(), self.election.as_millis() as u64);
-            kept.since = term;
-            drop(kept);
+            self.lessor.promote(self.shared.now(), self.election.as_millis() as u64);
             self.schedule(ctx);
         }
     }
@@ -394,7 +346,7 @@ impl Handler<LeaderChanged> for LeaseManager {
 
     fn handle(&mut self, change: LeaderChanged, _: &mut Self::Context) {
         if !change.leading {
-            self.lessor().demote();
+            self.lessor.demote();
             for (_, replies) in self.parked.drain() {
                 for reply in replies {
                     answer(reply, RenewResult::NotPrimary);
@@ -414,11 +366,24 @@ impl Handler<Renewals> for LeaseManager {
     }
 }
 
+impl Handler<TryRenew> for LeaseManager {
+    type Result = Vec<Option<i64>>;
+
+    fn handle(&mut self, TryRenew(ids): TryRenew, _: &mut Self::Context) -> Self::Result {
+        let now = self.shared.now();
+        let renew = |id| match self.lessor.renew(id, now) {
+            Renewal::Renewed { ttl } => self.confirm_renewal(id).then_some(ttl),
+            _ => None,
+        };
+        ids.into_iter().map(renew).collect()
+    }
+}
+
 impl Handler<GetTimeToLive> for LeaseManager {
     type Result = Result<i64, LessorError>;
 
     fn handle(&mut self, GetTimeToLive(id): GetTimeToLive, _: &mut Self::Context) -> Self::Result {
-        self.lessor().remaining(id, self.shared.now())
+        self.lessor.remaining(id, self.shared.now())
     }
 }
 
@@ -426,7 +391,7 @@ impl Handler<ListLeases> for LeaseManager {
     type Result = MessageResult<ListLeases>;
 
     fn handle(&mut self, _: ListLeases, _: &mut Self::Context) -> Self::Result {
-        MessageResult(self.lessor().list())
+        MessageResult(self.lessor.list())
     }
 }
 

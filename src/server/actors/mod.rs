@@ -72,7 +72,6 @@ pub mod peer_messages;
 pub mod raft;
 pub mod read_ahead;
 pub mod replication_stats;
-pub mod reply_batching;
 pub mod request;
 pub mod scrubber;
 pub mod shared;
@@ -81,6 +80,7 @@ pub mod snapshotter;
 pub mod spawn;
 #[cfg(test)]
 pub(crate) mod test_support;
+pub mod transport;
 pub mod v2_watchers;
 pub mod value_cache;
 pub mod wal_writer;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::actors::reply_batching::Waiter;
+use crate::actors::transport::Waiter;
 use crate::core::apply::{ApplyError, Reply};
 use crate::core::raft::ProposeError;
 use crate::core::reconfig::ReconfigError;
@@ -13,7 +13,7 @@ use crate::core::types::Term;
 pub struct Proposal {
     pub id: u64,
     pub data: Bytes,
-    pub reply: Waiter<ProposalResult>,
+    pub reply: Waiter,
 }
 
 /// The result of a proposal, after this member has applied it.

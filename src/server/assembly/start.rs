@@ -20,6 +20,7 @@ use crate::actors::scrubber::{self, Scrubber};
 use crate::actors::shared::Shared;
 use crate::actors::snapshotter::{self, Snapshotter};
 use crate::actors::spawn::{Mailbox, Thread, Threads};
+use crate::actors::transport::{self, Transports};
 use crate::actors::wal_writer::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::auth::token::Tokens;
@@ -121,9 +122,10 @@ pub fn start(
     mailboxes
         .watch
         .start_in(&*threads.thread("watch"), build.watch(revision, parts.watch_responses));
+    // Not on the next thread, where keep-alives would wait for the snapshotter's fsync.
+    mailboxes.leases.start_in(&*threads.thread("leases"), build.leases());
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");
-    mailboxes.leases.start_in(&*cold, build.leases());
     mailboxes.compactor.start_in(&*cold, build.compactor(unfinished));
     if let Some(interval) = config.scrub_interval() {
         Mailbox::new(1).start_in(&*cold, build.scrubber(interval, disk.clone(), snapshots.clone()));
@@ -202,6 +204,12 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses) -> Arc<Member> 
     let deps = member::Dependencies {
         shared: parts.shared.clone(),
         actors: to.actors(),
+        transports: Transports::new(transport::Dependencies {
+            raft: to.raft.clone().recipient(),
+            leases: to.leases.clone().recipient(),
+            read_timeout: config.raft.request_timeout(),
+            metrics: Metrics::global(),
+        }),
         leader: Box::new(LeaderClient::new(parts.shared.clone(), parts.dialer.clone())),
         exit: parts.exit.clone(),
         metrics: Metrics::global(),

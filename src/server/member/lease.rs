@@ -5,13 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use failpoint::failpoint;
 use quorate_proto::etcdserverpb as pb;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::{Member, RETRY};
-use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, renew_now};
+use crate::actors::lease::{GetTimeToLive, ListLeases, RenewResult, TryRenew};
 use crate::actors::request::RequestError;
 use crate::actors::shared::PublishedState;
+use crate::actors::transport::Renew;
 use crate::core::admission::{Cost, Flow, Lane};
 use crate::core::lease::LessorError;
 use crate::core::types::LeaseId;
@@ -38,17 +40,25 @@ impl Member {
         }
     }
 
-    /// As [`Member::keep_alive`]. `None` if there is anything to wait for.
-    pub fn keep_alive_now(&self, id: LeaseId) -> Option<i64> {
-        let shared = &self.shared;
-        // A lease that can be renewed at once is a known one.
-        let is_ready = self.limits.fast_keep_alive || shared.apply_lag() == 0;
-        if !is_ready || !self.is_leading() {
-            return None;
+    /// Renews a follower's batch of leases, and returns their TTLs. `None` stands for a lease that
+    /// would have to wait for something: the follower sends that keep-alive again by itself.
+    pub async fn try_keep_alive(&self, ids: Vec<LeaseId>) -> Vec<Option<i64>> {
+        let count = ids.len();
+        let is_ready = self.limits.fast_keep_alive || self.shared.apply_lag() == 0;
+        if is_ready
+            && self.is_leading()
+            && let Ok(ttls) = self.actors.leases.send(TryRenew(ids)).await
+            && self.still_leads()
+        {
+            return ttls;
         }
-        let ttl = renew_now(shared, id)?;
-        // This comes last. Otherwise the process could be paused and this member replaced right before the renewal.
-        shared.ticks(self.limits.heartbeat).then_some(ttl)
+        vec![None; count]
+    }
+
+    /// Checked after a renewal: the process may have been paused, and another leader elected,
+    /// while the keep-alive was in the lease manager's mailbox.
+    fn still_leads(&self) -> bool {
+        self.is_leading() && self.shared.ticks(self.limits.heartbeat)
     }
 
     /// Renews a lease here or at the leader; answers its TTL, 0 if there is no such lease.
@@ -90,7 +100,13 @@ impl Member {
         if !known {
             self.wait_applied().await?;
         }
-        self.renew(id).await
+        let (reply, renewed) = oneshot::channel();
+        self.transports.send(Renew(id, reply));
+        match renewed.await.map_err(|_| RequestError::Stopped)? {
+            // For the reason at `still_leads`, but a quorum may confirm a leader that was paused.
+            RenewResult::Ttl(_) if !self.leads().await => Ok(RenewResult::NotPrimary),
+            renewed => Ok(renewed),
+        }
     }
 
     /// The time left of a lease, here or at the leader. `None` if there is no such lease. The answer has no header.

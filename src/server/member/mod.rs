@@ -14,7 +14,6 @@ mod reconfig;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
-mod timeout_waiters;
 mod usage;
 mod v2;
 mod watch;
@@ -45,6 +44,7 @@ use crate::actors::monitor;
 use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};
 use crate::actors::request::RequestError;
 use crate::actors::shared::{PublishedState, Shared};
+use crate::actors::transport::Transports;
 use crate::actors::watch::WatchHub;
 use crate::core::downgrade::{self, DowngradeError};
 use crate::core::header;
@@ -95,6 +95,7 @@ pub struct Actors {
 pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub actors: Actors,
+    pub transports: Transports,
     pub leader: Box<dyn Leader>,
     pub exit: Exit,
     pub metrics: &'static Metrics,
@@ -103,9 +104,6 @@ pub struct Dependencies {
 /// The pause between two looks at the progress of the disk: about ten times the duration of a sync.
 const DISK_POLL: Duration = Duration::from_millis(10);
 
-/// Members that this process has had.
-static MEMBERS: AtomicU64 = AtomicU64::new(0);
-
 /// A running member.
 pub struct Member {
     /// The state that its actors publish.
@@ -113,12 +111,11 @@ pub struct Member {
     limits: RequestLimits,
     metrics: &'static Metrics,
     actors: Actors,
+    transports: Transports,
     leader: Box<dyn Leader>,
     exit: Exit,
     /// True when the member stops: streams end, new requests are refused.
     stopping: tokio::sync::watch::Sender<bool>,
-    /// A number that no other member of this process has had.
-    number: u64,
     /// The number of the next watch stream.
     next_stream: AtomicU64,
     /// Bytes of proposals that wait for their result.
@@ -130,7 +127,7 @@ pub struct Member {
 impl Member {
     /// The member behind `deps`.
     pub fn new(deps: Dependencies, limits: RequestLimits) -> Arc<Self> {
-        let Dependencies { shared, actors, leader, exit, metrics } = deps;
+        let Dependencies { shared, actors, transports, leader, exit, metrics } = deps;
         Arc::new(Member {
             shared,
             usage: usage::Sketches::default(),
@@ -140,7 +137,7 @@ impl Member {
             leader,
             exit,
             stopping: tokio::sync::watch::Sender::new(false),
-            number: MEMBERS.fetch_add(1, Ordering::Relaxed),
+            transports,
             next_stream: AtomicU64::new(1),
             proposed_bytes: AtomicUsize::new(0),
             defragmentation: Default::default(),

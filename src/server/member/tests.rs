@@ -6,10 +6,10 @@ use engine_memory::Memory;
 use futures_util::future::BoxFuture;
 use quorate_proto::raftpb;
 
-pub use super::propose::asked_reads;
 use super::propose::{APPLY_LAG_MAX, PRIORITY_LAG_MAX};
 use super::*;
 use crate::actors::spawn::Mailbox;
+use crate::actors::transport::{self, tests::FakeRaft};
 use crate::core::apply::StateMachine;
 use crate::core::command::Command;
 use crate::core::membership::{MemberRecord, Membership, Version};
@@ -19,6 +19,8 @@ use crate::core::types::{ClusterId, LeaseId, MemberId};
 pub struct Silent {
     pub member: Arc<Member>,
     pub raft: Mailbox<RaftActor>,
+    /// Gets what the transport actors send to raft.
+    pub requests: FakeRaft,
     pub leases: Mailbox<LeaseManager>,
     _mailboxes: (Mailbox<Applier>, Mailbox<WatchHub>, Mailbox<Compactor>),
 }
@@ -82,7 +84,9 @@ pub fn silent_beside(
     let local = machine.members.local;
     let shared = Arc::new(Shared::new(machine.members.cluster_id, local, published));
     let raft = Mailbox::new(16);
-    let leases = Mailbox::new(16);
+    let leases = Mailbox::<LeaseManager>::new(16);
+    let requests = FakeRaft::default();
+    let metrics = &*Box::leak(Box::new(Metrics::new()));
     let mailboxes = (Mailbox::new(16), Mailbox::new(16), Mailbox::new(16));
     let deps = Dependencies {
         leader: leader(&shared),
@@ -95,7 +99,13 @@ pub fn silent_beside(
             compactor: mailboxes.2.addr(),
         },
         exit: Exit::new().0,
-        metrics: Box::leak(Box::new(Metrics::new())),
+        metrics,
+        transports: Transports::new(transport::Dependencies {
+            raft: requests.recipient(),
+            leases: leases.addr().recipient(),
+            read_timeout: request_timeout,
+            metrics,
+        }),
     };
     let limits = RequestLimits {
         request_bytes_max: 1000,
@@ -111,7 +121,7 @@ pub fn silent_beside(
         warning_unary: Duration::from_secs(1),
         warning_apply: Duration::from_secs(1),
     };
-    Silent { member: Member::new(deps, limits), raft, leases, _mailboxes: mailboxes }
+    Silent { member: Member::new(deps, limits), raft, requests, leases, _mailboxes: mailboxes }
 }
 
 fn put(bytes: usize) -> Command {
@@ -163,7 +173,7 @@ fn a_fenced_member_refuses_what_it_could_not_answer() {
         assert!(matches!(member.read_index().await, Err(RequestError::Fenced)));
         let change = member.change_conf(raftpb::ConfChange::default(), Box::new(|| Ok(()))).await;
         assert!(matches!(change, Err(RequestError::Fenced)));
-        assert!(asked_reads().is_empty());
+        assert!(silent.requests.take().await.is_empty());
         // The member accepts requests again as soon as the disk answers.
         member.shared.set_fenced(false);
         assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::TimedOut)));

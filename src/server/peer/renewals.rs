@@ -67,12 +67,16 @@ pub fn question(renewals: &[Renewal]) -> Vec<u8> {
     renewals.iter().flat_map(|renewal| id(renewal).to_le_bytes()).collect()
 }
 
-/// The leader's answer to a question. `renew` answers the TTL of a lease that it has renewed. `None` if the question is
-/// damaged or too long.
-pub fn answer(question: &[u8], mut renew: impl FnMut(LeaseId) -> Option<i64>) -> Option<Vec<u8>> {
+/// Decodes a request. Returns `None` if it is malformed or too large.
+pub fn lease_ids(question: &[u8]) -> Option<Vec<LeaseId>> {
     let (ids, []) = question.as_chunks() else { return None };
-    let ttl = |id: &[u8; 8]| renew(LeaseId(i64::from_le_bytes(*id))).unwrap_or(0).to_le_bytes();
-    (ids.len() <= LEASES_MAX).then(|| ids.iter().flat_map(ttl).collect())
+    let decode = |id: &[u8; 8]| LeaseId(i64::from_le_bytes(*id));
+    (ids.len() <= LEASES_MAX).then(|| ids.iter().map(decode).collect())
+}
+
+/// Encodes the leader's response. A lease that was not renewed gets the TTL 0.
+pub fn answer(ttls: impl IntoIterator<Item = Option<i64>>) -> Vec<u8> {
+    ttls.into_iter().flat_map(|ttl| ttl.unwrap_or(0).to_le_bytes()).collect()
 }
 
 /// Tells the keep-alives their TTLs, if the answer fits them.
@@ -100,7 +104,7 @@ mod tests {
         let taken = renewals.take();
         assert!(renewals.add(LeaseId(4)).1, "the next turn has its own first");
         let renew = |id: LeaseId| (id.0 != 3).then_some(id.0 + 10);
-        let mut answer = answer(&question(&taken), renew).unwrap();
+        let mut answer = answer(lease_ids(&question(&taken)).unwrap().into_iter().map(renew));
         change(&mut answer);
         tell(taken, &answer);
         added.map(|(mut ttl, _)| ttl.try_recv().ok())
@@ -125,7 +129,7 @@ mod tests {
     #[test]
     fn a_question_that_is_damaged_or_too_long_renews_nothing() {
         for length in [7, 9, 8 * LEASES_MAX + 8] {
-            assert_eq!(answer(&vec![1; length], |_| unreachable!()), None, "{length} bytes");
+            assert_eq!(lease_ids(&vec![1; length]), None, "{length} bytes");
         }
     }
 

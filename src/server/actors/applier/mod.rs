@@ -47,10 +47,10 @@ use crate::actors::exit::Exit;
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
 use crate::actors::peer_messages::Members;
 use crate::actors::raft::{Applied, ConfChanged, DropWaiters, RaftActor};
-use crate::actors::reply_batching::{ReplyBatch, Waiter};
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
 use crate::actors::shared::{PublishedState, Shared};
 use crate::actors::snapshotter::{Installed, TakeSnapshot};
+use crate::actors::transport::{ReplyBatch, Waiter};
 use crate::actors::v2_watchers::Waiters as V2Waiters;
 use crate::actors::watch::Events;
 use crate::backup::ship::Tap;
@@ -84,10 +84,7 @@ pub struct Apply {
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     /// The callers, each with the ID of its request.
-    pub waiters: Vec<(u64, Waiter<ProposalResult>)>,
-    /// Whether to confirm the entries with `Applied`, after all other messages about them. Otherwise raft reads the
-    /// progress when it runs anyway, or asks for a message (`ApplyProgress`).
-    pub confirm: bool,
+    pub waiters: Vec<(u64, Waiter)>,
 }
 
 /// Follows the tokens of users, in the order of the log. It learns of each change before the change is published.
@@ -124,7 +121,7 @@ pub struct Options {
 const REMOVED_STOPS_AFTER: Duration = Duration::from_secs(1);
 
 /// Callers by the IDs of their requests.
-type Waiters = HashMap<u64, Waiter<ProposalResult>, BuildHasherDefault<FxHasher>>;
+type Waiters = HashMap<u64, Waiter, BuildHasherDefault<FxHasher>>;
 
 /// The parts that the applier is connected to.
 pub struct Dependencies {
@@ -349,9 +346,7 @@ impl Applier {
         for change in changes {
             self.conf_changed(change, ctx);
         }
-        if self.deps.shared.raft.progress.advance(last) || apply.confirm {
-            self.deps.raft.do_send(Applied(last));
-        }
+        self.deps.raft.do_send(Applied(last));
         self.metrics.proposals_applied.set(last.0 as f64);
         self.after_change(ctx);
     }

@@ -264,7 +264,7 @@ fn an_answer_comes_when_its_write_can_be_read() {
         let mut context = std::task::Context::from_waker(&waker);
         assert!(Pin::new(&mut answered).poll(&mut context).is_pending());
         let waiters = vec![(100, reply.into())];
-        rig.applier.do_send(Apply { snapshot: None, entries, waiters, confirm: false });
+        rig.applier.do_send(Apply { snapshot: None, entries, waiters });
         let started = Instant::now();
         while look.1.load(Ordering::Acquire) == 0 {
             assert!(started.elapsed() < PATIENCE, "no answer");
@@ -291,7 +291,7 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
             raftpb::Entry { r#type: 0, term, index, data },
             raftpb::Entry { term, index: index + 1, ..Default::default() },
         ];
-        rig.applier.do_send(Apply { snapshot: None, entries, waiters: vec![], confirm: false });
+        rig.applier.do_send(Apply { snapshot: None, entries, waiters: vec![] });
         let (reply, flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
         assert_eq!(flushed.await, Ok(Index(index + 1)));
@@ -440,7 +440,7 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         // The previous pair is read only for a caller.
         let (reply, answered) = oneshot::channel();
         let waiters = vec![(100, reply.into())];
-        rig.applier.do_send(Apply { snapshot: None, entries, waiters, confirm: false });
+        rig.applier.do_send(Apply { snapshot: None, entries, waiters });
         let (reply, flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
         assert!(answered.await.is_err() && flushed.await.is_err());

@@ -5,13 +5,12 @@ use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
 use crate::actors::replication_stats::AppendStats;
-use crate::actors::reply_batching::Waiter;
 use crate::actors::request::{Proposal, ProposalResult, ReadWaiter};
+use crate::actors::transport::Waiter;
 use crate::core::reconfig::ReconfigError;
 use crate::core::types::{Index, MemberId};
 
-/// The reads of a turn of a transport thread's loop, or the proposals of an actor. An empty message lets raft look into
-/// its `ProposalQueue`, in which transport threads leave their proposals.
+/// One batch of a transport actor, or the requests of another actor.
 #[derive(Message, Default)]
 #[rtype(result = "()")]
 pub struct Requests {
@@ -76,8 +75,7 @@ pub struct HoldLog {
     pub transfer_ended: bool,
 }
 
-/// The applier has applied and published everything up to this index. It sends this message only if `Apply` asked for
-/// it, or if raft has asked since through `ApplyProgress`.
+/// Acknowledges an `Apply`: everything up to this index is applied and published.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct Applied(pub Index);
@@ -92,7 +90,7 @@ pub struct ConfChanged {
     pub change: Option<raftpb::ConfChange>,
     /// The proposer on this member, and its answer. The answer leaves after raft has taken over the change, because the
     /// proposer's next step may depend on the new members.
-    pub answer: Option<(Waiter<ProposalResult>, ProposalResult)>,
+    pub answer: Option<(Waiter, ProposalResult)>,
 }
 
 /// Asks for the status of the raft node.

@@ -24,7 +24,6 @@
 
 mod disk_stall;
 mod messages;
-mod proposal_queue;
 mod proposals;
 mod read_index;
 mod retention;
@@ -48,9 +47,9 @@ use crate::actors::exit::Exit;
 use crate::actors::lease::LeaderChanged;
 use crate::actors::peer_messages::Send;
 use crate::actors::replication_stats::AppendStats;
-use crate::actors::reply_batching::Waiter;
-use crate::actors::request::{NoReadIndex, Proposal, ProposalResult, ReadWaiter};
+use crate::actors::request::{NoReadIndex, Proposal, ReadWaiter};
 use crate::actors::shared::{Shared, TICKS_MISSED_MAX};
+use crate::actors::transport::Waiter;
 use crate::actors::wal_writer::{APPENDS_IN_FLIGHT, Append, Persisted, SyncCommit, WalWriter};
 use crate::core::raft::{MSG_PROP, MSG_SNAP, Node, Output};
 use crate::core::repair::Finding;
@@ -65,7 +64,6 @@ pub use messages::{
     EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Requests, SaveCommit,
     SnapshotDone, Step, TransferLeader, Unreachable,
 };
-pub use proposal_queue::ProposalQueue;
 
 /// Comes when the mailbox is empty.
 #[derive(Message)]
@@ -128,7 +126,7 @@ pub struct RaftActor {
     /// The appends for the statistics of the v2 API. `None` unless this API is served.
     counts: Option<AppendStats>,
     /// The `Apply` messages on their way: the last index of each, and whether the applier confirms it.
-    applies: VecDeque<(Index, bool)>,
+    applies: VecDeque<Index>,
     /// The committed entries for the next `Apply` messages.
     committed: VecDeque<raftpb::Entry>,
     /// A received snapshot, and the number of its output. When this output is on disk, the snapshot goes to the
@@ -159,7 +157,7 @@ pub struct RaftActor {
     /// The callers whose requests were proposed since the last `Apply`. The next `Apply` takes them along, and they
     /// wait in `Applier::waiters` from then on. A message only for them would wake the applier's thread once more for
     /// each write.
-    waiters: Vec<(u64, Waiter<ProposalResult>)>,
+    waiters: Vec<(u64, Waiter)>,
     /// The requests that wait for a leader. Each caller's own deadline ends the wait.
     parked: VecDeque<Proposal>,
     /// The conf changes that wait for a leader, or for the end of another change.
@@ -251,9 +249,7 @@ impl RaftActor {
         if self.exit.halted() {
             return;
         }
-        self.look_at_applied();
-        let delayed = self.delay_for_backlog();
-        if !delayed && !self.defer_proposals() {
+        if !self.delay_for_backlog() && !self.defer_proposals() {
             self.propose_all();
         }
         self.propose_changes();
@@ -268,37 +264,6 @@ impl RaftActor {
             self.start_read_round();
         }
         self.hand_out_committed();
-        // If something waits for the applier, the applier has to send its progress. Otherwise the next drive reads it.
-        let waits = !self.unapplied.is_empty()
-            || delayed
-            || self.offer_due
-            || self.applies.len() >= APPLIES_IN_FLIGHT
-            || self.shared.leader().is_none();
-        if waits && !self.applies.is_empty() {
-            self.shared.raft.progress.want();
-            self.look_at_applied();
-            self.hand_out_committed();
-            if delayed && !self.delay_for_backlog() {
-                // The applier was quicker than the request for its message.
-                return self.drive();
-            }
-        }
-        // If the log writes what was proposed just now, the next requests need not wake this thread.
-        self.defer_proposals();
-    }
-
-    /// Reads the applier's progress. Stops at a batch that the applier confirms, because other news comes before that
-    /// confirmation.
-    fn look_at_applied(&mut self) {
-        let applied = self.shared.raft.progress.applied();
-        let plain = |(last, confirm): &(Index, bool)| *last <= applied && !confirm;
-        let mut newest = None;
-        while let Some((last, _)) = self.applies.pop_front_if(|apply| plain(apply)) {
-            newest = Some(last);
-        }
-        if let Some(index) = newest {
-            self.applied(index);
-        }
     }
 
     /// The applier has applied everything up to `index`.
@@ -487,17 +452,14 @@ impl RaftActor {
         let installed = snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
         let last = entries.last().map(|entry| entry.index);
         let last = last.or(installed.map(|metadata| metadata.index));
-        // The applier's messages about a snapshot and about conf changes have to come before the news that they are
-        // applied. So this news comes as a message too.
         let changes = |entry: &raftpb::Entry| entry.r#type != raftpb::EntryType::EntryNormal as i32;
         let changes = entries.iter().any(changes);
-        let confirm = snapshot.is_some() || changes;
         if changes {
             // A start follows a change of the members only if the log says that it is committed. Otherwise the last
             // member of a cluster would wait for the vote of a member that was removed and has ended.
             self.wal.do_send(SyncCommit(self.commit_state.take()));
         }
-        self.applies.push_back((Index(last.unwrap_or_default()), confirm));
+        self.applies.push_back(Index(last.unwrap_or_default()));
         if let (Some(tracer), Some(last)) = (&self.shared.tracer, last) {
             tracer.entry_timings.committed(Index(last));
         }
@@ -506,7 +468,7 @@ impl RaftActor {
         if installs {
             failpoint!("raftBeforeApplySnap");
         }
-        self.applier.do_send(Apply { snapshot, entries, waiters, confirm });
+        self.applier.do_send(Apply { snapshot, entries, waiters });
         if installs {
             failpoint!("raftAfterApplySnap");
         }
@@ -595,12 +557,6 @@ impl Actor for RaftActor {
     }
 }
 
-impl Drop for RaftActor {
-    fn drop(&mut self) {
-        self.shared.raft.proposals.close();
-    }
-}
-
 impl Handler<ProcessReady> for RaftActor {
     type Result = ();
 
@@ -653,7 +609,6 @@ impl Handler<GetStatus> for RaftActor {
     type Result = MessageResult<GetStatus>;
 
     fn handle(&mut self, _: GetStatus, _: &mut Self::Context) -> Self::Result {
-        self.look_at_applied();
         MessageResult(self.node.status())
     }
 }
@@ -677,9 +632,8 @@ impl Handler<Applied> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, Applied(index): Applied, ctx: &mut Self::Context) {
-        // `look_at_applied` may have been quicker.
         let before = self.applies.len();
-        self.applies.retain(|(last, _)| *last > index);
+        self.applies.retain(|last| *last > index);
         if self.applies.len() < before {
             self.applied(index);
         }
@@ -761,7 +715,6 @@ impl Handler<DropWaiters> for RaftActor {
     fn handle(&mut self, _: DropWaiters, _: &mut Self::Context) {
         self.abandoned = true;
         // Callers notice the end of their channels.
-        self.shared.raft.proposals.close();
         self.proposals.clear();
         self.parked.clear();
         self.parked_changes.clear();

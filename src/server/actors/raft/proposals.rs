@@ -26,7 +26,7 @@ impl RaftActor {
         if !self.node.may_gather() && !self.is_append_pipeline_full() {
             return false;
         }
-        self.shared.raft.proposals.defer_proposals(self.waiting_bytes())
+        self.waiting_bytes() < PROPOSED_BYTES
     }
 
     /// Whether requests wait because this leader has too many entries that are not applied. Each member admits only so
@@ -35,7 +35,6 @@ impl RaftActor {
         if !self.node.is_leader() || self.node.backlog_bytes() < self.backlog_bytes_max {
             return false;
         }
-        self.shared.raft.proposals.empty_into(&mut self.proposals);
         self.proposals.retain(|proposal| !proposal.reply.is_closed());
         self.waiting_bytes() < self.backlog_bytes_max
     }
@@ -61,7 +60,6 @@ impl RaftActor {
             self.step(message);
         }
         let mut proposals = std::mem::take(&mut self.proposals);
-        self.shared.raft.proposals.empty_into(&mut proposals);
         proposals.retain(|proposal| !proposal.reply.is_closed());
         while !proposals.is_empty() {
             let mut bytes = 0;

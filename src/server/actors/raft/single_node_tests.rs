@@ -4,7 +4,7 @@ use tokio::sync::oneshot;
 
 use super::tests::proposal;
 use super::*;
-use crate::actors::request::RequestError;
+use crate::actors::request::{Proposal, ProposalResult, RequestError};
 use crate::actors::test_support::{self, LOCAL, PATIENCE, Rig, hang};
 use crate::core::command::LoggedCommand;
 use crate::core::membership::{ChangeContext, MemberRecord};
@@ -189,10 +189,11 @@ fn command(id: u64) -> (Proposal, oneshot::Receiver<ProposalResult>) {
     )
 }
 
-/// Adds a request as a transport thread does. Answers whether the thread has to wake raft.
-fn push(rig: &Rig, id: u64) -> (bool, oneshot::Receiver<ProposalResult>) {
+/// Sends a request as a transport actor does.
+fn submit(rig: &Rig, id: u64) -> oneshot::Receiver<ProposalResult> {
     let (put, answer) = command(id);
-    (rig.shared.raft.proposals.push(vec![put]), answer)
+    rig.raft.do_send(Requests { proposals: vec![put], reads: Vec::new() });
+    answer
 }
 
 /// Waits until the log has entry `index`.
@@ -204,24 +205,13 @@ async fn proposed(raft: &Addr<RaftActor>, index: u64) {
     }
 }
 
-#[test]
-fn requests_that_come_while_the_log_writes_wake_nobody() {
-    with_member(async |rig| {
-        lead_a_silent_member(rig).await;
-        gathers_while_the_log_writes(rig).await;
-    });
-}
-
 async fn gathers_while_the_log_writes(rig: &Rig) {
     let raft = rig.raft.clone();
     let before = last_index(&raft).await;
     let resume = hang(&rig.wal);
-    let (wakes, _first) = push(rig, 100);
-    assert!(wakes, "nothing else wakes raft");
-    raft.do_send(Requests::default());
+    let _first = submit(rig, 100);
     assert_eq!(last_index(&raft).await, before + 1);
-    let (wakes, _second) = push(rig, 101);
-    assert!(!wakes, "raft could only put it aside");
+    let _second = submit(rig, 101);
     assert_eq!(last_index(&raft).await, before + 1);
     drop(resume);
     proposed(&raft, before + 2).await;
@@ -284,8 +274,7 @@ fn the_commit_index_is_written_after_a_tick_without_entries_or_at_a_stop() {
             rig.applied().await;
             go_on_alone(rig).await;
             tokio::time::pause();
-            let (_, _answer) = push(rig, 100);
-            rig.raft.do_send(Requests::default());
+            let _answer = submit(rig, 100);
             last_index(&rig.raft).await;
             written(rig).await;
             last_index(&rig.raft).await;
@@ -322,12 +311,12 @@ fn requests_that_raft_has_not_taken_end_with_it() {
         rig.found();
         rig.applied().await;
         rig.acted().await;
-        let (_, early) = push(&rig, 100);
         rig.raft.do_send(End);
+        let early = submit(&rig, 100);
         let early = tokio::time::timeout(PATIENCE, early).await;
         assert!(early.expect("told in time").is_err());
-        let (wakes, late) = push(&rig, 101);
-        assert!(!wakes && late.await.is_err());
+        let late = submit(&rig, 101);
+        assert!(late.await.is_err());
     });
 }
 
@@ -404,7 +393,6 @@ impl Handler<Trim> for RaftActor {
     type Result = usize;
 
     fn handle(&mut self, _: Trim, _: &mut Self::Context) -> usize {
-        self.look_at_applied();
         self.compact(self.node.last_applied());
         self.node.log_len()
     }

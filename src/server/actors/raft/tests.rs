@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::actors::applier::Flush;
 use crate::actors::exit::Reason;
+use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, hang};
 use crate::actors::wal_writer::Release;
 use crate::core::membership::{ChangeContext, MemberRecord};
@@ -303,9 +304,6 @@ fn a_removed_member_stops_after_a_while_and_answers_those_who_wait() {
         assert!(waiting.await.is_err());
         let (late, refused) = proposal(101);
         rig.raft.do_send(Requests { proposals: vec![late], reads: Vec::new() });
-        assert!(refused.await.is_err());
-        let (late, refused) = proposal(102);
-        assert!(!rig.shared.raft.proposals.push(vec![late]));
         assert!(refused.await.is_err());
         rig.stop().await;
     });

@@ -68,7 +68,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::actors::exit::Exit;
-use crate::actors::lease::Deadlines;
 use crate::actors::peer_messages::Liveness;
 use crate::actors::spawn::blocks_here;
 use crate::actors::watch::Backlog;
@@ -90,7 +89,7 @@ pub use clock::system_time;
 pub use history::SharedHistory;
 pub use pins::{RevisionPin, RevisionPins};
 pub use published::PublishedState;
-pub use raft_state::{ApplyProgress, RaftView, TICKS_MISSED_MAX};
+pub use raft_state::{RaftView, TICKS_MISSED_MAX};
 pub use v2::V2Gets;
 
 /// A random number. Another start of a member is unlikely to get the same number.
@@ -108,8 +107,6 @@ pub struct Shared {
     pub raft: RaftView,
     /// The revisions that long reads still need.
     pub pins: Arc<RevisionPins>,
-    /// The deadlines of leases. The lease manager sets them, and every thread may put them off.
-    pub deadlines: Deadlines,
     /// The members that the peer network can reach.
     pub reachable: Arc<Liveness>,
     /// What the other members have reported of their logs.
@@ -197,7 +194,6 @@ impl Shared {
             published: ArcSwap::from_pointee(published),
             raft: RaftView::default(),
             pins: Arc::default(),
-            deadlines: Deadlines::default(),
             reachable: Arc::default(),
             witnessed: Mutex::default(),
             lineage: Lineage::default(),

@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Shared;
-use crate::actors::raft::ProposalQueue;
 use crate::core::reconfig::Leadership;
 use crate::core::types::{Index, MemberId, Term, Uptime};
 
@@ -38,10 +37,6 @@ pub struct RaftView {
     /// The time of raft's last tick, in milliseconds of [`Shared::now`]. After a pause, a leader sets it only once a
     /// quorum has answered.
     pub ticked: AtomicU64,
-    /// The progress of the applier.
-    pub progress: ApplyProgress,
-    /// The requests on their way to the raft actor.
-    pub proposals: ProposalQueue,
     /// The leader, as the callers that wait for a change see it. It is set just before they are woken, so they go on in
     /// the order in which they came.
     announced: AtomicU64,
@@ -49,37 +44,6 @@ pub struct RaftView {
     changed: Notify,
     /// The times of the last election and of the last loss of a leader.
     times: Mutex<LeaderTimes>,
-}
-
-/// The last applied index, which the applier writes and raft reads.
-///
-/// A message for each batch would wake raft's thread. So raft reads this index when it runs anyway. Only if something
-/// waits for the applier, raft asks for a message.
-#[derive(Default)]
-pub struct ApplyProgress {
-    applied: AtomicU64,
-    /// Whether raft has asked for a message.
-    wanted: AtomicBool,
-}
-
-impl ApplyProgress {
-    /// Notes that everything up to `index` is applied and published. Answers whether raft has asked for a message.
-    // Each side writes one variable and then reads the other. With `SeqCst`, at least one side sees the other's write:
-    // raft finds this index, or the applier finds the request for a message.
-    pub fn advance(&self, index: Index) -> bool {
-        self.applied.store(index.0, Ordering::SeqCst);
-        self.wanted.load(Ordering::SeqCst) && self.wanted.swap(false, Ordering::SeqCst)
-    }
-
-    /// Asks for a message about the next advance. The caller has to read [`ApplyProgress::applied`] afterwards.
-    pub fn want(&self) {
-        self.wanted.store(true, Ordering::SeqCst);
-    }
-
-    /// The last applied index; 0 until the first advance.
-    pub fn applied(&self) -> Index {
-        Index(self.applied.load(Ordering::SeqCst))
-    }
 }
 
 #[derive(Clone, Copy, Default)]

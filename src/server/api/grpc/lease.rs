@@ -80,17 +80,6 @@ impl Lease {
         propose(&self.0, &principal, Command::LeaseRevoke(request)).await
     }
 
-    /// As [`Lease::keep_alive`]. `None` if there is a caller to check, or anything to wait for.
-    fn keep_alive_now(&self, id: i64) -> Option<pb::LeaseKeepAliveResponse> {
-        let member = &self.0.member;
-        let now = member.published();
-        if now.auth.enabled() {
-            return None;
-        }
-        let header = member.header_of(&now);
-        Some(pb::LeaseKeepAliveResponse { header, id, ttl: member.keep_alive_now(LeaseId(id))? })
-    }
-
     /// Renews a lease, here or at the leader.
     async fn keep_alive(
         self,
@@ -233,16 +222,6 @@ where
             self.received.count(request.encoded_len());
             let id = || vec![KeyValue::new("id", request.id)];
             let step = self.trace.as_ref().map(|trace| trace.step("lease_renew", id()));
-            // The leader answers most renewals at once.
-            if self.renewals.is_empty()
-                && let Some(renewed) = self.lease.keep_alive_now(request.id)
-            {
-                self.lease
-                    .0
-                    .member
-                    .record_usage(&self.labels, Usage::request(request.encoded_len()));
-                return Poll::Ready(Some(Ok(renewed)));
-            }
             let renewal = self.lease.clone().keep_alive(request, self.sender.clone(), self.labels);
             self.renewals.push_back(Box::pin(renewal.inspect(move |_| drop(step))));
         }

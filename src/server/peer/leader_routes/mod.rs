@@ -102,9 +102,8 @@ async fn renew(State(access): State<Arc<Access>>, request: Request<Body>) -> Res
 }
 
 async fn renew_all(State(access): State<Arc<Access>>, request: Request<Body>) -> Response {
-    let renew = |id| access.member.keep_alive_now(id);
-    match body(request).await.map(|question| renewals::answer(&question, renew)) {
-        Ok(Some(answer)) => answer.into_response(),
+    match body(request).await.map(|question| renewals::lease_ids(&question)) {
+        Ok(Some(ids)) => renewals::answer(access.member.try_keep_alive(ids).await).into_response(),
         Ok(None) => unreadable(),
         Err(refusal) => refusal,
     }

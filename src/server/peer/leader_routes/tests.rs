@@ -17,6 +17,7 @@ use crate::actors::lease::{LeaseManager, Promoted};
 use crate::actors::raft::RaftActor;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::Mailbox;
+use crate::actors::transport::tests::FakeRaft;
 use crate::api::listener::{self, BoundSocket, ListenerServices, Workers, accept};
 use crate::config::Url;
 use crate::core::apply::StateMachine;
@@ -70,7 +71,7 @@ fn lead_with(
     listener: TcpListener,
     change: impl FnOnce(Router) -> Router,
 ) -> Serving {
-    let Silent { member, raft, leases, .. } = silent;
+    let Silent { member, raft, requests, leases, .. } = silent;
     let (shared, to_raft) = (member.shared().clone(), raft.addr());
     shared.set_leader(shared.member_id);
     shared.raft.term.store(1, Ordering::Release);
@@ -101,14 +102,14 @@ fn lead_with(
     let accepting =
         accept(bound, served, Security::Clear, workers.clone(), options, stop.subscribe());
     actix::spawn(async move { accepting.await.expect("a listener on the loopback accepts") });
-    Serving { workers, _stop: stop, _raft: raft }
+    Serving { workers, _stop: stop, _raft: (raft, requests) }
 }
 
 /// A leader that serves.
 struct Serving {
     workers: Workers,
     _stop: watch::Sender<bool>,
-    _raft: Mailbox<RaftActor>,
+    _raft: (Mailbox<RaftActor>, FakeRaft),
 }
 
 fn asks(id: i64, keys: bool) -> pb::LeaseTimeToLiveRequest {

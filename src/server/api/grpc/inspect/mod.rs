@@ -198,7 +198,7 @@ mod tests {
     use super::*;
     use crate::access::tests::test_access;
     use crate::core::mvcc::{ReadError, Snapshot, ValueReader};
-    use crate::member::tests::{asked_reads, silent};
+    use crate::member::tests::silent;
 
     /// A scan without an end. It reports each slice, and stays in it until `release` is closed.
     struct Endless {
@@ -237,7 +237,7 @@ mod tests {
             });
             let read_index = loop {
                 tokio::task::yield_now().await;
-                if let Some(reply) = asked_reads().pop() {
+                if let Some(reply) = silent.requests.take_read().await {
                     break reply;
                 }
             };
