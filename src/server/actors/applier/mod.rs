@@ -87,6 +87,15 @@ pub struct Apply {
     pub waiters: Vec<(u64, Waiter)>,
 }
 
+impl Apply {
+    /// The applied index after this message; 0 for an empty one, which raft never sends.
+    pub fn last_index(&self) -> Index {
+        let snapshot = self.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
+        let last = self.entries.last().map(|entry| entry.index);
+        Index(last.or(snapshot.map(|metadata| metadata.index)).unwrap_or_default())
+    }
+}
+
 /// Follows the tokens of users, in the order of the log. It learns of each change before the change is published.
 pub trait TokenSink: Send + Sync {
     /// A token was made, or tokens have become invalid.

@@ -10,17 +10,17 @@ use crate::config::duration::GoDuration;
 
 impl RaftActor {
     /// Checks the disk. Called after each tick.
-    pub(super) fn look_at_disk(&mut self) {
+    pub(super) fn check_disk(&mut self) {
         let stalled = self.node.is_disk_stalled();
-        self.shared.raft.disk_stalled.store(stalled, Ordering::Release);
-        match (stalled, self.stalled) {
+        self.deps.shared.raft.disk_stalled.store(stalled, Ordering::Release);
+        match (stalled, self.disk_stalled_since) {
             (true, None) => {
-                self.stalled = Some(Instant::now());
+                self.disk_stalled_since = Some(Instant::now());
                 self.metrics.disk_stalled.set(1.0);
                 self.metrics.disk_stalls.increment(1);
                 tracing::warn!(
                     logger = "raft",
-                    "local-member-id" = %self.shared.member_id,
+                    "local-member-id" = %self.deps.shared.member_id,
                     leading = self.node.is_leader(),
                     "the disk under the WAL does not answer: if the other members can, they go on \
                      without this one, which takes part again by itself; look for errors and overload of \
@@ -28,11 +28,11 @@ impl RaftActor {
                 );
             }
             (false, Some(since)) => {
-                self.stalled = None;
+                self.disk_stalled_since = None;
                 self.metrics.disk_stalled.set(0.0);
                 tracing::info!(
                     logger = "raft",
-                    "local-member-id" = %self.shared.member_id,
+                    "local-member-id" = %self.deps.shared.member_id,
                     took = %GoDuration::from(since.elapsed()),
                     "the disk under the WAL answers again, and this member takes part again"
                 );
@@ -40,7 +40,7 @@ impl RaftActor {
             (true, Some(_)) | (false, None) => {}
         }
         let fenced = self.node.is_fenced();
-        if self.shared.set_fenced(fenced) && fenced {
+        if self.deps.shared.set_fenced(fenced) && fenced {
             self.refuse_reads();
         }
     }

@@ -1,65 +1,126 @@
-//! Proposes requests and conf changes to the raft node. Without a leader, they are parked.
+//! Proposes writes and membership changes to the raft node. Without a leader, they are parked.
 //!
-//! All requests that wait are proposed together, because each proposal takes a message to each follower. While a
-//! leader's log is writing, requests wait for each other: see `Node::may_gather`. Meanwhile, those of clients stay in the
-//! queue of `proposal_queue.rs`, and do not wake this thread.
+//! Queued writes are proposed together, because each proposal costs every follower a message and an
+//! fsync. While the leader's WAL is busy, writes accumulate here: see `Node::may_gather`.
+
+use std::collections::VecDeque;
 
 use actix::prelude::*;
+use quorate_proto::raftpb;
 
 use super::{ChangeConf, LeaderProposals, RaftActor, Requests};
 use crate::actors::answer;
 use crate::actors::request::{Proposal, RequestError};
+use crate::actors::transport::Waiter;
 use crate::actors::wal_writer::APPENDS_IN_FLIGHT;
 use crate::core::raft::ProposeError;
 
 /// The most bytes of requests that are proposed together. A single request may be larger. A follower passes them to the
 /// leader in a message, which should not be larger than raft's own appends.
-pub(super) const PROPOSED_BYTES: usize = 1 << 20;
+const PROPOSED_BYTES: usize = 1 << 20;
+
+/// The proposals that the raft actor holds.
+#[derive(Default)]
+pub(super) struct Proposals {
+    /// This member's writes that are not proposed yet.
+    queued: Vec<Proposal>,
+    /// Followers' writes that are not proposed yet.
+    forwarded: Vec<raftpb::Message>,
+    /// The size of `queued` and `forwarded`.
+    bytes: usize,
+    /// Writes that wait for a leader, each until its caller's deadline.
+    parked: Vec<Proposal>,
+    /// Membership changes that wait for a leader, or for an earlier change.
+    changes: VecDeque<ChangeConf>,
+    /// The callers of what was proposed since the last `Apply`, by request ID. They move to the
+    /// applier with the next `Apply`, which saves waking it just for them.
+    waiters: Vec<(u64, Waiter)>,
+    /// With this many bytes of unapplied entries, a leader delays proposals.
+    pub(super) backlog_bytes_max: usize,
+}
+
+impl Proposals {
+    pub(super) fn new(backlog_bytes_max: usize) -> Self {
+        Proposals { backlog_bytes_max, ..Proposals::default() }
+    }
+
+    fn push(&mut self, proposals: Vec<Proposal>) {
+        self.bytes += proposals.iter().map(|proposal| proposal.data.len()).sum::<usize>();
+        self.queued.extend(proposals);
+    }
+
+    pub(super) fn push_forwarded(&mut self, message: raftpb::Message) {
+        self.bytes += message.entries.iter().map(|entry| entry.data.len()).sum::<usize>();
+        self.forwarded.push(message);
+    }
+
+    /// Queues the parked writes, now that there is a leader.
+    pub(super) fn unpark(&mut self) {
+        let parked = std::mem::take(&mut self.parked);
+        self.push(parked);
+    }
+
+    pub(super) fn take_waiters(&mut self) -> Vec<(u64, Waiter)> {
+        std::mem::take(&mut self.waiters)
+    }
+
+    /// Drops the proposals whose callers have timed out or were cancelled.
+    pub(super) fn drop_cancelled(&mut self) {
+        for cancelled in self.queued.extract_if(.., |proposal| proposal.reply.is_closed()) {
+            self.bytes -= cancelled.data.len();
+        }
+        self.parked.retain(|proposal| !proposal.reply.is_closed());
+        self.changes.retain(|change| !change.reply.is_closed());
+        // Without a quorum there is no `Apply`, so these would pile up.
+        self.waiters.retain(|(_, waiter)| !waiter.is_closed());
+    }
+
+    /// Drops this member's proposals. Those of followers are still proposed.
+    pub(super) fn clear(&mut self) {
+        let old = std::mem::replace(self, Proposals::new(self.backlog_bytes_max));
+        for message in old.forwarded {
+            self.push_forwarded(message);
+        }
+    }
+}
 
 impl RaftActor {
-    /// Lets the requests that wait be proposed later, with those that come until then. There is no use in more than an
-    /// append has room for. Answers false if they are due now.
-    ///
-    /// If requests wait, what ends the wait also brings this actor a message. If the disk does not answer,
-    /// that is the second tick.
-    pub(super) fn defer_proposals(&self) -> bool {
-        if !self.node.may_gather() && !self.is_append_pipeline_full() {
-            return false;
-        }
-        self.waiting_bytes() < PROPOSED_BYTES
+    /// Whether writes should accumulate because the WAL is busy, up to the size of one append.
+    /// `Persisted` ends the wait or, if the disk hangs, the second tick.
+    pub(super) fn is_waiting_for_wal(&self) -> bool {
+        let is_busy = self.node.may_gather() || self.is_append_pipeline_full();
+        is_busy && self.proposals.bytes < PROPOSED_BYTES
     }
 
-    /// Whether requests wait because this leader has too many entries that are not applied. Each member admits only so
-    /// many writes at a time, so this slows all clients down. If too many wait even so, the node takes or refuses them.
+    /// Whether writes should wait because this leader has too many unapplied entries. Each member
+    /// bounds its writes in flight, so this slows all clients down. If the queue grows as large as
+    /// the backlog even so, it goes to the node, which accepts or refuses it.
     pub(super) fn delay_for_backlog(&mut self) -> bool {
-        if !self.node.is_leader() || self.node.backlog_bytes() < self.backlog_bytes_max {
+        let limit = self.proposals.backlog_bytes_max;
+        if !self.node.is_leader() || self.node.backlog_bytes() < limit {
             return false;
         }
-        self.proposals.retain(|proposal| !proposal.reply.is_closed());
-        self.waiting_bytes() < self.backlog_bytes_max
-    }
-
-    /// The bytes of the requests that this actor has taken and not proposed.
-    fn waiting_bytes(&self) -> usize {
-        let own = self.proposals.iter().map(|proposal| proposal.data.len());
-        let forwarded = self.forwarded.iter().flat_map(|message| &message.entries);
-        own.chain(forwarded.map(|entry| entry.data.len())).sum::<usize>()
+        if self.proposals.bytes >= limit {
+            self.proposals.drop_cancelled();
+        }
+        self.proposals.bytes < limit
     }
 
     /// Whether a leader's log has as many appends as are of use. Nothing that is proposed can leave until it has written
     /// one. A single-node cluster has only its own log to feed, which takes up the next append after its sync in any case.
     fn is_append_pipeline_full(&self) -> bool {
-        let room = if self.node.decides_alone() { 1 } else { APPENDS_IN_FLIGHT };
-        self.appends >= room && self.node.is_leader() && !self.node.disk_lags()
+        let depth = if self.node.decides_alone() { 1 } else { APPENDS_IN_FLIGHT };
+        self.wal.in_flight >= depth && self.node.is_leader() && !self.node.disk_lags()
     }
 
     /// Proposes all requests that wait, and first those that other members have passed on. None may stay behind:
     /// proposals that do not gather could keep the log writing for as long as they come.
     pub(super) fn propose_all(&mut self) {
-        for message in std::mem::take(&mut self.forwarded) {
+        self.proposals.bytes = 0;
+        for message in std::mem::take(&mut self.proposals.forwarded) {
             self.step(message);
         }
-        let mut proposals = std::mem::take(&mut self.proposals);
+        let mut proposals = std::mem::take(&mut self.proposals.queued);
         proposals.retain(|proposal| !proposal.reply.is_closed());
         while !proposals.is_empty() {
             let mut bytes = 0;
@@ -75,8 +136,8 @@ impl RaftActor {
 
     fn propose(&mut self, proposals: Vec<Proposal>) {
         match self.node.propose_batch(proposals.iter().map(|proposal| proposal.data.clone())) {
-            Ok(()) => self.waiters.extend(proposals.into_iter().map(|p| (p.id, p.reply))),
-            Err(ProposeError::NoLeader) => self.parked.extend(proposals),
+            Ok(()) => self.proposals.waiters.extend(proposals.into_iter().map(|p| (p.id, p.reply))),
+            Err(ProposeError::NoLeader) => self.proposals.parked.extend(proposals),
             Err(error) => {
                 for proposal in proposals {
                     self.metrics.proposals_failed.increment(1);
@@ -88,7 +149,7 @@ impl RaftActor {
 
     /// Proposes the conf changes that wait for a leader, or for the end of another change.
     pub(super) fn propose_changes(&mut self) {
-        while let Some(next) = self.parked_changes.pop_front() {
+        while let Some(next) = self.proposals.changes.pop_front() {
             if next.reply.is_closed() {
                 continue;
             }
@@ -97,21 +158,13 @@ impl RaftActor {
                 continue;
             }
             match self.node.propose_conf_change(&next.change) {
-                Ok(()) => self.waiters.push((next.change.id, next.reply.into())),
+                Ok(()) => self.proposals.waiters.push((next.change.id, next.reply.into())),
                 Err(ProposeError::NoLeader | ProposeError::ConfChangePending) => {
-                    return self.parked_changes.push_front(next);
+                    return self.proposals.changes.push_front(next);
                 }
                 Err(error) => answer(next.reply, Err(RequestError::from(&error))),
             }
         }
-    }
-
-    /// Forgets the proposals whose callers have given up.
-    pub(super) fn forget_proposers(&mut self) {
-        self.parked.retain(|proposal| !proposal.reply.is_closed());
-        self.parked_changes.retain(|change| !change.reply.is_closed());
-        // Without a quorum, no `Apply` takes these callers along, and they would gather here.
-        self.waiters.retain(|(_, waiter)| !waiter.is_closed());
     }
 }
 
@@ -119,12 +172,12 @@ impl Handler<Requests> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, requests: Requests, ctx: &mut Self::Context) {
-        if self.abandoned {
+        if self.is_stopping {
             return;
         }
         self.work += requests.proposals.len();
-        self.proposals.extend(requests.proposals);
-        self.reads.extend(requests.reads);
+        self.proposals.push(requests.proposals);
+        self.reads.queued.extend(requests.reads);
         self.drive_soon(ctx);
     }
 }
@@ -133,10 +186,10 @@ impl Handler<ChangeConf> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, change: ChangeConf, ctx: &mut Self::Context) {
-        if self.abandoned {
+        if self.is_stopping {
             return;
         }
-        self.parked_changes.push_back(change);
+        self.proposals.changes.push_back(change);
         self.propose_changes();
         self.drive_soon(ctx);
     }
@@ -146,12 +199,12 @@ impl Handler<LeaderProposals> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, LeaderProposals(proposals): LeaderProposals, ctx: &mut Self::Context) {
-        if self.node.is_leader() && !self.abandoned {
+        if self.node.is_leader() && !self.is_stopping {
             // At once: a message in the mailbox may end this member's leadership.
             if self.delay_for_backlog() {
                 self.propose(proposals);
             } else {
-                self.proposals.extend(proposals);
+                self.proposals.push(proposals);
                 self.propose_all();
             }
             self.drive_soon(ctx);

@@ -1,5 +1,6 @@
 //! Decides how much of the log stays in memory for slow followers. A follower that needs older entries gets a snapshot.
 
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use tokio::time::Instant;
 use super::{HoldLog, RaftActor, SnapshotDone};
 use crate::core::raft::PeerProgress;
 use crate::core::types::{Index, MemberId};
+use crate::metrics::Metrics;
 
 /// The most bytes of log that are kept in memory for slow followers. `catch_up_entries` limits the entries.
 /// A small memory budget lowers it.
-pub(super) const LOG_BYTES: usize = 64 << 20;
+const LOG_BYTES: usize = 64 << 20;
 /// The limit while no member seems to lag. A follower cannot know how far the others are, and may lead next.
 const LOG_BYTES_REPLICATED: usize = 16 << 20;
 /// A member that has just connected counts as lagging for this long.
@@ -34,35 +36,65 @@ const INSTALL_BYTES_PER_S: u64 = 16 << 20;
 const HOLD_DURING_COPY: Duration = Duration::from_secs(3600);
 
 /// The end of a [`HoldLog`].
-pub(super) struct RepairHold {
+struct RepairHold {
     until: Instant,
     /// The member is back when it has acknowledged an entry behind this one.
     last: Index,
 }
 
+/// The limit of the in-memory raft log, and the followers for which it is raised.
+pub(super) struct Retention {
+    pub(super) bytes_max: usize,
+    pub(super) memory_used: metrics::Gauge,
+    /// When a follower was found to need a snapshot, or received it. `None` during the transfer.
+    pub(super) snapshots: HashMap<MemberId, Option<Instant>>,
+    /// The members that receive or install a copy for their repair.
+    repairs: HashMap<MemberId, RepairHold>,
+    /// Whether even the raised limit was exceeded. That is logged once for each hold.
+    has_overflowed: bool,
+    /// Whether a follower needs a newer snapshot than the node offers.
+    is_snapshot_wanted: bool,
+}
+
+impl Retention {
+    /// `budget` is the raft log's share of the memory budget.
+    pub(super) fn new(budget: usize) -> Self {
+        Retention {
+            bytes_max: budget.min(LOG_BYTES),
+            memory_used: Metrics::global().memory_used.with(&["raft_log"]),
+            snapshots: HashMap::new(),
+            repairs: HashMap::new(),
+            has_overflowed: false,
+            is_snapshot_wanted: false,
+        }
+    }
+}
+
 impl RaftActor {
     /// Offers a snapshot, because `member` needs entries that the log no longer has.
     pub(super) fn snapshot_wanted(&mut self, member: MemberId) {
-        self.offer_due = true;
+        self.retention.is_snapshot_wanted = true;
         // The node sends the snapshot when it hears of the member again. Until then, the log must keep the entries
         // behind the offered index.
         let now = Instant::now();
-        if let Some(since) = self.sending.entry(member).or_insert(Some(now))
+        if let Some(since) = self.retention.snapshots.entry(member).or_insert(Some(now))
             && since.elapsed() >= HOLD_AFTER_SNAPSHOT
         {
             *since = now;
         }
         // While batches are on their way to the applier, the node may already know members of later entries.
-        if self.applies.is_empty() {
-            self.offer_snapshot();
+        if self.applies.is_applier_idle() {
+            self.offer_wanted_snapshot();
         }
     }
 
     /// Offers followers a snapshot at the applied index. The snapshot is taken when it is sent, so it may be newer.
-    pub(super) fn offer_snapshot(&mut self) {
+    pub(super) fn offer_wanted_snapshot(&mut self) {
         let index = self.node.last_applied();
-        if let Some(term) = self.node.term_at(index).filter(|_| index.0 > 0) {
-            self.offer_due = false;
+        if self.retention.is_snapshot_wanted
+            && let Some(term) = self.node.term_at(index).filter(|_| index.0 > 0)
+        {
+            self.retention.is_snapshot_wanted = false;
             let members = self.node.conf_state();
             self.node.set_snapshot(index, term, members);
         }
@@ -70,16 +102,16 @@ impl RaftActor {
 
     /// The longest time that a member is given to install this store.
     fn install_time(&self) -> Duration {
-        HOLD_AFTER_COPY + Duration::from_secs(self.shared.sizes().live / INSTALL_BYTES_PER_S)
+        HOLD_AFTER_COPY + Duration::from_secs(self.deps.shared.sizes().live / INSTALL_BYTES_PER_S)
     }
 
     /// Whether a follower waits for a snapshot or a copy, receives it, or has just received it.
     fn log_is_held(&mut self) -> bool {
-        let (shared, node) = (&self.shared, &self.node);
+        let (shared, node) = (&self.deps.shared, &self.node);
         let by_count = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
-        let needless = by_count.max(node.last_beyond(self.log_bytes_max).0);
+        let needless = by_count.max(node.last_beyond(self.retention.bytes_max).0);
         let install_time = self.install_time();
-        self.sending.retain(|to, arrived| {
+        self.retention.snapshots.retain(|to, arrived| {
             // The end of a transfer to a removed member is not reported.
             arrived.is_none_or(|at| at.elapsed() < install_time)
                 && shared.published.load().members.get(*to).is_some()
@@ -87,16 +119,16 @@ impl RaftActor {
         // A receiver takes entries during its install until its backlog is full. So it may begin to lag only later.
         // One that is gone installs nothing.
         let useful = node.first_index().0.saturating_sub(1)..needless;
-        let is_awaited = self.sending.iter().any(|(to, arrived)| {
+        let is_awaited = self.retention.snapshots.iter().any(|(to, arrived)| {
             arrived.is_none_or(|at| at.elapsed() < HOLD_AFTER_SNAPSHOT)
                 || (shared.reachable.since(*to).is_some()
                     && node.matched(*to).is_some_and(|matched| useful.contains(&matched.0)))
         });
-        self.repairing.retain(|member, hold| {
+        self.retention.repairs.retain(|member, hold| {
             let lags = |matched: Index| matched <= hold.last || matched.0 < needless;
             Instant::now() < hold.until && node.matched(*member).is_some_and(lags)
         });
-        is_awaited || !self.repairing.is_empty()
+        is_awaited || !self.retention.repairs.is_empty()
     }
 
     /// The entry that has lowered the cluster's version. It is 0 as long as a follower needs the entries before it.
@@ -104,7 +136,7 @@ impl RaftActor {
     /// A new member of the older release would stop at the earlier entry that set the higher version. If the log no
     /// longer has this entry, the member gets a snapshot.
     fn lowered(&self) -> Index {
-        let lowered = Index(self.shared.lowered.load(Ordering::Acquire));
+        let lowered = Index(self.deps.shared.lowered.load(Ordering::Acquire));
         if !self.node.is_leader() || self.node.first_index() > lowered {
             return Index(0);
         }
@@ -115,15 +147,20 @@ impl RaftActor {
 
     /// Whether all other members have been connected for long enough to catch up.
     fn all_are_connected(&self) -> bool {
-        let published = self.shared.published.load();
+        let published = self.deps.shared.published.load();
         let ids = published.members.members().map(|member| MemberId(member.id));
-        ids.filter(|id| *id != self.shared.member_id).all(|id| {
-            self.shared.reachable.since(id).is_some_and(|since| since.elapsed() >= CATCH_UP_TIME)
+        ids.filter(|id| *id != self.deps.shared.member_id).all(|id| {
+            self.deps
+                .shared
+                .reachable
+                .since(id)
+                .is_some_and(|since| since.elapsed() >= CATCH_UP_TIME)
         })
     }
 
     /// Drops entries from memory that no follower should need.
-    pub(super) fn compact(&mut self, applied: Index) {
+    pub(super) fn trim_log(&mut self) {
+        let applied = self.node.last_applied();
         let held = self.log_is_held();
         if !held {
             // Exactly the configured number, because a low number is chosen to save memory, or to have snapshots sent.
@@ -134,17 +171,17 @@ impl RaftActor {
                 self.node.compact_replicated(LOG_BYTES_REPLICATED);
             }
         }
-        let bytes_max = match held {
-            true => {
-                let live = usize::try_from(self.shared.sizes().live).unwrap_or(usize::MAX);
-                live.max(LOG_BYTES_HELD).min(self.shared.scheduler.plan().total)
-            }
-            false if self.node.has_others() => self.log_bytes_max,
-            false => LOG_BYTES_ALONE,
+        let bytes_max = if held {
+            let live = usize::try_from(self.deps.shared.sizes().live).unwrap_or(usize::MAX);
+            live.max(LOG_BYTES_HELD).min(self.deps.shared.scheduler.plan().total)
+        } else if self.node.has_others() {
+            self.retention.bytes_max
+        } else {
+            LOG_BYTES_ALONE
         };
-        self.hold_overflowed &= held;
-        if held && !self.hold_overflowed && self.node.log_bytes() > bytes_max {
-            self.hold_overflowed = true;
+        self.retention.has_overflowed &= held;
+        if held && !self.retention.has_overflowed && self.node.log_bytes() > bytes_max {
+            self.retention.has_overflowed = true;
             tracing::warn!(
                 "limit-bytes" = bytes_max,
                 remedy = "if this repeats, raise --memory-budget-bytes above the limit, or write less meanwhile",
@@ -159,10 +196,11 @@ impl Handler<SnapshotDone> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, SnapshotDone { to, ok }: SnapshotDone, ctx: &mut Self::Context) {
-        match ok {
-            true => self.sending.insert(to, Some(Instant::now())),
-            false => self.sending.remove(&to),
-        };
+        if ok {
+            self.retention.snapshots.insert(to, Some(Instant::now()));
+        } else {
+            self.retention.snapshots.remove(&to);
+        }
         self.node.report_snapshot(to, ok);
         self.drive_soon(ctx);
     }
@@ -174,6 +212,6 @@ impl Handler<HoldLog> for RaftActor {
     fn handle(&mut self, HoldLog { member, transfer_ended }: HoldLog, _: &mut Self::Context) {
         let time = if transfer_ended { self.install_time() } else { HOLD_DURING_COPY };
         let hold = RepairHold { until: Instant::now() + time, last: self.node.last_index() };
-        self.repairing.insert(member, hold);
+        self.retention.repairs.insert(member, hold);
     }
 }

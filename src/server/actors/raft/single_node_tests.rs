@@ -1,5 +1,6 @@
 //! Tests of a member that is its own quorum.
 
+use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
 use super::tests::proposal;
@@ -8,8 +9,9 @@ use crate::actors::request::{Proposal, ProposalResult, RequestError};
 use crate::actors::test_support::{self, LOCAL, PATIENCE, Rig, hang};
 use crate::core::command::LoggedCommand;
 use crate::core::membership::{ChangeContext, MemberRecord};
-use crate::core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP};
+use crate::core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP};
 use crate::core::reconfig::ReconfigError;
+use crate::core::types::MemberId;
 
 /// Runs a test of a member.
 fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
@@ -262,7 +264,7 @@ impl Handler<CommitWaits> for RaftActor {
     type Result = bool;
 
     fn handle(&mut self, _: CommitWaits, _: &mut Self::Context) -> bool {
-        self.commit_state.is_some()
+        self.wal.unsaved_state.is_some()
     }
 }
 
@@ -380,7 +382,7 @@ impl Handler<Keep> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, Keep(entries, bytes): Keep, _: &mut Self::Context) {
-        (self.options.catch_up_entries, self.log_bytes_max) = (entries, bytes);
+        (self.options.catch_up_entries, self.retention.bytes_max) = (entries, bytes);
     }
 }
 
@@ -393,7 +395,7 @@ impl Handler<Trim> for RaftActor {
     type Result = usize;
 
     fn handle(&mut self, _: Trim, _: &mut Self::Context) -> usize {
-        self.compact(self.node.last_applied());
+        self.trim_log();
         self.node.log_len()
     }
 }
@@ -407,8 +409,10 @@ impl Handler<SnapshotArrivedEarlier> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, _: SnapshotArrivedEarlier, _: &mut Self::Context) {
-        self.shared.reachable.up(MemberId(3));
-        self.sending.insert(MemberId(3), Some(Instant::now() - Duration::from_secs(40)));
+        self.deps.shared.reachable.up(MemberId(3));
+        self.retention
+            .snapshots
+            .insert(MemberId(3), Some(Instant::now() - Duration::from_secs(40)));
     }
 }
 
@@ -482,7 +486,7 @@ impl Handler<LimitBacklog> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, LimitBacklog(bytes): LimitBacklog, _: &mut Self::Context) {
-        self.backlog_bytes_max = bytes;
+        self.proposals.backlog_bytes_max = bytes;
     }
 }
 

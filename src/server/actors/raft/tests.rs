@@ -1,8 +1,12 @@
 //! Tests of the raft actor on a follower. The test plays the leader.
 
+use std::collections::VecDeque;
+
 use prost::Message as _;
+use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
+use super::apply_queue::take_part;
 use super::*;
 use crate::actors::applier::Flush;
 use crate::actors::exit::Reason;
@@ -10,7 +14,8 @@ use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::test_support::{LEADER, LOCAL, PATIENCE, Rig, hang};
 use crate::actors::wal_writer::Release;
 use crate::core::membership::{ChangeContext, MemberRecord};
-use crate::core::raft::{MSG_APP, MSG_APP_RESP};
+use crate::core::raft::{MSG_APP, MSG_APP_RESP, MSG_PROP};
+use crate::core::types::{Index, MemberId};
 use crate::storage::disk::OsDisk;
 use crate::storage::wal;
 

@@ -1,0 +1,109 @@
+//! Exchanges raft messages with the peer network.
+
+use std::time::Duration;
+
+use actix::prelude::*;
+use quorate_proto::raftpb;
+
+use super::{GetAppends, RaftActor, Step, Unreachable};
+use crate::actors::peer_messages::Send;
+use crate::actors::replication_stats::AppendStats;
+use crate::core::raft::{MSG_PROP, MSG_SNAP};
+use crate::core::repair::Finding;
+use crate::core::types::MemberId;
+use crate::logging::rate_limit::Seldom;
+
+impl RaftActor {
+    /// Takes a message from another member. Answers false if this member cannot go on.
+    pub(super) fn step(&mut self, message: raftpb::Message) -> bool {
+        let from = MemberId(message.from);
+        match self.node.step(message) {
+            Ok(()) => {}
+            Err(error) if error.proves_loss() && self.deps.shared.heeds(from) => {
+                self.deps.exit.damaged(Finding::rollback(error));
+                return false;
+            }
+            Err(error) if error.proves_loss() => {
+                static LOG: Seldom = Seldom::every(Duration::from_secs(60));
+                if LOG.is_due() {
+                    let hint = "the sender may be a former member; if not, replace this one";
+                    tracing::warn!(%from, %error, hint, "ignored a leader that contradicts this member's WAL");
+                }
+            }
+            Err(error) => {
+                tracing::debug!(%from, %error, "dropped a message from a peer");
+            }
+        }
+        true
+    }
+
+    /// Sends messages to the peers.
+    pub(super) fn send_to_peers(&mut self, messages: Vec<raftpb::Message>) {
+        let Some(peers) = &self.deps.peers else { return };
+        if let Some(stats) = &mut self.append_stats {
+            stats.sent(&messages);
+        }
+        for message in messages.iter().filter(|message| message.r#type == MSG_SNAP) {
+            self.retention.snapshots.insert(MemberId(message.to), None);
+        }
+        match peers.try_send(Send(messages)) {
+            Ok(()) => {}
+            Err(SendError::Full(Send(messages))) => {
+                for message in messages {
+                    self.undelivered(&message);
+                }
+            }
+            // The network has ended, because the member is stopping.
+            Err(SendError::Closed(_)) => {}
+        }
+    }
+
+    /// Reports to the node that a message found no room in the network's mailbox.
+    fn undelivered(&mut self, message: &raftpb::Message) {
+        let to = MemberId(message.to);
+        if message.r#type == MSG_SNAP {
+            self.retention.snapshots.remove(&to);
+            self.node.report_snapshot(to, false);
+        }
+        self.node.report_unreachable(to);
+    }
+}
+
+impl Handler<Step> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, Step(messages): Step, ctx: &mut Self::Context) {
+        self.work += messages.len();
+        if let Some(stats) = &mut self.append_stats {
+            stats.received(&messages);
+        }
+        for message in messages {
+            if message.r#type == MSG_PROP {
+                self.proposals.push_forwarded(message);
+            } else if !self.step(message) {
+                return;
+            }
+        }
+        self.drive_soon(ctx);
+    }
+}
+
+impl Handler<Unreachable> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, Unreachable(id): Unreachable, ctx: &mut Self::Context) {
+        if let Some(stats) = &mut self.append_stats {
+            stats.lost(id);
+        }
+        self.node.report_unreachable(id);
+        self.drive_soon(ctx);
+    }
+}
+
+impl Handler<GetAppends> for RaftActor {
+    type Result = Option<AppendStats>;
+
+    fn handle(&mut self, _: GetAppends, _: &mut Self::Context) -> Self::Result {
+        self.append_stats.as_mut().map(AppendStats::read)
+    }
+}

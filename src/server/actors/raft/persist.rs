@@ -1,0 +1,97 @@
+//! Sends entries and the hard state to the WAL writer, and tracks which writes have finished.
+//!
+//! A hard state in which only the commit index changed is not written by itself. It goes with the
+//! next entries, after a whole tick without entries, or at shutdown; etcd does not sync it either.
+//! So a lone put wakes the WAL writer once, not twice.
+
+use std::sync::atomic::Ordering;
+
+use actix::prelude::*;
+use quorate_proto::raftpb;
+
+use super::{RaftActor, SaveCommit};
+use crate::actors::wal_writer::{Append, Persisted, SyncCommit};
+use crate::core::types::Index;
+
+/// The progress of WAL writes, which the node numbers in sequence.
+#[derive(Default)]
+pub(super) struct WalProgress {
+    /// How many writes have not finished.
+    pub(super) in_flight: usize,
+    /// The number of the last finished write.
+    pub(super) persisted: u64,
+    /// The newest hard state, until a write carries it.
+    pub(super) unsaved_state: Option<raftpb::HardState>,
+    /// If set, more entries are likely to follow, and can carry `unsaved_state`.
+    had_entries_this_tick: bool,
+}
+
+impl RaftActor {
+    /// Sends a write to the WAL writer. It reports `Persisted` only if there is a `number`.
+    pub(super) fn append(
+        &mut self,
+        number: Option<u64>,
+        snapshot: Option<raftpb::Snapshot>,
+        entries: Vec<raftpb::Entry>,
+    ) {
+        let shared = &self.deps.shared;
+        if let Some(number) = number {
+            shared.raft.appended.store(number, Ordering::Release);
+        }
+        if let (Some(tracer), Some(last)) = (&shared.tracer, entries.last()) {
+            tracer.entry_timings.appended(number.unwrap_or_default(), Index(last.index));
+        }
+        self.wal.had_entries_this_tick |= !entries.is_empty();
+        let hard_state = self.wal.unsaved_state.take();
+        self.deps.wal.do_send(Append { number, snapshot, entries, hard_state });
+        self.wal.in_flight = self.node.in_flight();
+    }
+
+    /// Has the WAL writer sync the newest commit index.
+    pub(super) fn sync_commit(&mut self) {
+        self.deps.wal.do_send(SyncCommit(self.wal.unsaved_state.take()));
+    }
+
+    /// Writes the commit index if the WAL was idle for this tick.
+    pub(super) fn tick_wal(&mut self) {
+        let had_entries = std::mem::take(&mut self.wal.had_entries_this_tick);
+        let is_idle = self.wal.in_flight == 0 && !had_entries;
+        if is_idle && self.wal.unsaved_state.is_some() && !self.deps.exit.halted() {
+            self.append(None, None, Vec::new());
+        }
+        // etcd's tests expect an idle leader to hit this failpoint with each heartbeat. Here only a
+        // write hits it, so an empty one is sent.
+        if failpoint::is_set!("raftBeforeSave")
+            && self.node.is_leader()
+            && let Some(number) = self.node.probe_disk()
+        {
+            self.append(Some(number), None, Vec::new());
+        }
+    }
+}
+
+impl Handler<Persisted> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, Persisted(number): Persisted, ctx: &mut Self::Context) {
+        self.wal.persisted = number;
+        self.deps.shared.raft.persisted.store(number, Ordering::Release);
+        if let Some(tracer) = &self.deps.shared.tracer {
+            tracer.entry_timings.persisted(number);
+        }
+        self.node.persisted(number);
+        self.wal.in_flight = self.node.in_flight();
+        self.drive_soon(ctx);
+    }
+}
+
+impl Handler<SaveCommit> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, _: SaveCommit, _: &mut Self::Context) {
+        self.drive();
+        if self.wal.unsaved_state.is_some() {
+            self.sync_commit();
+        }
+    }
+}
