@@ -1,0 +1,149 @@
+//! Decides when to take a raft snapshot.
+//!
+//! A snapshot becomes due after `--snapshot-count` entries, after a number of bytes, or on request.
+//! It is taken at the next durable batch, because it lets older WAL segments be deleted.
+
+use super::types::Index;
+
+/// Writing this many v2 nodes takes a few milliseconds, so they do not delay a snapshot.
+const FEW_V2_NODES: u64 = 2000;
+/// With this many entries for each further node, snapshots cost 1 % of the entries' CPU time.
+const ENTRIES_PER_V2_NODE: u64 = 10;
+/// The cap on that delay. A restart replays this many v2 entries in under a second, and etcd 3.4
+/// has as many between two snapshots.
+const V2_ENTRIES: u64 = 100_000;
+/// A very large tree exceeds the cap, so that at most this many nodes are written for each entry.
+/// A restart then still spends most of its time on loading the snapshot.
+const V2_NODES_PER_ENTRY: u64 = 6;
+
+/// A snapshot contains the whole v2 tree, however little has changed, so a large tree makes
+/// snapshots rarer than `snapshot_count`.
+fn entries_between(snapshot_count: u64, v2_nodes: u64) -> u64 {
+    let further = v2_nodes.saturating_sub(FEW_V2_NODES);
+    snapshot_count
+        .max((further * ENTRIES_PER_V2_NODE).min(V2_ENTRIES))
+        .max(further / V2_NODES_PER_ENTRY)
+}
+
+#[derive(Debug)]
+pub struct SnapshotRule {
+    entries_max: u64,
+    bytes_max: usize,
+    /// The index of the newest snapshot: taken, received, or found at startup.
+    last: Index,
+    /// The index of the newest snapshot that this process has taken.
+    taken: Index,
+    /// The bytes of the entries that were applied since a snapshot last became due.
+    bytes: usize,
+    is_due: bool,
+    /// The next snapshot has to contain this entry.
+    floor: Index,
+}
+
+impl SnapshotRule {
+    pub fn new(entries_max: u64, bytes_max: usize, last: Index) -> Self {
+        SnapshotRule {
+            entries_max,
+            bytes_max,
+            last,
+            taken: Index(0),
+            bytes: 0,
+            is_due: false,
+            floor: Index(0),
+        }
+    }
+
+    pub fn last(&self) -> Index {
+        self.last
+    }
+
+    /// Whether this process has taken a snapshot that contains `index`.
+    pub fn has_taken(&self, index: Index) -> bool {
+        self.taken >= index
+    }
+
+    /// Counts the size of applied entries.
+    pub fn add_bytes(&mut self, bytes: usize) {
+        self.bytes += bytes;
+    }
+
+    /// Returns true once when a limit is exceeded. The caller then has to cut a durable batch.
+    pub fn becomes_due(&mut self, applied: Index, v2_nodes: u64) -> bool {
+        let is_over = applied.0 - self.last.0 > entries_between(self.entries_max, v2_nodes)
+            || self.bytes >= self.bytes_max;
+        let becomes_due = is_over && !self.is_due;
+        if becomes_due {
+            self.request(self.floor);
+        }
+        becomes_due
+    }
+
+    /// Makes a snapshot due that contains `index`. The caller has to cut a durable batch.
+    pub fn request(&mut self, index: Index) {
+        self.floor = self.floor.max(index);
+        self.is_due = true;
+        self.bytes = 0;
+    }
+
+    /// The engine is durable up to `index`. Returns whether to take the snapshot there.
+    pub fn take_at(&mut self, index: Index) -> bool {
+        let takes = self.is_due && index > self.last && index >= self.floor;
+        if takes {
+            self.installed(index);
+            self.taken = index;
+        }
+        takes
+    }
+
+    /// A leader's snapshot has replaced the state, which is now at `index`.
+    pub fn installed(&mut self, index: Index) {
+        self.last = index;
+        self.is_due = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_or_bytes_make_one_snapshot_due() {
+        let mut rule = SnapshotRule::new(10, 100, Index(5));
+        rule.add_bytes(99);
+        assert!(!rule.becomes_due(Index(15), 0) && !rule.take_at(Index(15)));
+        assert!(rule.becomes_due(Index(16), 0) && !rule.becomes_due(Index(17), 0));
+        assert!(rule.take_at(Index(17)) && !rule.take_at(Index(18)));
+        rule.add_bytes(99);
+        assert!(!rule.becomes_due(Index(19), 0));
+        rule.add_bytes(1);
+        assert!(rule.becomes_due(Index(20), 0));
+        rule.installed(Index(50));
+        assert!(!rule.take_at(Index(51)) && !rule.has_taken(Index(50)));
+    }
+
+    #[test]
+    fn a_batch_from_before_a_request_does_not_satisfy_it() {
+        let mut rule = SnapshotRule::new(10, 100, Index(5));
+        rule.request(Index(8));
+        assert!(!rule.take_at(Index(7)));
+        assert!(rule.take_at(Index(8)) && rule.has_taken(Index(8)));
+        rule.request(Index(8));
+        assert!(!rule.take_at(Index(8)), "two snapshots at one index");
+    }
+
+    #[test]
+    fn a_large_v2_tree_is_seldom_written_and_a_start_stays_short() {
+        for (snapshot_count, v2_nodes, entries) in [
+            (10_000, 10, 10_000),
+            (100, 1000, 100),
+            (10_000, 10_000, 80_000),
+            (10_000, 100_000, 100_000),
+            (10_000, 600_000, 100_000),
+            (10_000, 1_202_000, 200_000),
+            (500_000, 1_000_000, 500_000),
+            (u64::MAX, 1_000_000, u64::MAX),
+        ] {
+            assert_eq!(entries_between(snapshot_count, v2_nodes), entries, "{v2_nodes} nodes");
+        }
+    }
+}
