@@ -6,7 +6,6 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -343,7 +342,7 @@ impl World {
     fn compare(&self, at: usize) -> Result<(), String> {
         let Some(process) = self.process(at).filter(|_| self.is_current(at)) else { return Ok(()) };
         // No fault makes rows that are wrong and yet match their checksums.
-        if process.shared.diverged.load(Ordering::Acquire) {
+        if process.shared.published.load().is_diverged() {
             return Err("the comparison of members blames this one".into());
         }
         let now = process.access.member.now();

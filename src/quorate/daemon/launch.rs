@@ -79,7 +79,7 @@ pub(super) fn launch(
         watch_responses: HubOptions::default().stream_capacity,
         backup,
     };
-    let StartedMember { access, actors, wal, backup } =
+    let StartedMember { access, actors, wal, backup, monitor } =
         assembly::start(config, member_storage, found, node, parts, &mut arbiters);
     if let Some(log) = &process.audit {
         access.audit_to(log.clone());
@@ -134,6 +134,7 @@ pub(super) fn launch(
         actors,
         peers,
         checks,
+        monitor: Some(monitor),
         witness,
         wal,
         backup,

@@ -18,9 +18,10 @@ use crate::actors::applier::SaveIndex;
 use crate::actors::backup::{BackupShipper, ShipRest};
 use crate::actors::exit::Reason;
 use crate::actors::integrity::Peers;
+use crate::actors::monitor::Monitor;
 use crate::actors::raft::{DropWaiters, SaveCommit};
 use crate::actors::shared::Shared;
-use crate::actors::spawn::{Arbiters, blocking, task};
+use crate::actors::spawn::{Arbiters, Mailbox, blocking, task};
 use crate::actors::wal_writer::{Close, WalWriter};
 use crate::api::listener::ListenerServices;
 use crate::assembly;
@@ -52,6 +53,8 @@ pub(super) struct Daemon {
     pub(super) actors: Actors,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) checks: assembly::Checks,
+    /// `None` once the monitor runs.
+    pub(super) monitor: Option<Mailbox<Monitor>>,
     pub(super) witness: Arc<Witness>,
     pub(super) wal: Addr<WalWriter>,
     pub(super) backup: Option<Addr<BackupShipper>>,
@@ -111,7 +114,10 @@ impl Daemon {
         report::client_traffic(&self.process.config);
         // They call the engine, and this thread has to outlast its crash.
         let (config, checks) = (self.process.config.clone(), self.checks.clone());
-        self.arbiters.start("checks").spawn_fn(move || assembly::start_checks(&config, &checks));
+        let monitor = self.monitor.take().expect("a daemon serves once");
+        self.arbiters
+            .start("checks")
+            .spawn_fn(move || assembly::start_checks(&config, &checks, monitor));
         let ended = tokio::select! {
             signal = signals.next() => ExitReason::Signal(signal),
             reason = self.exits.recv() => self.ended(reason),

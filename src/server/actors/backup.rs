@@ -8,7 +8,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -165,10 +164,12 @@ struct MemberSource {
 impl Source for MemberSource {
     fn role(&self) -> Role {
         let shared = &self.deps.shared;
-        match shared.diverged.load(Ordering::Acquire) {
-            true => Role::Diverged,
-            false if shared.is_leading() => Role::Leader,
-            false => Role::Follower,
+        if shared.published.load().is_diverged() {
+            Role::Diverged
+        } else if shared.is_leading() {
+            Role::Leader
+        } else {
+            Role::Follower
         }
     }
 

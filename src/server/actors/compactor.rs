@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::actors::answer;
-use crate::actors::applier::{Applier, Checkpoint, CompactSlice};
+use crate::actors::applier::{Applier, Checkpoint, CompactSlice, SetCompactionHashes};
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;
 use crate::actors::shared::Shared;
@@ -33,7 +33,7 @@ use crate::actors::spawn::blocking;
 use crate::core::autocompact::AutoCompaction;
 use crate::core::command::{Command, LoggedCommand};
 use crate::core::mvcc::compact::ScheduledCompaction;
-use crate::core::mvcc::hash::{KvHash, KvHasher};
+use crate::core::mvcc::hash::{CompactionHashes, KvHash, KvHasher};
 use crate::core::mvcc::{ReadError, ValueReader};
 use crate::metrics::{Metrics, RequestKind};
 
@@ -120,6 +120,7 @@ pub struct Compactor {
     started: Instant,
     finished: i64,
     waiting: Vec<AwaitCompaction>,
+    hashes: CompactionHashes,
 }
 
 impl Compactor {
@@ -145,6 +146,7 @@ impl Compactor {
             started: Instant::now(),
             finished: -1,
             waiting: Vec::new(),
+            hashes: CompactionHashes::default(),
         }
     }
 
@@ -187,7 +189,8 @@ impl Compactor {
                         "compact-revision" = hash.compact_revision,
                         "storing new hash"
                     );
-                    this.shared.record_compaction_hash(hash);
+                    this.hashes.record(hash);
+                    this.applier.do_send(SetCompactionHashes(this.hashes.clone()));
                 }
                 Err(error) if this.shared.exit.report_if_damage(&error) => return,
                 // The compaction continues without a hash. If the engine has failed, the next write to it stops the
@@ -408,7 +411,8 @@ impl Handler<StoreReplaced> for Compactor {
         self.queue.clear();
         self.queue.extend(replaced.unfinished.map(|at| Job::new(at, None)));
         // The hashes were taken on the old store.
-        self.shared.compaction_hashes.store(Arc::default());
+        self.hashes = CompactionHashes::default();
+        self.applier.do_send(SetCompactionHashes(self.hashes.clone()));
         if self.queue.is_empty() {
             self.finished = self.finished.max(replaced.compacted);
         }

@@ -280,7 +280,7 @@ impl CorruptionChecker {
                 timeout = %GoDuration::from(this.options.request_timeout),
                 "starting compact hash check"
             );
-            let hashes = this.deps.shared.compaction_hashes.load_full();
+            let hashes = this.deps.shared.published.load().local.compaction_hashes.clone();
             let open = this.check.open(hashes.newest_first());
             this.compare_next(open.into_iter(), None, interval, ctx);
         });
@@ -587,7 +587,7 @@ mod tests {
             let (bench, fake) = leader();
             let at = |revision| KvHash { hash: 5, compact_revision: revision - 1, revision };
             for revision in [7, 8, 9] {
-                bench.shared.record_compaction_hash(at(revision));
+                bench.record_compaction_hash(at(revision));
             }
             let hashed = |hash| Ok(MemberHash { hash, newest: 20 });
             // The peers have no hash of the newest two compactions, and agree about the oldest.

@@ -1,62 +1,56 @@
-//! The threads of a member. Each actor owns a value of the core and a resource, and runs where [`spawn`] puts it.
+//! The actors of a member. Each owns its state and at most one resource; [`spawn`] places it.
 //!
-//! The messages between actors, where "transport" is any thread that serves clients:
+//! The write path:
 //!
 //! ```text
-//! transport ── Requests ──────────► raft ── Append, SyncCommit ──► wal ── Persisted ──► raft
-//! transport ══ clients' requests (a queue, see raft/proposal_queue.rs) ══► raft
-//! applier ══ answers (a message to each thread, see reply_batching.rs) ══► transport
-//!                                   raft ── Apply ───► applier ── Applied, ConfChanged ──► raft
-//! applier ── Commit ──► committer ── BatchCommitted ──► applier
-//! applier ── Events ──► watch ── responses ──► transport
-//! applier ── LeaseChanges, Promoted ──► lease ── LeaderProposals (revokes) ──► raft
-//! applier ── Compacted ──► compactor ── CompactSlice ──► applier
-//! monitor ── Requests (cluster version, end of an alarm, expiry of the v2 API) ──► raft ◄── Requests (alarms, read index) ── integrity
-//! downgrade ── Requests (end of a downgrade) ──► raft
+//! a call ── Propose, Read, Renew ──► transport ── Requests ──► raft
+//! raft ── Append, SyncCommit ──► wal ── Persisted ──► raft
 //! raft ── Send ──► peer ── Step, Unreachable, SnapshotDone ──► raft
-//! applier ── Members ──► peer      peer/compare ── StateAt ──► applier
-//! api/v2 ── Watch, Unwatch, GetStats (actors/v2_watchers.rs) ──► applier ══ events (a channel) ══► api/v2
-//! applier ── TakeSnapshot ──► snapshotter ── SaveSnapshot, Release ──► wal
-//! scrubber ── GetExtent, CloseSegment ──► wal      scrubber ── GetRecorded ──► snapshotter
-//! scrubber ── RecordSnapshot ──► applier      scrubber ── Requests (an entry to take a snapshot of) ──► raft
-//! transport ── ChangeConf, TransferLeader, AwaitApplied ──► raft      daemon ── DropWaiters ──► raft ──► applier
-//! applier ── LeasesReplaced ──► lease      applier ── StoreReplaced ──► compactor
-//! applier ── Installed ──► snapshotter      daemon ── EndQuarantine, SaveCommit ──► raft
-//! peer ── Flush (by way of snapshot_export.rs) ──► applier      daemon ── SaveIndex ──► applier
-//! transport ── Renewals, GetTimeToLive ──► lease      transport ── Open, StreamRequest, Delivered ──► watch
-//! applier ══ applied entries (a bounded backlog, see quorate_backup::ship::Tap) ══► backup ◄── ShipRest ── daemon
-//! backup ── Flush ──► applier      backup ── Requests (read index) ──► raft
-//! applier ══ TokenSink (a call, not a message): logins and revoked tokens ══► auth/token
+//! raft ── Apply ──► applier ── ConfChanged, VersionLowered, Applied ──► raft
+//! applier ── Replies ──► transport
+//! applier ── Commit ──► committer ── BatchCommitted ──► applier
 //! ```
 //!
-//! The call to `TokenSink` ends before any caller is answered, so a token is known when its login is answered.
+//! Other messages, where "member" is the handle in `member/` that calls use:
 //!
-//! This order may never change:
+//! ```text
+//! watches     applier ── Events ──► watch ◄── Open, StreamRequest, Delivered, Close ── member
+//! leases      applier ── LeaseChanges, LeasesReplaced, Promoted ──► lease
+//!             transport ── Renewals ──► lease ◄── TryRenew, GetTimeToLive, ListLeases ── member
+//!             raft ── LeaderChanged ──► lease ── LeaderProposals ──► raft
+//! compaction  applier ── Compacted, StoreReplaced ──► compactor
+//!             compactor ── SetCompactionHashes, CompactSlice ──► applier
+//! snapshots   applier ── TakeSnapshot, Installed ──► snapshotter ── SnapshotRecorded ──► applier
+//!             snapshotter ── SaveSnapshot, Release ──► wal      peer, backup ── Flush ──► applier
+//! cluster     member ── ChangeConf, TransferLeader, AwaitApplied ──► raft
+//!             applier ── Members ──► peer ── StateAt, SetDiverged ──► applier
+//!             member, applier ── QuotaExceeded ──► monitor
+//!             monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
+//! scrubs      scrubber ── GetExtent, CloseSegment ──► wal
+//!             snapshotter ◄── GetRecorded ── scrubber ── RecordSnapshot ──► applier
+//! v2          member ── Watch, Unwatch, GetStats ──► applier
+//! start, stop daemon ── EndQuarantine, SaveCommit, DropWaiters ──► raft
+//!             backup ◄── ShipRest ── daemon ── SaveIndex ──► applier
+//! ```
 //!
-//! - **Persist, then send messages that depend on it.** The raft node holds such messages back until `Persisted`.
-//! - **Apply in index order, once.** A single raft actor sends `Apply`, and a single applier skips the entries that the
-//!   engine holds.
-//! - **The applied index and its data are in the same engine commit.** A batch is cut with its index inside.
+//! [`shared`] lists what is not a message. These invariants must always hold:
 //!
-//! A snapshot of the leader takes the way of entries. `Append` carries it to the log, and `Apply` to the state, which
-//! it replaces, the engine included. So `engine <= applied <= committed <= last`.
+//! - **Persist, then send what depends on it.** Raft holds such messages back until `Persisted`.
+//! - **Apply in index order, once.** Only raft sends `Apply`, and the applier skips the entries
+//!   that the engine already holds.
+//! - **The applied index and its data are in the same engine commit.**
 //!
-//! Each message between threads wakes a thread, and these wake-ups are most of the cost of a write. So three
-//! kinds of messages are sent only if they are needed. Raft reads the applier's progress (`ApplyProgress`) when it runs
-//! anyway. Raft also finds the requests of clients by itself while it waits for the log. The watch hub gets no events
-//! while it has no streams.
+//! A leader's snapshot takes the same path as entries: `Append` records it in the WAL, and `Apply`
+//! replaces the state and the engine. So `engine <= applied <= committed <= last` always holds.
 //!
-//! The bounds of the queues:
+//! `do_send` ignores a mailbox's capacity, so it is used only where the sender has a bound:
 //!
-//! | queue | bound |
-//! |---|---|
-//! | `Append`, `Apply` | 4 in flight each; the raft node merges the rest. An `Apply` has at most 16 MiB of entries |
-//! | engine batches | 1 in flight, and 10 batches of changes, or 64 MiB with those in flight; then the applier holds entries back. From 16 MiB on, it slows down |
-//! | client requests | a window of at most 8 MiB for each lane; further writes wait in `Member::admit_write` |
-//! | watch responses | a window of 64 KiB to 16 MiB a stream, by the free memory |
-//! | changes for the watch hub | a quarter of the memory for watches; beyond that, the hub only learns that there are changes, and reads them from history |
-//!
-//! Messages whose number follows from these bounds are sent with `do_send`, which never waits. No other messages are.
+//! - Writes: at most 8 MiB in flight for each lane. Further writes wait in `Member::admit_write`.
+//! - `Append` and `Apply`: 4 in flight each, and raft merges the rest. An `Apply` has up to 16 MiB.
+//! - Engine batches: 1 in flight. The applier slows down at 16 MiB of uncommitted writes, and stops
+//!   at 64 MiB or at ten times the batch limit.
+//! - `Events`: a quarter of the watch memory. Beyond that, the hub reads them from MVCC history.
+//! - Watch responses: 64 KiB to 16 MiB for each stream, depending on the free memory.
 
 pub mod applier;
 pub mod backup;

@@ -1,6 +1,6 @@
 //! The monitor: the work that a member does regularly, without a request.
 //!
-//! in:  nothing but the clock
+//! in:  `QuotaExceeded` from transport threads and the applier
 //! out: `Requests` (the cluster version, the end of a NOSPACE alarm, the time for the v2 API) to actors/raft/mod.rs; gauges
 //!      that no event sets; questions to the other members, by [`Peers`]
 //!
@@ -26,7 +26,7 @@ use crate::core::alarm::Alarms;
 use crate::core::cluster_version;
 use crate::core::command::{Command, LoggedCommand};
 use crate::core::membership::{MemberRecord, Version};
-use crate::core::quota::{Quota, Recovery, Sizes};
+use crate::core::quota::{Limit, Quota, Recovery, Sizes};
 use crate::core::types::{Index, MemberId, Term};
 use crate::core::v2;
 use crate::metrics::{Metrics, OpenFiles, RequestKind};
@@ -41,6 +41,12 @@ const VERSION_INTERVAL: Duration = Duration::from_secs(4);
 const FILES_INTERVAL: Duration = Duration::from_secs(600);
 /// Share of the file limit, in percent, above which there is a warning.
 const FILES_WARNING_PERCENT: u64 = 80;
+
+/// The sender is about to propose this member's NOSPACE alarm. The monitor lifts only such an
+/// alarm, not one that an operator has raised.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct QuotaExceeded(pub Limit);
 
 /// How NOSPACE alarms are lifted: the member's own, and those of former members while it leads.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +74,8 @@ pub struct Monitor {
     /// The commit index at the last check of the alarm.
     committed: Option<Index>,
     disarming: bool,
+    /// Whether a `QuotaExceeded` has arrived since the last check of the alarm.
+    has_raised: bool,
     /// The last term in which this member led and had applied an entry of the term.
     led: Term,
     /// The target of the downgrade that was under way at the last check.
@@ -116,6 +124,7 @@ impl Monitor {
             alarms_at_start,
             committed: None,
             disarming: false,
+            has_raised: false,
             shared,
             raft,
             peers,
@@ -196,8 +205,8 @@ impl Monitor {
     /// members, which cannot ask.
     fn look_at_alarm(&mut self, now: &PublishedState, sizes: Sizes, ctx: &mut Context<Self>) {
         let in_force = nospace(&self.shared, now);
-        let raised = self.shared.nospace_raised.swap(false, Ordering::AcqRel)
-            || (in_force && now.applied <= self.alarm.log_end);
+        let raised =
+            std::mem::take(&mut self.has_raised) || (in_force && now.applied <= self.alarm.log_end);
         // Entries that the engine does not hold yet may need the space: the last writes, and after a start all entries
         // that the log brings back.
         let committed = Index(self.shared.raft.committed.load(Ordering::Acquire));
@@ -338,5 +347,23 @@ impl Actor for Monitor {
         ctx.run_interval(EXPIRY_INTERVAL, Self::expire_v2);
         ctx.run_interval(VERSION_INTERVAL, Self::negotiate_version);
         ctx.run_interval(FILES_INTERVAL, Self::count_files);
+    }
+}
+
+impl Handler<QuotaExceeded> for Monitor {
+    type Result = ();
+
+    fn handle(&mut self, QuotaExceeded(exceeded): QuotaExceeded, _: &mut Self::Context) {
+        // Many writes may exceed the quota before the alarm is applied. Only the first is logged.
+        if !std::mem::replace(&mut self.has_raised, true) {
+            let Sizes { live, physical } = self.shared.sizes();
+            tracing::warn!(
+                %exceeded,
+                "live-bytes" = live,
+                "physical-bytes" = physical,
+                advice = exceeded.advice(),
+                "space quota is exceeded, raising alarm"
+            );
+        }
     }
 }

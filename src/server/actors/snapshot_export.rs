@@ -3,7 +3,6 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -84,16 +83,17 @@ pub async fn with_flushed<T: Send + 'static>(
     + Send
     + 'static,
 ) -> Result<T, ExportError> {
+    let (reply, flushed) = oneshot::channel();
+    applier.do_send(Flush(reply));
+    flushed.await.map_err(|_| ExportError::Stopped)?;
     // With a copy of this member's data, the wrong side could become the majority.
-    if shared.diverged.load(Ordering::Acquire) {
-        shared.snapshot_refused.notify_waiters();
+    if let Some(divergence) = &shared.published.load().local.divergence {
+        // If the channel is full, a transfer is already requested.
+        divergence.snapshot_refused.try_send(()).ok();
         let why =
             "its data differs from the majority's, so another member has to send the snapshot";
         return Err(EngineError::Unusable(why.to_owned()).into());
     }
-    let (reply, flushed) = oneshot::channel();
-    applier.do_send(Flush(reply));
-    flushed.await.map_err(|_| ExportError::Stopped)?;
     let shared = shared.clone();
     // The receiver is dropped with this future, which ends the work.
     let (wanted, _receiver) = oneshot::channel::<()>();

@@ -2,7 +2,7 @@
 //!
 //! in:  `TakeSnapshot` from actors/applier/mod.rs, after the engine has that index on disk; `Installed` from there, after
 //!      it has taken over a received database; `GetRecorded` from actors/scrubber/mod.rs
-//! out: `SaveSnapshot` and `Release` to actors/wal_writer.rs
+//! out: `SaveSnapshot` and `Release` to actors/wal_writer.rs; `SnapshotRecorded` to the applier
 //!
 //! This order may never change: engine on disk, then `.snap` file on disk, then its WAL record, then release. A `.snap`
 //! file without a record is harmless. A record without its file is not.
@@ -19,13 +19,13 @@
 use std::error::Error;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
 use failpoint::failpoint;
 use quorate_proto::{raftpb, walpb};
 
+use crate::actors::applier::SnapshotRecorded;
 use crate::actors::exit::Exit;
 use crate::actors::shared::Shared;
 use crate::actors::spawn::blocking;
@@ -78,6 +78,11 @@ pub struct Installed(pub Index);
 #[rtype(result = "u64")]
 pub struct GetRecorded;
 
+/// Actix delivers it once the mailbox is empty.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct WriteNext;
+
 type WriteResult = Result<walpb::Snapshot, SnapError>;
 
 /// A state of the v2 API with a longer text is written apart from this thread, which other actors share.
@@ -105,10 +110,13 @@ pub struct Snapshotter {
     snapshots: SnapDir,
     shared: Arc<Shared>,
     wal: Addr<WalWriter>,
+    applier: Recipient<SnapshotRecorded>,
     exit: Exit,
     options: Options,
     /// The newest snapshot whose record is on the disk. The next start may need its files.
     recorded: Index,
+    /// A large snapshot that waits for `WriteNext`, unless a newer one replaces it.
+    next: Option<TakeSnapshot>,
     metrics: &'static Metrics,
 }
 
@@ -119,15 +127,31 @@ impl Snapshotter {
         snapshots: SnapDir,
         shared: Arc<Shared>,
         wal: Addr<WalWriter>,
+        applier: Recipient<SnapshotRecorded>,
         exit: Exit,
         options: Options,
     ) -> Self {
         let (recorded, metrics) = (options.start, Metrics::global());
-        Snapshotter { disk, snapshots, shared, wal, exit, options, recorded, metrics }
+        Snapshotter {
+            disk,
+            snapshots,
+            shared,
+            wal,
+            applier,
+            exit,
+            options,
+            recorded,
+            next: None,
+            metrics,
+        }
     }
 
     /// The file is on the disk. Writes its record to the log, and then releases the log before it.
-    fn written(&mut self, record: walpb::Snapshot, ctx: &mut Context<Self>) {
+    fn written(&mut self, result: WriteResult, ctx: &mut Context<Self>) {
+        let record = match result {
+            Ok(record) => record,
+            Err(error) => return self.exit.fail("snapshot", &error),
+        };
         let index = Index(record.index());
         tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
         self.wal.do_send(SaveSnapshot(record));
@@ -141,7 +165,7 @@ impl Snapshotter {
         ctx.spawn(released.map(move |released, this, _| {
             if released.is_ok() && !this.exit.failed() {
                 this.recorded = this.recorded.max(log);
-                this.shared.snapshot.fetch_max(log.0, Ordering::AcqRel);
+                this.applier.do_send(SnapshotRecorded(log));
                 this.purge_log();
                 this.purged(this.snapshots.release_dbs(databases.0));
             }
@@ -226,6 +250,7 @@ impl Handler<Installed> for Snapshotter {
     type Result = ();
 
     fn handle(&mut self, Installed(index): Installed, ctx: &mut Self::Context) {
+        self.next.take_if(|next| next.index <= index);
         // An engine in memory needs this database again at the next start.
         let databases = Index(index.0 + u64::from(self.options.persistent));
         self.release(index, databases, ctx);
@@ -238,25 +263,30 @@ impl Handler<TakeSnapshot> for Snapshotter {
     type Result = ();
 
     fn handle(&mut self, snapshot: TakeSnapshot, ctx: &mut Self::Context) {
-        let is_large = snapshot.v2.text_bytes() > TEXT_HERE_MAX;
-        // A disk may be too slow for all snapshots. Each that waits holds a tree in memory, and the log grows meanwhile.
-        if is_large && snapshot.index.0 < self.shared.snapshot_asked.load(Ordering::Acquire) {
-            return;
+        if snapshot.v2.text_bytes() <= TEXT_HERE_MAX {
+            self.next = None;
+            return self.written(snapshot.write(&self.snapshots, self.metrics), ctx);
         }
+        // Only the newest of the queued snapshots is written. The disk may be too slow for all,
+        // each holds a v2 tree in memory, and the WAL grows meanwhile.
+        if self.next.replace(snapshot).is_none() {
+            ctx.notify(WriteNext);
+        }
+    }
+}
+
+impl Handler<WriteNext> for Snapshotter {
+    type Result = ();
+
+    fn handle(&mut self, _: WriteNext, ctx: &mut Self::Context) {
+        let Some(snapshot) = self.next.take() else { return };
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics);
         let write = move || snapshot.write(&snapshots, metrics);
-        let go_on = |this: &mut Self, written: WriteResult, ctx: &mut Context<Self>| match written {
-            Ok(record) => this.written(record, ctx),
-            Err(error) => this.exit.fail("snapshot", &error),
-        };
-        if !is_large {
-            return go_on(self, write(), ctx);
-        }
         // The actor handles no other message in the meantime, so the order stays.
         ctx.wait(blocking(write).into_actor(self).map(move |written, this, ctx| {
             // The work has no result if the member is stopping.
             if let Ok(written) = written {
-                go_on(this, written, ctx);
+                this.written(written, ctx);
             }
         }));
     }
@@ -288,13 +318,29 @@ mod tests {
             Options { wal_dir, max_snapshots: 0, max_wals, persistent: true, start: Index(1) };
         let (snapshots, shared, wal) = (rig.snapshots.clone(), rig.shared.clone(), rig.wal.clone());
         let (exit, _reasons) = Exit::new();
-        let snapshotter =
-            Snapshotter::new(Arc::new(OsDisk), snapshots, shared, wal, exit.clone(), options);
+        let snapshotter = Snapshotter::new(
+            Arc::new(OsDisk),
+            snapshots,
+            shared,
+            wal,
+            rig.applier.clone().recipient(),
+            exit.clone(),
+            options,
+        );
         (snapshotter.start(), exit)
     }
 
+    async fn recorded(snapshotter: &Addr<Snapshotter>, index: u64) {
+        let recorded = async {
+            while snapshotter.send(GetRecorded).await.unwrap() < index {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), recorded).await.unwrap();
+    }
+
     #[test]
-    fn a_long_snapshot_is_left_out_if_a_newer_one_waits() {
+    fn a_large_snapshot_is_left_out_if_a_newer_one_waits() {
         let dir = tempfile::tempdir().unwrap();
         actix::System::new().block_on(async {
             let rig = rig_with_a_key(dir.path()).await;
@@ -304,13 +350,11 @@ mod tests {
                 .create(&Path::of_client(b"k"), Some(value[..].into()), None, Timestamp(0))
                 .unwrap();
             let (last, now) = (rig.last().0, rig.shared.published.load_full());
-            rig.shared.snapshot_asked.store(last, Ordering::Release);
             for index in [last - 1, last].map(Index) {
                 let (members, v2) = (now.members.clone(), store.freeze());
                 snapshotter.do_send(TakeSnapshot { index, term: now.term, members, v2 });
             }
-            // The answer to any message comes after both.
-            snapshotter.send(Installed(Index(0))).await.unwrap();
+            recorded(&snapshotter, last).await;
             let newest = rig.snapshots.open_newest_unchecked().unwrap().unwrap();
             assert_eq!(newest.name.index, last);
             assert_eq!(rig.snapshots.purge(1, last).unwrap(), Vec::<PathBuf>::new());
@@ -353,12 +397,7 @@ mod tests {
                 }
                 let (members, v2) = (now.members.clone(), Store::new().freeze());
                 snapshotter.do_send(TakeSnapshot { index, term: now.term, members, v2 });
-                let recorded = async {
-                    while rig.shared.snapshot.load(Ordering::Acquire) < index.0 {
-                        tokio::time::sleep(Duration::from_millis(1)).await;
-                    }
-                };
-                tokio::time::timeout(Duration::from_secs(60), recorded).await.unwrap();
+                recorded(&snapshotter, index.0).await;
                 assert_eq!(files.map(|file| file.exists()), [false, true]);
             }
             rig.stop().await;

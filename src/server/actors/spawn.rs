@@ -37,14 +37,14 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         self.addr.clone()
     }
 
+    /// Starts `actor` on this thread.
+    pub fn start(self, actor: A) {
+        task(Context::with_receiver(self.receiver).into_future(actor));
+    }
+
     /// Starts the actor on `thread`, built there: an actor need not be `Send`, only its parts.
     pub fn start_in(self, thread: &dyn Thread, build: impl FnOnce() -> A + Send + 'static) {
-        let Mailbox { addr, receiver } = self;
-        thread.run(Box::new(move || {
-            let actor = build();
-            task(Context::with_receiver(receiver).into_future(actor));
-            drop(addr);
-        }));
+        thread.run(Box::new(move || self.start(build())));
     }
 }
 

@@ -16,6 +16,7 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::{Exit, Reason};
 use crate::actors::lease::LeaseManager;
+use crate::actors::monitor::Monitor;
 use crate::actors::peer_messages::{Members, Send};
 use crate::actors::raft::{self, RaftActor, Step};
 use crate::actors::shared::{PublishedState, Shared};
@@ -185,8 +186,16 @@ impl Rig {
             start: Index(0),
         };
         let (received, state) = (snapshots.clone(), shared.clone());
-        let snapshotter =
-            Snapshotter::new(disk, received, state, wal.clone(), exit.clone(), options).start();
+        let snapshotter = Snapshotter::new(
+            disk,
+            received,
+            state,
+            wal.clone(),
+            applier.clone().recipient(),
+            exit.clone(),
+            options,
+        )
+        .start();
         let committer =
             BatchCommitter::new(applier.clone().recipient(), shared.clone(), exit.clone()).start();
         let deps = applier::Dependencies {
@@ -201,6 +210,7 @@ impl Rig {
             store_replaced: compactor.recipient(),
             snapshotter: snapshotter.clone().recipient(),
             installed: snapshotter.recipient(),
+            monitor: Mailbox::<Monitor>::new(1).addr().recipient(),
             installer,
             peers: probe.clone().recipient(),
             tokens: Arc::new(NoTokens),

@@ -44,7 +44,12 @@ pub struct Unwatch(WatcherId);
 /// Asks for the statistics of this member's store.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct GetStats(pub oneshot::Sender<Stats>);
+pub struct GetStats {
+    /// The gets since the last such message. They never reach the applier themselves.
+    pub gets_succeeded: u64,
+    pub gets_failed: u64,
+    pub reply: oneshot::Sender<Stats>,
+}
 
 /// A watch that has begun.
 pub struct StartedWatch {
@@ -202,9 +207,9 @@ impl Handler<Unwatch> for Applier {
 impl Handler<GetStats> for Applier {
     type Result = ();
 
-    fn handle(&mut self, GetStats(reply): GetStats, _: &mut Self::Context) {
-        self.count_v2_gets();
-        answer(reply, self.machine.v2.stats().clone());
+    fn handle(&mut self, request: GetStats, _: &mut Self::Context) {
+        self.machine.v2.count_gets(request.gets_succeeded, request.gets_failed);
+        answer(request.reply, self.machine.v2.stats().clone());
     }
 }
 
@@ -238,7 +243,7 @@ mod tests {
 
     async fn watchers(rig: &Rig) -> u64 {
         let (reply, stats) = oneshot::channel();
-        rig.applier.do_send(GetStats(reply));
+        rig.applier.do_send(GetStats { gets_succeeded: 0, gets_failed: 0, reply });
         stats.await.expect("the applier runs").watchers
     }
 

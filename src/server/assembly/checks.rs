@@ -10,7 +10,7 @@ use crate::actors::exit::Exit;
 use crate::actors::integrity::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::{AlarmOptions, Monitor};
 use crate::actors::shared::Shared;
-use crate::actors::spawn::task;
+use crate::actors::spawn::{Mailbox, task};
 use crate::config::{Config, Gate};
 use crate::core::membership::server_version;
 use crate::core::repair::DamageKind;
@@ -37,12 +37,12 @@ pub struct Checks {
 
 /// Starts the tasks that look after the cluster: its version, its alarms, and whether its members agree. They run on
 /// the calling thread, and live as long as it does.
-pub fn start_checks(config: &Config, checks: &Checks) {
+pub fn start_checks(config: &Config, checks: &Checks, monitor: Mailbox<Monitor>) {
     let Checks { member, shared, actors, dialer, .. } = checks;
     let peers: Arc<dyn Peers> =
         Arc::new(HashClient { cluster_id: shared.cluster_id, dialer: dialer.clone() });
     let request_timeout = config.raft.request_timeout();
-    Monitor::new(
+    monitor.start(Monitor::new(
         shared.clone(),
         actors.raft.clone(),
         peers.clone(),
@@ -53,8 +53,7 @@ pub fn start_checks(config: &Config, checks: &Checks) {
             quota: member.limits().quota,
             log_end: checks.log_end,
         },
-    )
-    .start();
+    ));
     let interval = |time: Duration| (!time.is_zero()).then_some(time);
     if let Some(interval) = interval(config.cluster.downgrade_check_time) {
         let deps = downgrade::Dependencies {
@@ -87,12 +86,13 @@ pub fn start_checks(config: &Config, checks: &Checks) {
             member: member.clone(),
             shared: shared.clone(),
             dialer: dialer.clone(),
+            applier: actors.applier.clone(),
             exit: checks.exit.clone(),
             mark: Marks::new(Arc::new(OsDisk), &dir).path(DamageKind::Diverged),
         };
         task(comparison.run(interval));
     }
     if config.auto_promote() {
-        task(auto_promote::run(member.clone(), shared.clone(), dialer.clone()));
+        task(auto_promote::run(member.clone(), dialer.clone()));
     }
 }

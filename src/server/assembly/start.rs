@@ -14,6 +14,7 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::exit::Exit;
 use crate::actors::lease::LeaseManager;
+use crate::actors::monitor::Monitor;
 use crate::actors::peer_messages;
 use crate::actors::raft::{self, RaftActor};
 use crate::actors::scrubber::{self, Scrubber};
@@ -79,6 +80,8 @@ pub struct StartedMember {
     pub actors: Actors,
     pub wal: Addr<WalWriter>,
     pub backup: Option<Addr<BackupShipper>>,
+    /// For `start_checks`, which starts the monitor once the member serves.
+    pub monitor: Mailbox<Monitor>,
 }
 
 /// Starts the actors of a member.
@@ -94,8 +97,13 @@ pub fn start(
     let to = mailboxes.addresses();
     let member = member(config, &parts, &to);
     let access = Access::new(member, parts.tokens.clone(), config.auth.bcrypt_cost);
-    let mut started =
-        StartedMember { access, actors: to.actors(), wal: to.wal.clone(), backup: None };
+    let mut started = StartedMember {
+        access,
+        actors: to.actors(),
+        wal: to.wal.clone(),
+        backup: None,
+        monitor: mailboxes.monitor,
+    };
 
     let MemberStorage { disk, snapshots, installer, .. } = member_storage;
     let RecoveredMember { log, recovered, machine, unfinished, saved_index, log_tail, .. } = found;
@@ -145,6 +153,7 @@ struct Mailboxes {
     watch: Mailbox<WatchHub>,
     compactor: Mailbox<Compactor>,
     snapshotter: Mailbox<Snapshotter>,
+    monitor: Mailbox<Monitor>,
 }
 
 impl Mailboxes {
@@ -158,6 +167,7 @@ impl Mailboxes {
             watch: Mailbox::new(1024),
             compactor: Mailbox::new(64),
             snapshotter: Mailbox::new(16),
+            monitor: Mailbox::new(16),
         }
     }
 
@@ -171,6 +181,7 @@ impl Mailboxes {
             watch: self.watch.addr(),
             compactor: self.compactor.addr(),
             snapshotter: self.snapshotter.addr(),
+            monitor: self.monitor.addr(),
         }
     }
 }
@@ -185,6 +196,7 @@ struct Addresses {
     watch: Addr<WatchHub>,
     compactor: Addr<Compactor>,
     snapshotter: Addr<Snapshotter>,
+    monitor: Addr<Monitor>,
 }
 
 impl Addresses {
@@ -196,6 +208,7 @@ impl Addresses {
             leases: self.leases.clone(),
             watch: self.watch.clone(),
             compactor: self.compactor.clone(),
+            monitor: self.monitor.clone(),
         }
     }
 }
@@ -300,6 +313,7 @@ impl ActorFactory<'_> {
             store_replaced: compactor.clone().recipient(),
             snapshotter: snapshotter.clone().recipient(),
             installed: snapshotter.clone().recipient(),
+            monitor: self.to.monitor.clone().recipient(),
             installer,
             peers,
             tokens,
@@ -442,6 +456,7 @@ impl ActorFactory<'_> {
         };
         let (shared, wal) = (self.shared.clone(), self.to.wal.clone());
         let exit = self.exit.clone();
-        move || Snapshotter::new(disk, snapshots, shared, wal, exit, options)
+        let applier = self.to.applier.clone().recipient();
+        move || Snapshotter::new(disk, snapshots, shared, wal, applier, exit, options)
     }
 }

@@ -40,7 +40,7 @@ use crate::actors::damage::EngineFailure;
 use crate::actors::exit::Exit;
 use crate::actors::integrity::Peers;
 use crate::actors::lease::LeaseManager;
-use crate::actors::monitor;
+use crate::actors::monitor::{self, Monitor};
 use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};
 use crate::actors::request::RequestError;
 use crate::actors::shared::{PublishedState, Shared};
@@ -89,6 +89,7 @@ pub struct Actors {
     pub leases: Addr<LeaseManager>,
     pub watch: Addr<WatchHub>,
     pub compactor: Addr<Compactor>,
+    pub monitor: Addr<Monitor>,
 }
 
 /// The parts that a member is connected to.
@@ -122,6 +123,7 @@ pub struct Member {
     proposed_bytes: AtomicUsize,
     defragmentation: defragment::Defragmentation,
     usage: usage::Sketches,
+    v2_gets: v2::GetCounts,
 }
 
 impl Member {
@@ -141,6 +143,7 @@ impl Member {
             next_stream: AtomicU64::new(1),
             proposed_bytes: AtomicUsize::new(0),
             defragmentation: Default::default(),
+            v2_gets: Default::default(),
         })
     }
 

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::Member;
+use crate::actors::monitor::QuotaExceeded;
 use crate::actors::raft::AwaitApplied;
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
 use crate::actors::transport::{Propose, Read};
@@ -205,7 +206,8 @@ impl Member {
         let raised =
             self.shared.published.load().alarms.has(self.shared.member_id, pb::AlarmType::Nospace);
         if !raised {
-            let alarm = self.shared.raise_nospace(limit);
+            self.actors.monitor.do_send(QuotaExceeded(limit));
+            let alarm = self.shared.nospace_alarm();
             // Whether or not the alarm went through, there is no room for this request.
             if let Err(error) = self.propose_own(alarm).await {
                 tracing::warn!(%error, "failed to raise alarm");

@@ -162,11 +162,6 @@ impl Member {
 
 /// The v2 API.
 impl Member {
-    /// Counts a get that was answered without the applier, done or failed.
-    pub fn count_v2_get(&self, is_done: bool) {
-        self.shared.v2_gets.count(is_done);
-    }
-
     /// The answers of the other members about requests of the v2 API.
     pub fn v2_support(&self) -> V2Support {
         self.shared.v2_support()

@@ -97,6 +97,7 @@ pub fn silent_beside(
             leases: leases.addr(),
             watch: mailboxes.1.addr(),
             compactor: mailboxes.2.addr(),
+            monitor: Mailbox::new(1).addr(),
         },
         exit: Exit::new().0,
         metrics,

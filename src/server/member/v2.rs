@@ -1,6 +1,7 @@
 //! Requests of the v2 API. Its users are looked at before: see `access`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::oneshot;
 
@@ -17,7 +18,20 @@ use crate::core::v2::{self, Stats, TEXT_BYTES_MAX};
 /// The bytes that a node takes beside its path and its value.
 const NODE_OVERHEAD: u64 = 256;
 
+/// The gets that transport threads have served since the last `GetStats`, which reports them.
+#[derive(Default)]
+pub(super) struct GetCounts {
+    succeeded: AtomicU64,
+    failed: AtomicU64,
+}
+
 impl Member {
+    /// Counts a get that was served without the applier.
+    pub fn count_v2_get(&self, has_succeeded: bool) {
+        let count = if has_succeeded { &self.v2_gets.succeeded } else { &self.v2_gets.failed };
+        count.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Proposes a request and waits until this member has applied it.
     ///
     /// # Errors
@@ -75,7 +89,11 @@ impl Member {
     /// `Stopped`.
     pub async fn v2_stats(&self) -> Result<Stats, RequestError> {
         let (reply, stats) = oneshot::channel();
-        self.actors.applier.do_send(GetStats(reply));
+        self.actors.applier.do_send(GetStats {
+            gets_succeeded: self.v2_gets.succeeded.swap(0, Ordering::Relaxed),
+            gets_failed: self.v2_gets.failed.swap(0, Ordering::Relaxed),
+            reply,
+        });
         stats.await.map_err(|_| RequestError::Stopped)
     }
 }

@@ -4,7 +4,6 @@
 //! and then proposes its own promotion through raft, as any follower proposes a change of the members.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
@@ -15,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::client::{self, Dialer};
 use super::cluster_info;
-use crate::actors::shared::Shared;
 use crate::api::http::response::text_error;
 use crate::core::types::MemberId;
 use crate::logging::with_causes;
@@ -35,12 +33,11 @@ pub(super) async fn promotable(State(member): State<Arc<Member>>, Path(id): Path
 }
 
 /// Tries until this member is a voter, or stops. The member has published itself, so it knows its role.
-pub async fn run(member: Arc<Member>, shared: Arc<Shared>, dialer: Dialer) {
+pub async fn run(member: Arc<Member>, dialer: Dialer) {
     let mut log_at = Instant::now();
     while member.published().members.is_learner() && !member.is_stopping() {
         // A leader drops a change of the members without an answer while another one is pending.
-        let tried =
-            timeout(member.limits().request_timeout, promote(&member, &shared, &dialer)).await;
+        let tried = timeout(member.limits().request_timeout, promote(&member, &dialer)).await;
         let Err(reason) = tried.unwrap_or_else(|_| Err("request timed out".to_owned())) else {
             return tracing::info!("local-member-id" = %member.id(), "promoted this learner to a voter");
         };
@@ -53,8 +50,8 @@ pub async fn run(member: Arc<Member>, shared: Arc<Shared>, dialer: Dialer) {
 }
 
 /// One try. The error is for the log.
-async fn promote(member: &Arc<Member>, shared: &Shared, dialer: &Dialer) -> Result<(), String> {
-    if shared.diverged.load(Ordering::Acquire) {
+async fn promote(member: &Arc<Member>, dialer: &Dialer) -> Result<(), String> {
+    if member.published().is_diverged() {
         return Err("its data differs from the majority's".to_owned());
     }
     // From here on, this member has applied all that the leader had committed.

@@ -5,7 +5,6 @@ use std::io;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use axum::Router;
 use axum::body::Body;
@@ -156,9 +155,7 @@ impl Donor {
         if self.member.is_stopping() {
             return Health::Unknown;
         }
-        if self.shared.diverged.load(Ordering::Acquire)
-            || now.alarms.has(self.member.id(), pb::AlarmType::Corrupt)
-        {
+        if now.is_diverged() || now.alarms.has(self.member.id(), pb::AlarmType::Corrupt) {
             return Health::Damaged(DamageKind::Diverged);
         }
         Health::Sound(Offer {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::actors::exit::{Exit, Reason};
+use quorate::actors::monitor::Monitor;
 use quorate::actors::peer_messages::MAILBOX;
 use quorate::actors::raft::EndQuarantine;
 use quorate::actors::shared::{PublishedState, Shared};
@@ -74,7 +75,7 @@ impl Start {
         let index = node.last_index();
         let log_end = Position { term: node.term_at(index).unwrap_or_default(), index };
         let snapshots = storage.snapshots.clone();
-        let StartedMember { access, actors, .. } =
+        let StartedMember { access, actors, monitor, .. } =
             assembly::start(config, storage, found, node, parts, &mut loops);
         let checks = Checks {
             member: access.member.clone(),
@@ -116,7 +117,13 @@ impl Start {
             tasks.spawn_local(end_quarantine(founder, net.clone(), heartbeat, checks.clone()));
         }
         let reporter = self.has_witnesses.then(|| witness.clone());
-        tasks.spawn_local(serve(config.clone(), checks.clone(), reporter, is_ready.clone()));
+        tasks.spawn_local(serve(
+            config.clone(),
+            checks.clone(),
+            monitor,
+            reporter,
+            is_ready.clone(),
+        ));
         loops.start("main").tasks.spawn_local(end(
             exits,
             checks,
@@ -232,6 +239,7 @@ async fn end_quarantine(
 async fn serve(
     mut config: Config,
     checks: Checks,
+    monitor: Mailbox<Monitor>,
     witness: Option<Arc<Witness>>,
     is_ready: Rc<Cell<bool>>,
 ) {
@@ -243,7 +251,7 @@ async fn serve(
     if let Some(witness) = witness {
         witness.start(checks.dialer.clone()).await;
     }
-    assembly::start_checks(&config, &checks);
+    assembly::start_checks(&config, &checks, monitor);
     is_ready.set(true);
 }
 

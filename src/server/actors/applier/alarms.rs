@@ -4,6 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 
 use super::Applier;
+use crate::actors::monitor::QuotaExceeded;
 use crate::actors::raft::Requests;
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::spawn::task;
@@ -16,7 +17,8 @@ impl Applier {
     pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit, result: ProposalResult) {
         let Some(mut waiter) = self.waiters.remove(&id) else { return };
         let alarm = self.deps.shared.next_id();
-        let data = LoggedCommand::new(alarm, self.deps.shared.raise_nospace(limit)).encode();
+        self.deps.monitor.do_send(QuotaExceeded(limit));
+        let data = LoggedCommand::new(alarm, self.deps.shared.nospace_alarm()).encode();
         let (reply, raised) = oneshot::channel();
         let proposals = vec![Proposal { id: alarm, data, reply: reply.into() }];
         self.deps.raft.do_send(Requests { proposals, reads: Vec::new() });

@@ -1,11 +1,7 @@
-//! Brings the changes into the engine, a batch at a time, and takes snapshots.
+//! Cuts applied writes into batches for the committer, as `BatchRule` and `SnapshotRule` decide.
 //!
-//! The committer has a single batch at a time. Further batches are cut while it is busy, so that each is short: applied
-//! entries may have to wait for the end of a batch. Most batches are only buffered. A snapshot waits for a batch that
-//! is on disk, because the log before the snapshot may be removed.
-//!
-//! A batch is cut after 100 ms, 10,000 changes or 4 MiB. It need not be durable, because the WAL
-//! is. It is durable:
+//! The committer has one batch at a time, and further batches queue up here. A batch is usually
+//! buffered, because the WAL is durable. It is synced:
 //!
 //! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
 //! - 10 s after the first buffered commit
@@ -18,8 +14,8 @@
 //! the applier slows down to the speed of the engine (`src/core/write_throttle.rs`). At 64 MiB it
 //! stops. A small memory budget lowers both limits.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -27,15 +23,18 @@ use engine_api::Durability;
 use failpoint::failpoint;
 use tokio::sync::oneshot;
 
-use super::Applier;
 use super::backlog::OVERLAY_BATCHES;
+use super::{Applier, Options};
 use crate::actors::answer;
 use crate::actors::committer::{BatchCommitted, Commit};
+use crate::actors::raft::VersionLowered;
 use crate::actors::snapshotter::TakeSnapshot;
 use crate::core::apply::Effects;
+use crate::core::batch_rule::{Action, BatchRule, Unbatched};
+use crate::core::durability::DurabilityPolicy;
 use crate::core::membership::Membership;
 use crate::core::mvcc::saved_index::Encoder;
-use crate::core::types::{Index, Term};
+use crate::core::types::{Index, Term, Uptime};
 use crate::core::v2::StoreSnapshot;
 
 /// Brings all applied entries to the engine's disk. The answer is the last index on the disk.
@@ -55,30 +54,39 @@ pub struct Flush(pub oneshot::Sender<Index>);
 #[rtype(result = "bool")]
 pub struct RecordSnapshot(pub Index);
 
-/// Bytes of values at which a batch is cut, even if the committer is busy. An engine may write the pages of a larger
-/// batch and read them again, because they do not fit into its cache together.
-const BATCH_BYTES: usize = 4 << 20;
-/// To write so few nodes of the v2 API takes a few milliseconds, so their snapshots need not be rare.
-const FEW_V2_NODES: u64 = 2000;
+/// The batches on their way to the engine, and what the next one is needed for.
+pub(super) struct Batches {
+    rule: BatchRule,
+    pub(super) durability: DurabilityPolicy,
+    /// Whether the next batch has to be durable.
+    pub(super) wants_durable: bool,
+    has_durability_timer: bool,
+    /// These callers wait until the next batch is durable.
+    checkpoints: Vec<oneshot::Sender<Index>>,
+    /// These callers wait until the engine has the next batch.
+    flushes: Vec<oneshot::Sender<Index>>,
+    /// Empty while the committer is idle.
+    queue: VecDeque<PendingBatch>,
+    in_flight: InFlightBatch,
+}
 
-/// With so many entries for each further node, snapshots cost a hundredth of the entries' own time.
-const ENTRIES_PER_V2_NODE: u64 = 10;
-/// A start applies so many entries of the v2 API again in some tenths of a second. etcd 3.4 has as many between two
-/// snapshots.
-const V2_ENTRIES: u64 = 100_000;
-/// A larger tree waits for this part of its nodes in entries. So an entry pays for writing so many nodes at most, and a
-/// start spends most of its time on the snapshot.
-const PART_OF_V2: u64 = 6;
-
-/// The number of entries between two snapshots. A snapshot has all nodes of the v2 API, however few have changed. So
-/// with many nodes, it waits for more entries than `snapshot_count`.
-fn entries_between(snapshot_count: u64, v2_nodes: u64) -> u64 {
-    let further = v2_nodes.saturating_sub(FEW_V2_NODES);
-    snapshot_count.max((further * ENTRIES_PER_V2_NODE).min(V2_ENTRIES)).max(further / PART_OF_V2)
+impl Batches {
+    pub(super) fn new(options: &Options, now: Uptime) -> Self {
+        Batches {
+            rule: BatchRule::new(options.batch_interval, options.batch_limit),
+            durability: DurabilityPolicy::new(now),
+            wants_durable: false,
+            has_durability_timer: false,
+            checkpoints: Vec::new(),
+            flushes: Vec::new(),
+            queue: VecDeque::new(),
+            in_flight: InFlightBatch::default(),
+        }
+    }
 }
 
 /// A batch that waits for the committer.
-pub(super) struct PendingBatch {
+struct PendingBatch {
     commit: Commit,
     waits: InFlightBatch,
     /// The number of its operations that delete revisions for a compaction, or belong to other tables than `key`.
@@ -89,7 +97,7 @@ pub(super) struct PendingBatch {
 
 /// The state at a batch, and the callers that wait for the batch.
 #[derive(Default)]
-pub(super) struct InFlightBatch {
+struct InFlightBatch {
     term: Term,
     members: Option<Arc<Membership>>,
     v2: Option<StoreSnapshot>,
@@ -104,69 +112,70 @@ impl Applier {
     /// release reads the log from its newest snapshot on. It would stop at the earlier entry that set the higher
     /// version.
     pub(super) fn force_snapshot(&mut self) {
-        let (applied, shared) = (self.machine.applied(), &self.deps.shared);
+        let applied = self.machine.applied();
+        self.deps.raft.do_send(VersionLowered(applied));
         if !self.deps.installer.is_persistent() {
-            // No other server starts on an engine in memory. But this member may send entries to such a server.
-            shared.snapshot.store(applied.0, Ordering::Release);
-            shared.lowered.store(applied.0, Ordering::Release);
+            // No other server can take over an in-memory engine.
             return;
         }
         tracing::info!(
             "applied-index" = applied.0,
             "Cluster version downgrade detected, forcing snapshot"
         );
-        shared.lowered.store(applied.0, Ordering::Release);
-        self.snapshot_floor = applied;
-        self.snapshot_wanted = true;
-        self.bytes_since_snapshot = 0;
-        self.durable_wanted = true;
+        Arc::make_mut(&mut self.local).downgrade_snapshot = Some(applied);
+        self.snapshots.request(applied);
+        self.batches.wants_durable = true;
     }
 
     /// Cuts a batch if enough changes wait, and otherwise sets a timer for it. To be called after each change.
     pub(super) fn after_change(&mut self, ctx: &mut Context<Self>) {
-        let since_snapshot = self.machine.applied().0 - self.snapshot_index.0;
         let v2_nodes = self.machine.v2.tree().size() as u64;
-        let due = since_snapshot > entries_between(self.options.snapshot_count, v2_nodes)
-            || self.bytes_since_snapshot >= self.options.snapshot_bytes;
-        if due && !self.snapshot_wanted {
-            self.snapshot_wanted = true;
-            self.bytes_since_snapshot = 0;
-            self.durable_wanted = true;
+        if self.snapshots.becomes_due(self.machine.applied(), v2_nodes) {
+            self.batches.wants_durable = true;
         }
-        let (waiting, dirty) = self.machine.waiting();
         self.metrics.overlay_writes.set(self.machine.store.now().uncommitted() as f64);
         self.overlay_used.set(self.machine.store.overlay_bytes() as f64);
-        let due = self.durable_wanted || !self.flushes.is_empty();
-        let is_long = self.machine.store.pending_bytes() >= BATCH_BYTES;
-        if (self.is_committing() && !is_long) || !(dirty || due) {
-            return;
+        match self.batches.rule.decide(self.unbatched()) {
+            Action::Cut => self.cut(ctx),
+            Action::StartTimer(interval) => {
+                ctx.run_later(interval, |this, ctx| {
+                    if this.batches.rule.timer_fired(this.unbatched()) {
+                        this.cut(ctx);
+                    }
+                });
+            }
+            Action::Wait => {}
         }
-        if is_long || waiting >= self.options.batch_limit || due {
-            self.cut(ctx);
-        } else if !self.cut_due {
-            self.cut_due = true;
-            ctx.run_later(self.options.batch_interval, |this, ctx| {
-                this.cut_due = false;
-                if !this.is_committing() && this.machine.waiting().1 {
-                    this.cut(ctx);
-                }
-            });
+    }
+
+    fn unbatched(&self) -> Unbatched {
+        let (writes, is_dirty) = self.machine.waiting();
+        Unbatched {
+            writes,
+            bytes: self.machine.store.pending_bytes(),
+            is_dirty,
+            is_awaited: self.batches.wants_durable || !self.batches.flushes.is_empty(),
+            is_committing: self.is_committing(),
         }
     }
 
     /// Sets a timer for a durable batch, so that buffered batches reach the disk in time even without further changes.
-    fn look_at_durability(&mut self, ctx: &mut Context<Self>) {
-        let Some(due) = self.batching.due().filter(|_| !self.durable_due) else { return };
-        self.durable_due = true;
+    fn schedule_durable_batch(&mut self, ctx: &mut Context<Self>) {
+        let Some(due) =
+            self.batches.durability.due().filter(|_| !self.batches.has_durability_timer)
+        else {
+            return;
+        };
+        self.batches.has_durability_timer = true;
         let left = Duration::from_millis(due.since_ms(self.deps.shared.now()));
         ctx.run_later(left, |this, ctx| {
-            this.durable_due = false;
-            if this.batching.due().is_some_and(|due| due <= this.deps.shared.now()) {
-                this.durable_wanted = true;
+            this.batches.has_durability_timer = false;
+            if this.batches.durability.due().is_some_and(|due| due <= this.deps.shared.now()) {
+                this.batches.wants_durable = true;
                 this.after_change(ctx);
             } else {
                 // There was a durable batch in the meantime, and buffered batches after it.
-                this.look_at_durability(ctx);
+                this.schedule_durable_batch(ctx);
             }
         });
     }
@@ -183,44 +192,46 @@ impl Applier {
         let (mut batch, index) = self.machine.cut();
         failpoint!("commitAfterPreCommitHook");
         let now = self.deps.shared.published.load_full();
-        let at_once = self.durable_wanted || now.engine.others_read();
-        let durability = self.batching.cut(self.deps.shared.now(), at_once);
-        self.durable_wanted = false;
+        let at_once = self.batches.wants_durable || now.engine.others_read();
+        let durability = self.batches.durability.cut(self.deps.shared.now(), at_once);
+        self.batches.wants_durable = false;
         let is_durable = durability == Durability::Durable;
         let saved = if is_durable { self.begin_key_index_save(&mut batch, ctx) } else { None };
         let waits = InFlightBatch {
             term: self.machine.term(),
             members: Some(now.members.clone()),
             v2: Some(self.machine.v2.freeze()),
-            checkpoints: std::mem::take(&mut self.checkpoints),
-            flushes: std::mem::take(&mut self.flushes),
+            checkpoints: std::mem::take(&mut self.batches.checkpoints),
+            flushes: std::mem::take(&mut self.batches.flushes),
             index: saved,
         };
         let engine = now.engine.clone();
         let commit = Commit { engine, batch, index, durability };
-        self.cuts.push_back(PendingBatch { commit, waits, deletes, bytes });
+        self.batches.queue.push_back(PendingBatch { commit, waits, deletes, bytes });
         if !self.is_committing() {
             self.commit_next();
         }
         // Readers still find these changes in the published state.
-        self.look_at_durability(ctx);
+        self.schedule_durable_batch(ctx);
     }
 
     /// Sends the next batch to the committer, which has none.
     fn commit_next(&mut self) {
-        let Some(PendingBatch { commit, waits, bytes, .. }) = self.cuts.pop_front() else { return };
+        let Some(PendingBatch { commit, waits, bytes, .. }) = self.batches.queue.pop_front() else {
+            return;
+        };
         self.backlog.commit_begins(bytes);
         if let Some(v2) = &waits.v2 {
-            self.deps.shared.note_v2(commit.index, v2.clone());
+            self.publish_local(|local| local.push_v2(commit.index, v2.clone()));
         }
-        self.in_flight = waits;
+        self.batches.in_flight = waits;
         self.deps.committer.do_send(commit);
     }
 
     /// Whether so many deletes of a compaction wait for the engine that no more revisions may be dropped. Entries may
     /// have to wait for the batches that have them.
     pub(super) fn deletes_are_full(&self) -> bool {
-        let cut: usize = self.cuts.iter().map(|cut| cut.deletes).sum();
+        let cut: usize = self.batches.queue.iter().map(|cut| cut.deletes).sum();
         let deletes = cut + self.machine.waiting().0 - self.machine.store.pending();
         self.is_committing() && deletes >= OVERLAY_BATCHES * self.options.batch_limit
     }
@@ -233,7 +244,7 @@ impl Handler<BatchCommitted> for Applier {
         self.backlog.commit_ends();
         self.machine.store.committed();
         self.publish(&Effects::default());
-        let done = std::mem::take(&mut self.in_flight);
+        let done = std::mem::take(&mut self.batches.in_flight);
         self.commit_next();
         for flush in done.flushes {
             answer(flush, committed.index);
@@ -242,15 +253,10 @@ impl Handler<BatchCommitted> for Applier {
             for checkpoint in done.checkpoints {
                 answer(checkpoint, committed.index);
             }
-            if self.snapshot_wanted
-                && committed.index > self.snapshot_index
-                && committed.index >= self.snapshot_floor
-                && let (Some(members), Some(v2)) = (done.members, done.v2)
+            if let (Some(members), Some(v2)) = (done.members, done.v2)
+                && self.snapshots.take_at(committed.index)
             {
-                self.snapshot_wanted = false;
-                self.snapshot_index = committed.index;
                 let (index, term) = (committed.index, done.term);
-                self.deps.shared.snapshot_asked.store(index.0, Ordering::Release);
                 self.deps.snapshotter.do_send(TakeSnapshot { index, term, members, v2 });
             }
         }
@@ -268,8 +274,8 @@ impl Handler<Checkpoint> for Applier {
     type Result = ();
 
     fn handle(&mut self, Checkpoint(reply): Checkpoint, ctx: &mut Self::Context) {
-        self.checkpoints.push(reply);
-        self.durable_wanted = true;
+        self.batches.checkpoints.push(reply);
+        self.batches.wants_durable = true;
         if !self.is_committing() {
             self.cut(ctx);
         }
@@ -280,14 +286,13 @@ impl Handler<RecordSnapshot> for Applier {
     type Result = bool;
 
     fn handle(&mut self, RecordSnapshot(index): RecordSnapshot, ctx: &mut Self::Context) -> bool {
-        if self.deps.shared.snapshot_asked.load(Ordering::Acquire) >= index.0 {
+        if self.snapshots.has_taken(index) {
             return true;
         }
-        self.snapshot_floor = self.snapshot_floor.max(index);
-        self.snapshot_wanted = true;
-        self.durable_wanted = true;
+        self.snapshots.request(index);
+        self.batches.wants_durable = true;
         self.after_change(ctx);
-        self.machine.applied() > self.snapshot_index
+        self.machine.applied() > self.snapshots.last()
     }
 }
 
@@ -295,30 +300,9 @@ impl Handler<Flush> for Applier {
     type Result = ();
 
     fn handle(&mut self, Flush(reply): Flush, ctx: &mut Self::Context) {
-        self.flushes.push(reply);
+        self.batches.flushes.push(reply);
         if !self.is_committing() {
             self.cut(ctx);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_v2_tree_is_seldom_written_and_a_start_stays_short() {
-        for (snapshot_count, v2_nodes, entries) in [
-            (10_000, 10, 10_000),
-            (100, 1000, 100),
-            (10_000, 10_000, 80_000),
-            (10_000, 100_000, 100_000),
-            (10_000, 600_000, 100_000),
-            (10_000, 1_202_000, 200_000),
-            (500_000, 1_000_000, 500_000),
-            (u64::MAX, 1_000_000, u64::MAX),
-        ] {
-            assert_eq!(entries_between(snapshot_count, v2_nodes), entries, "{v2_nodes} nodes");
         }
     }
 }

@@ -28,7 +28,7 @@ impl Applier {
     /// Callers that wait for an entry in the snapshot get no answer, because the result of the entry is not known here.
     pub(super) fn install(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), InstallError> {
         let metadata = snapshot.metadata.clone().unwrap_or_default();
-        self.applier_metrics.installing(&metadata, self.machine.applied(), self.snapshot_index);
+        self.applier_metrics.installing(&metadata, self.machine.applied(), self.snapshots.last());
         let shared = self.deps.shared.clone();
         // A defragmentation works on the files whose names the new engine is about to take. The old engine is removed,
         // so its defragmentation has no use any more.
@@ -61,18 +61,18 @@ impl Applier {
         self.applier_metrics.compacted(compacted);
         self.compaction = None;
         self.compaction_floor = restored.unfinished.unwrap_or(compacted + 1);
-        self.snapshot_index = self.machine.applied();
-        self.snapshot_wanted = false;
+        self.snapshots.installed(self.machine.applied());
         self.saving.replaced();
         if let Some(backup) = &self.deps.backup {
             backup.replaced(&self.machine, shared.unix_ms());
         }
-        self.batching = DurabilityPolicy::new(shared.now());
+        self.batches.durability = DurabilityPolicy::new(shared.now());
         shared.measure_at(&*engine, self.machine.applied());
-        shared.note_v2(self.machine.applied(), self.machine.v2.freeze());
+        Arc::make_mut(&mut self.local).push_v2(self.machine.applied(), self.machine.v2.freeze());
         // Before the publication, as the changes of leases in entries.
         self.deps.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
-        let published = PublishedState::of(&self.machine, engine, None);
+        let mut published = PublishedState::of(&self.machine, engine, None);
+        published.local = self.local.clone();
         published.value_cache.set_budget(shared.scheduler.plan().value_cache);
         shared.pins.lose_below(compacted);
         shared.published.store(Arc::new(published));
@@ -91,7 +91,7 @@ impl Applier {
         self.alarms_changed();
         self.applier_metrics.auth(self.machine.auth.revision());
         self.applier_metrics.cluster_version(self.machine.members.cluster_version);
-        self.applier_metrics.installed(&metadata, self.machine.applied(), self.snapshot_index);
+        self.applier_metrics.installed(&metadata, self.machine.applied(), self.snapshots.last());
         Ok(())
     }
 }

@@ -1,78 +1,73 @@
-//! The applier: applies committed entries once, in index order. It makes replies, events and engine batches.
+//! The applier: applies committed entries to the state machine, once and in index order.
 //!
-//! in:  `Apply` (entries, or a snapshot that replaces the state) from actors/raft/mod.rs, `BatchCommitted` from
-//!      actors/committer.rs, `CompactSlice` from actors/compactor.rs, `Checkpoint` from transport and the daemon,
-//!      `Flush` from actors/snapshot_export.rs, `SaveIndex` from the daemon, `StateAt` from member/digest.rs
-//! out: `Applied`, `ConfChanged` to actors/raft/mod.rs; `Events` to actors/watch/mod.rs; `LeaseChanges` to actors/lease.rs;
-//!      `Members` to the peer network; `Commit` to actors/committer.rs; `Compacted` to actors/compactor.rs;
-//!      `TakeSnapshot` to actors/snapshotter.rs; logins and revoked tokens to a [`TokenSink`]
+//! - in: `Apply` from raft, `BatchCommitted` from the committer, and the messages that the other
+//!   files of this folder declare
+//! - out: see [`Dependencies`]; replies go to the transport actors
 //!
-//! For each `Apply`, in this order:
+//! For each `Apply`:
 //!
-//! 1. A snapshot replaces the state (`install.rs`). Then the state machine applies the entries.
-//! 2. The lease manager is informed, and the new state is published.
-//! 3. The other actors that follow the state are informed.
-//! 4. The callers get their answers.
-//! 5. If enough has changed, a batch goes to the engine (`batches.rs`). If the engine falls behind, the next `Apply` waits
-//!    (`backlog.rs`).
+//! 1. **Apply.** A snapshot replaces the state (`install.rs`), and the entries run (`entries.rs`).
+//! 2. **Publish** the new state for readers (`publish.rs`).
+//! 3. **Notify** the actors that follow the state, then the callers, then raft (`notify.rs`).
+//! 4. If a batch is due, send it to the committer (`batches.rs`). If the engine falls behind, the
+//!    next `Apply` waits (`backlog.rs`).
 //!
-//! So a caller that has its answer finds its write in every later read, watch and lease call.
+//! So a caller that has its reply finds its write in every later read, watch and lease call.
 
 mod alarms;
 mod backlog;
 mod batches;
 mod compact;
+mod entries;
 mod install;
 mod metrics;
+mod notify;
+mod publish;
 mod save_index;
 mod state_at;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use failpoint::failpoint;
 use quorate_proto::raftpb;
 use rustc_hash::FxHasher;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
 use crate::actors::exit::Exit;
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
+use crate::actors::monitor::QuotaExceeded;
 use crate::actors::peer_messages::Members;
-use crate::actors::raft::{Applied, ConfChanged, DropWaiters, RaftActor};
-use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
-use crate::actors::shared::{PublishedState, Shared};
+use crate::actors::raft::{DropWaiters, RaftActor};
+use crate::actors::shared::{LocalState, Shared};
 use crate::actors::snapshotter::{Installed, TakeSnapshot};
-use crate::actors::transport::{ReplyBatch, Waiter};
+use crate::actors::transport::Waiter;
 use crate::actors::v2_watchers::Waiters as V2Waiters;
 use crate::actors::watch::Events;
 use crate::backup::ship::Tap;
-use crate::core::apply::{Effects, Kind, Outcome, Reply, StateMachine, TokenChange};
-use crate::core::backup::backlog::Recorder;
-use crate::core::durability::DurabilityPolicy;
+use crate::core::apply::{StateMachine, TokenChange};
 use crate::core::membership::Membership;
-use crate::core::mvcc::ValueReader;
 use crate::core::mvcc::compact::Compaction;
 use crate::core::mvcc::saved_index::SavePoint;
 use crate::core::quota::Quota;
-use crate::core::types::{Index, Term};
+use crate::core::snapshot_rule::SnapshotRule;
+use crate::core::types::Index;
 use crate::metrics::Metrics;
 use crate::storage::install::Installer;
 
 pub use batches::{Checkpoint, Flush, RecordSnapshot};
 pub use compact::{CompactSlice, Slice};
+pub use publish::{SetCompactionHashes, SetDiverged, SnapshotRecorded};
 pub use save_index::SaveIndex;
 pub use state_at::StateAt;
 
 use backlog::Backlog;
-use batches::{InFlightBatch, PendingBatch};
+use batches::Batches;
 use metrics::ApplierMetrics;
 use save_index::IndexSaver;
 
@@ -145,6 +140,7 @@ pub struct Dependencies {
     pub store_replaced: Recipient<StoreReplaced>,
     pub snapshotter: Recipient<TakeSnapshot>,
     pub installed: Recipient<Installed>,
+    pub monitor: Recipient<QuotaExceeded>,
     pub installer: Installer,
     /// The peer network.
     pub peers: Recipient<Members>,
@@ -177,37 +173,17 @@ pub struct Applier {
     nospace: bool,
     /// Whether the NOSPACE alarm of this member is in force.
     own_nospace: bool,
-
-    /// The batches that the committer gets next. There are none while it is idle.
-    cuts: VecDeque<PendingBatch>,
-    /// Whether a timer will cut the next batch.
-    cut_due: bool,
-    batching: DurabilityPolicy,
-    /// Whether the next batch must reach the disk.
-    durable_wanted: bool,
-    /// Whether a timer will check that buffered batches reach the disk.
-    durable_due: bool,
-    /// The callers that wait until the next batch is on disk.
-    checkpoints: Vec<oneshot::Sender<Index>>,
-    /// The callers that wait until the engine has the next batch.
-    flushes: Vec<oneshot::Sender<Index>>,
-    in_flight: InFlightBatch,
-    /// The index of the last snapshot.
-    snapshot_index: Index,
-    /// Whether the next durable batch leads to a snapshot.
-    snapshot_wanted: bool,
-    /// The next snapshot has to contain this entry.
-    snapshot_floor: Index,
-    /// The bytes of the entries that were applied since a snapshot last became due.
-    bytes_since_snapshot: usize,
+    batches: Batches,
+    snapshots: SnapshotRule,
+    /// Goes into each published state.
+    local: Arc<LocalState>,
     saving: IndexSaver,
 }
 
 impl Applier {
     /// An applier that continues from the state of `machine`.
-    pub fn new(mut machine: StateMachine, deps: Dependencies, options: Options) -> Self {
+    pub fn new(machine: StateMachine, deps: Dependencies, options: Options) -> Self {
         let now = deps.shared.now();
-        deps.shared.note_v2(machine.applied(), machine.v2.freeze());
         let index_file = deps.installer.index_file();
         Applier {
             saving: IndexSaver::new(index_file, options.index_changes, options.saved_index),
@@ -225,181 +201,48 @@ impl Applier {
             own_nospace: false,
             compaction: None,
             compaction_floor: 0,
-            cuts: VecDeque::new(),
-            cut_due: false,
-            batching: DurabilityPolicy::new(now),
-            durable_wanted: false,
-            durable_due: false,
-            checkpoints: Vec::new(),
-            flushes: Vec::new(),
-            in_flight: InFlightBatch::default(),
-            snapshot_index: options.snapshot_index,
-            snapshot_wanted: false,
-            snapshot_floor: Index(0),
-            bytes_since_snapshot: 0,
+            batches: Batches::new(&options, now),
+            snapshots: SnapshotRule::new(
+                options.snapshot_count,
+                options.snapshot_bytes,
+                options.snapshot_index,
+            ),
+            local: Arc::default(),
         }
     }
 
-    /// Applies committed entries in memory, and replies before the engine commit: the WAL has made them durable.
-    /// The module's head names the steps.
+    /// Applies entries in memory, and replies before the engine has them: the WAL is durable.
     fn apply(&mut self, apply: Apply, ctx: &mut Context<Self>) {
+        let last = apply.last_index();
         self.waiters.extend(apply.waiters);
-        let mut last = None;
         if let Some(snapshot) = &apply.snapshot {
             if let Err(error) = self.install(snapshot) {
                 return self.deps.exit.engine_failed("snapshot", &error);
             }
-            last = snapshot.metadata.as_ref().map(|metadata| Index(metadata.index));
-            let local = self.deps.shared.member_id;
-            if self.machine.members.removed().any(|id| id == local) {
+            if self.machine.members.removed().any(|id| id == self.deps.shared.member_id) {
                 self.stop_removed(ctx);
             }
         }
-        last = apply.entries.last().map(|entry| Index(entry.index)).or(last);
-        self.bytes_since_snapshot += apply.entries.iter().map(|e| e.data.len()).sum::<usize>();
-        let Some(last) = last else { return };
-        let engine = self.deps.shared.published.load().engine.clone();
-        let value_cache = self.deps.shared.published.load().value_cache.clone();
-        let values = ValueReader::new(&*engine).with_cache(&*value_cache);
-        let shared = self.deps.shared.clone();
-        let count = apply.entries.len();
-        let mut effects = Effects { events: Vec::with_capacity(count), ..Effects::default() };
-        let mut answers: Vec<(u64, Result<Reply, RequestError>, Term)> = Vec::with_capacity(count);
-        let mut changes = Vec::new();
-        let mut begun = None;
-        self.machine.now = shared.moment();
-        let mut recorder = self.deps.backup.as_ref().map(|_| Recorder::new(&self.machine));
-        let mut recorded = Vec::new();
-        for entry in &apply.entries {
-            match entry.r#type() {
-                raftpb::EntryType::EntryNormal => failpoint!("beforeApplyOneEntryNormal"),
-                _ => failpoint!("beforeApplyOneConfChange"),
+        let mut applied = match self.apply_entries(&apply.entries) {
+            Ok(applied) => applied,
+            Err(error) => {
+                // The state may hold half an entry, so no message or timer may use it again. No
+                // caller of this batch gets a reply, and the WAL still has all its entries.
+                ctx.stop();
+                return self.deps.exit.engine_failed("applier", &error);
             }
-            let started = Instant::now();
-            let waiters = &self.waiters;
-            let outcome = self.machine.apply(
-                &values,
-                entry,
-                |id| waiters.contains_key(&id),
-                shared.quota(self.options.quota),
-                || shared.sizes(),
-                &mut effects,
-            );
-            match outcome {
-                Ok(None) => {}
-                Ok(Some(outcome)) => {
-                    self.applier_metrics.entry(entry, &outcome, started.elapsed());
-                    if let Some(tracer) = &shared.tracer {
-                        tracer.entry_timings.applied(outcome.id, Index(entry.index));
-                    }
-                    if let Some(recorder) = &mut recorder {
-                        recorded.push(recorder.record(
-                            &self.machine,
-                            entry,
-                            outcome.id,
-                            &effects.events,
-                        ));
-                    }
-                    if let Kind::Empty = outcome.kind {
-                        begun = Some(Term(entry.term));
-                    }
-                    self.settle(entry, outcome, &mut answers, &mut changes);
-                    if !self.states_wanted.is_empty() {
-                        self.hand_out_states();
-                    }
-                }
-                Err(error) => {
-                    // The member stops. No caller of this batch gets an answer, and the log still has all its entries.
-                    // The state may have a part of this entry, so no message and no timer may use it any more.
-                    ctx.stop();
-                    return self.deps.exit.engine_failed("applier", &error);
-                }
-            }
-        }
-        drop(values);
-        // Before the publication, so that the backup has the entries of each state that it sees.
-        if let Some(backup) = &self.deps.backup {
-            backup.push(recorded);
-        }
-        // Before the publication, so that a thread which finds the login applied also finds the token.
-        for change in &effects.tokens {
-            self.deps.tokens.changed(change);
-        }
-        // Before the publication, so that the lease manager knows of each grant and revoke that a read or an event shows.
-        if !effects.leases.is_empty() {
-            self.deps.leases.do_send(LeaseChanges(std::mem::take(&mut effects.leases)));
-        }
-        // Before the publication, so that a client which finds the alarm lifted also finds room.
-        if effects.alarms {
-            self.alarms_changed();
-        }
-        if effects.cluster_version_lowered {
-            self.force_snapshot();
-        }
-        let before = self.publish(&effects);
-        self.spread(effects);
-        // After the changes of leases, because a new leader lets the leases run as these changes have left them.
-        if let Some(term) = begun {
-            self.deps.promoted.do_send(Promoted(term));
-        }
-        let mut leaving = ReplyBatch::default();
-        for (id, result, term) in answers {
-            let Some(waiter) = self.waiters.remove(&id) else { continue };
-            leaving.add(waiter, result.map(|reply| AppliedReply { reply, term }));
-        }
-        leaving.send();
-        // No caller waits while the parts of the index are freed that only the state before had.
-        drop(before);
-        // After the publication, so that the proposer of a change finds the new members. Before `Applied`, because the
-        // raft node has to know the new members by then.
-        for change in changes {
-            self.conf_changed(change, ctx);
-        }
-        self.deps.raft.do_send(Applied(last));
-        self.metrics.proposals_applied.set(last.0 as f64);
+        };
+
+        self.prepare_readers(&mut applied.effects);
+        let previous = self.publish(&applied.effects);
+
+        self.notify_actors(applied.effects, applied.new_term);
+        self.notify_callers(applied.results);
+        self.notify_raft(applied.conf_changes, last, ctx);
+
+        // Frees the replaced nodes of the key index, which no caller should wait for.
+        drop(previous);
         self.after_change(ctx);
-    }
-
-    /// Prepares the answer to the caller of an entry, and the message to raft about a conf change.
-    fn settle(
-        &mut self,
-        entry: &raftpb::Entry,
-        outcome: Outcome,
-        answers: &mut Vec<(u64, Result<Reply, RequestError>, Term)>,
-        changes: &mut Vec<ConfChanged>,
-    ) {
-        let term = Term(entry.term);
-        match outcome.kind {
-            Kind::ConfChange(change) => {
-                let result = outcome.result.map_err(RequestError::Apply);
-                let result = result.map(|reply| AppliedReply { reply, term });
-                let waiter = self.waiters.remove(&outcome.id);
-                let answer = waiter.map(|waiter| (waiter, result));
-                return changes.push(ConfChanged { index: Index(entry.index), change, answer });
-            }
-            Kind::Empty | Kind::Command(_) => {}
-        }
-        if outcome.id == 0 {
-            return;
-        }
-        let result = outcome.result.map_err(RequestError::Apply);
-        if let Some(limit) = outcome.over_quota {
-            self.raise_nospace(outcome.id, limit, result.map(|reply| AppliedReply { reply, term }));
-        } else {
-            answers.push((outcome.id, result, term));
-        }
-    }
-
-    /// Informs raft of an applied conf change.
-    fn conf_changed(&mut self, changed: ConfChanged, ctx: &mut Context<Self>) {
-        if let Some(change) = &changed.change {
-            self.applier_metrics.conf_change(change, &self.machine.members);
-            let remove = change.r#type == raftpb::ConfChangeType::RemoveNode as i32;
-            if remove && change.node_id == self.deps.shared.member_id.0 {
-                self.stop_removed(ctx);
-            }
-        }
-        self.deps.raft.do_send(changed);
     }
 
     /// Stops this member, which was removed. Before it stops, other members learn of the removal, and callers get
@@ -407,73 +250,22 @@ impl Applier {
     fn stop_removed(&self, ctx: &mut Context<Self>) {
         ctx.run_later(REMOVED_STOPS_AFTER, |this, _| this.deps.exit.removed());
     }
-
-    /// Adds the gets of the v2 API that were answered without the applier to the statistics.
-    pub(super) fn count_v2_gets(&mut self) {
-        let (done, failed) = self.deps.shared.v2_gets.take();
-        self.machine.v2.count_gets(done, failed);
-    }
-
-    /// Publishes the state of the machine. `effects` are those of all entries since the last publication. Answers the state
-    /// that was published before.
-    fn publish(&mut self, effects: &Effects) -> Arc<PublishedState> {
-        let shared = &self.deps.shared;
-        let previous = shared.published.load_full();
-        let engine = previous.engine.clone();
-        let published = PublishedState::of(&self.machine, engine, Some((&*previous, effects)));
-        failpoint!("beforeWritebackBuf");
-        shared.published.store(Arc::new(published));
-        failpoint!("afterWritebackBuf");
-        previous
-    }
-
-    /// Informs the actors that follow the state. The messages are in their mailboxes before any caller gets its answer.
-    fn spread(&mut self, effects: Effects) {
-        self.v2.deliver(&mut self.machine.v2, &self.deps.shared.scheduler.watch);
-        if !effects.compactions.is_empty() || !effects.events.is_empty() {
-            let put_bytes = self.machine.store.take_put_bytes();
-            let store = self.machine.store.now();
-            self.applier_metrics.store(store, put_bytes);
-            if self.deps.shared.has_streams() {
-                self.deps.watch.do_send(self.deps.shared.hub_backlog.pack(
-                    self.deps.shared.scheduler.plan(),
-                    store.revision(),
-                    effects.events,
-                    effects.compactions.last().map(|last| (last.at, self.deps.shared.pins.pin())),
-                ));
-            }
-        }
-        for scheduled in effects.compactions {
-            failpoint!("compactBeforeCommitScheduledCompact");
-            self.applier_metrics.compacted(scheduled.at);
-            self.deps.compactor.do_send(Compacted(scheduled));
-        }
-        if effects.members {
-            let members = self.deps.shared.published.load().members.clone();
-            self.deps.peers.do_send(Members(members));
-        }
-        if effects.auth {
-            self.applier_metrics.auth(self.machine.auth.revision());
-        }
-        if effects.cluster_version
-            && let Some(version) = self.machine.members.cluster_version
-        {
-            self.applier_metrics.cluster_version_set(version);
-        }
-    }
 }
 
 impl Actor for Applier {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
+        let (applied, v2) = (self.machine.applied(), self.machine.v2.freeze());
+        self.publish_local(|local| local.push_v2(applied, v2));
         // The engine may hold alarms from before the start.
         self.alarms_changed();
         // The last process may have ended before it took the snapshot behind a lowered version.
         let Membership { cluster_version, downgrade, .. } = self.machine.members;
         let is_lowered = downgrade.is_some() && cluster_version == downgrade;
-        if is_lowered && self.machine.applied() > self.snapshot_index {
+        if is_lowered && self.machine.applied() > self.snapshots.last() {
             self.force_snapshot();
+            self.publish_local(|_| {});
             self.after_change(ctx);
         }
         if !self.nospace {

@@ -137,9 +137,9 @@ impl Applier {
             let now = this.deps.shared.now();
             if !this.saving.schedule.is_due(this.machine.store.now(), now) {
                 this.look_at_index(ctx);
-            } else if !this.saving.under_way && this.batching.due().is_none() {
+            } else if !this.saving.under_way && this.batches.durability.due().is_none() {
                 // Otherwise there are buffered batches, which lead to a durable batch.
-                this.durable_wanted = true;
+                this.batches.wants_durable = true;
                 this.after_change(ctx);
             }
         });
@@ -154,7 +154,7 @@ impl Applier {
         schedule.measured(self.deps.shared.sizes().live);
         let gains = file.is_some() && schedule.is_worth_it(self.machine.store.now());
         if gains && !std::mem::replace(tried, true) {
-            self.durable_wanted = true;
+            self.batches.wants_durable = true;
             // Also while the committer is busy: the end of an earlier batch would end the wait without a file.
             self.cut(ctx);
             return;

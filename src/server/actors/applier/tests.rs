@@ -9,9 +9,12 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_proto::membershippb::ClusterVersionSetRequest;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::*;
 use crate::actors::lease::{GetTimeToLive, ListLeases};
+use crate::actors::shared::PublishedState;
 use crate::actors::test_support::{
     LEADER, LOCAL, PATIENCE, Rig, checkpoint, compact, db_path, grant, hang, put, transfer,
 };
@@ -19,6 +22,7 @@ use crate::actors::watch::{Outbox, StreamRequest};
 use crate::core::command::{Command, LoggedCommand};
 use crate::core::membership::Version;
 use crate::core::meta::CONSISTENT_INDEX;
+use crate::core::mvcc::ValueReader;
 use crate::core::raft::MSG_APP_RESP;
 use crate::core::types::{LeaseId, MemberId};
 use crate::core::watch::StreamId;

@@ -75,6 +75,11 @@ pub struct HoldLog {
     pub transfer_ended: bool,
 }
 
+/// The entries up to this index have lowered the cluster version.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct VersionLowered(pub Index);
+
 /// Acknowledges an `Apply`: everything up to this index is applied and published.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]

@@ -57,7 +57,7 @@ use retention::Retention;
 pub use messages::{
     AdvanceTicks, Applied, AwaitApplied, ChangeConf, ConfChangeCheck, ConfChanged, DropWaiters,
     EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Requests, SaveCommit,
-    SnapshotDone, Step, TransferLeader, Unreachable,
+    SnapshotDone, Step, TransferLeader, Unreachable, VersionLowered,
 };
 
 /// Actix delivers it once the mailbox is empty.

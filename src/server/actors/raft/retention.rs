@@ -1,13 +1,12 @@
 //! Decides how much of the log stays in memory for slow followers. A follower that needs older entries gets a snapshot.
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
 use tokio::time::Instant;
 
-use super::{HoldLog, RaftActor, SnapshotDone};
+use super::{HoldLog, RaftActor, SnapshotDone, VersionLowered};
 use crate::core::raft::PeerProgress;
 use crate::core::types::{Index, MemberId};
 use crate::metrics::Metrics;
@@ -54,6 +53,8 @@ pub(super) struct Retention {
     has_overflowed: bool,
     /// Whether a follower needs a newer snapshot than the node offers.
     is_snapshot_wanted: bool,
+    /// The index of the last `VersionLowered`, or 0.
+    version_lowered: Index,
 }
 
 impl Retention {
@@ -66,6 +67,7 @@ impl Retention {
             repairs: HashMap::new(),
             has_overflowed: false,
             is_snapshot_wanted: false,
+            version_lowered: Index(0),
         }
     }
 }
@@ -136,7 +138,7 @@ impl RaftActor {
     /// A new member of the older release would stop at the earlier entry that set the higher version. If the log no
     /// longer has this entry, the member gets a snapshot.
     fn lowered(&self) -> Index {
-        let lowered = Index(self.deps.shared.lowered.load(Ordering::Acquire));
+        let lowered = self.retention.version_lowered;
         if !self.node.is_leader() || self.node.first_index() > lowered {
             return Index(0);
         }
@@ -213,5 +215,13 @@ impl Handler<HoldLog> for RaftActor {
         let time = if transfer_ended { self.install_time() } else { HOLD_DURING_COPY };
         let hold = RepairHold { until: Instant::now() + time, last: self.node.last_index() };
         self.retention.repairs.insert(member, hold);
+    }
+}
+
+impl Handler<VersionLowered> for RaftActor {
+    type Result = ();
+
+    fn handle(&mut self, VersionLowered(index): VersionLowered, _: &mut Self::Context) {
+        self.retention.version_lowered = index;
     }
 }

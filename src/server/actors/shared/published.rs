@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engine_api::Engine;
+use tokio::sync::mpsc;
 
 use crate::actors::value_cache::ValueCache;
 use crate::core::alarm::Alarms;
@@ -11,6 +12,7 @@ use crate::core::auth::AuthStore;
 use crate::core::lease::LeaseTable;
 use crate::core::membership::Membership;
 use crate::core::mvcc::Snapshot;
+use crate::core::mvcc::hash::CompactionHashes;
 use crate::core::types::{Index, Term};
 use crate::core::v2;
 
@@ -31,6 +33,36 @@ pub struct PublishedState {
     pub applied: Index,
     /// The term of the last applied entry.
     pub term: Term,
+    pub local: Arc<LocalState>,
+}
+
+/// What is known about this member's copy of the state. It is not replicated.
+#[derive(Clone, Default)]
+pub struct LocalState {
+    /// Set if a majority of the voters has other data, although this member's checksums hold.
+    pub divergence: Option<Divergence>,
+    /// For `HashKV` and the corruption check.
+    pub compaction_hashes: CompactionHashes,
+    /// The entry that has lowered the cluster version, until a raft snapshot contains it.
+    pub downgrade_snapshot: Option<Index>,
+    /// The v2 tree as of the last two engine batches. The engine is always at one of them, so a
+    /// snapshot export finds the tree that matches its engine view.
+    pub(super) v2_batches: [Option<(Index, v2::StoreSnapshot)>; 2],
+}
+
+impl LocalState {
+    /// Records the v2 tree at `index`, the last entry of the batch that is committed next.
+    pub fn push_v2(&mut self, index: Index, tree: v2::StoreSnapshot) {
+        self.v2_batches.rotate_left(1);
+        self.v2_batches[1] = Some((index, tree));
+    }
+}
+
+/// A diverged member must not spread its data.
+#[derive(Clone)]
+pub struct Divergence {
+    /// Tells `peer/compare` that a snapshot was refused, so that it transfers the leadership.
+    pub snapshot_refused: mpsc::Sender<()>,
 }
 
 impl PublishedState {
@@ -63,7 +95,12 @@ impl PublishedState {
             v2: v2.unwrap_or_else(|| Arc::new(machine.v2.shown())),
             applied: machine.applied(),
             term: machine.term(),
+            local: previous.map(|(previous, _)| previous.local.clone()).unwrap_or_default(),
         }
+    }
+
+    pub fn is_diverged(&self) -> bool {
+        self.local.divergence.is_some()
     }
 
     /// The number of keys, directories, users and roles of the v2 API.

@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::Shared;
 use crate::core::command::Command;
-use crate::core::quota::{Limit, Quota, Sizes};
+use crate::core::quota::{Quota, Sizes};
 use crate::core::types::Index;
 
 impl Shared {
@@ -60,19 +60,8 @@ impl Shared {
         self.lifted_live.store(live.unwrap_or(0), Ordering::Relaxed);
     }
 
-    /// The request that raises this member's NOSPACE alarm, because a limit of the quota is exceeded.
-    pub fn raise_nospace(&self, exceeded: Limit) -> Command {
-        // Many requests may exceed the limit before the alarm is in force. Only the first is logged.
-        if !self.nospace_raised.swap(true, Ordering::AcqRel) {
-            let Sizes { live, physical } = self.sizes();
-            tracing::warn!(
-                %exceeded,
-                "live-bytes" = live,
-                "physical-bytes" = physical,
-                advice = exceeded.advice(),
-                "space quota is exceeded, raising alarm"
-            );
-        }
+    /// The command that raises this member's NOSPACE alarm.
+    pub fn nospace_alarm(&self) -> Command {
         Command::Alarm(pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate as i32,
             member_id: self.member_id.0,

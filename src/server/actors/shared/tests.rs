@@ -13,6 +13,7 @@ use crate::core::event::{Event, History, HistoryError};
 use crate::core::membership::{Membership, Version};
 use crate::core::mvcc::ValueReader;
 use crate::core::mvcc::compact::Compaction;
+use crate::core::mvcc::hash::KvHash;
 use crate::core::quota::{Quota, Sizes};
 use crate::core::types::{ClusterId, MemberId};
 
@@ -83,6 +84,12 @@ impl Bench {
         let sliced = Compaction::new(revision).slice(store, batch, usize::MAX, usize::MAX);
         assert!(sliced.done);
         self.commit();
+    }
+
+    pub fn record_compaction_hash(&self, hash: KvHash) {
+        let mut published = PublishedState::clone(&self.shared.published.load());
+        Arc::make_mut(&mut published.local).compaction_hashes.record(hash);
+        self.shared.published.store(Arc::new(published));
     }
 
     pub fn revision(&self) -> i64 {

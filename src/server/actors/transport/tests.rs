@@ -54,7 +54,7 @@ impl FakeRaft {
     /// Lets this thread's transport actor flush, and returns the messages since the last call.
     pub async fn take(&self) -> Vec<Requests> {
         if let Some(mailbox) = self.unstarted.lock().take() {
-            mailbox.start_in(&Arbiter::current(), || Recorder(Vec::new()));
+            mailbox.start(Recorder(Vec::new()));
         }
         tokio::task::yield_now().await;
         self.addr.send(Take).await.expect("the recorder runs")

@@ -1,6 +1,6 @@
 //! The actor of the watch hub: receives events, and sends responses to the streams that match.
 //!
-//! in:  `Events` from actors/applier/mod.rs, while there are streams; `StreamRequest`, `Close` from member/watch.rs;
+//! in:  `Events` from actors/applier/mod.rs; `StreamRequest`, `Close` from member/watch.rs;
 //!      `Open`, `Delivered` from `outbox.rs`
 //! out: responses into each stream's [`Outbox`]; scans of history and long encodings to the reader threads (`jobs.rs`)
 //!
@@ -372,7 +372,7 @@ impl Handler<Open> for WatchHub {
 
     fn handle(&mut self, Open { stream, responses }: Open, _: &mut Self::Context) {
         if self.streams.is_empty() {
-            let revision = self.shared.set_has_streams(true);
+            let revision = self.shared.published.load().store.revision();
             self.hub.restored(revision);
             let compacted = self.shared.published.load().store.compact_revision();
             self.retention.compacted(compacted, &mut self.hub);
@@ -423,9 +423,6 @@ impl Handler<Close> for WatchHub {
     fn handle(&mut self, Close(stream): Close, ctx: &mut Self::Context) {
         if self.streams.remove(&stream).is_some() {
             self.hub.close(stream);
-            if self.streams.is_empty() {
-                self.shared.set_has_streams(false);
-            }
             self.after(ctx);
         }
     }

@@ -143,23 +143,20 @@ fn what_the_hub_had_no_room_for_is_read_from_history() {
 }
 
 #[test]
-fn without_streams_the_hub_is_not_told_and_misses_nothing() {
+fn the_first_stream_begins_at_the_published_revision() {
     System::new().block_on(async {
         let mut rig = Rig::new(HubOptions::default());
         let shared = rig.bench.shared.clone();
-        assert!(!shared.has_streams());
         rig.bench.put("k1");
         // The applier found a stream, which was opened after it had published.
         let events = rig.bench.put("k2");
         let late = rig.pack(events);
         let mut responses = rig.watch(1, prefix("k")).await;
-        assert!(shared.has_streams());
         rig.hub.do_send(late);
         rig.put("k3", 1).await;
         assert_eq!(keys(&mut responses, 1).await, ["k3"]);
 
         rig.hub.send(Close(StreamId(1))).await.unwrap();
-        assert!(!shared.has_streams());
         rig.bench.put("k4");
         let start_revision = rig.bench.revision() - 1;
         let mut responses =

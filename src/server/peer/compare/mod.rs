@@ -12,13 +12,16 @@ mod wire;
 use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use actix::Addr;
+use tokio::sync::mpsc;
 
 pub use self::wire::router;
 use super::client::Dialer;
+use crate::actors::applier::{Applier, SetDiverged};
 use crate::actors::exit::Exit;
-use crate::actors::shared::Shared;
+use crate::actors::shared::{Divergence, Shared};
 use crate::actors::spawn::{blocking, blocks_here};
 use crate::core::compare::{Parts, Report, names};
 use crate::member::Member;
@@ -35,6 +38,7 @@ pub struct Comparison {
     pub member: Arc<Member>,
     pub shared: Arc<Shared>,
     pub dialer: Dialer,
+    pub applier: Addr<Applier>,
     pub exit: Exit,
     /// The file by which an operator has this member's data replaced.
     pub mark: PathBuf,
@@ -43,22 +47,22 @@ pub struct Comparison {
 impl Comparison {
     /// Compares soon, and then about every `interval`, until the member stops.
     pub async fn run(self, interval: Duration) {
+        let (snapshot_refused, refusals) = mpsc::channel(1);
         tokio::select! {
             biased;
-            () = self.compare_every(interval) => {}
-            () = self.hand_over_for_snapshots() => {}
+            () = self.compare_every(interval, Divergence { snapshot_refused }) => {}
+            () = self.hand_over_for_snapshots(refusals) => {}
         }
     }
 
     /// Only a leader sends snapshots. So if this member refuses one, another has to lead.
-    async fn hand_over_for_snapshots(&self) {
-        loop {
-            self.shared.snapshot_refused.notified().await;
+    async fn hand_over_for_snapshots(&self, mut refusals: mpsc::Receiver<()>) {
+        while refusals.recv().await.is_some() {
             self.member.hand_over().await;
         }
     }
 
-    async fn compare_every(&self, interval: Duration) {
+    async fn compare_every(&self, interval: Duration, divergence: Divergence) {
         let metrics = self.member.metrics();
         for result in ["equal", "partial", "different"] {
             metrics.comparisons.with(&[result]).increment(0);
@@ -75,14 +79,14 @@ impl Comparison {
             }
             if self.member.published().members.members().len() < 2 {
                 diverged.clear();
-                self.set_diverged(false);
+                self.set_diverged(None).await;
                 metrics.members_differ.set(0.0);
                 continue;
             }
             let with_keys = turn > 0 || self.shared.sizes().live <= FIRST_BYTES_MAX;
             let report = round::compare(&self.member, &self.dialer, with_keys).await;
             diverged = report.diverged(&diverged);
-            self.set_diverged(!diverged.is_empty());
+            self.set_diverged((!diverged.is_empty()).then(|| divergence.clone())).await;
             // A failed checksum outranks any vote, and also decides a tie.
             let is_suspect = !diverged.is_empty() || !report.disputed.is_empty();
             if is_suspect && !is_scrubbed {
@@ -96,8 +100,10 @@ impl Comparison {
         }
     }
 
-    fn set_diverged(&self, is_diverged: bool) {
-        self.shared.diverged.store(is_diverged, Ordering::Release);
+    async fn set_diverged(&self, divergence: Option<Divergence>) {
+        let is_diverged = divergence.is_some();
+        // This fails only while the member stops.
+        self.applier.send(SetDiverged(divergence)).await.ok();
         self.member.metrics().member_diverged.set(f64::from(is_diverged));
     }
 

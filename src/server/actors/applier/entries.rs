@@ -1,0 +1,103 @@
+//! Runs committed entries through the state machine, and collects what follows from them.
+
+use failpoint::failpoint;
+use quorate_proto::raftpb;
+use tokio::time::Instant;
+
+use super::Applier;
+use crate::actors::raft::ConfChanged;
+use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
+use crate::core::apply::{Effects, Fatal, Kind, Outcome};
+use crate::core::backup::backlog::Recorder;
+use crate::core::mvcc::ValueReader;
+use crate::core::types::{Index, Term};
+
+/// What the entries of one `Apply` have produced. No reader can see any of it yet.
+#[derive(Default)]
+pub(super) struct AppliedEntries {
+    pub(super) effects: Effects,
+    /// By request ID.
+    pub(super) results: Vec<(u64, ProposalResult)>,
+    pub(super) conf_changes: Vec<ConfChanged>,
+    /// The last term whose first entry, a new leader's empty one, was among them.
+    pub(super) new_term: Option<Term>,
+}
+
+impl Applier {
+    /// A refused request is a result like any other. An error leaves the state unusable.
+    pub(super) fn apply_entries(
+        &mut self,
+        entries: &[raftpb::Entry],
+    ) -> Result<AppliedEntries, Fatal> {
+        let shared = self.deps.shared.clone();
+        let published = shared.published.load_full();
+        let values = ValueReader::new(&*published.engine).with_cache(&*published.value_cache);
+        let mut applied = AppliedEntries::default();
+        applied.effects.events.reserve(entries.len());
+        applied.results.reserve(entries.len());
+        self.machine.now = shared.moment();
+        let mut recorder = self.deps.backup.as_ref().map(|_| Recorder::new(&self.machine));
+        let mut recorded = Vec::new();
+        for entry in entries {
+            match entry.r#type() {
+                raftpb::EntryType::EntryNormal => failpoint!("beforeApplyOneEntryNormal"),
+                _ => failpoint!("beforeApplyOneConfChange"),
+            }
+            self.snapshots.add_bytes(entry.data.len());
+            let started = Instant::now();
+            let outcome = self.machine.apply(
+                &values,
+                entry,
+                |id| self.waiters.contains_key(&id),
+                shared.quota(self.options.quota),
+                || shared.sizes(),
+                &mut applied.effects,
+            )?;
+            // `None` for an entry that the state already contains, as in a replay of the WAL.
+            let Some(outcome) = outcome else { continue };
+            self.applier_metrics.entry(entry, &outcome, started.elapsed());
+            if let Some(tracer) = &shared.tracer {
+                tracer.entry_timings.applied(outcome.id, Index(entry.index));
+            }
+            if let Some(recorder) = &mut recorder {
+                let events = &applied.effects.events;
+                recorded.push(recorder.record(&self.machine, entry, outcome.id, events));
+            }
+            self.collect_result(entry, outcome, &mut applied);
+            if !self.states_wanted.is_empty() {
+                self.hand_out_states();
+            }
+        }
+        // The backup must have the entries of every state that it finds published.
+        if let Some(backup) = &self.deps.backup {
+            backup.push(recorded);
+        }
+        Ok(applied)
+    }
+
+    fn collect_result(
+        &mut self,
+        entry: &raftpb::Entry,
+        outcome: Outcome,
+        applied: &mut AppliedEntries,
+    ) {
+        let term = Term(entry.term);
+        let result = outcome.result.map_err(RequestError::Apply);
+        let result = result.map(|reply| AppliedReply { reply, term });
+        match outcome.kind {
+            Kind::Empty => applied.new_term = Some(term),
+            Kind::ConfChange(change) => {
+                let answer = self.waiters.remove(&outcome.id).map(|waiter| (waiter, result));
+                applied.conf_changes.push(ConfChanged {
+                    index: Index(entry.index),
+                    change,
+                    answer,
+                });
+            }
+            Kind::Command(_) => match outcome.over_quota {
+                Some(limit) => self.raise_nospace(outcome.id, limit, result),
+                None => applied.results.push((outcome.id, result)),
+            },
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Tells other actors and the callers about entries that are applied and published.
+
+use actix::prelude::*;
+use failpoint::failpoint;
+use quorate_proto::raftpb;
+
+use super::Applier;
+use crate::actors::compactor::Compacted;
+use crate::actors::lease::Promoted;
+use crate::actors::peer_messages::Members;
+use crate::actors::raft::{Applied, ConfChanged};
+use crate::actors::request::ProposalResult;
+use crate::actors::transport::ReplyBatch;
+use crate::core::apply::Effects;
+use crate::core::types::{Index, Term};
+
+impl Applier {
+    /// Runs before any caller has its reply, so its next request queues up behind these messages.
+    pub(super) fn notify_actors(&mut self, effects: Effects, new_term: Option<Term>) {
+        let shared = &self.deps.shared;
+        self.v2.deliver(&mut self.machine.v2, &shared.scheduler.watch);
+        if !effects.compactions.is_empty() || !effects.events.is_empty() {
+            let put_bytes = self.machine.store.take_put_bytes();
+            let store = self.machine.store.now();
+            self.applier_metrics.store(store, put_bytes);
+            self.deps.watch.do_send(shared.hub_backlog.pack(
+                shared.scheduler.plan(),
+                store.revision(),
+                effects.events,
+                effects.compactions.last().map(|last| (last.at, shared.pins.pin())),
+            ));
+        }
+        for scheduled in effects.compactions {
+            failpoint!("compactBeforeCommitScheduledCompact");
+            self.applier_metrics.compacted(scheduled.at);
+            self.deps.compactor.do_send(Compacted(scheduled));
+        }
+        if effects.members {
+            self.deps.peers.do_send(Members(shared.published.load().members.clone()));
+        }
+        if effects.auth {
+            self.applier_metrics.auth(self.machine.auth.revision());
+        }
+        if effects.cluster_version
+            && let Some(version) = self.machine.members.cluster_version
+        {
+            self.applier_metrics.cluster_version_set(version);
+        }
+        // This follows `LeaseChanges`, so a new leader sets deadlines for the current leases.
+        if let Some(term) = new_term {
+            self.deps.promoted.do_send(Promoted(term));
+        }
+    }
+
+    /// Replies to the callers on this member. Other members have proposed the rest of `results`.
+    pub(super) fn notify_callers(&mut self, results: Vec<(u64, ProposalResult)>) {
+        let mut replies = ReplyBatch::default();
+        for (id, result) in results {
+            if let Some(waiter) = self.waiters.remove(&id) {
+                replies.add(waiter, result);
+            }
+        }
+        replies.send();
+    }
+
+    /// Acknowledges the `Apply`. The raft node has to learn of membership changes first.
+    pub(super) fn notify_raft(
+        &mut self,
+        conf_changes: Vec<ConfChanged>,
+        last: Index,
+        ctx: &mut Context<Self>,
+    ) {
+        for changed in conf_changes {
+            if let Some(change) = &changed.change {
+                self.applier_metrics.conf_change(change, &self.machine.members);
+                let is_removal = change.r#type == raftpb::ConfChangeType::RemoveNode as i32;
+                if is_removal && change.node_id == self.deps.shared.member_id.0 {
+                    self.stop_removed(ctx);
+                }
+            }
+            self.deps.raft.do_send(changed);
+        }
+        self.deps.raft.do_send(Applied(last));
+        self.metrics.proposals_applied.set(last.0 as f64);
+    }
+}
