@@ -1,33 +1,37 @@
-//! Decides which batches of the storage engine must be durable.
+//! Decides which engine batches are synced to disk.
 //!
-//! The write-ahead log keeps acknowledged writes, so most batches may be buffered. But no batch stays buffered for
-//! long, for three reasons. An engine may be unable to reuse space that was freed since its last durable batch. A
-//! restart replays everything that was not durable. And if a dead member's files are found without its log, only the
-//! durable batches are left. The durable batch comes even without another write, because no other write may follow.
+//! The WAL makes acknowledged writes durable, so most batches can be buffered. They must not stay
+//! buffered for long, because:
+//!
+//! - an engine may be unable to reuse space that was freed since its last sync
+//! - a restart replays everything that was not synced
+//! - if a dead member's WAL is lost, only the synced batches can be recovered
+//!
+//! So a durable batch becomes due even if no further write arrives.
 
 use engine_api::Durability;
 
 use super::types::Uptime;
 
-/// The longest time that anything in the engine is not durable.
+/// Buffered batches are synced this long after the previous durable batch.
 pub const DURABLE_AFTER_MS: u64 = 10_000;
 
-/// Knows since when the engine holds more than it keeps.
+/// Tracks whether the engine has unsynced batches, and when they have to be synced.
 #[derive(Clone, Copy, Debug)]
 pub struct DurabilityPolicy {
-    /// The last time at which everything was durable.
+    /// When the last durable batch was cut.
     whole: Uptime,
-    /// There have been buffered batches since.
+    /// Whether a buffered batch has followed it.
     buffered: bool,
 }
 
 impl DurabilityPolicy {
-    /// Begins at `now`, when everything in the engine is durable.
+    /// Everything in the engine must be durable at `now`.
     pub fn new(now: Uptime) -> Self {
         DurabilityPolicy { whole: now, buffered: false }
     }
 
-    /// A batch goes to the engine now: how durable it has to be. `at_once`: it may not be buffered.
+    /// Records that a batch is cut, and returns its durability. `at_once` forces a durable batch.
     pub fn cut(&mut self, now: Uptime, at_once: bool) -> Durability {
         if at_once || now.since_ms(self.whole) >= DURABLE_AFTER_MS {
             *self = DurabilityPolicy::new(now);
@@ -37,7 +41,8 @@ impl DurabilityPolicy {
         Durability::Buffered
     }
 
-    /// The deadline of the next durable batch, which is due even if it is empty; `None` if everything is durable.
+    /// Returns when the next durable batch is due, even an empty one. `None` if nothing is
+    /// buffered.
     pub fn due(&self) -> Option<Uptime> {
         self.buffered.then(|| self.whole.plus_ms(DURABLE_AFTER_MS))
     }
@@ -52,7 +57,6 @@ mod tests {
         use Durability::{Buffered, Durable};
         let mut batching = DurabilityPolicy::new(Uptime(1_000));
         assert_eq!(batching.due(), None, "an idle engine needs no timer");
-        // The time of a batch, whether it must be durable at once, its durability, and the deadline of the next batch.
         for (at, at_once, durability, due) in [
             (1_100, false, Buffered, Some(11_000)),
             (9_000, false, Buffered, Some(11_000)),

@@ -1,16 +1,17 @@
-//! The lease manager: drives [`Lessor`] by the clock while this member leads.
+//! The lease manager: renews and expires leases with a [`Lessor`] while this member is the leader.
 //!
-//! in:  `LeaseChanges`, `LeasesReplaced` and `Promoted` from actors/applier/mod.rs, `LeaderChanged` from actors/raft/mod.rs,
-//!      `Renewals` from the transport actors, `TryRenew`, `GetTimeToLive`, `ListLeases` from member/
-//! out: `LeaderProposals` (revokes, checkpoints) to actors/raft/mod.rs
+//! - in: `LeaseChanges`, `LeasesReplaced` and `Promoted` from the applier; `LeaderChanged` from
+//!   raft; `Renewals` from the transport actors; `TryRenew`, `GetTimeToLive` and `ListLeases` from
+//!   `member/`
+//! - out: `LeaderProposals` (revokes, checkpoints) to raft
 //!
 //! A keep-alive never enters the raft log. The applier sends each grant and revoke here before it
 //! replies, so a keep-alive always finds the changes that were acknowledged before it. With the
-//! gate `LeaseCheckpoint`, a lease with a long TTL counts as checkpointed after a restart. A
-//! follower forwards its keep-alives to the leader (`peer/renewals.rs`).
+//! feature gate `LeaseCheckpoint`, a lease with a long TTL counts as checkpointed after a restart.
+//! A follower forwards its keep-alives to the leader (`peer/renewals.rs`).
 //!
-//! The revoke of an expired lease is proposed as the user `root`, because this entry needs a
-//! permission. A member's other own proposals carry no user.
+//! The revoke of an expired lease is proposed as the user `root`, because it needs write permission
+//! for the lease's keys. A member's other internal proposals carry no user.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,17 +39,18 @@ use crate::core::lease::{
 use crate::core::types::{LeaseId, MemberId, Term};
 use crate::metrics::{Metrics, RequestKind};
 
-/// Leases that came, went or changed, in the order of the log.
+/// Applied grants, revokes and checkpoints, in raft log order.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct LeaseChanges(pub Vec<LeaseChange>);
 
-/// A snapshot of the leader has taken the place of all leases.
+/// A leader's snapshot has replaced all leases.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct LeasesReplaced(pub LeaseTable);
 
-/// The first entry of a term was applied. If this member leads in the term, it keeps the deadlines from now on.
+/// The first entry of a term was applied. If this member is that term's leader, its lessor becomes
+/// the primary and starts to track expiry.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Promoted(pub Term);
@@ -61,7 +63,7 @@ pub struct LeaderChanged {
     pub term: Term,
 }
 
-/// The keep-alives of a single loop turn of a transport thread.
+/// One transport actor's batch of keep-alives.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Renewals(pub Vec<(LeaseId, oneshot::Sender<RenewResult>)>);
@@ -71,39 +73,40 @@ pub struct Renewals(pub Vec<(LeaseId, oneshot::Sender<RenewResult>)>);
 #[rtype(result = "Vec<Option<i64>>")]
 pub struct TryRenew(pub Vec<LeaseId>);
 
-/// The answer to a keep-alive.
+/// The result of a keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RenewResult {
-    /// The lease runs for its full TTL again, in seconds.
+    /// The lease was renewed for this many seconds, its full TTL.
     Ttl(i64),
-    /// The lease is gone: TTL 0.
+    /// The lease does not exist. The client gets TTL 0.
     Gone,
-    /// This member does not lead.
+    /// This member is not the leader, or has not applied the first entry of its term.
     NotPrimary,
 }
 
-/// Seconds left of a lease.
+/// Returns a lease's remaining TTL in seconds.
 #[derive(Message)]
 #[rtype(result = "Result<i64, LessorError>")]
 pub struct GetTimeToLive(pub LeaseId);
 
-/// Asks for all leases, in the order of their ends.
+/// Returns all leases, sorted by expiry.
 #[derive(Message)]
 #[rtype(result = "Vec<LeaseId>")]
 pub struct ListLeases;
 
-/// Ends leases whose time is up.
+/// Owns the lease deadlines.
 pub struct LeaseManager {
     lessor: Lessor,
     options: LessorOptions,
     shared: Arc<Shared>,
     raft: Addr<RaftActor>,
     election: Duration,
-    /// After this time, the lessor names an expired lease again.
+    /// How long to wait for a proposal. The lessor retries a revoke after the same time.
     retry: Duration,
     metrics: &'static Metrics,
     revokes: RevokeWindow,
-    /// Keep-alives that wait until a revoke is applied or leadership is lost.
+    /// Keep-alives that wait until the lease is revoked, its checkpoint is cleared, or the
+    /// leadership is lost.
     parked: FxHashMap<LeaseId, Vec<oneshot::Sender<RenewResult>>>,
     ticking: bool,
 }
@@ -116,7 +119,7 @@ fn restore(options: LessorOptions, table: &LeaseTable) -> Lessor {
 }
 
 impl LeaseManager {
-    /// A manager of the leases that `shared` holds.
+    /// Starts with the leases of the published state.
     pub fn new(
         shared: Arc<Shared>,
         raft: Addr<RaftActor>,
@@ -139,7 +142,7 @@ impl LeaseManager {
         }
     }
 
-    /// Sets a timer that looks for expired leases. A member without leases has no timer.
+    /// Starts the expiry timer. It runs only on a leader that has leases.
     fn schedule(&mut self, ctx: &mut Context<Self>) {
         if self.ticking || !self.lessor.is_primary() || self.lessor.is_empty() {
             return;
@@ -164,14 +167,14 @@ impl LeaseManager {
         self.revoke_expired(ctx);
         let due = self.lessor.checkpoints_due(now, CHECKPOINT_BATCH);
         if !due.is_empty() && !self.shared.exit.failed() {
-            // A lost checkpoint is made again at the next interval. But raft drops proposals without a caller, so a task
-            // waits.
+            // The result does not matter, since the next interval repeats a lost checkpoint. But
+            // raft drops a proposal that nobody waits for.
             task(self.checkpoint(due).map(drop));
         }
     }
 
     fn revoke_expired(&mut self, ctx: &mut Context<Self>) {
-        // The TTLs of a damaged member may be wrong, and it takes no keep-alives.
+        // A damaged member's TTLs may be wrong, and it no longer accepts keep-alives.
         if self.shared.exit.failed() {
             return;
         }
@@ -181,11 +184,11 @@ impl LeaseManager {
         let revoke = |id: &LeaseId| {
             tracing::debug!("lease-id" = %id, "lease expired");
             let command = Command::LeaseRevoke(pb::LeaseRevokeRequest { id: id.0 });
-            // A user may lack the permission to write all keys of the lease.
+            // Only root is sure to have write permission for all keys of the lease.
             self.proposal(Caller::root(&published.auth), command)
         };
         let (proposals, results): (Vec<_>, Vec<_>) = batch.leases.iter().map(revoke).unzip();
-        // The window bounds these messages.
+        // `RevokeWindow` bounds these messages.
         self.raft.do_send(LeaderProposals(proposals));
         let asked = tokio::time::Instant::now();
         ctx.spawn(join_all(results).into_actor(self).map(move |applied, this, ctx| {
@@ -211,8 +214,9 @@ impl LeaseManager {
         applied
     }
 
-    /// Has the log clear the checkpoint of a lease whose keep-alives are parked. If that fails, they are tried again:
-    /// raft refuses proposals during a transfer of the leadership, and this member may stay the leader.
+    /// Proposes to clear the checkpoint of a lease whose keep-alives are parked. On failure they
+    /// are retried: raft refuses proposals during a leadership transfer, and if that fails, this
+    /// member stays the leader.
     fn clear_checkpoint(&self, id: LeaseId, ctx: &mut Context<Self>) {
         let cleared = self.checkpoint(vec![(id, 0)]);
         ctx.spawn(cleared.into_actor(self).map(move |cleared, _, ctx| {
@@ -230,7 +234,7 @@ impl LeaseManager {
         }
     }
 
-    /// A proposal for raft, and whether it was applied.
+    /// Returns a proposal, and a future that resolves to whether it was applied successfully.
     fn proposal(
         &self,
         caller: Caller,
@@ -240,7 +244,7 @@ impl LeaseManager {
         let Caller { username, revision: auth_revision } = caller;
         let data = LoggedCommand { id, username, auth_revision, command }.encode();
         let (reply, done) = oneshot::channel::<ProposalResult>();
-        // An entry that was lost with its leader is never answered.
+        // An entry that is lost in a leader change never gets a reply.
         let done = tokio::time::timeout(self.retry, done);
         (
             Proposal { id, data, reply: reply.into() },
@@ -268,7 +272,8 @@ impl LeaseManager {
             }
             Renewal::Checkpointed => {
                 failpoint!("beforeCheckpointInLeaseRenew");
-                // First the log has to clear the checkpoint. Otherwise a new leader would end the lease early.
+                // Clear the checkpoint through raft first, or a new leader would expire the lease
+                // early.
                 let parked = self.parked.entry(id).or_default();
                 parked.push(reply);
                 if parked.len() == 1 {
@@ -277,7 +282,6 @@ impl LeaseManager {
                 return;
             }
         };
-        // A client that is gone needs no answer.
         answer(reply, renewed);
     }
 }
@@ -406,7 +410,7 @@ mod tests {
     use crate::actors::test_support::{PATIENCE, Rig, checkpoint, grant};
     use crate::core::lease::REVOKES_IN_FLIGHT;
 
-    /// An applier that is behind comes by the beginnings of older terms.
+    /// A lagging applier also sends `Promoted` for older terms.
     #[test]
     fn only_the_leader_of_the_present_term_keeps_the_deadlines() {
         actix::System::new().block_on(async {
@@ -429,7 +433,7 @@ mod tests {
         });
     }
 
-    /// The log has to take the checkpoint back before the lease runs for its whole time again.
+    /// The checkpoint has to be cleared through raft before the lease gets its full TTL again.
     #[test]
     fn a_lease_with_a_checkpoint_is_kept_alive() {
         actix::System::new().block_on(async {
@@ -458,7 +462,8 @@ mod tests {
         });
     }
 
-    /// Raft refuses proposals during a transfer of the leadership, which may fail. Here it never answers.
+    /// Raft refuses proposals during a leadership transfer, which may fail. Here raft never
+    /// replies.
     #[test]
     fn a_keep_alive_does_not_depend_on_a_single_proposal() {
         actix::System::new().block_on(async {
@@ -476,7 +481,7 @@ mod tests {
             let (reply, _renewed) = oneshot::channel();
             manager.do_send(Renewals(vec![(id, reply)]));
             let (first, started) = (shared.next_id(), Instant::now());
-            // Each proposal takes a request ID, and so does each look of this loop.
+            // Each proposal uses up a request ID, and so does each iteration of this loop.
             for looks in 1.. {
                 if shared.next_id() - first - looks > 1 {
                     break;
@@ -487,7 +492,7 @@ mod tests {
         });
     }
 
-    /// A leader that loses its log's tail never answers the requests in the tail.
+    /// Proposals that are truncated from the raft log never get a reply.
     #[test]
     fn revokes_that_are_never_answered_do_not_stop_expiry() {
         actix::System::new().block_on(async {
@@ -504,7 +509,7 @@ mod tests {
             manager.do_send(LeaseChanges((1..=leases).map(granted).collect()));
             manager.do_send(Promoted(Term(1)));
             let (first, started) = (shared.next_id(), Instant::now());
-            // Each proposal takes a request ID, and so does each look of this loop.
+            // Each proposal uses up a request ID, and so does each iteration of this loop.
             for looks in 1.. {
                 let proposals = shared.next_id() - first - looks;
                 if proposals > leases as u64 {

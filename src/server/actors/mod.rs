@@ -80,7 +80,7 @@ pub mod value_cache;
 pub mod wal_writer;
 pub mod watch;
 
-/// Answers a caller. A caller that has given up needs no answer.
+/// Sends a reply, and ignores that the caller may be gone.
 fn answer<T>(caller: tokio::sync::oneshot::Sender<T>, with: T) {
     caller.send(with).ok();
 }

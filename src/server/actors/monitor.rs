@@ -1,11 +1,11 @@
-//! The monitor: the work that a member does regularly, without a request.
+//! The monitor: periodic work that no request triggers, such as refreshing gauges.
 //!
-//! in:  `QuotaExceeded` from transport threads and the applier
-//! out: `Requests` (the cluster version, the end of a NOSPACE alarm, the time for the v2 API) to actors/raft/mod.rs; gauges
-//!      that no event sets; questions to the other members, by [`Peers`]
+//! - in: `QuotaExceeded` from transport threads and the applier
+//! - out: `Requests` to raft (set the cluster version, lift a NOSPACE alarm, expire v2 keys);
+//!   version queries to the other members, through [`Peers`]
 //!
-//! While this member leads and the cluster's version may have to change, it asks the others for their versions. It
-//! proposes the version that core/cluster_version.rs derives from them.
+//! If the cluster version may have to change, the leader asks all members for their versions, and
+//! proposes what `core/cluster_version.rs` derives from them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,15 +31,15 @@ use crate::core::types::{Index, MemberId, Term};
 use crate::core::v2;
 use crate::metrics::{Metrics, OpenFiles, RequestKind};
 
-/// The interval between refreshes of the gauges. Prometheus reads them less often.
+/// Shorter than a usual Prometheus scrape interval.
 const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval at which nodes of the v2 API expire, as in etcd.
+/// How often expired v2 keys are removed, as in etcd.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// The interval between checks of the cluster's version.
+/// How often the cluster version is checked.
 const VERSION_INTERVAL: Duration = Duration::from_secs(4);
-/// The interval between counts of the open files.
+/// How often open file descriptors are counted.
 const FILES_INTERVAL: Duration = Duration::from_secs(600);
-/// Share of the file limit, in percent, above which there is a warning.
+/// Warn when this percentage of the file descriptor limit is in use.
 const FILES_WARNING_PERCENT: u64 = 80;
 
 /// The sender is about to propose this member's NOSPACE alarm. The monitor lifts only such an
@@ -48,17 +48,18 @@ const FILES_WARNING_PERCENT: u64 = 80;
 #[rtype(result = "()")]
 pub struct QuotaExceeded(pub Limit);
 
-/// How NOSPACE alarms are lifted: the member's own, and those of former members while it leads.
+/// Settings for lifting NOSPACE alarms: this member's own and, on the leader, those of removed
+/// members.
 #[derive(Clone, Copy, Debug)]
 pub struct AlarmOptions {
-    /// Whether this member lifts the alarm. Otherwise an operator has to lift it.
+    /// Whether to lift alarms automatically. Otherwise an operator has to.
     pub auto_disarm: bool,
     pub quota: Quota,
-    /// The last entry of the log at the start. An alarm in an entry up to here was raised before the start.
+    /// The last raft log index at startup. Alarms up to this entry predate the restart.
     pub log_end: Index,
 }
 
-/// Remembers the last checks, and the proposals that wait for an answer.
+/// Owns the state of the periodic checks.
 pub struct Monitor {
     shared: Arc<Shared>,
     raft: Addr<RaftActor>,
@@ -78,15 +79,15 @@ pub struct Monitor {
     has_raised: bool,
     /// The last term in which this member led and had applied an entry of the term.
     led: Term,
-    /// The target of the downgrade that was under way at the last check.
+    /// The downgrade target at the last check.
     downgrade: Option<Version>,
-    /// Whether a server of that target could already take this member's place.
+    /// Whether the data was ready for that target, so that this is logged once.
     ready: bool,
 }
 
-/// The versions of all members' servers, with the version of this server. `None` stands for a member that did not
-/// answer. During a downgrade, members that have not started yet do not count, because they may wait for the lower
-/// cluster version.
+/// Returns the server versions of all members, including this one, with `None` for each that did
+/// not respond. During a downgrade it skips members that have never started, because they may be
+/// waiting for the lower cluster version.
 pub async fn server_versions(
     shared: &Shared,
     peers: &dyn Peers,
@@ -101,13 +102,12 @@ pub async fn server_versions(
     versions
 }
 
-/// Whether this member's own NOSPACE alarm is in force.
+/// Whether this member's own NOSPACE alarm is active.
 fn nospace(shared: &Shared, now: &PublishedState) -> bool {
     now.alarms.has(shared.member_id, pb::AlarmType::Nospace)
 }
 
 impl Monitor {
-    /// A monitor of the member behind `shared`.
     pub fn new(
         shared: Arc<Shared>,
         raft: Addr<RaftActor>,
@@ -139,7 +139,7 @@ impl Monitor {
     }
 
     fn refresh(&mut self, ctx: &mut Context<Self>) {
-        // If the engine has failed, the next write to it stops the member.
+        // A failed measurement is ignored: the next write to a failed engine stops the member.
         let now = self.shared.published.load_full();
         self.shared.measure(&*now.engine);
         let sizes = self.shared.sizes();
@@ -165,12 +165,14 @@ impl Monitor {
         }
     }
 
-    /// Proposes the leader's time while nodes of the v2 API have a TTL. All members expire nodes by this time.
+    /// Proposes the leader's time (etcd's `SYNC`) while any v2 key has a TTL. All members expire
+    /// keys by that time.
     fn expire_v2(&mut self, ctx: &mut Context<Self>) {
         if !self.shared.is_leading() || !self.shared.published.load().v2.has_deadlines() {
             return;
         }
-        // A member that has not answered yet must have applied the entries that made these nodes.
+        // Only an explicit refusal counts. A peer whose v2 support is still unknown had to apply
+        // the entries that created these keys anyway.
         if !self.shared.v2_support().refusing.is_empty() {
             return;
         }
@@ -180,14 +182,14 @@ impl Monitor {
         let (reply, done) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         self.raft.do_send(Requests { proposals, reads: Vec::new() });
-        // If the entry is lost, the next entry does its work. But raft drops proposals without a caller, so this task
-        // waits.
+        // The result does not matter, since the next entry makes up for a lost one. But raft drops
+        // a proposal that nobody waits for.
         let done = tokio::time::timeout(EXPIRY_INTERVAL, done);
         ctx.spawn(done.into_actor(self).map(|_, _, _| ()));
     }
 
-    /// Logs that a server of `target`, the target of a downgrade, can take this member's place. Answers whether a
-    /// downgrade was enabled or has ended.
+    /// Logs once when this member is ready to be downgraded to `target`. Returns whether the target
+    /// has changed since the last check.
     fn look_at_downgrade(&mut self, target: Option<Version>) -> bool {
         let ready = target.is_some() && self.shared.storage_version() == target;
         if let (Some(target), true, false) = (target, ready, self.ready) {
@@ -201,14 +203,14 @@ impl Monitor {
         std::mem::replace(&mut self.downgrade, target) != target
     }
 
-    /// Asks for the end of this member's NOSPACE alarm when its space is back. The leader does the same for former
-    /// members, which cannot ask.
+    /// Proposes to lift this member's NOSPACE alarm once enough space is free. The leader also does
+    /// so for removed members.
     fn look_at_alarm(&mut self, now: &PublishedState, sizes: Sizes, ctx: &mut Context<Self>) {
         let in_force = nospace(&self.shared, now);
         let raised =
             std::mem::take(&mut self.has_raised) || (in_force && now.applied <= self.alarm.log_end);
-        // Entries that the engine does not hold yet may need the space: the last writes, and after a start all entries
-        // that the log brings back.
+        // Trust the sizes only if they include all that was committed at the last check. Recent or
+        // replayed writes may not be in the engine yet.
         let committed = Index(self.shared.raft.committed.load(Ordering::Acquire));
         let before = self.committed.replace(committed);
         let counted = before.is_some_and(|before| self.shared.measured() >= before);
@@ -225,7 +227,7 @@ impl Monitor {
             );
             self.disarm(self.shared.member_id, ctx);
         } else if is_back && self.shared.is_leading() {
-            // Not before space is back: the end of an alarm gives full members room beyond their quota.
+            // Only when space is free, since lifting an alarm lets full members exceed their quota.
             let orphaned =
                 now.alarms.orphaned(pb::AlarmType::Nospace, &now.members, &self.alarms_at_start);
             if let Some(&member) = orphaned.first() {
@@ -247,7 +249,7 @@ impl Monitor {
         let (reply, done) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         self.raft.do_send(Requests { proposals, reads: Vec::new() });
-        // An entry that was lost with its leader is never answered. Then the next check proposes it again.
+        // An entry that is lost in a leader change never gets a reply. A later check retries.
         let done = tokio::time::timeout(self.request_timeout, done);
         let asked = Instant::now();
         ctx.spawn(done.into_actor(self).map(move |done, this, _| {
@@ -307,7 +309,7 @@ impl Monitor {
         let (reply, done) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         self.raft.do_send(Requests { proposals, reads: Vec::new() });
-        // An entry that was lost with its leader is never answered.
+        // An entry that is lost in a leader change never gets a reply.
         let done = tokio::time::timeout(self.request_timeout, done);
         let asked = Instant::now();
         ctx.spawn(done.into_actor(self).map(move |done, this, _| {
@@ -354,7 +356,7 @@ impl Handler<QuotaExceeded> for Monitor {
     type Result = ();
 
     fn handle(&mut self, QuotaExceeded(exceeded): QuotaExceeded, _: &mut Self::Context) {
-        // Many writes may exceed the quota before the alarm is applied. Only the first is logged.
+        // Many writes may exceed the quota before the alarm is applied. Log once for each check.
         if !std::mem::replace(&mut self.has_raised, true) {
             let Sizes { live, physical } = self.shared.sizes();
             tracing::warn!(

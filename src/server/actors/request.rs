@@ -1,4 +1,4 @@
-//! The requests to raft and their answers, which the actors on a request's way share with the transport.
+//! The request and result types that the transport actors, raft and the applier share.
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -9,7 +9,7 @@ use crate::core::raft::ProposeError;
 use crate::core::reconfig::ReconfigError;
 use crate::core::types::Term;
 
-/// A request for the log.
+/// An encoded command for the raft log, with its request ID and reply channel.
 pub struct Proposal {
     pub id: u64,
     pub data: Bytes,
@@ -19,14 +19,14 @@ pub struct Proposal {
 /// The result of a proposal, after this member has applied it.
 pub type ProposalResult = Result<AppliedReply, RequestError>;
 
-/// A reply with the term of the entry that made it.
+/// A reply, with the term of its entry.
 #[derive(Debug)]
 pub struct AppliedReply {
     pub reply: Reply,
     pub term: Term,
 }
 
-/// Why a request is not answered.
+/// Why a request failed.
 #[derive(thiserror::Error, Debug)]
 pub enum RequestError {
     #[error(transparent)]
@@ -60,7 +60,6 @@ pub enum RequestError {
     Stopped,
 }
 
-/// The refusal of a proposal, as its caller gets it.
 impl From<&ProposeError> for RequestError {
     fn from(error: &ProposeError) -> Self {
         match error {
@@ -74,7 +73,7 @@ impl From<&ProposeError> for RequestError {
     }
 }
 
-/// Why reads do not learn at which index they may be answered. All reads that wait together get the same error.
+/// Why a read-index round failed. All reads that share the round get the same error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NoReadIndex {
     LeaderChanged,
@@ -90,6 +89,6 @@ impl From<NoReadIndex> for RequestError {
     }
 }
 
-/// Gets an answer when all entries that were committed before the request's arrival can be read here. A transport thread
-/// sends a single waiter for all reads of a loop turn.
+/// Gets its reply once this member has applied all entries that were committed before the request.
+/// A transport actor sends one waiter for all reads of a batch.
 pub type ReadWaiter = oneshot::Sender<Result<(), NoReadIndex>>;

@@ -1,4 +1,4 @@
-//! Takes a snapshot for another member, a client or the backup while entries are applied.
+//! Exports a snapshot for a peer, a client or the backup, without pausing the applier.
 
 use std::io;
 use std::path::Path;
@@ -18,13 +18,11 @@ use crate::core::bbolt::ExportTarget;
 use crate::storage::export::{ExportError, ExportedSnapshot, produce_snapshot};
 use crate::storage::outgoing::{Database, Producer, STALL_TIMEOUT};
 
-/// Makes a snapshot for another member. It has all entries that are applied at the time of this call, and maybe later
-/// entries. `dir` takes its temporary file.
+/// Exports a snapshot for a peer, with at least all entries that were applied before this call. Its
+/// temporary file goes into `dir`, and is removed on failure.
 ///
-/// The engine is not synced, because this member's log has all entries, and the receiver syncs the file.
-///
-/// # Errors
-/// [`ExportError`]. No file is left.
+/// The engine is not synced, because this member's WAL has all entries, and the receiver syncs the
+/// file.
 pub async fn export(
     shared: &Arc<Shared>,
     applier: &Addr<Applier>,
@@ -39,7 +37,7 @@ pub async fn export(
             produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
         })
     });
-    // The thread goes on after the delivery if the database is streamed.
+    // If the database is streamed, the producer keeps running after this returns.
     let exported = tokio::select! {
         biased;
         Err(error) = producing => return Err(error),
@@ -48,7 +46,7 @@ pub async fn export(
     if shared.exit.failed() { Err(ExportError::Stopped) } else { Ok(exported) }
 }
 
-/// Calls `work` with a producer that watches the disk of `dir`.
+/// Calls `work` with a producer that checks the free space in `dir`.
 pub fn with_producer<T>(
     target: ExportTarget,
     dir: &Path,
@@ -61,7 +59,7 @@ pub fn with_producer<T>(
     work(&Producer { target, dir, free_bytes, live_bytes, stall_timeout: STALL_TIMEOUT, is_wanted })
 }
 
-/// Reads `db` in chunks of `bytes`, on threads that may block.
+/// Reads `db` in chunks of `bytes`, on the blocking pool.
 pub fn chunks(db: Database, bytes: usize) -> impl Stream<Item = io::Result<Bytes>> + Send {
     stream::try_unfold(db, move |mut db| async move {
         if db.remaining() == 0 {
@@ -71,11 +69,11 @@ pub fn chunks(db: Database, bytes: usize) -> impl Stream<Item = io::Result<Bytes
     })
 }
 
-/// Lets `write` read the engine on a thread that may block, once the engine has all applied entries. It should give up
-/// when its last argument answers false.
+/// Flushes all applied entries to the engine, and runs `write` on the blocking pool. `write` should
+/// abort when its last argument returns false.
 ///
 /// # Errors
-/// [`ExportError`]. Damage stops the member.
+/// Fails if this member has diverged or is stopping. Corruption also stops the member.
 pub async fn with_flushed<T: Send + 'static>(
     shared: &Arc<Shared>,
     applier: &Addr<Applier>,
@@ -86,16 +84,16 @@ pub async fn with_flushed<T: Send + 'static>(
     let (reply, flushed) = oneshot::channel();
     applier.do_send(Flush(reply));
     flushed.await.map_err(|_| ExportError::Stopped)?;
-    // With a copy of this member's data, the wrong side could become the majority.
+    // Copying diverged data to a peer could make it the majority's.
     if let Some(divergence) = &shared.published.load().local.divergence {
-        // If the channel is full, a transfer is already requested.
+        // If the channel is full, a leadership transfer is already requested.
         divergence.snapshot_refused.try_send(()).ok();
         let why =
             "its data differs from the majority's, so another member has to send the snapshot";
         return Err(EngineError::Unusable(why.to_owned()).into());
     }
     let shared = shared.clone();
-    // The receiver is dropped with this future, which ends the work.
+    // Dropping this future drops the receiver, which cancels the work.
     let (wanted, _receiver) = oneshot::channel::<()>();
     let gathered = blocking(move || {
         let written = write(&shared, &shared.published.load_full(), &|| !wanted.is_closed());
@@ -168,7 +166,7 @@ mod tests {
             put("c", "3"),
         ]);
         rig.applied().await;
-        // A compaction drops revisions in the background. After its end, the content no longer changes.
+        // Wait for the background compaction, so that the engine's content is stable.
         let started = Instant::now();
         while in_engine(&rig, FINISHED).await.is_none() {
             assert!(started.elapsed() < PATIENCE, "the compaction does not end");
@@ -177,7 +175,7 @@ mod tests {
         rig
     }
 
-    /// The value at `key` in the engine's table `meta`, after the engine has got all applied entries.
+    /// Flushes the applier, and reads `key` from the engine's `meta` table.
     async fn in_engine(rig: &Rig, key: &[u8]) -> Option<Vec<u8>> {
         let (reply, flushed) = oneshot::channel();
         rig.applier.do_send(Flush(reply));
@@ -216,8 +214,8 @@ mod tests {
             assert_eq!(number(CONSISTENT_INDEX), Some(last.0.to_be_bytes().to_vec()));
             assert_eq!(number(b"term"), Some(1u64.to_be_bytes().to_vec()));
             assert_eq!(number(STORAGE_VERSION), Some(b"3.7.0".to_vec()));
-            // A client's snapshot has the version of its tables. It lacks the cluster's version, which older releases
-            // refuse.
+            // A client's snapshot has the storage version, but not the cluster version, which older
+            // releases would reject.
             let mut saved = Vec::new();
             let now = rig.shared.published.load_full();
             write_tables(&*now.engine.view().unwrap(), ExportTarget::Client, &mut saved).unwrap();

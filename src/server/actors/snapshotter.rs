@@ -1,19 +1,17 @@
-//! The snapshotter: records that the engine has reached an index, so that the log before this index can go.
+//! The snapshotter: records raft snapshots, so that older WAL segments can be deleted.
 //!
-//! in:  `TakeSnapshot` from actors/applier/mod.rs, after the engine has that index on disk; `Installed` from there, after
-//!      it has taken over a received database; `GetRecorded` from actors/scrubber/mod.rs
-//! out: `SaveSnapshot` and `Release` to actors/wal_writer.rs; `SnapshotRecorded` to the applier
+//! - in: `TakeSnapshot` and `Installed` from the applier; `GetRecorded` from the scrubber
+//! - out: `SaveSnapshot` and `Release` to the WAL writer; `SnapshotRecorded` to the applier
 //!
-//! This order may never change: engine on disk, then `.snap` file on disk, then its WAL record, then release. A `.snap`
-//! file without a record is harmless. A record without its file is not.
+//! The order must be: sync the engine, sync the `.snap` file, write its WAL record, release the
+//! older segments. A `.snap` file without a record is harmless, but a record without its file is
+//! not.
 //!
-//! It also purges old files, at start and every 30 s. Segments of the log also go after each release, because large
-//! values fill gigabytes in 30 s.
+//! It also purges old files, at startup and every 30 s. WAL segments are purged after each release
+//! too, because large values can fill gigabytes in 30 s. A purge never goes past the recorded
+//! snapshot. File locks alone would not ensure that, because closing the WAL releases them.
 //!
-//! The index of the recorded snapshot bounds a purge. File locks alone would not, because they end
-//! when the WAL is closed.
-//!
-//! With the engine `memory`, a member takes no snapshots. It keeps its whole WAL, and a restart
+//! With the `memory` engine, a member takes no snapshots. It keeps its whole WAL, and a restart
 //! replays all of it.
 
 use std::error::Error;
@@ -38,8 +36,7 @@ use crate::storage::disk::SharedDisk;
 use crate::storage::snap_dir::{SavedSnapshot, SnapDir, SnapError};
 use crate::storage::wal;
 
-/// The engine has everything up to `index` on disk. `members` and `v2` are the members and the state of the v2 API at
-/// this index.
+/// The engine is durable up to `index`. `members` and `v2` are the state at that index.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct TakeSnapshot {
@@ -50,7 +47,7 @@ pub struct TakeSnapshot {
 }
 
 impl TakeSnapshot {
-    /// Puts the file on the disk, and answers its record.
+    /// Writes and syncs the `.snap` file, and returns its WAL record.
     fn write(&self, snapshots: &SnapDir, metrics: &Metrics) -> Result<walpb::Snapshot, SnapError> {
         let conf_state = self.members.conf_state();
         let metadata = raftpb::SnapshotMetadata {
@@ -68,29 +65,30 @@ impl TakeSnapshot {
     }
 }
 
-/// The engine has taken over the database received with the snapshot at this index.
+/// The applier has installed the leader's snapshot at this index.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct Installed(pub Index);
 
-/// Asks for the index of the newest snapshot whose record is on disk. Its files stay until the answer changes.
+/// Returns the index of the newest snapshot whose WAL record is durable. Its files are kept until a
+/// newer one is recorded.
 #[derive(Message)]
 #[rtype(result = "u64")]
 pub struct GetRecorded;
 
-/// Actix delivers it once the mailbox is empty.
+/// Writes the queued large snapshot. Actix delivers it once the mailbox is empty.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct WriteNext;
 
 type WriteResult = Result<walpb::Snapshot, SnapError>;
 
-/// A state of the v2 API with a longer text is written apart from this thread, which other actors share.
+/// A snapshot with more v2 JSON than this is written on the blocking pool, because other actors
+/// share this thread.
 const TEXT_HERE_MAX: u64 = 256 << 10;
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The places of the files, and how many files to keep.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub wal_dir: PathBuf,
@@ -98,9 +96,9 @@ pub struct Options {
     pub max_snapshots: usize,
     /// The number of WAL segments to keep; 0 for all.
     pub max_wals: usize,
-    /// Whether the engine outlives the process. If so, a received database is not needed after its installation.
+    /// Whether the engine is on disk. If so, a received database can be deleted once installed.
     pub persistent: bool,
-    /// The first index of the log at the start. Databases from before are not needed.
+    /// The index of the snapshot that the WAL was read from at startup.
     pub start: Index,
 }
 
@@ -113,7 +111,7 @@ pub struct Snapshotter {
     applier: Recipient<SnapshotRecorded>,
     exit: Exit,
     options: Options,
-    /// The newest snapshot whose record is on the disk. The next start may need its files.
+    /// The newest snapshot whose WAL record is durable. A restart may need its files.
     recorded: Index,
     /// A large snapshot that waits for `WriteNext`, unless a newer one replaces it.
     next: Option<TakeSnapshot>,
@@ -121,7 +119,6 @@ pub struct Snapshotter {
 }
 
 impl Snapshotter {
-    /// A snapshotter for `snapshots` and the log in `options`.
     pub fn new(
         disk: SharedDisk,
         snapshots: SnapDir,
@@ -146,7 +143,8 @@ impl Snapshotter {
         }
     }
 
-    /// The file is on the disk. Writes its record to the log, and then releases the log before it.
+    /// Records a written `.snap` file in the WAL, and releases the older segments. A failed write
+    /// stops the member.
     fn written(&mut self, result: WriteResult, ctx: &mut Context<Self>) {
         let record = match result {
             Ok(record) => record,
@@ -158,9 +156,10 @@ impl Snapshotter {
         self.release(index, index, ctx);
     }
 
-    /// Releases the log before index `log`, and the received databases before `databases`.
+    /// Releases the WAL before index `log`, and the received databases before index `databases`.
     fn release(&mut self, log: Index, databases: Index, ctx: &mut Context<Self>) {
-        // The record of the snapshot is on the disk when the log answers, unless the member has failed.
+        // When the WAL writer replies, the snapshot record is durable, unless the member has
+        // failed.
         let released = self.wal.send(Release(log)).into_actor(self);
         ctx.spawn(released.map(move |released, this, _| {
             if released.is_ok() && !this.exit.failed() {
@@ -172,12 +171,13 @@ impl Snapshotter {
         }));
     }
 
-    /// Removes the old files of each kind, even if a file of another kind cannot be removed.
+    /// Removes old databases, `.snap` files and WAL segments. A failure in one does not skip the
+    /// rest.
     fn purge(&mut self, _: &mut Context<Self>) {
         let Options { max_snapshots, persistent, .. } = &self.options;
         if *persistent {
-            // Raft has not taken the snapshots of these databases, because the log was faster. It takes no snapshot of
-            // an entry that is applied already.
+            // Raft ignores a snapshot if the member has already caught up from the raft log, which
+            // leaves its received database behind.
             let applied = self.shared.published.load().applied;
             self.purged(self.snapshots.release_dbs(applied.0 + 1));
         }
@@ -192,8 +192,8 @@ impl Snapshotter {
         self.purged(wal::purge(&*self.disk, wal_dir, *max_wals, self.recorded.0));
     }
 
-    /// Names the removed files in the log. Old files that stay do no harm, and the next purge tries again. But if a
-    /// directory is gone, no start finds what this member writes, so the member ends.
+    /// Logs the result of a purge. Leftover files are harmless, and the next purge retries. But a
+    /// missing directory stops the member, because a restart would not find what it writes.
     fn purged(&self, removed: Result<Vec<PathBuf>, impl Error>) {
         let error = match removed {
             Ok(removed) => {
@@ -212,10 +212,7 @@ impl Snapshotter {
     }
 }
 
-/// Shows how long it takes to put the file of a snapshot on the disk.
-///
-/// # Errors
-/// The errors of `save`.
+/// Runs `save`, and records its timings in the snapshot metrics.
 pub fn save(
     metrics: &Metrics,
     save: impl FnOnce() -> Result<SavedSnapshot, SnapError>,
@@ -232,7 +229,7 @@ impl Actor for Snapshotter {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // Also at the start. Otherwise a member that always ends within an interval would gather files without end.
+        // Purge at once, or a member in a crash loop would accumulate files forever.
         self.purge(ctx);
         ctx.run_interval(PURGE_INTERVAL, Self::purge);
     }
@@ -251,10 +248,10 @@ impl Handler<Installed> for Snapshotter {
 
     fn handle(&mut self, Installed(index): Installed, ctx: &mut Self::Context) {
         self.next.take_if(|next| next.index <= index);
-        // An engine in memory needs this database again at the next start.
+        // An in-memory engine needs this database again after a restart.
         let databases = Index(index.0 + u64::from(self.options.persistent));
         self.release(index, databases, ctx);
-        // A member's own snapshots do not pass here: tests wait for a snapshot that a leader has sent.
+        // Not hit for local snapshots: tests use it to wait for a snapshot from the leader.
         failpoint!("raftAfterWALRelease");
     }
 }
@@ -282,9 +279,9 @@ impl Handler<WriteNext> for Snapshotter {
         let Some(snapshot) = self.next.take() else { return };
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics);
         let write = move || snapshot.write(&snapshots, metrics);
-        // The actor handles no other message in the meantime, so the order stays.
+        // `wait` blocks the mailbox, so snapshots are recorded in order.
         ctx.wait(blocking(write).into_actor(self).map(move |written, this, ctx| {
-            // The work has no result if the member is stopping.
+            // The task is cancelled if the member is stopping.
             if let Ok(written) = written {
                 this.written(written, ctx);
             }
@@ -299,7 +296,7 @@ mod tests {
     use crate::core::v2::{Path, Store, Timestamp};
     use crate::storage::disk::OsDisk;
 
-    /// No start from a snapshot needs the first.
+    /// Both begin at index 0, so any snapshot makes the first one obsolete.
     const SEGMENTS: [&str; 2] =
         ["0000000000000000-0000000000000000.wal", "0000000000000001-0000000000000000.wal"];
 
@@ -372,7 +369,7 @@ mod tests {
                 rig.snapshots.receive_db(index).unwrap().finish().unwrap();
             }
             let (snapshotter, _) = start(&rig, dir.path().join("wal"), 0);
-            // The answer to any message comes after the first purge.
+            // A barrier: the first purge runs before any message is handled.
             snapshotter.send(Installed(Index(0))).await.unwrap();
             let left = |index| rig.snapshots.received_db(index).unwrap().is_some();
             assert_eq!([applied - 1, applied, applied + 1].map(left), [false, false, true]);
@@ -389,7 +386,7 @@ mod tests {
             let rig = rig_with_a_key(&dir.path().join("member")).await;
             let (snapshotter, _) = start(&rig, wal_dir.clone(), 1);
             let (now, last) = (rig.shared.published.load_full(), rig.last().0);
-            // Only the first round can meet the purge of the start.
+            // Two rounds, because the startup purge could make the first one pass.
             for index in [last - 1, last].map(Index) {
                 let files = SEGMENTS.map(|name| wal_dir.join(name));
                 for file in &files {
@@ -407,7 +404,7 @@ mod tests {
     #[test]
     fn an_old_file_that_cannot_be_removed_ends_no_member_and_a_missing_directory_does() {
         let dir = tempfile::tempdir().unwrap();
-        // Directories cannot be opened for writing, whoever asks.
+        // Not even root can open a directory for writing.
         let full = dir.path().join("full");
         for name in SEGMENTS {
             std::fs::create_dir_all(full.join(name)).unwrap();
@@ -423,7 +420,7 @@ mod tests {
             let gone = dir.path().join("gone");
             for (wal_dir, ends) in [(full, false), (sound.clone(), false), (gone, true)] {
                 let (snapshotter, exit) = start(&rig, wal_dir, 1);
-                // The answer to any message comes after the first purge.
+                // A barrier: the first purge runs before any message is handled.
                 snapshotter.send(Installed(Index(0))).await.unwrap();
                 assert_eq!(exit.failed(), ends);
             }

@@ -1,13 +1,13 @@
-//! Decides on which thread an actor runs.
+//! Starts actors, tasks and blocking work on the right threads.
 //!
-//! A member asks [`Threads`] for the threads of its actors. A process gives it arbiters, and a simulator gives it its
-//! own threads.
+//! A member gets its threads from [`Threads`]: actix arbiters in production, and simulated threads
+//! in the simulator.
 //!
-//! Actors that send to each other need addresses before they exist. A [`Mailbox`] is an address without an actor, so no
-//! actor needs a link that is set after its construction.
+//! Actors that message each other need each other's addresses to be constructed. A [`Mailbox`]
+//! breaks that cycle by providing an address before its actor exists.
 //!
 //! Work that may block goes through this module, so that the simulator can run it
-//! deterministically. Tasks are boxed, so that their generic code is compiled once.
+//! deterministically.
 
 use std::any::Any;
 use std::cell::Cell;
@@ -26,13 +26,12 @@ pub struct Mailbox<A: Actor> {
 }
 
 impl<A: Actor<Context = Context<A>>> Mailbox<A> {
-    /// A mailbox that holds `capacity` messages for senders that respect the bound.
+    /// `capacity` applies to `send` and `try_send`, but not to `do_send`.
     pub fn new(capacity: usize) -> Self {
         let (sender, receiver) = channel(capacity);
         Mailbox { addr: Addr::new(sender), receiver }
     }
 
-    /// The address.
     pub fn addr(&self) -> Addr<A> {
         self.addr.clone()
     }
@@ -42,15 +41,15 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         task(Context::with_receiver(self.receiver).into_future(actor));
     }
 
-    /// Starts the actor on `thread`, built there: an actor need not be `Send`, only its parts.
+    /// Builds and starts the actor on `thread`, so the actor itself need not be `Send`.
     pub fn start_in(self, thread: &dyn Thread, build: impl FnOnce() -> A + Send + 'static) {
         thread.run(Box::new(move || self.start(build())));
     }
 }
 
-/// A thread with a loop that runs local tasks.
+/// A thread with an event loop for local tasks.
 pub trait Thread {
-    /// Runs `start` there.
+    /// Runs `start` on that thread.
     fn run(&self, start: Box<dyn FnOnce() + Send>);
 }
 
@@ -62,7 +61,7 @@ impl Thread for ArbiterHandle {
 
 /// The source of a member's threads.
 pub trait Threads {
-    /// A new thread, for the caller alone.
+    /// Starts a new, dedicated thread.
     fn thread(&mut self, name: &'static str) -> Box<dyn Thread>;
 }
 
@@ -71,7 +70,6 @@ pub trait Threads {
 pub struct Arbiters(pub Vec<Arbiter>);
 
 impl Arbiters {
-    /// Starts an arbiter, and keeps it.
     pub fn start(&mut self, name: &'static str) -> ArbiterHandle {
         let arbiter = arbiter(name);
         let handle = arbiter.handle();
@@ -88,23 +86,23 @@ impl Threads for Arbiters {
 
 thread_local! {
     static BLOCKS_HERE: Cell<bool> = const { Cell::new(false) };
-    /// Initialised once for each thread that does such work.
+    /// Lowers the priority of a blocking-pool thread on first use.
     static LOW_PRIORITY: () = quorate_sched::lower_priority(5);
 }
 
-/// From now on, [`blocking`] runs its work on this thread. Then nothing else runs at the same time, and a run can be
-/// repeated.
+/// Makes [`blocking`] run its work on this thread from now on, so that a simulation is
+/// deterministic.
 pub fn block_here() {
     BLOCKS_HERE.set(true);
 }
 
-/// Whether this thread has called [`block_here`]. Then the time that it takes says nothing about this process.
+/// Whether this thread has called [`block_here`]. If so, real elapsed time is meaningless.
 pub fn blocks_here() -> bool {
     BLOCKS_HERE.get()
 }
 
-/// Runs `work` in a task of its own on this thread. It is boxed, so that the runtime's code for tasks is compiled once and
-/// not for each caller.
+/// Spawns `work` on this thread. It is boxed, so that tokio's task code is compiled once, not for
+/// each caller.
 pub fn task(work: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
     task_boxed(Box::pin(work))
 }
@@ -113,8 +111,8 @@ fn task_boxed(work: Pin<Box<dyn Future<Output = ()>>>) -> JoinHandle<()> {
     actix::spawn(work)
 }
 
-/// Does `work`, which may take long or wait for a disk, on a thread for such work. The thread gives way to others. The
-/// work begins at once, and goes on if its result is dropped.
+/// Runs slow or blocking `work` on a low-priority pool thread. It starts without being polled, and
+/// continues if the future is dropped.
 pub fn blocking<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(
     work: W,
 ) -> impl Future<Output = Result<T, JoinError>> + Unpin + use<T, W> {
@@ -135,8 +133,8 @@ fn blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<Any
     }
 }
 
-/// Does two pieces of work at the same time: `aside` on a thread of its own, and `here` on this thread. After
-/// [`block_here`], one follows the other.
+/// Runs `aside` on a new thread, in parallel with `here` on this one. After [`block_here`], they
+/// run in sequence.
 pub fn together<A: Send, H>(aside: impl FnOnce() -> A + Send, here: impl FnOnce() -> H) -> (A, H) {
     if BLOCKS_HERE.get() {
         let done = aside();
@@ -152,8 +150,9 @@ pub fn together<A: Send, H>(aside: impl FnOnce() -> A + Send, here: impl FnOnce(
     })
 }
 
-/// Makes parts on this thread, and takes them on another thread at the same time, in order. `make` gets a function that
-/// hands over a part. It answers false once `take` has answered false. After [`block_here`], this thread does both.
+/// A two-stage pipeline: `make` produces items on this thread, and `take` consumes them in order on
+/// another. `make` gets a send function, which returns false once `take` has returned false. After
+/// [`block_here`], both run on this thread.
 pub fn hand_over<T: Send>(
     make: &mut dyn FnMut(&mut dyn FnMut(T) -> bool),
     take: &mut (dyn FnMut(T) -> bool + Send),
@@ -161,7 +160,7 @@ pub fn hand_over<T: Send>(
     if BLOCKS_HERE.get() {
         return make(take);
     }
-    // Without room for a part on its way, there are never more than two parts in memory.
+    // An unbuffered channel, so at most two items are in memory.
     let (sender, parts) = sync_channel(0);
     std::thread::scope(|scope| {
         let taken = scope.spawn(move || parts.into_iter().all(take));
@@ -173,12 +172,12 @@ pub fn hand_over<T: Send>(
     });
 }
 
-/// A thread of its own with a name that `top -H` shows.
+/// Starts an arbiter thread, with a name that `top -H` shows.
 pub fn arbiter(name: &'static str) -> Arbiter {
     let arbiter = Arbiter::new();
     arbiter.spawn_fn(move || {
         quorate_sched::prompt();
-        // Only a debugging aid: a kernel that refuses it changes nothing.
+        // The name only helps debugging, so a failure is ignored.
         let name = std::ffi::CString::new(name).expect("names have no zero byte");
         nix::sys::prctl::set_name(&name).ok();
     });
@@ -189,7 +188,8 @@ pub fn arbiter(name: &'static str) -> Arbiter {
 mod tests {
     use super::*;
 
-    /// Hands over the numbers from 1 on. Answers the numbers that were taken, and how many were made.
+    /// Pipes 1, 2, 3, ... until `until` is consumed. Returns the consumed numbers, and how many
+    /// were produced.
     fn numbers(until: u32) -> (Vec<u32>, u32) {
         let (mut taken, mut made) = (Vec::new(), 0);
         hand_over(

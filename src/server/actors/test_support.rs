@@ -1,4 +1,4 @@
-//! For tests: a member with all its actors, on a real directory. The test plays the leader that it follows.
+//! A test fixture: a follower with its actors, on a real directory. The test plays the leader.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -44,9 +44,9 @@ use crate::storage::wal::WalLog;
 pub const LOCAL: u64 = 1;
 pub const LEADER: u64 = 2;
 pub const CLUSTER: u64 = 7;
-/// etcd's number of the message that calls a member to stand in an election at once.
+/// etcd's `MsgTimeoutNow`, which makes a member campaign immediately.
 const MSG_TIMEOUT_NOW: u32 = 14;
-/// How long a test waits for an event that has to come.
+/// The timeout for events that must happen.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running member.
@@ -65,7 +65,7 @@ pub struct Rig {
     next: u64,
 }
 
-/// Keeps an actor busy until the sender is gone, as a disk does that does not answer.
+/// Blocks an actor's mailbox until the sender is dropped, as a stalled disk would.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Hang(oneshot::Receiver<()>);
@@ -86,7 +86,7 @@ impl Handler<Hang> for BatchCommitter {
     }
 }
 
-/// Lets `actor` act on nothing that it is sent from now on, until the answer is dropped.
+/// Stops `actor` from handling further messages until the returned sender is dropped.
 pub fn hang<A: Actor<Context = Context<A>> + Handler<Hang>>(
     actor: &Addr<A>,
 ) -> oneshot::Sender<()> {
@@ -95,7 +95,7 @@ pub fn hang<A: Actor<Context = Context<A>> + Handler<Hang>>(
     resume
 }
 
-/// Stands for the peer network.
+/// A fake peer network that records what is sent.
 struct Probe(mpsc::UnboundedSender<raftpb::Message>);
 
 impl Actor for Probe {
@@ -107,7 +107,7 @@ impl Handler<Send> for Probe {
 
     fn handle(&mut self, Send(messages): Send, _: &mut Self::Context) {
         for message in messages {
-            // This fails after the end of a test, which reads no more messages.
+            // The test may have ended.
             self.0.send(message).ok();
         }
     }
@@ -119,7 +119,6 @@ impl Handler<Members> for Probe {
     fn handle(&mut self, _: Members, _: &mut Self::Context) {}
 }
 
-/// Forgets all logins.
 struct NoTokens;
 
 impl applier::TokenSink for NoTokens {
@@ -129,12 +128,12 @@ impl applier::TokenSink for NoTokens {
 }
 
 impl Rig {
-    /// A member that has just joined: its log and its engine are empty.
+    /// Starts a member that has just joined, with an empty WAL and engine.
     pub fn start(dir: &Path, persistent: bool) -> Rig {
         Rig::start_saving(dir, persistent, u64::MAX)
     }
 
-    /// As [`Rig::start`]. The member saves its index when a start would read so many changes without it.
+    /// Like [`Rig::start`], but the member saves its key index after `index_changes` changes.
     pub fn start_saving(dir: &Path, persistent: bool, index_changes: u64) -> Rig {
         let disk: SharedDisk = Arc::new(OsDisk);
         let installer = installer(disk.clone(), dir, persistent);
@@ -238,7 +237,7 @@ impl Rig {
             peers: Some(probe.recipient()),
             exit,
         };
-        // No election comes up by itself.
+        // Ticks are so rare that no election timeout fires.
         let options =
             raft::Options { tick: 10 * PATIENCE, catch_up_entries: 5000, count_appends: false };
         raft_mailbox.start_in(&here, move || RaftActor::new(node, deps, options));
@@ -246,13 +245,12 @@ impl Rig {
         Rig { shared, raft, wal, applier, committer, watch, leases, snapshots, sent, exits, next }
     }
 
-    /// Waits until raft has acted on all its input. Answers the messages that the member has sent since the last
-    /// call.
+    /// Waits until raft has processed all its input. Returns the messages sent since the last call.
     pub async fn acted(&mut self) -> Vec<raftpb::Message> {
         let mut sent = Vec::new();
-        // The first heartbeat may find work half done. That work is done before the second heartbeat.
+        // The first response may overtake other output of the same drive, but the second cannot.
         for _ in 0..2 {
-            // The answer to a heartbeat does not wait for the disk.
+            // A heartbeat response does not wait for the disk.
             self.step(raftpb::Message { r#type: MSG_HEARTBEAT, ..Default::default() });
             loop {
                 let message = tokio::time::timeout(PATIENCE, self.sent.recv()).await;
@@ -266,7 +264,7 @@ impl Rig {
         sent
     }
 
-    /// Has the leader append `entries` after all before, and commit them.
+    /// Appends and commits `entries`, as the leader.
     pub fn append(&mut self, entries: Vec<raftpb::Entry>) {
         let index = self.next - 1;
         let term = u64::from(index > 0);
@@ -282,20 +280,20 @@ impl Rig {
         });
     }
 
-    /// Has the leader send `snapshot`, whose database is there.
+    /// Sends `snapshot` as the leader. Its database must have been transferred already.
     pub fn send_snapshot(&mut self, snapshot: raftpb::Snapshot) {
         self.next = snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index) + 1;
         let snapshot = Some(snapshot);
         self.step(raftpb::Message { r#type: MSG_SNAP, snapshot, ..Default::default() });
     }
 
-    /// Has the leader send any message.
+    /// Sends `message` as the leader.
     pub fn step(&self, message: raftpb::Message) {
         let message = raftpb::Message { from: LEADER, to: LOCAL, term: 1, ..message };
         self.raft.do_send(Step(vec![message]));
     }
 
-    /// Puts the founding of the cluster into the log: two members, the version.
+    /// Appends the bootstrap entries: two members and the cluster version.
     pub fn found(&mut self) {
         let add = |id: u64| {
             let member = MemberRecord {
@@ -318,7 +316,7 @@ impl Rig {
         self.append_data(vec![add(LOCAL), add(LEADER), version]);
     }
 
-    /// Removes the leader from the cluster. The member is the only voter then.
+    /// Removes the leader, which leaves this member as the sole voter.
     pub fn remove_leader(&mut self) {
         let leave = raftpb::ConfChange {
             r#type: raftpb::ConfChangeType::RemoveNode as i32,
@@ -329,12 +327,12 @@ impl Rig {
         self.append_data(vec![(kind, leave.encode_to_vec().into())]);
     }
 
-    /// Has the member stand in an election.
+    /// Makes the member campaign.
     pub fn stand(&self) {
         self.step(raftpb::Message { r#type: MSG_TIMEOUT_NOW, ..Default::default() });
     }
 
-    /// Appends requests.
+    /// Appends and commits an entry for each command.
     pub fn requests(&mut self, commands: Vec<Command>) {
         let entry = |command| (0, LoggedCommand::new(1, command).encode());
         let data = commands.into_iter().map(entry).collect();
@@ -371,7 +369,7 @@ impl Rig {
         assert_eq!(self.shared.published.load().applied, last);
     }
 
-    /// Brings everything to the disk and closes the log.
+    /// Syncs the engine and closes the WAL.
     pub async fn stop(self) {
         let (reply, durable) = oneshot::channel();
         self.applier.do_send(Checkpoint(reply));
@@ -401,7 +399,7 @@ pub fn checkpoint(id: i64, remaining_ttl: i64) -> Command {
     Command::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints })
 }
 
-/// A snapshot of all that `from` has applied, received in `to`.
+/// Exports a snapshot of `from`, and stores its database in `to` as if received from a peer.
 pub async fn transfer(from: &Rig, to: &SnapDir, dir: &Path) -> raftpb::Snapshot {
     let exported = crate::actors::snapshot_export::export(&from.shared, &from.applier, dir).await;
     let mut exported = exported.expect("an export");

@@ -1,4 +1,5 @@
-//! Delays a client's write until raft has room for it. The Go client does not retry a refusal.
+//! Admission control for writes. Under overload they wait instead of failing, because etcd's Go
+//! client does not retry a rejected write.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -11,15 +12,17 @@ use crate::actors::request::RequestError;
 use crate::core::admission::{Cost, Flow};
 use crate::scheduler::Reservation;
 
-/// Unapplied entries above which writes wait. The margin is for entries that commit between admission and proposal.
+/// Writes wait while more than this many committed entries are unapplied. The margin below
+/// `APPLY_LAG_MAX` is for entries that commit between admission and proposal.
 const APPLY_LAG_DELAY: u64 = APPLY_LAG_MAX * 4 / 5;
 const APPLY_LAG_POLL: Duration = Duration::from_millis(10);
 
 impl Member {
-    /// Waits until a write may be proposed. The caller keeps the reservation until it has the result.
+    /// Waits until a write may be proposed. Keep the reservation until the write has its result.
     ///
     /// # Errors
-    /// As a proposal, if the member stops or applies nothing for a whole request timeout.
+    /// The wait fails if the member stops, is fenced, or applies nothing for a whole request
+    /// timeout.
     pub async fn admit_write(&self, flow: Flow, cost: Cost) -> Result<Reservation, RequestError> {
         let pool = self.scheduler().writes(cost.lane());
         if self.shared.apply_lag() <= APPLY_LAG_DELAY
@@ -27,7 +30,7 @@ impl Member {
         {
             return Ok(reservation);
         }
-        // Boxed, because every call would have room for the timers.
+        // Boxed, so that the slow path's timers do not enlarge every call's future.
         Box::pin(self.wait_for_admission(flow, cost)).await
     }
 
@@ -58,7 +61,8 @@ impl Member {
                     false => self.timeout_cause(since),
                 });
             }
-            // Proposals that were lost with a leader would fill the pool until they time out.
+            // A new term resets the pool. Proposals that were lost in the leader change would
+            // otherwise fill it until they time out.
             pool.begin_epoch(self.published().term.0);
             if let Ok(reservation) = timeout(self.limits.heartbeat, &mut admitted).await {
                 return Ok(reservation);

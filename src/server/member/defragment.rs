@@ -1,9 +1,8 @@
-//! Defragmentations. The member serves all other requests meanwhile.
+//! Online defragmentation: the member keeps serving requests.
 //!
-//! The engine is copied beside the commits, which wait only while the files change places. In fjall
-//! it is a compaction. The pace of the copy leaves room for calls, and rises until the work is
-//! done, so that it ends while etcdctl still waits. A stop cancels it, and so does a snapshot that
-//! replaces the engine.
+//! The engine is copied concurrently with commits, which wait only while the files are swapped. In
+//! fjall it is an LSM compaction. The copy is throttled in favour of requests, but speeds up over
+//! time to finish before etcdctl times out. A shutdown or a snapshot install cancels it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,25 +19,25 @@ use crate::actors::spawn::task;
 use crate::config::duration::GoDuration;
 use crate::status;
 
-/// The result of a defragmentation. `None` while the defragmentation runs.
+/// `None` until the defragmentation has finished.
 type DefragResult = Option<Result<(), Status>>;
 
 /// The state of a member's last defragmentation.
 #[derive(Default)]
 pub(super) struct Defragmentation {
     is_running: AtomicBool,
-    /// A call that comes before the end waits for this result.
+    /// Concurrent calls share this result.
     result: Mutex<Option<watch::Receiver<DefragResult>>>,
 }
 
 impl Member {
-    /// Gives this member's free space back to its file system, as far as its engine can.
+    /// Returns the engine's free space to the file system.
     ///
-    /// Calls that come while a defragmentation runs share it. The defragmentation goes on even if all callers have
-    /// left.
+    /// Concurrent calls share one defragmentation, which continues even if all of them are
+    /// cancelled.
     ///
     /// # Errors
-    /// `Unimplemented` if the engine gives no space back; the errors of the engine.
+    /// `Unimplemented` if the engine cannot release space.
     pub async fn defragment(self: &Arc<Self>) -> Result<(), Status> {
         let about = self.published().engine.about();
         if about.reclaim == Reclaim::Never {
@@ -52,18 +51,17 @@ impl Member {
         ended.ok_or_else(status::stopped)?
     }
 
-    /// Whether a defragmentation runs.
     pub fn is_defragmenting(&self) -> bool {
         self.defragmentation.is_running.load(Ordering::Acquire)
     }
 
-    /// Ends the defragmentation that runs, if one does.
+    /// Does nothing if no defragmentation is running.
     pub fn cancel_defragmentation(&self) {
         self.published().engine.cancel_reclaim();
     }
 }
 
-/// The defragmentation under way, or a new one.
+/// Joins the running defragmentation, or starts one.
 fn running(member: &Arc<Member>) -> watch::Receiver<DefragResult> {
     let mut last = member.defragmentation.result.lock();
     let goes_on = |last: &&watch::Receiver<DefragResult>| {
@@ -85,8 +83,8 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     }
     let failed = end.clone();
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
-        // The pace of the copy leaves room for calls. With less than an equal share of a busy CPU, the copy would
-        // take longer than its clients wait.
+        // Normal priority, since the copy throttles itself. With less than an equal share of a busy
+        // CPU, its clients would time out.
         quorate_sched::lower_priority(0);
         let ended = run(&member);
         end.send_replace(Some(ended));
@@ -96,7 +94,7 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     }
 }
 
-/// A client that waits for the end. Dropped before that, it has given up.
+/// Logs a hint if it is dropped before `answered`, which means that the client gave up.
 struct Caller {
     waits: bool,
 }
@@ -129,7 +127,7 @@ fn run(member: &Member) -> Result<(), Status> {
     let result = {
         let _alone = shared.reclaiming.lock();
         let engine = shared.published.load_full().engine.clone();
-        // A stopping member cancels the work of its engine. This work may begin only after that.
+        // Shutdown cancels a running defragmentation, but would miss one that starts later.
         if member.is_stopping() {
             Err(engine_api::EngineError::Cancelled)
         } else {

@@ -1,4 +1,4 @@
-//! This member's digests, for the comparison of members.
+//! Computes digests of this member's data, which `peer/compare` compares with those of its peers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::actors::spawn::blocking;
 use crate::core::compare::{Digests, Part, Slice};
 use crate::core::types::Index;
 
-/// How long a question waits for its entry to be applied.
+/// How long a request waits for its index to be applied.
 const APPLY_WAIT: Duration = Duration::from_secs(1);
 const APPLY_POLL: Duration = Duration::from_millis(10);
 
-/// Why a member has no digest for a question. None of this makes it suspect.
+/// Why a member cannot return a digest. None of these suggests corruption.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum NoDigest {
@@ -30,7 +30,7 @@ pub enum NoDigest {
     },
     /// It has compacted above the floor of the slice.
     Compacted,
-    /// It has too many rows in the slice, and would hash those up to this revision.
+    /// The slice has too many rows. It would hash them only up to revision `to`.
     TooLong {
         to: i64,
     },
@@ -38,10 +38,7 @@ pub enum NoDigest {
 }
 
 impl Member {
-    /// The digests of all but the keys, right after entry `index`.
-    ///
-    /// # Errors
-    /// `Behind`, `Passed`, `Unavailable`.
+    /// Returns the digests of all state except the keys, as of entry `index`.
     pub async fn state_digests(&self, index: Index) -> Result<Digests, NoDigest> {
         let (reply, state) = oneshot::channel();
         let asking = async {
@@ -58,10 +55,7 @@ impl Member {
         }
     }
 
-    /// [`Slice::digest`], at entry `index` or later.
-    ///
-    /// # Errors
-    /// `Behind`, `Compacted`, `Unavailable`.
+    /// Computes [`Slice::digest`] once entry `index` is applied.
     pub async fn slice_digest(
         self: &Arc<Self>,
         index: Index,
@@ -80,7 +74,8 @@ impl Member {
             let _turn = ONE_AT_A_TIME.lock();
             this.read(|now, values| {
                 let view = values.view()?;
-                // After the view was opened, because a compaction is published before it removes anything.
+                // Checked after opening the view: a compaction is published before it deletes
+                // anything.
                 if this.published().store.compact_revision() > slice.floor {
                     return Ok(None);
                 }

@@ -1,4 +1,4 @@
-//! Leases: only the leader keeps their time, so a follower passes each question on.
+//! Keep-alives and TTL queries. Only the leader tracks expiry, so a follower forwards them.
 
 use std::sync::Arc;
 
@@ -19,18 +19,18 @@ use crate::core::lease::LessorError;
 use crate::core::types::LeaseId;
 use crate::status;
 
-/// This member's lessor does not keep the time of leases: another member leads, or this one has not applied the first
+/// This member does not track lease expiry: it is not the leader, or has not applied the first
 /// entry of its term.
 #[derive(Clone, Copy, Debug)]
 pub struct NotPrimary;
 
 impl Member {
-    /// The time at which a question to the leader is given up.
+    /// Returns the deadline for a request to the leader that starts now.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.limits.request_timeout
     }
 
-    /// An ID for the lease of a client that has chosen none.
+    /// Generates a lease ID, for a grant that specifies none.
     pub fn new_lease(&self) -> LeaseId {
         loop {
             let id = (self.shared.next_id() & i64::MAX as u64) as i64;
@@ -40,8 +40,8 @@ impl Member {
         }
     }
 
-    /// Renews a follower's batch of leases, and returns their TTLs. `None` stands for a lease that
-    /// would have to wait for something: the follower sends that keep-alive again by itself.
+    /// Renews a follower's batch of leases, and returns their TTLs. `None` means that a lease could
+    /// not be renewed immediately; the follower then retries that keep-alive individually.
     pub async fn try_keep_alive(&self, ids: Vec<LeaseId>) -> Vec<Option<i64>> {
         let count = ids.len();
         let is_ready = self.limits.fast_keep_alive || self.shared.apply_lag() == 0;
@@ -61,10 +61,7 @@ impl Member {
         self.is_leading() && self.shared.ticks(self.limits.heartbeat)
     }
 
-    /// Renews a lease here or at the leader; answers its TTL, 0 if there is no such lease.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Renews a lease, locally or through the leader. Returns its TTL, or 0 if it does not exist.
     pub async fn keep_alive(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
         let deadline = self.deadline();
         loop {
@@ -90,10 +87,7 @@ impl Member {
         }
     }
 
-    /// Renews a lease if this member leads. The caller has made sure of that with [`Member::leads`].
-    ///
-    /// # Errors
-    /// `NotApplied`, `Stopped`.
+    /// Renews a lease locally. The caller must have checked [`Member::leads`].
     pub async fn renew_here(self: &Arc<Self>, id: LeaseId) -> Result<RenewResult, RequestError> {
         let known =
             self.limits.fast_keep_alive && self.shared.published.load().leases.get(id).is_some();
@@ -103,16 +97,15 @@ impl Member {
         let (reply, renewed) = oneshot::channel();
         self.transports.send(Renew(id, reply));
         match renewed.await.map_err(|_| RequestError::Stopped)? {
-            // For the reason at `still_leads`, but a quorum may confirm a leader that was paused.
+            // The process may have been paused, and another leader elected, since the caller's
+            // check. Unlike `still_leads`, this asks a quorum if in doubt.
             RenewResult::Ttl(_) if !self.leads().await => Ok(RenewResult::NotPrimary),
             renewed => Ok(renewed),
         }
     }
 
-    /// The time left of a lease, here or at the leader. `None` if there is no such lease. The answer has no header.
-    ///
-    /// # Errors
-    /// The error that the client gets.
+    /// Returns a lease's remaining TTL, locally or from the leader, without a response header.
+    /// `None` if the lease does not exist.
     pub async fn time_to_live(
         self: &Arc<Self>,
         request: pb::LeaseTimeToLiveRequest,
@@ -142,10 +135,7 @@ impl Member {
         }
     }
 
-    /// The time left of a lease as this member's lessor knows it, with the keys that are attached to the lease.
-    ///
-    /// # Errors
-    /// `Stopped`.
+    /// Returns a lease's remaining TTL from the local lessor, and its keys if requested.
     pub async fn time_to_live_here(
         &self,
         request: pb::LeaseTimeToLiveRequest,
@@ -159,20 +149,20 @@ impl Member {
             Err(LessorError::NotPrimary) => return Ok(Err(NotPrimary)),
         };
         let now = self.now();
-        // A lease that was revoked since then is unknown.
+        // The lease may have been revoked in the meantime.
         let Some(granted_ttl) = now.leases.get(id).map(|lease| lease.ttl) else {
             return Ok(Ok(None));
         };
         let mut keys = Vec::new();
         if request.keys {
-            // The client may be another member's. So all such requests share a flow.
+            // A forwarded request does not identify its client, so all share one admission flow.
             let flow = Flow { user: 0, connection: 0 };
             keys = self.read_attached(now, id, flow, |keys| keys.cloned().collect()).await;
         }
         Ok(Ok(Some(pb::LeaseTimeToLiveResponse { header: None, id: id.0, ttl, granted_ttl, keys })))
     }
 
-    /// Passes the keys of a lease to `read`, on the bulk lane if they are many.
+    /// Passes a lease's keys to `read`. With many keys, it runs on a bulk reader thread.
     pub async fn read_attached<T: Send + 'static>(
         &self,
         now: Arc<PublishedState>,
@@ -188,10 +178,7 @@ impl Member {
         }
     }
 
-    /// All leases, in the order in which they end.
-    ///
-    /// # Errors
-    /// `Stopped`.
+    /// Returns all leases, sorted by expiry.
     pub async fn leases(&self) -> Result<Vec<LeaseId>, RequestError> {
         self.actors.leases.send(ListLeases).await.map_err(|_| RequestError::Stopped)
     }

@@ -1,8 +1,8 @@
-//! A running member as its services see it: one handle, with a method for each question.
+//! The handle through which services use a running member. It hides the actors and their state.
 //!
-//! `state.rs` answers from the state that the member's actors publish. `propose.rs` brings commands and reads to raft,
-//! `lease.rs` keeps leases alive, `reconfig.rs` changes the members of the cluster, `watch.rs` opens streams of events,
-//! `defragment.rs` gives space back. Only these files know the actors and their state.
+//! `state.rs` reads the published state, `admit.rs` and `propose.rs` submit requests to raft,
+//! `lease.rs` renews leases, `reconfig.rs` changes the membership, `watch.rs` opens watch streams,
+//! and `defragment.rs` releases disk space.
 
 mod admit;
 mod defragment;
@@ -56,10 +56,10 @@ use crate::core::raft::Status as RaftStatus;
 use crate::core::types::{Index, MemberId, Term};
 use crate::metrics::Metrics;
 
-/// Limits that a client meets.
+/// The limits and settings that apply to client requests.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestLimits {
-    /// Encoded bytes of a request in the log.
+    /// The maximum size of a request, encoded as a raft entry.
     pub request_bytes_max: usize,
     pub txn_ops_max: usize,
     pub quota: Quota,
@@ -69,11 +69,11 @@ pub struct RequestLimits {
     pub request_timeout: Duration,
     pub election: Duration,
     pub heartbeat: Duration,
-    /// Membership changes that would cost the quorum are refused.
+    /// Whether to reject membership changes that would break the quorum.
     pub strict_reconfig: bool,
-    /// A known lease is renewed at once, before the committed entries are applied.
+    /// Whether to renew a known lease without waiting for committed entries to be applied.
     pub fast_keep_alive: bool,
-    /// A lease may be revoked while other proposals are refused because too little is applied.
+    /// Whether lease revokes are still accepted when the apply lag rejects other proposals.
     pub priority_revoke: bool,
     /// A unary call that takes longer is logged.
     pub warning_unary: Duration,
@@ -81,7 +81,7 @@ pub struct RequestLimits {
     pub warning_apply: Duration,
 }
 
-/// The actors that answer a member's services.
+/// The addresses of the actors that requests go to.
 #[derive(Clone)]
 pub struct Actors {
     pub raft: Addr<RaftActor>,
@@ -92,7 +92,6 @@ pub struct Actors {
     pub monitor: Addr<Monitor>,
 }
 
-/// The parts that a member is connected to.
 pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub actors: Actors,
@@ -102,12 +101,11 @@ pub struct Dependencies {
     pub metrics: &'static Metrics,
 }
 
-/// The pause between two looks at the progress of the disk: about ten times the duration of a sync.
+/// How often `log_is_on_disk` polls: about ten times the duration of an fsync.
 const DISK_POLL: Duration = Duration::from_millis(10);
 
 /// A running member.
 pub struct Member {
-    /// The state that its actors publish.
     shared: Arc<Shared>,
     limits: RequestLimits,
     metrics: &'static Metrics,
@@ -117,9 +115,9 @@ pub struct Member {
     exit: Exit,
     /// True when the member stops: streams end, new requests are refused.
     stopping: tokio::sync::watch::Sender<bool>,
-    /// The number of the next watch stream.
+    /// The ID of the next watch stream.
     next_stream: AtomicU64,
-    /// Bytes of proposals that wait for their result.
+    /// The total size of pending proposals.
     proposed_bytes: AtomicUsize,
     defragmentation: defragment::Defragmentation,
     usage: usage::Sketches,
@@ -127,7 +125,6 @@ pub struct Member {
 }
 
 impl Member {
-    /// The member behind `deps`.
     pub fn new(deps: Dependencies, limits: RequestLimits) -> Arc<Self> {
         let Dependencies { shared, actors, transports, leader, exit, metrics } = deps;
         Arc::new(Member {
@@ -147,31 +144,27 @@ impl Member {
         })
     }
 
-    /// The header of a reply about `revision`, which this member learned at `term`.
+    /// Returns a response header with this revision and term.
     pub fn header_at(&self, revision: i64, term: Term) -> Option<pb::ResponseHeader> {
         header::of_member(self.cluster_id(), self.id(), revision, term)
     }
 
-    /// The header of a reply about `revision`, with the term of the last applied entry.
+    /// Returns a response header with `revision`, and the term of the last applied entry.
     pub fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
         self.header_at(revision, self.shared.published.load().term)
     }
 
-    /// The header of a reply that was read from `state`.
+    /// Returns the header for a response that was read from `state`.
     pub fn header_of(&self, state: &PublishedState) -> Option<pb::ResponseHeader> {
         self.header_at(state.store.revision(), state.term)
     }
 
-    /// The header of a reply about the newest state.
+    /// Returns a response header for the newest published state.
     pub fn current_header(&self) -> Option<pb::ResponseHeader> {
         self.header_of(&self.shared.published.load())
     }
 
-    /// Reads from the newest published state, with this member's own rights. Reads again if a compaction has removed
-    /// the data.
-    ///
-    /// # Errors
-    /// The errors of `read`.
+    /// Calls [`Shared::read`]. It checks no permissions.
     pub fn read<T>(
         &self,
         read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
@@ -179,7 +172,7 @@ impl Member {
         self.shared.read(read)
     }
 
-    /// What a client is told of an error of the engine. Damage stops the member.
+    /// Converts an engine error to the client's status. Corruption also stops the member.
     pub fn engine_error(&self, error: &dyn EngineFailure) -> tonic::Status {
         match self.exit.report_if_damage(error) {
             true => crate::status::damaged(),
@@ -187,26 +180,21 @@ impl Member {
         }
     }
 
-    /// The hash of all keys at revision `at`, 0 for the newest, with the header of the reply.
-    ///
-    /// # Errors
-    /// As [`Member::read`].
+    /// Returns the `HashKV` at revision `at` (0 for the newest), and the response header.
     pub fn hash_kv(&self, at: i64) -> Result<(KvHash, Option<pb::ResponseHeader>), ReadError> {
         let (hashed, revision, term) = self.shared.hash_kv(at)?;
         Ok((hashed, self.header_at(revision, term)))
     }
 
-    /// Waits until everything applied so far is in the engine, on disk. Answers the last index of that.
-    ///
-    /// # Errors
-    /// `Stopped`.
+    /// Waits until all applied entries are durable in the engine, and returns the last index.
     pub async fn checkpoint(&self) -> Result<Index, RequestError> {
         let (reply, durable) = oneshot::channel();
         self.actors.applier.do_send(Checkpoint(reply));
         self.answer_unless_damaged(durable).await
     }
 
-    /// Waits for an answer that needs an engine commit. A damaged member makes none, but one that only stops does.
+    /// Waits for a reply that depends on an engine commit. It gives up if the member is damaged,
+    /// which ends all commits. During a normal shutdown it keeps waiting.
     async fn answer_unless_damaged<T>(
         &self,
         answer: oneshot::Receiver<T>,
@@ -222,7 +210,8 @@ impl Member {
         }
     }
 
-    /// Waits until the disk has everything that the log was given before this call. Answers false if the disk hangs.
+    /// Waits for the WAL writes that are in flight now. Returns false if the disk is stalled, or
+    /// takes an election timeout.
     pub async fn log_is_on_disk(&self) -> bool {
         let raft = &self.shared.raft;
         let appended = raft.appended.load(Ordering::Acquire);
@@ -237,26 +226,20 @@ impl Member {
         true
     }
 
-    /// Waits until the engine holds nothing that a compaction at revision `at` superseded.
-    ///
-    /// # Errors
-    /// `Stopped`.
+    /// Waits until the compaction at revision `at` has deleted its revisions from the engine.
     pub async fn compacted(&self, at: i64) -> Result<(), RequestError> {
         let (reply, done) = oneshot::channel();
         self.actors.compactor.do_send(AwaitCompaction { at, reply });
         self.answer_unless_damaged(done).await
     }
 
-    /// The releases of all members. `None` stands for a member that did not answer.
+    /// Returns the server versions of all members, with `None` for each that did not respond.
     pub async fn server_versions(&self, peers: &dyn Peers) -> Vec<Option<Version>> {
         monitor::server_versions(&self.shared, peers, server_version()).await
     }
 
-    /// Checks that all other members read the entries of a downgrade. Members that have never started do not count, because
-    /// they may wait for the lower cluster version.
-    ///
-    /// # Errors
-    /// `OldMembers`, `SilentMembers`.
+    /// Checks that all peers respond, and can apply a downgrade's raft entries. It skips members
+    /// that have never started, because they may be waiting for the lower cluster version.
     pub async fn check_downgrade_readers(&self) -> Result<(), DowngradeError> {
         let members = self.shared.published.load().members.clone();
         let others = members.members().filter(|member| member.id != self.id().0);
@@ -267,15 +250,12 @@ impl Member {
         downgrade::check_members(&ids.zip(told).collect::<Vec<_>>())
     }
 
-    /// The state of this member's raft node.
-    ///
-    /// # Errors
-    /// `Stopped`.
     pub async fn raft_status(&self) -> Result<RaftStatus, RequestError> {
         self.actors.raft.send(GetStatus).await.map_err(|_| RequestError::Stopped)
     }
 
-    /// Whether this member leads. A quorum is asked if raft has not ticked for a while: another member may lead by now.
+    /// Whether this member is the leader. If raft has not ticked recently, another leader may have
+    /// been elected, so it confirms with a read-index round.
     pub async fn leads(self: &Arc<Self>) -> bool {
         self.is_leading()
             && (self.shared.ticks(self.limits.heartbeat)
@@ -287,30 +267,31 @@ impl Member {
         self.stopping.send_replace(true);
     }
 
-    /// Takes a damaged member out of service: ends its calls, hands leadership over if raft still runs, and halts raft.
+    /// Takes a damaged member out of service: fails its calls, transfers the leadership if raft
+    /// still runs, and halts raft.
     pub async fn withdraw(&self) {
         self.stop();
         self.actors.raft.do_send(DropWaiters);
         if !self.exit.halted() {
-            // Enough for a second transferee. Any longer, and an election would have been quicker.
+            // Long enough to try a second transferee. Beyond that, an election is quicker.
             tokio::time::timeout(2 * self.limits.election, self.hand_over()).await.ok();
         }
         self.exit.halt();
     }
 
-    /// Whether the member has found damage, and serves nothing any more.
+    /// Whether the member has found corruption, and has stopped serving.
     pub fn is_damaged(&self) -> bool {
         self.exit.is_damaged()
     }
 
-    /// Whether the member is going down.
+    /// Whether the member is shutting down or has failed.
     pub fn is_stopping(&self) -> bool {
         *self.stopping.borrow() || self.exit.failed()
     }
 
-    /// Waits until the member goes down.
+    /// Waits until [`Member::stop`] is called.
     pub async fn stopped(&self) {
-        // The sender lives in `self`, so waiting ends only with the value.
+        // This cannot fail, because `self` owns the sender.
         drop(self.stopping.subscribe().wait_for(|stopping| *stopping).await);
     }
 }

@@ -1,4 +1,4 @@
-//! Questions to other members, most of them to the leader, besides raft's own messages.
+//! The interface for requests to peers outside of raft. Most of them go to the leader.
 
 use std::time::Duration;
 
@@ -12,28 +12,28 @@ use crate::core::membership::MemberRecord;
 use crate::core::types::{LeaseId, MemberId};
 use crate::status;
 
-/// The pause before a leader that failed to answer is asked again.
+/// The delay before a request to the leader is retried.
 pub const RETRY: Duration = Duration::from_millis(50);
 
-/// The leader's answer. `None`: this member leads by now, and has to answer itself.
+/// The leader's response. `None` means that this member has become the leader, and has to handle
+/// the request itself.
 pub type LeaderFuture<'a, T> = BoxFuture<'a, Result<Option<T>, NoAnswer>>;
 
-/// The leader's lessor and raft node. They know facts that are in no log entry.
+/// Requests that need state which only the leader has: lease deadlines and follower progress.
 ///
-/// A question waits until there is a leader. If the leader changes, the question goes to the next leader, until
-/// `deadline`.
+/// A request waits until there is a leader, and follows leader changes until `deadline`.
 pub trait Leader: Send + Sync {
-    /// Renews a lease; answers its TTL, 0 if there is no such lease.
+    /// Renews a lease. Returns its TTL, or 0 if it does not exist.
     fn renew(&self, id: LeaseId, deadline: Instant) -> LeaderFuture<'_, i64>;
 
-    /// The time left of a lease, without a header. `None` if there is no such lease.
+    /// Returns a lease's remaining TTL, without a response header. `None` if it does not exist.
     fn time_to_live(
         &self,
         request: pb::LeaseTimeToLiveRequest,
         deadline: Instant,
     ) -> LeaderFuture<'_, Option<pb::LeaseTimeToLiveResponse>>;
 
-    /// Promotes a learner for a client that shows `token`; answers the members after that.
+    /// Promotes a learner with the client's auth `token`, and returns the new member list.
     fn promote<'a>(
         &'a self,
         id: MemberId,
@@ -41,17 +41,17 @@ pub trait Leader: Send + Sync {
         deadline: Instant,
     ) -> LeaderFuture<'a, Result<Vec<MemberRecord>, ChangeError>>;
 
-    /// Whether `member`, which need not lead, reads the entries of a downgrade. `None` if it does not answer. It is asked
-    /// once.
+    /// Whether `member`, leader or not, can apply a downgrade's raft entries. `None` if it does not
+    /// respond; there is no retry.
     fn reads_downgrades<'a>(&'a self, member: &'a MemberRecord) -> BoxFuture<'a, Option<bool>>;
 }
 
-/// Why the leader gave no answer in time.
+/// Why a request to the leader failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NoAnswer {
     /// No leader is known.
     NoLeader,
-    /// The leader was asked until the deadline.
+    /// The leader did not respond before the deadline.
     TimedOut,
 }
 

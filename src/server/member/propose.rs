@@ -25,26 +25,26 @@ use crate::core::reconfig::{self, TimeoutCause};
 use crate::metrics::RequestKind;
 use crate::spans::{self, TracedProposal};
 
-/// Entries committed but not applied above which new proposals are refused.
+/// Proposals are rejected while more than this many committed entries are unapplied.
 pub(super) const APPLY_LAG_MAX: u64 = 5000;
-/// The same for revokes of leases, if they go first: they relieve an overloaded cluster.
+/// The higher limit for lease revokes with `priority_revoke`: they relieve an overloaded cluster.
 pub(super) const PRIORITY_LAG_MAX: u64 = 10_000;
-/// Bytes of proposals that may wait for their result. Above that, new proposals are refused: the lag bounds only
-/// the number of entries, and each may be as large as a request.
+/// Proposals are rejected above this many pending bytes. The apply lag bounds only the number of
+/// entries, and each may be as large as a request.
 const PROPOSED_BYTES_MAX: usize = 256 << 20;
-/// The time that a lease or a promotion waits until the committed entries are applied.
+/// How long a lease call or a promotion waits for committed entries to be applied.
 const APPLIED_WAIT: Duration = Duration::from_secs(1);
-/// How often [`Member::wait_replayed`] looks.
+/// How often [`Member::wait_replayed`] polls.
 const REPLAY_POLL: Duration = Duration::from_millis(10);
 
-/// Counts a proposal until it is answered or its caller drops it: a client that cancels drops the call.
+/// Counts a proposal as pending until it completes, or its call is cancelled.
 struct PendingGuard<'m> {
     member: &'m Member,
     bytes: usize,
 }
 
 impl<'m> PendingGuard<'m> {
-    /// `None` if too much waits already. A proposal that waits alone may have any size.
+    /// Returns `None` if too many bytes are pending. A lone proposal may have any size.
     fn new(member: &'m Member, bytes: usize) -> Option<Self> {
         let before = member.proposed_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before > 0 && before + bytes > PROPOSED_BYTES_MAX {
@@ -91,11 +91,8 @@ async fn await_result(submitted: Result<Submitted<'_>, RequestError>) -> Proposa
 }
 
 impl Member {
-    /// Proposes a client's command and waits until this member has applied it. Every member checks the client's
-    /// permission when it applies the entry.
-    ///
-    /// # Errors
-    /// Any [`RequestError`].
+    /// Proposes a client's command, and waits until this member has applied it. Every member checks
+    /// the client's permission when it applies the entry.
     pub fn propose(
         self: &Arc<Self>,
         principal: &Principal,
@@ -104,10 +101,8 @@ impl Member {
         self.propose_reusing(principal, request, Bytes::new())
     }
 
-    /// As [`Member::propose`], for a command that has come in `memory`, see [`LoggedCommand::encode_in`].
-    ///
-    /// # Errors
-    /// Any [`RequestError`].
+    /// Like [`Member::propose`], but may reuse `memory`, the buffer that the request arrived in:
+    /// see [`LoggedCommand::encode_in`].
     pub fn propose_reusing(
         self: &Arc<Self>,
         principal: &Principal,
@@ -121,10 +116,7 @@ impl Member {
         await_result(self.submit(caller, request, |logged| logged.encode_in(memory)))
     }
 
-    /// Proposes a command of this member itself, which needs no permission.
-    ///
-    /// # Errors
-    /// Any [`RequestError`].
+    /// Proposes a command without a user, for requests that need no permission check at apply.
     pub fn propose_own(
         self: &Arc<Self>,
         request: Command,
@@ -132,10 +124,7 @@ impl Member {
         await_result(self.submit(Caller::NOBODY, request, |logged| logged.encode()))
     }
 
-    /// As [`Member::propose_own`], with the entry's bytes made by `encode`.
-    ///
-    /// # Errors
-    /// Any [`RequestError`].
+    /// Like [`Member::propose_own`], with a custom encoding of the entry.
     pub async fn propose_own_as(
         self: &Arc<Self>,
         request: Command,
@@ -144,8 +133,8 @@ impl Member {
         await_result(self.submit(Caller::NOBODY, request, |logged| encode(&logged))).await
     }
 
-    /// Proposes a command. This is no part of the future that waits for the answer: each function on the way to it would
-    /// keep room for the command.
+    /// Checks and encodes a command, and sends it to the transport actor. It is not `async`, so
+    /// that the large `Command` is not stored in the future of every caller up the stack.
     fn submit(
         self: &Arc<Self>,
         caller: Caller,
@@ -174,7 +163,7 @@ impl Member {
         Ok(Submitted { pending, result, trace, kind, started })
     }
 
-    /// Why a command that was proposed at `started` got no answer.
+    /// Returns the error that best explains why a proposal from `started` timed out.
     pub(super) fn timeout_cause(&self, started: Instant) -> RequestError {
         let shared = &self.shared;
         let since = |id| shared.reachable.since(id).map(|at| shared.uptime_at(at).0);
@@ -193,10 +182,7 @@ impl Member {
         }
     }
 
-    /// Refuses a command that no longer fits the space quota, and raises the alarm for that.
-    ///
-    /// # Errors
-    /// Any [`RequestError`].
+    /// Rejects a command that would exceed the space quota, and raises the NOSPACE alarm.
     pub async fn check_quota(self: &Arc<Self>, command: &Command) -> Result<(), RequestError> {
         let cost = quota::cost(command);
         let quota = self.shared.quota(self.limits.quota);
@@ -208,7 +194,7 @@ impl Member {
         if !raised {
             self.actors.monitor.do_send(QuotaExceeded(limit));
             let alarm = self.shared.nospace_alarm();
-            // Whether or not the alarm went through, there is no room for this request.
+            // The request is rejected even if raising the alarm fails.
             if let Err(error) = self.propose_own(alarm).await {
                 tracing::warn!(%error, "failed to raise alarm");
             }
@@ -216,10 +202,8 @@ impl Member {
         Err(RequestError::OverQuota)
     }
 
-    /// Waits until everything that was committed before this call can be read here.
-    ///
-    /// # Errors
-    /// `TimedOut`, `LeaderChanged`, `Fenced`, `Stopped`.
+    /// Waits until this member has applied all that the cluster committed before this call. A read
+    /// that follows is linearizable.
     pub async fn read_index(self: &Arc<Self>) -> Result<(), RequestError> {
         if self.shared.is_fenced() {
             return Err(RequestError::Fenced);
@@ -233,17 +217,15 @@ impl Member {
         known.await.unwrap_or(Err(RequestError::Stopped))
     }
 
-    /// Waits until the entries that the log held as committed at the start are applied again.
+    /// Waits until the WAL's committed entries are replayed after startup.
     pub async fn wait_replayed(&self) {
         while self.shared.published.load().applied < self.shared.committed_at_start {
             tokio::time::sleep(REPLAY_POLL).await;
         }
     }
 
-    /// Waits until the entries that were committed before this call are applied here, at most a second.
-    ///
-    /// # Errors
-    /// `NotApplied`, `Stopped`.
+    /// Waits up to a second until this member has applied up to its own commit index. Unlike
+    /// `read_index`, it does not ask the leader.
     pub async fn wait_applied(&self) -> Result<(), RequestError> {
         if self.shared.apply_lag() == 0 {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Changes of the members of the cluster, and of the leader among them.
+//! Membership changes and leadership transfers.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::core::reconfig::{self, ReconfigError};
 use crate::core::types::MemberId;
 use crate::status;
 
-/// Why a change of the members is refused.
+/// Why a membership change failed.
 #[derive(thiserror::Error, Debug)]
 pub enum ChangeError {
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub enum ChangeError {
     NotLearner,
     #[error("learner is not in sync with the leader")]
     NotReady,
-    /// Only the leader knows how far a learner has got.
+    /// Only the leader knows a learner's progress.
     #[error("this member does not lead")]
     NotLeader,
     /// No leader was found within the request timeout.
@@ -44,7 +44,7 @@ pub enum ChangeError {
 }
 
 impl ChangeError {
-    /// etcd's own text for the error: a metric's label, and the answer to another member.
+    /// Returns etcd's text for the error, used as a metric label and in responses to peers.
     pub fn text(&self) -> String {
         let status = match self {
             ChangeError::NotFound => return NOT_FOUND.into(),
@@ -62,7 +62,7 @@ impl ChangeError {
 }
 
 const NOT_FOUND: &str = "membership: ID not found";
-/// The leader's answer to a follower that asks to promote a voter.
+/// The leader's response to a follower that asks it to promote a voter.
 pub const NOT_LEARNER: &str = "membership: can only promote a learner member";
 
 impl From<RequestError> for ChangeError {
@@ -103,10 +103,7 @@ impl From<ChangeError> for Status {
     }
 }
 
-/// The peer URLs of a member that is to be added, sorted.
-///
-/// # Errors
-/// `MemberBadUrls` if there is no URL, or a URL that no member can have.
+/// Validates and sorts a new member's peer URLs. An empty list is an error.
 pub fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
     let urls: Result<Vec<Url>, _> = urls.iter().map(|url| Url::parse(url)).collect();
     let mut urls = urls.map_err(|_| status::member_bad_urls())?;
@@ -128,8 +125,8 @@ fn change(kind: Type, id: MemberId, context: Option<&ChangeContext>) -> raftpb::
 }
 
 impl Member {
-    /// The check that refuses a change which would cost the cluster its quorum, if the configuration asks for that. Each
-    /// call looks at the members of the moment.
+    /// Builds the check for `--strict-reconfig-check`, which rejects a change that would break the
+    /// quorum. Each run of the check uses the then current membership.
     fn allowed(
         &self,
         strict: impl Fn(&Membership, &Shared) -> Result<(), ReconfigError> + Send + 'static,
@@ -149,10 +146,7 @@ impl Member {
         })
     }
 
-    /// Adds a member that other members reach at `peer_urls`, sorted; answers its record.
-    ///
-    /// # Errors
-    /// `Reconfig`, `Request`.
+    /// Adds a member, and returns its record. `peer_urls` must be sorted.
     pub async fn add_member(
         &self,
         peer_urls: Vec<String>,
@@ -170,20 +164,13 @@ impl Member {
         Ok(context.member)
     }
 
-    /// Removes member `id`.
-    ///
-    /// # Errors
-    /// `Reconfig`, `Request`.
     pub async fn remove_member(&self, id: MemberId) -> Result<(), ChangeError> {
         let allowed =
             self.allowed(move |now, shared| reconfig::may_remove(now, id, |id| shared.contact(id)));
         Ok(self.change_conf(change(Type::RemoveNode, id, None), allowed).await?)
     }
 
-    /// Gives member `id` other peer URLs.
-    ///
-    /// # Errors
-    /// `Request`.
+    /// Replaces the peer URLs of member `id`.
     pub async fn update_member(
         &self,
         id: MemberId,
@@ -195,11 +182,8 @@ impl Member {
         Ok(self.change_conf(change(Type::UpdateNode, id, Some(&context)), allowed).await?)
     }
 
-    /// Makes learner `id` a voter, here or at the leader, for a client that shows `token`; answers the members after
-    /// that.
-    ///
-    /// # Errors
-    /// [`ChangeError`]; never `NotLeader`.
+    /// Promotes learner `id`, and returns the new member list. A follower forwards the request with
+    /// the client's auth `token`, so this never fails with `NotLeader`.
     pub async fn promote_member(
         self: &Arc<Self>,
         id: MemberId,
@@ -229,19 +213,13 @@ impl Member {
         self.propose_promotion(id).await
     }
 
-    /// Whether this member, as the leader, would promote `id` now.
-    ///
-    /// # Errors
-    /// The reason against it.
+    /// Checks that this member is the leader and would promote `id` now, without promoting it.
     pub async fn check_promotion(&self, id: MemberId) -> Result<(), ChangeError> {
         self.check_caught_up(id).await?;
         Ok(self.check_quorum_after_promotion()?)
     }
 
-    /// Proposes that this learner becomes a voter. The caller has made sure that it has caught up.
-    ///
-    /// # Errors
-    /// `Reconfig`, `Request`, `NotLearner`, `NotFound`.
+    /// Proposes this learner's own promotion. The caller must have checked that it has caught up.
     pub async fn propose_own_promotion(&self) -> Result<(), ChangeError> {
         self.check_quorum_after_promotion()?;
         self.propose_promotion(self.id()).await?;
@@ -249,7 +227,7 @@ impl Member {
         Ok(())
     }
 
-    /// The strict check without its warning, for callers that ask again and again.
+    /// The strict reconfiguration check without its warning, for callers that poll.
     fn check_quorum_after_promotion(&self) -> Result<(), ReconfigError> {
         if !self.limits.strict_reconfig {
             return Ok(());
@@ -280,11 +258,8 @@ impl Member {
         Ok(self.change_conf(change(Type::AddNode, id, Some(&context)), allowed).await?)
     }
 
-    /// Proposes a change of the members and waits, as long as its caller does, until this member and its raft node have
-    /// applied it.
-    ///
-    /// # Errors
-    /// `Reconfig`, `Stopped`, `Fenced`; the reason if the change is refused when it is applied.
+    /// Proposes a conf change, and waits until the state machine and the raft node have applied it.
+    /// It has no timeout of its own.
     pub(super) async fn change_conf(
         &self,
         mut change: raftpb::ConfChange,
@@ -310,10 +285,8 @@ impl Member {
         Ok(())
     }
 
-    /// Hands leadership to voter `to` and waits, as long as the caller does, until it leads.
-    ///
-    /// # Errors
-    /// `Stopped`.
+    /// Transfers the leadership to voter `to`, and waits until it leads. It has no timeout of its
+    /// own.
     pub async fn transfer_leader(&self, to: MemberId) -> Result<(), RequestError> {
         let started = tokio::time::Instant::now();
         let local = self.shared.member_id;
@@ -335,7 +308,8 @@ impl Member {
         Ok(())
     }
 
-    /// Hands leadership to another member before this one stops, if it leads and any other can.
+    /// If this member is the leader, transfers the leadership to any other voter, as before a
+    /// shutdown.
     pub async fn hand_over(&self) {
         let (shared, local) = (&self.shared, self.shared.member_id);
         if !self.is_leading() {
@@ -352,7 +326,7 @@ impl Member {
             );
         }
         let deadline = tokio::time::Instant::now() + self.limits.request_timeout;
-        // Raft gives a transfer up after an election timeout. Then the next voter has its turn.
+        // Raft aborts a transfer after an election timeout. Then the next voter is tried.
         for to in reconfig::transferees(&members, |id| shared.reachable.since(id)) {
             let until = deadline.min(tokio::time::Instant::now() + self.limits.election);
             tokio::select! {

@@ -1,4 +1,4 @@
-//! What a member knows about itself and its cluster. Its actors publish all of this, so no answer here waits for them.
+//! Accessors for the state that the actors publish. None of them sends a message.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,7 @@ use crate::spans::Tracer;
 
 /// The member and its settings.
 impl Member {
-    /// The revision at the start, if this member has started as one of several founders.
+    /// The revision at startup, if this member bootstrapped the cluster together with others.
     pub fn founding_revision(&self) -> Option<i64> {
         self.shared.founding_revision
     }
@@ -29,12 +29,10 @@ impl Member {
         self.shared.claim()
     }
 
-    /// This member's ID.
     pub fn id(&self) -> MemberId {
         self.shared.member_id
     }
 
-    /// The ID of the cluster.
     pub fn cluster_id(&self) -> ClusterId {
         self.shared.cluster_id
     }
@@ -45,12 +43,10 @@ impl Member {
         self.published().members.members().any(|member| runs_etcd(member.id))
     }
 
-    /// The limits that a client meets.
     pub fn limits(&self) -> &RequestLimits {
         &self.limits
     }
 
-    /// The metrics that this member's calls are counted in.
     pub fn metrics(&self) -> &'static Metrics {
         self.metrics
     }
@@ -60,7 +56,7 @@ impl Member {
         &self.shared.scheduler
     }
 
-    /// The tracer of calls. `None` unless calls are traced.
+    /// `None` unless tracing is enabled.
     pub fn tracer(&self) -> Option<&Tracer> {
         self.shared.tracer.as_ref()
     }
@@ -68,22 +64,23 @@ impl Member {
 
 /// The replicated state.
 impl Member {
-    /// The state after the last applied batch, for a short look. [`Member::now`] answers a state that may be kept.
+    /// Borrows the newest published state. Hold the guard only briefly, or use [`Member::now`].
     pub fn published(&self) -> Guard<Arc<PublishedState>> {
         self.shared.published.load()
     }
 
-    /// The state after the last applied batch.
+    /// Returns the newest published state, which the caller may keep.
     pub fn now(&self) -> Arc<PublishedState> {
         self.shared.published.load_full()
     }
 
-    /// Delays the removal of all revisions that a state loaded after this call can read.
+    /// Keeps compactions from deleting the revisions of any state that is loaded after this call,
+    /// for a limited time.
     pub fn pin_revisions(&self) -> RevisionPin {
         self.shared.pins.pin()
     }
 
-    /// The oldest release whose servers can take over this member's data.
+    /// Returns the oldest release that can run on this member's data.
     pub fn storage_version(&self) -> Option<Version> {
         self.shared.storage_version()
     }
@@ -91,17 +88,17 @@ impl Member {
 
 /// Raft, as far as this member knows.
 impl Member {
-    /// The leader.
     pub fn leader(&self) -> Option<MemberId> {
         self.shared.leader()
     }
 
-    /// Whether this member leads. Another member may lead by now: [`Member::leads`] makes sure.
+    /// Whether this member believes that it is the leader. [`Member::leads`] also detects a leader
+    /// that was paused.
     pub fn is_leading(&self) -> bool {
         self.shared.is_leading()
     }
 
-    /// Waits for a leader that `fits`, where 0 stands for no leader.
+    /// Waits until `fits` accepts the leader's ID, which is 0 while there is no leader.
     pub fn leader_or_none_that(
         &self,
         fits: impl Fn(MemberId) -> bool,
@@ -116,7 +113,7 @@ impl Member {
         (leadership.leader == MemberId(0)).then(|| self.uptime().saturating_sub(lost))
     }
 
-    /// Whether this member is a follower whose disk does not answer. Such a member applies no changes.
+    /// Whether this member is a follower with a stalled disk, and so cannot apply entries.
     pub fn is_fenced(&self) -> bool {
         self.shared.is_fenced()
     }
@@ -126,7 +123,7 @@ impl Member {
         self.shared.term()
     }
 
-    /// The last committed entry.
+    /// The commit index.
     pub fn committed(&self) -> Index {
         Index(self.shared.raft.committed.load(Ordering::Acquire))
     }
@@ -144,17 +141,16 @@ impl Member {
         self.shared.started()
     }
 
-    /// The time since the start of this member.
     pub fn uptime(&self) -> Duration {
         Duration::from_millis(self.shared.now().0)
     }
 
-    /// The time from the start of this member to the last election of a leader; 0 before the first.
+    /// The uptime at which the latest leader was elected; 0 before the first election.
     pub fn elected_after(&self) -> Duration {
         Duration::from_millis(self.shared.leadership().elected_ms.unwrap_or(0))
     }
 
-    /// The time for the deadlines of the v2 API.
+    /// Returns wall-clock time, for v2 TTLs.
     pub fn moment(&self) -> Timestamp {
         self.shared.moment()
     }
@@ -162,12 +158,12 @@ impl Member {
 
 /// The v2 API.
 impl Member {
-    /// The answers of the other members about requests of the v2 API.
+    /// Returns what the peers have reported about their support for v2 requests.
     pub fn v2_support(&self) -> V2Support {
         self.shared.v2_support()
     }
 
-    /// Notes whether member `id` applies requests of the v2 API, as it has just said.
+    /// Records whether member `id` has reported that it applies v2 requests.
     pub fn heard_v2(&self, id: MemberId, applies: bool) {
         self.shared.reachable.heard_v2(id, applies);
     }

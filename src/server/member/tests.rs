@@ -1,4 +1,4 @@
-//! A member for the tests of its services, and the tests of how it proposes.
+//! Tests of proposing, and a `Member` fixture for the tests of services.
 
 use std::sync::atomic::Ordering;
 
@@ -15,7 +15,7 @@ use crate::core::command::Command;
 use crate::core::membership::{MemberRecord, Membership, Version};
 use crate::core::types::{ClusterId, LeaseId, MemberId};
 
-/// A member whose actors never run, so that nothing sent to them is answered.
+/// A member whose actors never run, so requests get no reply.
 pub struct Silent {
     pub member: Arc<Member>,
     pub raft: Mailbox<RaftActor>,
@@ -26,13 +26,13 @@ pub struct Silent {
 }
 
 impl Member {
-    /// The state that the actors publish. A test sets it in their place.
+    /// Lets a test set the state that the actors would publish.
     pub fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 }
 
-/// A cluster in which no leader can be asked.
+/// Fails every request to the leader.
 struct Leaderless;
 
 impl Leader for Leaderless {
@@ -62,19 +62,19 @@ impl Leader for Leaderless {
     }
 }
 
-/// A silent member without a key.
+/// Returns a silent member with an empty store.
 pub fn silent(request_timeout: Duration) -> Silent {
     let members = Membership::new(ClusterId(1), MemberId(1), 1);
     let machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
     silent_over(&machine, request_timeout)
 }
 
-/// A silent member whose state is that of `machine`.
+/// Returns a silent member with the state of `machine`.
 pub fn silent_over(machine: &StateMachine, request_timeout: Duration) -> Silent {
     silent_beside(machine, request_timeout, |_| Box::new(Leaderless))
 }
 
-/// As [`silent_over`], with a way to the leader.
+/// Like [`silent_over`], with a custom client for the leader.
 pub fn silent_beside(
     machine: &StateMachine,
     request_timeout: Duration,
@@ -148,12 +148,12 @@ fn above_the_apply_lag_a_proposal_is_refused_at_once() {
         member.shared.raft.leader.store(1, Ordering::Release);
         let committed = &member.shared.raft.committed;
         committed.store(APPLY_LAG_MAX, Ordering::Release);
-        // The request is let in, and gets no answer.
+        // A timeout shows that the proposal was accepted.
         assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::TimedOut)));
         committed.store(APPLY_LAG_MAX + 1, Ordering::Release);
         let refused = member.propose_own(put(1)).await;
         assert!(matches!(refused, Err(RequestError::TooManyRequests)));
-        // Requests that free the cluster of work have a higher limit of their own.
+        // Lease revokes have a higher limit.
         let revoke = || Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 1 });
         assert!(matches!(member.propose_own(revoke()).await, Err(RequestError::TimedOut)));
         committed.store(PRIORITY_LAG_MAX + 1, Ordering::Release);
@@ -175,7 +175,7 @@ fn a_fenced_member_refuses_what_it_could_not_answer() {
         let change = member.change_conf(raftpb::ConfChange::default(), Box::new(|| Ok(()))).await;
         assert!(matches!(change, Err(RequestError::Fenced)));
         assert!(silent.requests.take().await.is_empty());
-        // The member accepts requests again as soon as the disk answers.
+        // The member accepts requests again as soon as the disk recovers.
         member.shared.set_fenced(false);
         assert!(matches!(member.propose_own(put(1)).await, Err(RequestError::TimedOut)));
     });

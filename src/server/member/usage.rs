@@ -6,16 +6,16 @@ use thread_local::ThreadLocal;
 use super::Member;
 use crate::core::admission::top::{Labels, Report, Top, Usage};
 
-/// A sketch for each thread that records. Only a report takes the lock of another thread.
+/// One sketch of the heaviest clients for each thread. Only a report takes another thread's lock.
 #[derive(Default)]
 pub(super) struct Sketches(ThreadLocal<Padded>);
 
-/// Keeps the threads off each other's cache lines.
+/// Prevents false sharing between threads.
 #[derive(Default)]
 #[repr(align(128))]
 struct Padded(Mutex<Top>);
 
-/// Records its usage when it is dropped, so that a call counts also if its client gives up.
+/// Records its usage on drop, so that cancelled calls count too.
 pub struct UsageGuard<'m> {
     pub member: &'m Member,
     pub labels: Labels,

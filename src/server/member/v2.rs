@@ -1,4 +1,4 @@
-//! Requests of the v2 API. Its users are looked at before: see `access`.
+//! Requests of the v2 API. `access` has already checked their permissions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::core::command::{Command, V2Request};
 use crate::core::quota::Sizes;
 use crate::core::v2::{self, Stats, TEXT_BYTES_MAX};
 
-/// The bytes that a node takes beside its path and its value.
+/// The estimated size of a v2 node without its path and value.
 const NODE_OVERHEAD: u64 = 256;
 
 /// The gets that transport threads have served since the last `GetStats`, which reports them.
@@ -32,15 +32,13 @@ impl Member {
         count.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Proposes a request and waits until this member has applied it.
-    ///
-    /// # Errors
-    /// Any [`RequestError`]; the store's refusals are `Apply`.
+    /// Proposes a request, and waits until this member has applied it. Errors of the v2 store come
+    /// back as `RequestError::Apply`.
     pub async fn propose_v2(
         self: &Arc<Self>,
         request: V2Request,
     ) -> Result<v2::Reply, RequestError> {
-        // Deletions, and new TTLs, need no room.
+        // Deletes and TTL refreshes need no space.
         if matches!(&*request.method, "PUT" | "POST") && request.refresh != Some(true) {
             self.check_v2_quota(NODE_OVERHEAD + (request.path.len() + request.value.len()) as u64)?;
         }
@@ -50,8 +48,8 @@ impl Member {
         }
     }
 
-    /// Refuses a write that leaves the state of the v2 API larger than a snapshot may be, or, together with the engine,
-    /// larger than the space quota.
+    /// Rejects a write if the v2 tree would no longer fit in a snapshot or, together with the
+    /// engine, in the space quota.
     fn check_v2_quota(&self, cost: u64) -> Result<(), RequestError> {
         let held = self.shared.published.load().v2.text_bytes();
         let Sizes { live, physical } = self.shared.sizes();
@@ -63,19 +61,14 @@ impl Member {
         Ok(())
     }
 
-    /// The appends of this member.
-    ///
-    /// # Errors
-    /// `Stopped`.
+    /// Returns raft's append statistics, for `/v2/stats`.
     pub async fn appends(&self) -> Result<AppendStats, RequestError> {
         let appends = self.actors.raft.send(GetAppends).await;
         Ok(appends.map_err(|_| RequestError::Stopped)?.unwrap_or_default())
     }
 
-    /// Begins a watch.
-    ///
-    /// # Errors
-    /// `Stopped`; `Apply` if the history no longer has the index that the watch begins with.
+    /// Starts a watch. Fails with `RequestError::Apply` if its start index is no longer in the
+    /// event history.
     pub async fn watch_v2(&self, watch: v2::Watch) -> Result<StartedWatch, RequestError> {
         let (reply, watching) = oneshot::channel();
         self.actors.applier.do_send(Watch { watch, reply });
@@ -83,10 +76,7 @@ impl Member {
         watching.map_err(|error| RequestError::Apply(error.into()))
     }
 
-    /// The statistics of this member's store.
-    ///
-    /// # Errors
-    /// `Stopped`.
+    /// Returns the statistics of this member's v2 store.
     pub async fn v2_stats(&self) -> Result<Stats, RequestError> {
         let (reply, stats) = oneshot::channel();
         self.actors.applier.do_send(GetStats {

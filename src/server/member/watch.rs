@@ -1,4 +1,4 @@
-//! Streams of events from this member's watch hub.
+//! Connects watch streams to the watch hub.
 
 use std::sync::atomic::Ordering;
 
@@ -11,7 +11,7 @@ use crate::actors::watch::{Close, Outbox, StreamRequest, WatchHub};
 use crate::core::admission::Flow;
 use crate::core::watch::{CancelReason, StreamId};
 
-/// A stream of watchers at the hub.
+/// The handle of one client stream, which may carry many watchers.
 #[derive(Clone)]
 pub struct WatchStream {
     hub: Addr<WatchHub>,
@@ -19,8 +19,8 @@ pub struct WatchStream {
 }
 
 impl Member {
-    /// Opens a stream of watchers, and answers it with its responses, whose headers have only a revision. The caller
-    /// has to [close](WatchStream::close) the stream.
+    /// Opens a stream, and returns its handle and its responses, whose headers have only the
+    /// revision set. The caller has to [close](WatchStream::close) the stream.
     pub fn open_watch(&self) -> (WatchStream, Outbox) {
         let id = StreamId(self.next_stream.fetch_add(1, Ordering::Relaxed));
         let responses = Outbox::open(&self.actors.watch, &self.shared, id);
@@ -29,9 +29,9 @@ impl Member {
 }
 
 impl WatchStream {
-    /// Hands a request of the client to the hub, and waits until the stream has room for the next request.
-    /// `permission` says whether the client may have the watcher that the request creates, and `flow` who the client
-    /// is. Answers false if the stream is closed.
+    /// Sends a client's request to the hub, and waits until the stream has capacity for the next.
+    /// `permission` is the result of authorizing a create request, and `flow` identifies the client
+    /// for admission control. Returns false if the stream is closed.
     pub async fn ask(
         &self,
         request: WatchRequest,
@@ -43,7 +43,7 @@ impl WatchStream {
         self.hub.send(ask).await.is_ok() && has_capacity.await.is_ok()
     }
 
-    /// Ends the stream: the hub forgets its watchers.
+    /// Closes the stream, and removes its watchers.
     pub fn close(&self) {
         self.hub.do_send(Close(self.id));
     }

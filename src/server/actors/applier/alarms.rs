@@ -1,4 +1,4 @@
-//! Raises the NOSPACE alarm of this member, and gives room when such an alarm was lifted.
+//! Raises this member's NOSPACE alarm, and grants extra quota after such an alarm is lifted.
 
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
@@ -12,8 +12,9 @@ use crate::core::command::LoggedCommand;
 use crate::core::quota::Limit;
 
 impl Applier {
-    /// Raises the alarm, because request `id` has exceeded `limit`. The caller gets its `result` when the alarm is in
-    /// force, so that its next write is refused. etcd returns an error instead, although the request took effect.
+    /// Raises the alarm, because request `id` exceeded `limit`. The caller gets its `result` once
+    /// the alarm is active, so that its next write is refused. etcd returns an error instead,
+    /// although the request took effect.
     pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit, result: ProposalResult) {
         let Some(mut waiter) = self.waiters.remove(&id) else { return };
         let alarm = self.deps.shared.next_id();
@@ -32,13 +33,13 @@ impl Applier {
         });
     }
 
-    /// To be called when alarms were raised or lifted. After the end of a NOSPACE alarm, clients need room for the
-    /// requests that free space, see [`Quota::lifted`](crate::core::quota::Quota::lifted).
+    /// Call this when alarms were raised or lifted. After a NOSPACE alarm, clients need extra quota
+    /// for the requests that free space: see [`Quota::lifted`](crate::core::quota::Quota::lifted).
     pub(super) fn alarms_changed(&mut self) {
         let (kind, local) = (pb::AlarmType::Nospace, self.machine.members.local);
         let nospace = self.machine.alarms.any(kind);
-        // The alarms of several members are lifted one after the other. This member needs the room as soon as its own
-        // alarm is lifted, or it would raise the alarm again.
+        // The members' alarms are lifted one by one. This member needs the extra quota as soon as
+        // its own is lifted, or it would raise it again.
         let own = self.machine.alarms.has(local, kind);
         let was_own = std::mem::replace(&mut self.own_nospace, own);
         if std::mem::replace(&mut self.nospace, nospace) && !nospace || was_own && !own {

@@ -1,6 +1,7 @@
-//! Holds entries back while too many changes wait for the engine.
+//! Backpressure from the engine: delays `Apply` messages while too many writes are uncommitted.
 //!
-//! Entries are held only while the committer has a batch. So its answer always leads to another look at them.
+//! Messages are held only during an engine commit, so a `BatchCommitted` always follows and retries
+//! them.
 
 use std::collections::VecDeque;
 
@@ -10,39 +11,38 @@ use tokio::time::Instant;
 use super::{Applier, Apply};
 use crate::core::write_throttle::WriteThrottle;
 
-/// So many batches of changes may wait for the engine. With more, the applier waits.
+/// The applier pauses when the unbatched writes reach this multiple of the batch limit.
 pub(super) const OVERLAY_BATCHES: usize = 10;
-/// Bytes of uncommitted values, in batches and before, at which the applier waits for the engine, however large
-/// the memory budget is.
+/// The applier pauses at this many bytes of uncommitted values, batched or not. A small memory
+/// budget lowers the limit.
 const OVERLAY_BYTES: usize = 64 << 20;
 
-/// So many bytes have come into the overlay, or have left for the engine, at this time.
+/// The size and start time of an apply or an engine commit.
 struct ByteSample {
     bytes: usize,
     at: Instant,
 }
 
-/// The entries that wait, and what decides how long.
+/// The delayed messages, and the measurements that decide their delay.
 #[derive(Default)]
 pub(super) struct Backlog {
     /// The messages that are not applied yet, in order.
     pub(super) held: VecDeque<Apply>,
     throttle: WriteThrottle,
-    /// The last message that was applied.
+    /// What the last `Apply` added to the overlay.
     applied: Option<ByteSample>,
-    /// The batch that the committer has.
+    /// The engine commit in flight.
     commit: Option<ByteSample>,
-    /// Ends the pause.
+    /// Ends the throttle's current pause.
     timer: Option<SpawnHandle>,
 }
 
 impl Backlog {
-    /// The committer gets a batch of so many bytes.
     pub(super) fn commit_begins(&mut self, bytes: usize) {
         self.commit = Some(ByteSample { bytes, at: Instant::now() });
     }
 
-    /// The engine has this batch.
+    /// Reports the finished commit's throughput to the throttle.
     pub(super) fn commit_ends(&mut self) {
         if let Some(ByteSample { bytes, at }) = self.commit.take() {
             self.throttle.committed(bytes, at.elapsed());
@@ -51,12 +51,12 @@ impl Backlog {
 }
 
 impl Applier {
-    /// Whether the committer has a batch.
+    /// Whether an engine commit is in flight.
     pub(super) fn is_committing(&self) -> bool {
         self.backlog.commit.is_some()
     }
 
-    /// Applies the messages that wait, as far as the engine allows.
+    /// Applies held messages until none is left, or backpressure stops it.
     pub(super) fn apply_held(&mut self, ctx: &mut Context<Self>) {
         if let Some(timer) = self.backlog.timer.take() {
             ctx.cancel_future(timer);
@@ -65,7 +65,7 @@ impl Applier {
             if self.deps.exit.failed() {
                 return self.backlog.held.clear();
             }
-            // A snapshot may replace the engine only while no batch is written to it.
+            // A snapshot must not replace the engine during a commit.
             if self.is_committing() && (next.snapshot.is_some() || self.overlay_is_full()) {
                 return;
             }
@@ -85,7 +85,6 @@ impl Applier {
         }
     }
 
-    /// Whether so many changes wait for the engine that no more entries may be applied.
     fn overlay_is_full(&self) -> bool {
         let store = &self.machine.store;
         store.pending() >= OVERLAY_BATCHES * self.options.batch_limit

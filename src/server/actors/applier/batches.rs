@@ -4,15 +4,15 @@
 //! buffered, because the WAL is durable. It is synced:
 //!
 //! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
-//! - 10 s after the first buffered commit
-//! - for a defragmentation, `etcdctl snapshot save`, the call `Hash`, and a compaction with
+//! - 10 s after the last sync, if anything was written since
+//! - for a defragmentation, `etcdctl snapshot save`, the `Hash` call, and a compaction with
 //!   `--physical`
-//! - at shutdown
-//! - always with the engine `bbolt`, because other tools read its file
+//! - before the key index is saved, and at shutdown
+//! - always with the `bbolt` engine, because other tools read its file
 //!
 //! Until a value is in the engine, reads find it in the MVCC snapshot's overlay. From 16 MiB there,
 //! the applier slows down to the speed of the engine (`src/core/write_throttle.rs`). At 64 MiB it
-//! stops. A small memory budget lowers both limits.
+//! pauses. A small memory budget lowers both limits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,19 +37,20 @@ use crate::core::mvcc::saved_index::Encoder;
 use crate::core::types::{Index, Term, Uptime};
 use crate::core::v2::StoreSnapshot;
 
-/// Brings all applied entries to the engine's disk. The answer is the last index on the disk.
+/// Commits all applied entries to the engine, and syncs it. Replies with the last durable index.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Checkpoint(pub oneshot::Sender<Index>);
 
-/// Brings all applied entries into the engine, where views show them. The answer is the last index in the engine. A
-/// crash may undo it.
+/// Commits all applied entries to the engine, so that engine views contain them. Replies with the
+/// last index in the engine. It need not sync, so a crash may undo it.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Flush(pub oneshot::Sender<Index>);
 
-/// Asks for a snapshot at this applied index or later, unless one is under way. The answer is false if that needs
-/// another entry first: a received database may be ahead of its snapshot.
+/// Requests a raft snapshot at this applied index or later, unless one was already taken. Returns
+/// false if another entry has to be applied first, which happens when a received database is ahead
+/// of its snapshot's index.
 #[derive(Message)]
 #[rtype(result = "bool")]
 pub struct RecordSnapshot(pub Index);
@@ -89,13 +90,14 @@ impl Batches {
 struct PendingBatch {
     commit: Commit,
     waits: InFlightBatch,
-    /// The number of its operations that delete revisions for a compaction, or belong to other tables than `key`.
+    /// How many operations are compaction deletes, or writes to tables other than `key`.
     deletes: usize,
-    /// The bytes of its changes of keys.
+    /// The size of its writes to the `key` table.
     bytes: usize,
 }
 
-/// The state at a batch, and the callers that wait for the batch.
+/// What is needed once a batch is committed: the state for a raft snapshot, and the waiting
+/// callers.
 #[derive(Default)]
 struct InFlightBatch {
     term: Term,
@@ -103,14 +105,14 @@ struct InFlightBatch {
     v2: Option<StoreSnapshot>,
     checkpoints: Vec<oneshot::Sender<Index>>,
     flushes: Vec<oneshot::Sender<Index>>,
-    /// The index of the store, if a file is due.
+    /// The key index as of this batch, if it is due to be saved.
     index: Option<Encoder>,
 }
 
 impl Applier {
-    /// Takes a snapshot of all applied entries, because the cluster's version was lowered. A server of the older
-    /// release reads the log from its newest snapshot on. It would stop at the earlier entry that set the higher
-    /// version.
+    /// Requests a raft snapshot, because the cluster version was lowered. A server of the older
+    /// release replays the WAL from the newest snapshot, and would exit at the earlier entry that
+    /// set the higher version.
     pub(super) fn force_snapshot(&mut self) {
         let applied = self.machine.applied();
         self.deps.raft.do_send(VersionLowered(applied));
@@ -127,7 +129,7 @@ impl Applier {
         self.batches.wants_durable = true;
     }
 
-    /// Cuts a batch if enough changes wait, and otherwise sets a timer for it. To be called after each change.
+    /// Cuts a batch or starts the batch timer, as the rules decide. Call this after each change.
     pub(super) fn after_change(&mut self, ctx: &mut Context<Self>) {
         let v2_nodes = self.machine.v2.tree().size() as u64;
         if self.snapshots.becomes_due(self.machine.applied(), v2_nodes) {
@@ -159,7 +161,7 @@ impl Applier {
         }
     }
 
-    /// Sets a timer for a durable batch, so that buffered batches reach the disk in time even without further changes.
+    /// Starts a timer, so that buffered batches are synced on time even without further writes.
     fn schedule_durable_batch(&mut self, ctx: &mut Context<Self>) {
         let Some(due) =
             self.batches.durability.due().filter(|_| !self.batches.has_durability_timer)
@@ -174,16 +176,16 @@ impl Applier {
                 this.batches.wants_durable = true;
                 this.after_change(ctx);
             } else {
-                // There was a durable batch in the meantime, and buffered batches after it.
+                // A durable batch in the meantime has moved or cleared the deadline.
                 this.schedule_durable_batch(ctx);
             }
         });
     }
 
-    /// Makes a batch of all waiting changes. The committer gets it when it has committed the batches before.
+    /// Turns all unbatched writes into a batch, and queues it for the committer.
     pub(super) fn cut(&mut self, ctx: &mut Context<Self>) {
         if self.deps.exit.failed() {
-            // There may be a part of an entry among the changes. The next start would apply the entry on top of it.
+            // The writes may include half an entry, which a restart would apply a second time.
             return;
         }
         failpoint!("commitBeforePreCommitHook");
@@ -211,11 +213,10 @@ impl Applier {
         if !self.is_committing() {
             self.commit_next();
         }
-        // Readers still find these changes in the published state.
         self.schedule_durable_batch(ctx);
     }
 
-    /// Sends the next batch to the committer, which has none.
+    /// Sends the next queued batch. The committer must be idle.
     fn commit_next(&mut self) {
         let Some(PendingBatch { commit, waits, bytes, .. }) = self.batches.queue.pop_front() else {
             return;
@@ -228,8 +229,8 @@ impl Applier {
         self.deps.committer.do_send(commit);
     }
 
-    /// Whether so many deletes of a compaction wait for the engine that no more revisions may be dropped. Entries may
-    /// have to wait for the batches that have them.
+    /// Whether compaction has to pause, because too many of its deletes are uncommitted. Client
+    /// writes could stall behind those batches.
     pub(super) fn deletes_are_full(&self) -> bool {
         let cut: usize = self.batches.queue.iter().map(|cut| cut.deletes).sum();
         let deletes = cut + self.machine.waiting().0 - self.machine.store.pending();

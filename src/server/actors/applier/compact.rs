@@ -1,4 +1,4 @@
-//! Drops the revisions that a compaction has superseded, in slices between the entries.
+//! Drops compacted revisions in short slices, interleaved with applying entries.
 
 use std::time::Duration;
 
@@ -10,13 +10,14 @@ use super::Applier;
 use crate::core::apply::Effects;
 use crate::core::mvcc::compact::{Compaction, SliceProgress};
 
-/// Drops up to `limit` superseded revisions. A slice also ends after about 0.2 ms, because entries wait for its end.
+/// Drops up to `limit` superseded revisions. A slice also ends after about 0.2 ms, because it
+/// blocks the applier.
 #[derive(Message)]
 #[rtype(result = "Slice")]
 pub struct CompactSlice {
     /// The revision of the compaction.
     pub at: i64,
-    /// Whether to begin with the first key.
+    /// Whether to start over at the first key.
     pub first: bool,
     pub limit: usize,
 }
@@ -28,16 +29,17 @@ pub struct Slice {
     pub dropped: usize,
     /// Whether the compaction is complete.
     pub done: bool,
-    /// The part of the slice that was done before its time was up: 0 to 1.
+    /// The fraction of the slice's work limit that was used, from 0 to 1.
     pub part: f64,
-    /// The time for which entries had to wait.
+    /// How long the slice blocked the applier.
     pub took: Duration,
 }
 
-/// The time of a slice. It is short beside the sync of a disk, which every write waits for.
+/// The time limit of a slice. It is short compared with the fsync that every write waits for.
 const SLICE_TIME: Duration = Duration::from_micros(200);
 
-/// The clock is read after so many dropped revisions, or ten times as many keys. That takes some 100 us.
+/// The time limit is checked after this many dropped revisions, or ten times as many visited keys.
+/// That takes about 100 us.
 const SLICE_STEP: usize = 64;
 
 impl Handler<CompactSlice> for Applier {
@@ -49,7 +51,7 @@ impl Handler<CompactSlice> for Applier {
             return MessageResult(nothing(true));
         }
         if self.deletes_are_full() {
-            // The compactor asks again after a pause.
+            // The compactor retries after a pause.
             return MessageResult(nothing(false));
         }
         let mut compaction = match self.compaction.take() {

@@ -1,4 +1,4 @@
-//! Runs committed entries through the state machine, and collects what follows from them.
+//! Runs committed entries through the state machine, and collects their results and effects.
 
 use failpoint::failpoint;
 use quorate_proto::raftpb;
@@ -19,7 +19,7 @@ pub(super) struct AppliedEntries {
     /// By request ID.
     pub(super) results: Vec<(u64, ProposalResult)>,
     pub(super) conf_changes: Vec<ConfChanged>,
-    /// The last term whose first entry, a new leader's empty one, was among them.
+    /// The term of the last empty entry among them. A new leader begins its term with one.
     pub(super) new_term: Option<Term>,
 }
 
@@ -68,7 +68,7 @@ impl Applier {
                 self.hand_out_states();
             }
         }
-        // The backup must have the entries of every state that it finds published.
+        // Before publishing, so that the backup has the entries of every state that it can see.
         if let Some(backup) = &self.deps.backup {
             backup.push(recorded);
         }

@@ -1,4 +1,4 @@
-//! Replaces the state of the member by a snapshot of the leader.
+//! Installs a snapshot from the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,27 +18,27 @@ use crate::core::types::Index;
 use crate::core::v2::Store;
 use crate::storage::install::InstallError;
 
-/// A defragmentation of the old engine is cancelled again and again, at this interval, until it ends.
+/// How often to repeat cancelling a defragmentation of the old engine, until it has stopped.
 const RECLAIM_ENDS: Duration = Duration::from_millis(10);
 
 impl Applier {
-    /// Replaces engine, store, leases, alarms, users and members by those of `snapshot`. Readers of the old state keep
-    /// it until they are done.
+    /// Replaces the engine, store, leases, alarms, users and members with those of `snapshot`.
+    /// Running reads keep the old state until they finish.
     ///
-    /// Callers that wait for an entry in the snapshot get no answer, because the result of the entry is not known here.
+    /// Callers whose entry is covered by the snapshot get no reply, because its result is unknown.
     pub(super) fn install(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), InstallError> {
         let metadata = snapshot.metadata.clone().unwrap_or_default();
         self.applier_metrics.installing(&metadata, self.machine.applied(), self.snapshots.last());
         let shared = self.deps.shared.clone();
-        // A defragmentation works on the files whose names the new engine is about to take. The old engine is removed,
-        // so its defragmentation has no use any more.
+        // A defragmentation uses the file names that the new engine is about to take. It can be
+        // cancelled, since the old engine is discarded anyway.
         let reclaiming = loop {
             if let Some(alone) = shared.reclaiming.try_lock_for(RECLAIM_ENDS) {
                 break alone;
             }
             shared.published.load().engine.cancel_reclaim();
         };
-        // Before the engine is replaced, because the data may be damaged.
+        // Parsed before the engine is replaced, in case the snapshot is corrupt.
         let mut v2 = Store::of_snapshot(snapshot)?;
         failpoint!("applyBeforeOpenSnapshot");
         let engine = self.deps.installer.install(snapshot)?;
@@ -69,7 +69,7 @@ impl Applier {
         self.batches.durability = DurabilityPolicy::new(shared.now());
         shared.measure_at(&*engine, self.machine.applied());
         Arc::make_mut(&mut self.local).push_v2(self.machine.applied(), self.machine.v2.freeze());
-        // Before the publication, as the changes of leases in entries.
+        // Sent before publishing, like `LeaseChanges` in `prepare_readers`.
         self.deps.leases_replaced.do_send(LeasesReplaced(self.machine.leases.clone()));
         let mut published = PublishedState::of(&self.machine, engine, None);
         published.local = self.local.clone();

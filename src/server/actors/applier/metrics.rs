@@ -1,4 +1,4 @@
-//! Gauges and log lines about the state machine, for the operator, in etcd's words.
+//! The applier's metrics and log messages, with etcd's names and wording.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,17 +20,17 @@ use crate::core::v2;
 use crate::logging;
 use crate::metrics::{Metrics, RequestKind};
 
-/// Shows the gauges and log lines of an applier, and remembers their last values.
+/// Remembers the labels that it has set, so that it can reset their gauges.
 pub(super) struct ApplierMetrics {
     metrics: &'static Metrics,
     cluster_id: ClusterId,
     member_id: MemberId,
-    /// An entry that took so long is logged.
+    /// Applying an entry for this long logs a warning.
     warning_apply: Duration,
     cluster_version: Option<Version>,
-    /// The labels of the gauges that stand at 1.
+    /// The labels of the alarm gauges that are set to 1.
     alarms: BTreeSet<[String; 2]>,
-    /// Counters of the v2 API by action. To look one up among the metrics takes as long as a write.
+    /// The v2 write counters by action, cached because a lookup costs as much as a write.
     store_writes: FxHashMap<&'static str, Counter>,
 }
 
@@ -51,7 +51,7 @@ impl ApplierMetrics {
         }
     }
 
-    /// An entry was applied in this time.
+    /// Counts an applied entry, and warns if it was slow.
     pub(super) fn entry(&mut self, entry: &raftpb::Entry, outcome: &Outcome, took: Duration) {
         let Kind::Command(name) = &outcome.kind else { return };
         let kind = RequestKind::of(name);
@@ -84,24 +84,22 @@ impl ApplierMetrics {
         }
     }
 
-    /// The store has the state `now`. Since the last call, keys and values of `put_bytes` bytes were put.
+    /// `put_bytes` is the size of the keys and values that were put since the last call.
     pub(super) fn store(&self, now: &Snapshot, put_bytes: usize) {
         self.metrics.current_revision.set(now.revision() as f64);
         self.metrics.keys.set(now.live_keys() as f64);
         self.metrics.total_put_size.increment(put_bytes as f64);
     }
 
-    /// The store is compacted at this revision.
     pub(super) fn compacted(&self, revision: i64) {
         self.metrics.compact_revision.set(revision as f64);
     }
 
-    /// Users and roles have this revision.
     pub(super) fn auth(&self, revision: u64) {
         self.metrics.auth_revision.set(revision as f64);
     }
 
-    /// `change` was applied and has led to `members`.
+    /// Logs an applied conf change. `members` is the membership after it.
     pub(super) fn conf_change(&self, change: &raftpb::ConfChange, members: &Membership) {
         use raftpb::ConfChangeType as Type;
         let (cluster, local) = (self.cluster_id, self.member_id);
@@ -141,7 +139,7 @@ impl ApplierMetrics {
         }
     }
 
-    /// An entry has set the cluster's version.
+    /// Logs a new cluster version, and updates its gauge.
     pub(super) fn cluster_version_set(&mut self, version: Version) {
         match self.cluster_version {
             None => tracing::info!(
@@ -161,7 +159,6 @@ impl ApplierMetrics {
         self.cluster_version(Some(version));
     }
 
-    /// The cluster has this version.
     pub(super) fn cluster_version(&mut self, now: Option<Version>) {
         let before = std::mem::replace(&mut self.cluster_version, now);
         for (version, value) in [(before, 0.0), (now, 1.0)] {
@@ -170,8 +167,8 @@ impl ApplierMetrics {
         }
     }
 
-    /// These alarms are in force. Goes by the alarms, not by the members: an alarm may be of the whole cluster
-    /// (member 0) or of a member that was removed.
+    /// Updates the alarm gauges. It iterates over alarms, not members, because an alarm may belong
+    /// to the whole cluster (member 0) or to a removed member.
     pub(super) fn alarms(&mut self, alarms: &Alarms) {
         let labels = |alarm: pb::AlarmMember| {
             let kind = pb::AlarmType::try_from(alarm.alarm);
@@ -187,7 +184,7 @@ impl ApplierMetrics {
         self.alarms = raised;
     }
 
-    /// A received snapshot is about to take the place of the state at `applied`; the last snapshot was at `snapshot`.
+    /// Reports the start of a snapshot install. `snapshot` is the index of the previous snapshot.
     pub(super) fn installing(
         &self,
         incoming: &raftpb::SnapshotMetadata,
@@ -198,7 +195,7 @@ impl ApplierMetrics {
         self.metrics.snapshot_apply_in_progress.set(1.0);
     }
 
-    /// The received snapshot has taken the place of all state.
+    /// Reports the end of a snapshot install.
     pub(super) fn installed(
         &self,
         incoming: &raftpb::SnapshotMetadata,
@@ -225,8 +222,8 @@ fn installation(
     );
 }
 
-/// The request of an entry, as text for the log. This decodes the entry a second time, but only after it was slow to
-/// apply.
+/// Summarizes an entry's request for a log message. It decodes the entry again, which is acceptable
+/// because only slow entries are logged.
 fn described(name: &str, entry: &raftpb::Entry) -> String {
     match LoggedCommand::decode(entry.data.clone()) {
         Ok(logged) => RequestSummary(&logged.command).to_string(),

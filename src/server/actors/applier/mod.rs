@@ -75,7 +75,8 @@ use save_index::IndexSaver;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Apply {
-    /// A snapshot of a leader, which the log has recorded. It replaces all state before `entries` are applied.
+    /// A leader's snapshot, already recorded in the WAL. It replaces all state before `entries` are
+    /// applied.
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     /// The callers, each with the ID of its request.
@@ -91,43 +92,42 @@ impl Apply {
     }
 }
 
-/// Follows the tokens of users, in the order of the log. It learns of each change before the change is published.
+/// Receives changes to auth tokens in raft log order, each before it is published.
 pub trait TokenSink: Send + Sync {
-    /// A token was made, or tokens have become invalid.
+    /// A token was issued, or tokens were invalidated.
     fn changed(&self, change: &TokenChange);
-    /// A snapshot has replaced the users. The tokens of a user stay valid only if `lasts` answers true.
+    /// A snapshot has replaced the users. A user's tokens stay valid only if `lasts` returns true.
     fn replaced(&self, lasts: &dyn Fn(&str) -> bool);
 }
 
-/// The settings of the applier.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The longest time between a change and its engine batch.
+    /// Cut an engine batch this long after a write.
     pub batch_interval: Duration,
-    /// The number of changes that are cut as a batch at once.
+    /// Cut a batch at once after this many writes.
     pub batch_limit: usize,
     pub quota: Quota,
-    /// A snapshot is due after more than this number of applied entries.
+    /// A snapshot is due after more than this many applied entries.
     pub snapshot_count: u64,
-    /// A snapshot is also due after so many bytes of applied entries.
+    /// A snapshot is also due after this many bytes of applied entries.
     pub snapshot_bytes: usize,
-    /// The index of the newest snapshot at the start.
+    /// The index of the newest snapshot at startup.
     pub snapshot_index: Index,
-    /// An entry that takes so long is logged.
+    /// Applying an entry for this long logs a warning.
     pub warning_apply: Duration,
-    /// The index is saved when a start without it would read so many changes.
+    /// Save the key index once a restart would have to read this many changes from the engine.
     pub index_changes: u64,
-    /// The saved index that this start has used.
+    /// The saved key index that was loaded at startup.
     pub saved_index: Option<SavePoint>,
 }
 
-/// The time between the removal of this member and its stop.
+/// How long a removed member keeps running.
 const REMOVED_STOPS_AFTER: Duration = Duration::from_secs(1);
 
-/// Callers by the IDs of their requests.
+/// Callers by request ID.
 type Waiters = HashMap<u64, Waiter, BuildHasherDefault<FxHasher>>;
 
-/// The parts that the applier is connected to.
+/// The recipients of the applier's output.
 pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub raft: Addr<RaftActor>,
@@ -145,7 +145,7 @@ pub struct Dependencies {
     /// The peer network.
     pub peers: Recipient<Members>,
     pub tokens: Arc<dyn TokenSink>,
-    /// Takes the applied entries, if there is a backup.
+    /// Receives the applied entries, if continuous backup is enabled.
     pub backup: Option<Arc<Tap>>,
     pub exit: Exit,
 }
@@ -165,13 +165,13 @@ pub struct Applier {
     states_wanted: Vec<StateAt>,
     backlog: Backlog,
     overlay_used: ::metrics::Gauge,
-    /// The compaction whose slices are under way.
+    /// The compaction in progress.
     compaction: Option<Compaction>,
-    /// A snapshot has replaced the store that compactions below this revision belong to.
+    /// Compactions below this revision are obsolete, because a snapshot has replaced their store.
     compaction_floor: i64,
-    /// Whether a NOSPACE alarm is in force.
+    /// Whether any member's NOSPACE alarm is active.
     nospace: bool,
-    /// Whether the NOSPACE alarm of this member is in force.
+    /// Whether this member's NOSPACE alarm is active.
     own_nospace: bool,
     batches: Batches,
     snapshots: SnapshotRule,
@@ -181,7 +181,6 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// An applier that continues from the state of `machine`.
     pub fn new(machine: StateMachine, deps: Dependencies, options: Options) -> Self {
         let now = deps.shared.now();
         let index_file = deps.installer.index_file();
@@ -245,8 +244,8 @@ impl Applier {
         self.after_change(ctx);
     }
 
-    /// Stops this member, which was removed. Before it stops, other members learn of the removal, and callers get
-    /// answers.
+    /// Stops this member after its removal. The delay lets peers learn of the removal, and callers
+    /// get their replies.
     fn stop_removed(&self, ctx: &mut Context<Self>) {
         ctx.run_later(REMOVED_STOPS_AFTER, |this, _| this.deps.exit.removed());
     }
@@ -258,9 +257,10 @@ impl Actor for Applier {
     fn started(&mut self, ctx: &mut Self::Context) {
         let (applied, v2) = (self.machine.applied(), self.machine.v2.freeze());
         self.publish_local(|local| local.push_v2(applied, v2));
-        // The engine may hold alarms from before the start.
+        // The engine may hold alarms from before the restart.
         self.alarms_changed();
-        // The last process may have ended before it took the snapshot behind a lowered version.
+        // The last process may have exited between lowering the cluster version and taking the
+        // snapshot for it.
         let Membership { cluster_version, downgrade, .. } = self.machine.members;
         let is_lowered = downgrade.is_some() && cluster_version == downgrade;
         if is_lowered && self.machine.applied() > self.snapshots.last() {

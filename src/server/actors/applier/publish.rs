@@ -50,8 +50,8 @@ impl Applier {
         }
     }
 
-    /// Publishes the state machine, and returns the state that it replaces. `effects` are those of
-    /// all entries since that one.
+    /// Publishes the state machine, and returns the previous state. `effects` must cover all
+    /// entries that were applied since that state.
     pub(super) fn publish(&mut self, effects: &Effects) -> Arc<PublishedState> {
         let shared = &self.deps.shared;
         let previous = shared.published.load_full();

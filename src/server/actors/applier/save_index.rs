@@ -1,7 +1,8 @@
-//! Saves the index in a file: in the background while the store changes, and at an orderly stop.
+//! Saves the in-memory key index to a file, which speeds up the next start. This happens in the
+//! background, and at a clean shutdown.
 //!
-//! The batch that marks the moment of a file is durable before the file is written. So the engine has the mark at the
-//! next start, whatever ends the member.
+//! A marker in the engine ties the file to the engine's state. The batch with the marker is synced
+//! before the file is written, so the marker survives any crash that the file survives.
 
 use std::io;
 use std::sync::Arc;
@@ -19,29 +20,29 @@ use crate::core::mvcc::save_schedule::Schedule;
 use crate::core::mvcc::saved_index::{Encoder, SavePoint};
 use crate::storage::index_file::{IndexFile, NewFile};
 
-/// Saves the index if the next start gains from it, at the full speed of the disk. The answer comes when nothing is
-/// left to do.
+/// Saves the key index without throttling, if that would speed up the next start. Replies when
+/// done.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SaveIndex(pub oneshot::Sender<()>);
 
-/// The pause after each MiB of a file. So a file takes at most 20 MiB of the disk in a second.
+/// The pause for each MiB written, which limits a background save to 20 MiB/s.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The longest time of the timer for the next file. Later changes may make the file due earlier than the timer knows.
+/// The longest interval between checks for a due save. New writes can bring the due time forward.
 const LOOK: Duration = Duration::from_secs(60);
 
 pub(super) struct IndexSaver {
     /// `None` if the index of this engine is not saved.
     file: Option<IndexFile>,
     schedule: Schedule,
-    /// Whether a file is under way: the engine has or gets its mark, and the file is not complete.
+    /// Whether a save is in progress, from cutting the marker's batch until the file is complete.
     under_way: bool,
-    /// Whether the engine was replaced after the file was begun.
+    /// Whether the engine was replaced during this save, which makes the file useless.
     is_void: bool,
-    /// Whether a timer will look whether a file is due.
+    /// Whether the timer for the next check is running.
     looks: bool,
-    /// Whether a caller waits. Then the file is written without pauses.
+    /// Set by `SaveIndex`, to turn throttling off.
     hurry: Arc<AtomicBool>,
     waiting: Vec<oneshot::Sender<()>>,
     /// Whether a batch was cut for the waiting callers.
@@ -62,7 +63,7 @@ impl IndexSaver {
         }
     }
 
-    /// To be called when another engine has taken the place of the old engine.
+    /// Call this when a snapshot has replaced the engine.
     pub(super) fn replaced(&mut self) {
         self.schedule.forget();
         self.is_void = self.under_way;
@@ -70,8 +71,8 @@ impl IndexSaver {
 }
 
 impl Applier {
-    /// The index for a file, if it is time for a file. Marks the moment in `batch`, which was just cut and has to be
-    /// durable.
+    /// If a save is due, adds its marker to `batch` and returns the key index to write. `batch`
+    /// must be freshly cut and durable.
     pub(super) fn begin_key_index_save(
         &mut self,
         batch: &mut Batch,
@@ -88,7 +89,7 @@ impl Applier {
             return None;
         }
         if !wanted {
-            // Only here. If a file is due and cannot be begun, each timer would lead to the next at once.
+            // Only in this branch: for a save that is due but cannot start, the timer would spin.
             self.look_at_index(ctx);
             return None;
         }
@@ -98,7 +99,7 @@ impl Applier {
         Some(encoder)
     }
 
-    /// Writes the file. The engine has the mark on disk.
+    /// Writes the file in the background. The marker must be durable by now.
     pub(super) fn write_index(&mut self, encoder: Encoder, ctx: &mut Context<Self>) {
         let Some(file) = self.saving.file.clone() else { return };
         let basis = encoder.basis;
@@ -123,7 +124,7 @@ impl Applier {
         }));
     }
 
-    /// Sets a timer for the next file, because no other change may follow that leads to a durable batch.
+    /// Starts a timer for the next save, since an idle store cuts no durable batch to trigger it.
     fn look_at_index(&mut self, ctx: &mut Context<Self>) {
         let IndexSaver { file, schedule, under_way, looks, .. } = &mut self.saving;
         if file.is_none() || *under_way || *looks {
@@ -138,14 +139,14 @@ impl Applier {
             if !this.saving.schedule.is_due(this.machine.store.now(), now) {
                 this.look_at_index(ctx);
             } else if !this.saving.under_way && this.batches.durability.due().is_none() {
-                // Otherwise there are buffered batches, which lead to a durable batch.
+                // With buffered batches, a durable batch would be scheduled already.
                 this.batches.wants_durable = true;
                 this.after_change(ctx);
             }
         });
     }
 
-    /// Answers the callers that wait for the index. If they need a file, cuts a batch that begins the file.
+    /// Replies to the callers of `SaveIndex`, or first cuts the batch that starts their save.
     pub(super) fn tried_to_save(&mut self, ctx: &mut Context<Self>) {
         let IndexSaver { file, schedule, under_way, waiting, tried, .. } = &mut self.saving;
         if waiting.is_empty() || *under_way {
@@ -155,7 +156,8 @@ impl Applier {
         let gains = file.is_some() && schedule.is_worth_it(self.machine.store.now());
         if gains && !std::mem::replace(tried, true) {
             self.batches.wants_durable = true;
-            // Also while the committer is busy: the end of an earlier batch would end the wait without a file.
+            // Cut even during a commit. Otherwise an earlier batch's completion would reply to the
+            // callers before the save has started.
             self.cut(ctx);
             return;
         }
@@ -176,7 +178,7 @@ impl Handler<SaveIndex> for Applier {
     }
 }
 
-/// Writes a file in pieces, on a thread that may block. Answers its length.
+/// Writes the file in chunks on the blocking pool, and returns its size.
 async fn write(file: IndexFile, encoder: Encoder, hurry: Arc<AtomicBool>) -> io::Result<u64> {
     /// The rest of the work, or the length of the complete file.
     enum Step {
@@ -217,7 +219,7 @@ mod tests {
     use crate::storage::disk::OsDisk;
     use crate::storage::test_support::installer;
 
-    /// The revision of the saved index, which has to belong to the member's engine.
+    /// Returns the revision of the saved index, and checks that the index matches the engine.
     fn saved_revision(rig: &Rig, file: &IndexFile) -> Option<i64> {
         let saved = file.read().expect("a whole file")?;
         let revision = saved.basis().revision;
@@ -231,7 +233,7 @@ mod tests {
         Some(revision)
     }
 
-    /// A member that saves its index after 20 changes, and the place of the file.
+    /// Starts a member that saves its key index after 20 changes, and returns it with its file.
     fn start(dir: &Path) -> (Rig, IndexFile) {
         let rig = Rig::start_saving(dir, true, 20);
         let file = installer(Arc::new(OsDisk), dir, true).index_file();
@@ -284,7 +286,7 @@ mod tests {
         actix::System::new().block_on(async {
             let (mut rig, file) = start(dir.path());
             rig.found();
-            // The disk rests after the file of these keys.
+            // Long keys make the first file large enough to delay the second save.
             let name = "k".repeat(10_000);
             for value in ["1", "2"] {
                 rig.requests((0..50).map(|n| put(&format!("{n}{name}"), value)).collect());
@@ -303,7 +305,7 @@ mod tests {
         });
     }
 
-    /// A member that stops still gets entries from the next leader.
+    /// A stopping member still receives entries from the next leader.
     #[test]
     fn the_index_is_saved_although_batches_wait_for_the_engine() {
         let dir = tempfile::tempdir().unwrap();
@@ -313,7 +315,7 @@ mod tests {
             rig.requests((0..50).map(|n| put(&format!("k{n}"), "1")).collect());
             rig.applied().await;
             let busy = hang(&rig.committer);
-            // Four of these are a batch.
+            // Four of these fill a batch.
             let large = "v".repeat(1 << 20);
             for _ in 0..12 {
                 rig.requests(vec![put("large", &large)]);

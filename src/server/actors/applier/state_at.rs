@@ -1,5 +1,5 @@
-//! Hands out the state at an exact index, for the comparison of members. Publications would not do, because each member
-//! cuts the log into other batches.
+//! Captures the state at an exact raft index, for comparing members. Published states cannot be
+//! compared, because each member publishes at different indexes.
 
 use actix::prelude::*;
 use tokio::sync::oneshot;
@@ -9,10 +9,11 @@ use crate::actors::answer;
 use crate::core::compare::State;
 use crate::core::types::Index;
 
-/// The most callers that wait. Each member has one question at a time, and the list is read after every entry.
+/// The maximum number of waiting requests. Each member sends one at a time, and the list is scanned
+/// after every entry.
 const WAITING_MAX: usize = 32;
 
-/// Asks for the state right after entry `index`. The error is the applied index, if that is beyond it.
+/// Requests the state right after entry `index`. Fails with the applied index if that is higher.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct StateAt {
@@ -21,7 +22,7 @@ pub struct StateAt {
 }
 
 impl Applier {
-    /// Answers the callers whose index is reached, and forgets those that have given up.
+    /// Replies to the requests whose index is reached, and drops cancelled ones.
     pub(super) fn hand_out_states(&mut self) {
         let applied = self.machine.applied();
         let is_due = |asked: &mut StateAt| asked.index <= applied || asked.reply.is_closed();

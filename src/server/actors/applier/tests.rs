@@ -30,7 +30,7 @@ use crate::storage::disk::OsDisk;
 use crate::storage::test_support::{installer, open_redb};
 use crate::storage::wal;
 
-/// Two members with the same first entries. The first member has more entries.
+/// Starts two members with a common raft log prefix. The first one is further ahead.
 async fn apart(dirs: [&Path; 2], persistent: bool) -> (Rig, Rig) {
     let mut rigs = dirs.map(|dir| Rig::start(dir, persistent));
     for rig in &mut rigs {
@@ -86,7 +86,7 @@ fn takes_over_a_snapshot(persistent: bool) {
         let index = received.metadata.as_ref().unwrap().index;
         assert_eq!(index, ahead.last().0);
         behind.send_snapshot(received);
-        // The next changes do not wait for the snapshot to be installed.
+        // More entries arrive before the snapshot is installed.
         for rig in [&mut ahead, &mut behind] {
             rig.requests(vec![put("k1", "after")]);
         }
@@ -114,7 +114,7 @@ fn takes_over_a_snapshot(persistent: bool) {
         assert!(lost.canceled, "{lost:?}");
         assert_eq!(lost.compact_revision, 100);
 
-        // This member acknowledges the snapshot and the entry behind it.
+        // This member acknowledges the snapshot and the entry after it.
         let acknowledged = async {
             while let Some(message) = behind.sent.recv().await {
                 if (message.r#type, message.index) == (MSG_APP_RESP, index + 1) {
@@ -124,7 +124,7 @@ fn takes_over_a_snapshot(persistent: bool) {
         };
         tokio::time::timeout(PATIENCE, acknowledged).await.expect("an acknowledgement");
 
-        // The log begins with the snapshot.
+        // The WAL starts at the snapshot.
         let disk = OsDisk;
         let wal = dirs[1].path().join("wal");
         let mut valid = Vec::new();
@@ -137,7 +137,7 @@ fn takes_over_a_snapshot(persistent: bool) {
         let loaded = behind.snapshots.load_newest(&valid).unwrap().snapshot.unwrap();
         assert_eq!(loaded.metadata.unwrap().index, index);
         behind.stop().await;
-        // Only an engine that forgets needs the database again.
+        // Only an in-memory engine needs the received database after a restart.
         assert_eq!(db_path(dirs[1].path(), index).exists(), !persistent);
     });
 }
@@ -192,7 +192,7 @@ fn an_engine_that_was_installed_goes_on_after_a_restart() {
         behind.requests(vec![put("k1", "after")]);
         behind.applied().await;
         let last = behind.last();
-        // Space is given back in the new engine's files, whose directory has another name by now.
+        // Defragmentation must work although the new engine's directory was renamed.
         behind.shared.published.load_full().engine.reclaim().unwrap();
         behind.stop().await;
         last
@@ -206,7 +206,7 @@ fn an_engine_that_was_installed_goes_on_after_a_restart() {
     assert_eq!(index[..], last.0.to_be_bytes());
 }
 
-/// The second snapshot arrives while the first snapshot is on its way to the log, or waits for the engine.
+/// The second snapshot arrives while the first waits for the WAL, or for an engine commit.
 async fn takes_over_two_snapshots_in_a_row(log_hangs: bool) {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let [mut ahead, mut behind] = dirs.each_ref().map(|dir| Rig::start(dir.path(), true));
@@ -215,7 +215,7 @@ async fn takes_over_two_snapshots_in_a_row(log_hangs: bool) {
         rig.applied().await;
     }
     let resume = if log_hangs { hang(&behind.wal) } else { hang(&behind.committer) };
-    // While this batch is on its way to the engine, the engine cannot be replaced.
+    // The engine cannot be replaced while this batch is in flight.
     behind.applier.do_send(Flush(oneshot::channel().0));
     for value in ["1", "2"] {
         ahead.requests((0..50).map(|n| put(&n.to_string(), value)).collect());
@@ -245,7 +245,7 @@ fn two_snapshots_in_a_row_are_taken_over() {
     });
 }
 
-/// The answer may wake a caller on any thread, and the caller may read at once.
+/// The reply may wake a caller on another thread, which may read immediately.
 #[test]
 fn an_answer_comes_when_its_write_can_be_read() {
     struct Look(Arc<Shared>, AtomicU64);
@@ -278,7 +278,7 @@ fn an_answer_comes_when_its_write_can_be_read() {
     });
 }
 
-/// The entries of the last leader may be applied together with the first entry of the new leader.
+/// One `Apply` may hold both the old leader's last entries and the new leader's first.
 #[test]
 fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
     actix::System::new().block_on(async {
@@ -289,7 +289,7 @@ fn a_new_leader_lets_leases_run_as_the_entries_before_have_left_them() {
         rig.applied().await;
         rig.shared.set_leader(MemberId(LOCAL));
         let (term, index) = (1, rig.last().0 + 1);
-        // The lease was kept alive, which took its checkpoint back.
+        // A keep-alive has cleared the lease's checkpoint.
         let data = LoggedCommand::new(100, checkpoint(5, 0)).encode();
         let entries = vec![
             raftpb::Entry { r#type: 0, term, index, data },
@@ -373,7 +373,7 @@ fn a_gauge_shows_every_alarm_whoever_it_is_of() {
             let members = [0, LOCAL, STRANGER];
             rig.requests(members.map(|id| request(action, id)).into());
             rig.applied().await;
-            // The applier updates the gauges when it takes its next message.
+            // A barrier: the applier has finished the `Apply` when it replies to this.
             let (reply, flushed) = oneshot::channel();
             rig.applier.do_send(Flush(reply));
             flushed.await.unwrap();
@@ -382,7 +382,8 @@ fn a_gauge_shows_every_alarm_whoever_it_is_of() {
     });
 }
 
-/// A server of the older release starts only behind the entry that has lowered the version.
+/// A server of the older release can start only from a snapshot taken after the version was
+/// lowered.
 #[test]
 fn a_lower_cluster_version_waits_for_its_snapshot() {
     actix::System::new().block_on(async {
@@ -412,7 +413,7 @@ fn a_lower_cluster_version_waits_for_its_snapshot() {
     });
 }
 
-/// A start would apply the entry once more, on top of its first part.
+/// Otherwise a restart would apply the entry's first half twice.
 #[test]
 fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
     actix::System::new().block_on(async {
@@ -441,7 +442,7 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
         let index = rig.last().0 + 1;
         let data = LoggedCommand::new(100, Command::Txn(txn)).encode();
         let entries = vec![raftpb::Entry { r#type: 0, term: 1, index, data }];
-        // The previous pair is read only for a caller.
+        // `prev_kv` is read only if a local caller waits.
         let (reply, answered) = oneshot::channel();
         let waiters = vec![(100, reply.into())];
         rig.applier.do_send(Apply { snapshot: None, entries, waiters });
@@ -453,8 +454,8 @@ fn an_entry_that_fails_halfway_leaves_nothing_in_the_engine() {
     });
 }
 
-/// The index drops revisions faster than an engine deletes them. Without a bound, a single batch would have all deletes of
-/// a large compaction, and writes would wait for its end.
+/// The key index drops revisions faster than an engine deletes them. Without a bound, one batch
+/// would hold all deletes of a large compaction, and writes would stall behind it.
 #[test]
 fn a_compaction_does_not_run_ahead_of_the_engine() {
     async fn next_slice(rig: &Rig, at: i64, first: bool) -> Slice {
@@ -472,7 +473,7 @@ fn a_compaction_does_not_run_ahead_of_the_engine() {
         rig.applier.do_send(Flush(reply));
         flushed.await.unwrap();
         let busy = hang(&rig.committer);
-        // This batch is on its way to the engine.
+        // This batch stays in flight.
         rig.applier.do_send(Flush(oneshot::channel().0));
         let at = rig.shared.published.load().store.revision();
         let mut dropped = 0;
@@ -496,7 +497,7 @@ fn a_compaction_does_not_run_ahead_of_the_engine() {
     });
 }
 
-/// Entries may have to wait for the end of a batch.
+/// Writes may have to wait for a whole batch to commit.
 #[test]
 fn batches_stay_short_while_the_engine_is_busy() {
     actix::System::new().block_on(async {
@@ -560,10 +561,10 @@ fn entries_pause_while_the_engine_is_far_behind_and_go_on_without_it() {
             rig.requests(vec![put(&n.to_string(), &large)]);
             rig.applied().await;
         }
-        // A little more than 16 MiB wait, so the first pause is short.
+        // The overlay held just over 16 MiB, so the first pause is short.
         rig.requests(vec![put("fifth", &large)]);
         rig.applied().await;
-        // Now 20 MiB wait, and the pause is a quarter of a commit.
+        // Now it holds 20 MiB, and the pause is a quarter of a commit.
         let before = rig.last();
         rig.requests(vec![put("sixth", &large)]);
         tokio::time::sleep(COMMIT / 5).await;

@@ -11,8 +11,8 @@ use crate::actors::applier::Apply;
 use crate::actors::wal_writer::SyncCommit;
 use crate::core::types::Index;
 
-/// The maximum of unacknowledged `Apply` messages. Further entries queue up here, so a slow applier
-/// gets fewer and larger batches.
+/// At most this many `Apply` messages are unacknowledged. Further entries queue up here, so a slow
+/// applier gets fewer and larger batches.
 const APPLIES_IN_FLIGHT: usize = 4;
 /// The maximum size of an `Apply`. The applier publishes, replies and checks the engine's backlog
 /// only between two messages.

@@ -1,5 +1,5 @@
-//! Watches the disk under the log. While the disk does not answer, this module warns the operator and refuses reads.
-//! `core/raft/disk_stall.rs` decides how raft reacts.
+//! Reacts to a stalled WAL disk: warns the operator and, on a follower, refuses reads.
+//! `core/raft/disk_stall.rs` detects the stall and decides how the raft node behaves.
 
 use std::sync::atomic::Ordering;
 
@@ -9,7 +9,7 @@ use super::RaftActor;
 use crate::config::duration::GoDuration;
 
 impl RaftActor {
-    /// Checks the disk. Called after each tick.
+    /// Publishes and logs changes of the stall state. Called after each tick.
     pub(super) fn check_disk(&mut self) {
         let stalled = self.node.is_disk_stalled();
         self.deps.shared.raft.disk_stalled.store(stalled, Ordering::Release);

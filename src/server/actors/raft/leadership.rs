@@ -63,7 +63,7 @@ impl RaftActor {
         }
     }
 
-    /// The node follows another leader, or none if `leader` is 0.
+    /// Handles a leader change. `leader` is 0 if no leader is known.
     pub(super) fn leader_changed(&mut self, leader: MemberId) {
         let leading = leader == self.deps.shared.member_id;
         let (changed, led) = self.deps.shared.set_leader(leader);
@@ -94,7 +94,8 @@ impl RaftActor {
                 .do_send(LeaderChanged { leading: false, term: self.node.status().term });
         }
         if leader.0 == 0 {
-            // The round under way may still get its answer. Otherwise it ends with the next leader.
+            // A pending read-index round may still get its response. If not, it fails when the next
+            // leader is known.
             return;
         }
         self.end_round(NoReadIndex::LeaderChanged);

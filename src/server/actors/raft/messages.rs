@@ -18,42 +18,42 @@ pub struct Requests {
     pub reads: Vec<ReadWaiter>,
 }
 
-/// Tells whether the members of the moment allow a conf change.
+/// Checks whether the current membership allows a conf change.
 pub type ConfChangeCheck = Box<dyn Fn() -> Result<(), ReconfigError> + Send>;
 
-/// Proposes a conf change. The answer comes when this member has applied the change and its raft node follows it. It is
-/// an error if the change was refused when it was applied.
+/// Proposes a conf change. The reply comes once both the state machine and the raft node have
+/// applied it. It is an error if the state machine rejected the change.
 ///
-/// A follower passes the change to the leader. The leader drops the change if another change is under way. Then there
-/// is no answer, and the caller's own deadline ends the wait.
+/// A follower forwards the change to the leader, which silently drops it if another change is
+/// pending. The caller then waits until its own deadline.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ChangeConf {
-    /// `id` names the request.
+    /// Its `id` is the request ID.
     pub change: raftpb::ConfChange,
-    /// Asked right before the change is proposed. If the change has waited for another change, it may now cost the
-    /// cluster its quorum.
+    /// Runs right before the change is proposed. A change that was queued behind another one may
+    /// break the quorum by then.
     pub allowed: ConfChangeCheck,
     pub reply: oneshot::Sender<ProposalResult>,
 }
 
-/// Proposals that only a leader may make. A member that no longer leads drops them. If it passed them on, they would
-/// reach a leader that has given the leases more time.
+/// Lease revokes and checkpoints, which only the leader may propose. A former leader drops them
+/// instead of forwarding them, because the new leader has extended the leases.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct LeaderProposals(pub Vec<Proposal>);
 
-/// Answered when this member has applied all entries that it knew as committed when this message arrived.
+/// Replies once this member has applied up to the commit index that it has when this arrives.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AwaitApplied(pub ReadWaiter);
 
-/// Messages from other members. Those of a stream are in the order of their arrival.
+/// Raft messages from peers. Messages of one stream keep their order.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Step(pub Vec<raftpb::Message>);
 
-/// The last message to this member could not be delivered.
+/// The last message to this peer could not be delivered.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct Unreachable(pub MemberId);
@@ -66,8 +66,9 @@ pub struct SnapshotDone {
     pub ok: bool,
 }
 
-/// `member` gets a copy for its repair. The log stays in memory from here on, so that the member can go on from the copy
-/// without a snapshot. Send it before the copy is taken, and again when its transfer has ended.
+/// `member` is being repaired with a copy of this member's data. Keeps the raft log in memory, so
+/// that it can catch up from that copy without a snapshot. Send this before taking the copy, and
+/// again when the transfer has ended.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct HoldLog {
@@ -75,7 +76,7 @@ pub struct HoldLog {
     pub transfer_ended: bool,
 }
 
-/// The entries up to this index have lowered the cluster version.
+/// An entry at or before this index has lowered the cluster version.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct VersionLowered(pub Index);
@@ -85,7 +86,7 @@ pub struct VersionLowered(pub Index);
 #[rtype(result = "()")]
 pub struct Applied(pub Index);
 
-/// The entry of a conf change was applied.
+/// The applier has applied a conf change entry.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ConfChanged {
@@ -93,8 +94,8 @@ pub struct ConfChanged {
     pub index: Index,
     /// `None` if the change was refused.
     pub change: Option<raftpb::ConfChange>,
-    /// The proposer on this member, and its answer. The answer leaves after raft has taken over the change, because the
-    /// proposer's next step may depend on the new members.
+    /// The local proposer and its result. Raft replies after the node has applied the change,
+    /// because the proposer's next request may depend on the new membership.
     pub answer: Option<(Waiter, ProposalResult)>,
 }
 
@@ -103,34 +104,36 @@ pub struct ConfChanged {
 #[rtype(result = "crate::core::raft::Status")]
 pub struct GetStatus;
 
-/// Asks for the counted appends of this member. The answer is `None` if appends are not counted.
+/// Returns the append statistics for `/v2/stats`, or `None` if they are disabled.
 #[derive(Message, Clone, Copy, Debug)]
 #[rtype(result = "Option<AppendStats>")]
 pub struct GetAppends;
 
-/// Hands the leadership to another member.
+/// Transfers the leadership to another member.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct TransferLeader(pub MemberId);
 
-/// Lets so many ticks pass at once, unless a leader is known. A member that has just found its peers then need not wait
-/// for a whole election timeout. A member that hears of a leader must not disturb it.
+/// Fast-forwards the election timer by this many ticks, so that a member that has just connected to
+/// its peers need not wait a whole election timeout. Ignored if a leader is known, so as not to
+/// disrupt it.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct AdvanceTicks(pub usize);
 
-/// Lets a node that has started in quarantine take part in its cluster.
+/// Lets a node that started in quarantine take part in raft: see `Node::set_quarantined`.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct EndQuarantine;
 
-/// Brings the newest commit index to the log before this closes. The answer comes when it is in the log's mailbox.
+/// Saves the latest commit index before the WAL closes. Replies once the write is in the WAL
+/// writer's mailbox.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SaveCommit;
 
-/// This member stops, and no longer waits for the cluster. Raft and the applier drop all callers, which notice the end
-/// of their channels.
+/// The member is stopping. Raft and the applier drop all reply channels, which fails the pending
+/// requests.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct DropWaiters;

@@ -60,7 +60,7 @@ pub use messages::{
     SnapshotDone, Step, TransferLeader, Unreachable, VersionLowered,
 };
 
-/// Actix delivers it once the mailbox is empty.
+/// Triggers `drive`. Actix delivers it once the mailbox is empty.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Drive;
@@ -70,11 +70,10 @@ pub const MAILBOX: usize = 1024;
 /// After this many messages and proposals, the node is driven even if the mailbox is not empty.
 const DRIVE_AFTER: usize = 1024;
 
-/// The settings of the actor.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     pub tick: Duration,
-    /// The applied entries that stay in memory for slow followers.
+    /// How many applied entries stay in memory for slow followers.
     pub catch_up_entries: u64,
     /// Whether to count appends, for the statistics of the v2 API.
     pub count_appends: bool,
@@ -104,7 +103,6 @@ pub struct RaftActor {
     is_stopping: bool,
 }
 
-/// The parts that the actor is connected to.
 pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub wal: Addr<WalWriter>,
@@ -116,11 +114,10 @@ pub struct Dependencies {
 }
 
 impl RaftActor {
-    /// An actor around a restored node.
     pub fn new(mut node: Node, deps: Dependencies, options: Options) -> Self {
         let share = deps.shared.scheduler.plan().raft_log;
         let backlog_bytes_max = share.saturating_mul(2);
-        // With room for the proposals that were delayed, which are proposed together.
+        // The node's hard limit is higher, because delayed proposals reach it all at once.
         node.limit_backlog(backlog_bytes_max.saturating_mul(2));
         RaftActor {
             node,
@@ -141,7 +138,8 @@ impl RaftActor {
         }
     }
 
-    /// Drives the node when the mailbox is empty, so that all work that has arrived is done together.
+    /// Schedules `drive` for when the mailbox is empty, so that work is batched. After
+    /// `DRIVE_AFTER` units of work it drives immediately.
     fn drive_soon(&mut self, ctx: &mut Context<Self>) {
         self.work += 1;
         if self.work >= DRIVE_AFTER {
@@ -152,7 +150,7 @@ impl RaftActor {
         }
     }
 
-    /// Does the work that has gathered. The module's head names the steps.
+    /// Does the queued work, in the steps that the module comment lists.
     fn drive(&mut self) {
         self.work = 0;
         if self.deps.exit.halted() {
@@ -175,19 +173,20 @@ impl RaftActor {
         self.send_applies();
     }
 
-    /// Publishes the node's state, before any of its output leaves. A member that learns of a commit from this output
-    /// may answer a client at once, and this client may read from this member next: see `Shared::is_current`.
+    /// Publishes the term and the commit index. This must precede sending the node's output: a peer
+    /// that learns of a commit may acknowledge the write at once, and that client may read from
+    /// this member next. See `Shared::is_current`.
     fn publish_status(&self) {
         let (view, committed) = (&self.deps.shared.raft, self.node.committed());
         view.term.store(self.node.term().0, Ordering::Release);
         view.committed.store(committed.0, Ordering::Release);
-        // After the index. So a thread that finds that this member decides alone also finds the index of every commit
-        // until then.
+        // Stored last, so a thread that sees the flag also sees every earlier commit index.
         view.decides_alone.store(self.node.decides_alone(), Ordering::Release);
         self.metrics.proposals_committed.set(committed.0 as f64);
     }
 
-    /// Passes on an output of the node: messages to the peers, entries to the log, and reads whose index is known.
+    /// Routes one output of the node (etcd's `Ready`): messages to the peers, new entries to the
+    /// WAL, committed entries to the apply queue, and read indexes to the waiting reads.
     fn process_output(&mut self, output: Output) {
         self.publish_status();
         if self.node.is_leader() {
@@ -265,7 +264,7 @@ impl Handler<DropWaiters> for RaftActor {
 
     fn handle(&mut self, _: DropWaiters, _: &mut Self::Context) {
         self.is_stopping = true;
-        // Callers notice the end of their channels.
+        // Callers see their reply channels close.
         self.proposals.clear();
         self.drop_reads();
         self.deps.applier.do_send(DropWaiters);

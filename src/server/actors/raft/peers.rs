@@ -14,7 +14,8 @@ use crate::core::types::MemberId;
 use crate::logging::rate_limit::Seldom;
 
 impl RaftActor {
-    /// Takes a message from another member. Answers false if this member cannot go on.
+    /// Feeds a peer's message to the node. Returns false if it proves that this member has lost WAL
+    /// entries, which stops the member.
     pub(super) fn step(&mut self, message: raftpb::Message) -> bool {
         let from = MemberId(message.from);
         match self.node.step(message) {
@@ -37,7 +38,7 @@ impl RaftActor {
         true
     }
 
-    /// Sends messages to the peers.
+    /// Never waits: if the network's mailbox is full, the messages are dropped.
     pub(super) fn send_to_peers(&mut self, messages: Vec<raftpb::Message>) {
         let Some(peers) = &self.deps.peers else { return };
         if let Some(stats) = &mut self.append_stats {
@@ -53,12 +54,12 @@ impl RaftActor {
                     self.undelivered(&message);
                 }
             }
-            // The network has ended, because the member is stopping.
+            // The member is stopping.
             Err(SendError::Closed(_)) => {}
         }
     }
 
-    /// Reports to the node that a message found no room in the network's mailbox.
+    /// Tells the node that a message was dropped, so that it retries.
     fn undelivered(&mut self, message: &raftpb::Message) {
         let to = MemberId(message.to);
         if message.r#type == MSG_SNAP {

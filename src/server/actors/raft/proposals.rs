@@ -15,8 +15,8 @@ use crate::actors::transport::Waiter;
 use crate::actors::wal_writer::APPENDS_IN_FLIGHT;
 use crate::core::raft::ProposeError;
 
-/// The most bytes of requests that are proposed together. A single request may be larger. A follower passes them to the
-/// leader in a message, which should not be larger than raft's own appends.
+/// The maximum size of a batch of proposals; a single proposal may be larger. A follower forwards a
+/// batch as one message, which should be no larger than raft's own appends.
 const PROPOSED_BYTES: usize = 1 << 20;
 
 /// The proposals that the raft actor holds.
@@ -106,15 +106,16 @@ impl RaftActor {
         self.proposals.bytes < limit
     }
 
-    /// Whether a leader's log has as many appends as are of use. Nothing that is proposed can leave until it has written
-    /// one. A single-node cluster has only its own log to feed, which takes up the next append after its sync in any case.
+    /// Whether the leader has so many WAL writes in flight that a new proposal would only wait. For
+    /// a sole voter one is enough: no other voter needs the entries, and the WAL writer starts the
+    /// next write only after its fsync.
     fn is_append_pipeline_full(&self) -> bool {
         let depth = if self.node.decides_alone() { 1 } else { APPENDS_IN_FLIGHT };
         self.wal.in_flight >= depth && self.node.is_leader() && !self.node.disk_lags()
     }
 
-    /// Proposes all requests that wait, and first those that other members have passed on. None may stay behind:
-    /// proposals that do not gather could keep the log writing for as long as they come.
+    /// Proposes all queued writes, forwarded ones first. None may be left behind: a stream of
+    /// `LeaderProposals`, which never wait, could keep the WAL busy and starve them.
     pub(super) fn propose_all(&mut self) {
         self.proposals.bytes = 0;
         for message in std::mem::take(&mut self.proposals.forwarded) {
@@ -147,7 +148,7 @@ impl RaftActor {
         }
     }
 
-    /// Proposes the conf changes that wait for a leader, or for the end of another change.
+    /// Proposes queued conf changes, until one has to wait for a leader or for an earlier change.
     pub(super) fn propose_changes(&mut self) {
         while let Some(next) = self.proposals.changes.pop_front() {
             if next.reply.is_closed() {
@@ -200,7 +201,7 @@ impl Handler<LeaderProposals> for RaftActor {
 
     fn handle(&mut self, LeaderProposals(proposals): LeaderProposals, ctx: &mut Self::Context) {
         if self.node.is_leader() && !self.is_stopping {
-            // At once: a message in the mailbox may end this member's leadership.
+            // Propose now: the next message in the mailbox may end this member's leadership.
             if self.delay_for_backlog() {
                 self.propose(proposals);
             } else {

@@ -1,14 +1,14 @@
-//! Finds out when linearizable reads may be answered.
+//! Linearizable reads, with raft's ReadIndex protocol.
 //!
-//! Such a read waits for two events. First, the leader confirms in a read-index round that it still leads, and names
-//! the index of the last committed entry. Then, this member applies the entries up to this index. All reads that wait
-//! when a round begins share the round.
+//! A read waits for two things. First, the leader confirms its leadership with a quorum (a
+//! read-index round) and returns its commit index. Then this member applies up to that index. All
+//! reads that are queued when a round starts share it.
 //!
-//! A sole voter needs no round. **Invariant**: while `Node::decides_alone`, the actor publishes the
-//! index of each commit to its own readers before it sends a message about this commit. A removed
-//! member, or a learner that was just promoted, may apply an entry first and acknowledge it; the
-//! next read on this member still finds the entry. No other member can lead without this member's
-//! vote, and before the vote leaves, this member publishes that it no longer decides alone.
+//! A sole voter needs no round. **Invariant**: while `Node::decides_alone`, the actor publishes
+//! each commit index to local readers before it tells any peer. So even if a removed member or a
+//! just promoted learner acknowledges a write first, the next read here sees it. No other member
+//! can become leader without this member's vote, and `decides_alone` is published as false before
+//! that vote is sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,10 +21,10 @@ use crate::actors::answer;
 use crate::actors::request::{NoReadIndex, ReadWaiter};
 use crate::core::types::Index;
 
-/// A round without an answer is repeated after this time.
+/// A round is retried after this long without a response.
 const READ_RETRY: Duration = Duration::from_millis(500);
 
-/// A read-index round that has no answer yet.
+/// A read-index round in flight.
 struct ReadIndexRound {
     context: u64,
     asked: Instant,
@@ -53,7 +53,7 @@ impl Reads {
 }
 
 impl RaftActor {
-    /// Starts a round for all waiting reads, unless a round is under way.
+    /// Starts a round for all queued reads, if there is a leader and no round is in flight.
     pub(super) fn start_read_round(&mut self) {
         if self.reads.round.is_some()
             || self.reads.queued.is_empty()
@@ -70,7 +70,7 @@ impl RaftActor {
         self.node.read_index(context);
     }
 
-    /// The round with this `context` has brought the read index.
+    /// Completes the round with this `context`.
     pub(super) fn read_index_known(&mut self, context: u64, index: Index) {
         let Some(round) = self.reads.round.take_if(|round| round.context == context) else {
             return;
@@ -79,7 +79,7 @@ impl RaftActor {
         self.when_applied(index, round.waiters);
     }
 
-    /// Answers `waiters` when everything up to `index` is applied.
+    /// Replies to `waiters` once `index` is applied.
     fn when_applied(&mut self, index: Index, waiters: Vec<ReadWaiter>) {
         if index <= self.deps.shared.published.load().applied {
             for waiter in waiters {
@@ -94,7 +94,7 @@ impl RaftActor {
         }
     }
 
-    /// Forgets the callers that have given up, and repeats a round that got no answer.
+    /// Drops cancelled reads, and retries an overdue round.
     pub(super) fn tick_reads(&mut self) {
         self.reads.queued.retain(|waiter| !waiter.is_closed());
         self.reads.unapplied.retain_mut(|(_, waiters)| {
@@ -117,7 +117,7 @@ impl RaftActor {
         }
     }
 
-    /// Ends the round under way with an error for its callers.
+    /// Fails the reads of the round in flight.
     pub(super) fn end_round(&mut self, why: NoReadIndex) {
         if let Some(round) = self.reads.round.take() {
             self.node.forget_read(round.context);
@@ -127,9 +127,8 @@ impl RaftActor {
         }
     }
 
-    /// Refuses all waiting reads, so that their callers ask another member. This member's disk does not answer, and it
-    /// may take long until the committed entries are applied here. Proposals stay, because they may be committed
-    /// already.
+    /// Fails all waiting reads, so that their clients try another member: the disk is stalled, and
+    /// applying may take long. Proposals keep waiting, because they may already be committed.
     pub(super) fn refuse_reads(&mut self) {
         let round = self.reads.round.take().map(|round| {
             self.node.forget_read(round.context);
@@ -142,7 +141,7 @@ impl RaftActor {
         }
     }
 
-    /// Drops the callers of all reads. They get no answer.
+    /// Drops all reads without a reply.
     pub(super) fn drop_reads(&mut self) {
         self.reads.queued.clear();
         self.reads.unapplied.clear();

@@ -1,4 +1,8 @@
-//! Decides how much of the log stays in memory for slow followers. A follower that needs older entries gets a snapshot.
+//! Decides how much of the raft log stays in memory for slow followers. A follower that needs older
+//! entries gets a snapshot.
+//!
+//! While a follower receives or installs a snapshot or a repair copy, the log is *held*: a higher
+//! limit applies, so that the follower can catch up afterwards.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,33 +15,34 @@ use crate::core::raft::PeerProgress;
 use crate::core::types::{Index, MemberId};
 use crate::metrics::Metrics;
 
-/// The most bytes of log that are kept in memory for slow followers. `catch_up_entries` limits the entries.
-/// A small memory budget lowers it.
+/// The default size limit, which a small memory budget lowers. `catch_up_entries` limits the number
+/// of entries.
 const LOG_BYTES: usize = 64 << 20;
-/// The limit while no member seems to lag. A follower cannot know how far the others are, and may lead next.
+/// The limit while no member seems to lag. It is not 0, because a follower does not know the
+/// others' progress, and may become the leader.
 const LOG_BYTES_REPLICATED: usize = 16 << 20;
 /// A member that has just connected counts as lagging for this long.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
-/// The limit of a single-node cluster. The memory of its entries is used again while the CPU caches still hold
-/// it. A member that is added after more than this gets a snapshot.
+/// The limit in a single-node cluster. It is small, so that entry buffers are reused while they are
+/// still in the CPU cache. A member that joins later gets a snapshot.
 const LOG_BYTES_ALONE: usize = 64 << 10;
-/// The limit while a snapshot is on its way, or has just arrived. The number of entries has no limit then. The receiver
-/// continues from the snapshot's index, and would need another snapshot if the log no longer had the next entry.
-/// A larger store travels longer, so its limit is its size. The memory budget caps both.
+/// The limit during a hold, when the number of entries is unlimited. Without the entries that
+/// follow its snapshot, the receiver would need another one. A larger store takes longer to
+/// transfer, so its size is the limit instead. The memory budget caps both.
 const LOG_BYTES_HELD: usize = 512 << 20;
-/// The time for which the higher limit holds, after a follower got a snapshot or was found to need one.
+/// How long the log is held after a follower received a snapshot, or was found to need one.
 const HOLD_AFTER_SNAPSHOT: Duration = Duration::from_secs(30);
-/// The longest time for which it holds while a member installs a snapshot or the copy for its repair, and catches up.
+/// The longest hold while a member installs a snapshot or a repair copy, and catches up.
 const HOLD_AFTER_COPY: Duration = Duration::from_secs(300);
-/// That time grows by a second for so many bytes of the store.
+/// `HOLD_AFTER_COPY` grows by the time it takes to install the store at this rate.
 const INSTALL_BYTES_PER_S: u64 = 16 << 20;
 /// The longest hold during the transfer of a copy, in case its end is never reported.
 const HOLD_DURING_COPY: Duration = Duration::from_secs(3600);
 
-/// The end of a [`HoldLog`].
+/// When a [`HoldLog`] ends.
 struct RepairHold {
     until: Instant,
-    /// The member is back when it has acknowledged an entry behind this one.
+    /// The member is running again once it acknowledges an entry after this one.
     last: Index,
 }
 
@@ -73,24 +78,26 @@ impl Retention {
 }
 
 impl RaftActor {
-    /// Offers a snapshot, because `member` needs entries that the log no longer has.
+    /// Offers a snapshot, because `member` needs entries that were already trimmed.
     pub(super) fn snapshot_wanted(&mut self, member: MemberId) {
         self.retention.is_snapshot_wanted = true;
-        // The node sends the snapshot when it hears of the member again. Until then, the log must keep the entries
-        // behind the offered index.
+        // The node sends the snapshot when it next hears from the member. Until then, the raft log
+        // must keep the entries after the offered index.
         let now = Instant::now();
         if let Some(since) = self.retention.snapshots.entry(member).or_insert(Some(now))
             && since.elapsed() >= HOLD_AFTER_SNAPSHOT
         {
             *since = now;
         }
-        // While batches are on their way to the applier, the node may already know members of later entries.
+        // While an `Apply` is in flight, the node's membership may be ahead of its applied index.
+        // The offer then waits for `Applied`.
         if self.applies.is_applier_idle() {
             self.offer_wanted_snapshot();
         }
     }
 
-    /// Offers followers a snapshot at the applied index. The snapshot is taken when it is sent, so it may be newer.
+    /// If a snapshot is wanted, offers one at the applied index. The data is exported only when it
+    /// is sent, so it may be newer.
     pub(super) fn offer_wanted_snapshot(&mut self) {
         let index = self.node.last_applied();
         if self.retention.is_snapshot_wanted
@@ -102,12 +109,12 @@ impl RaftActor {
         }
     }
 
-    /// The longest time that a member is given to install this store.
+    /// How long a member may take to install a copy of this store.
     fn install_time(&self) -> Duration {
         HOLD_AFTER_COPY + Duration::from_secs(self.deps.shared.sizes().live / INSTALL_BYTES_PER_S)
     }
 
-    /// Whether a follower waits for a snapshot or a copy, receives it, or has just received it.
+    /// Drops expired holds, and returns whether a follower still needs the log held.
     fn log_is_held(&mut self) -> bool {
         let (shared, node) = (&self.deps.shared, &self.node);
         let by_count = node.last_applied().0.saturating_sub(self.options.catch_up_entries);
@@ -118,8 +125,8 @@ impl RaftActor {
             arrived.is_none_or(|at| at.elapsed() < install_time)
                 && shared.published.load().members.get(*to).is_some()
         });
-        // A receiver takes entries during its install until its backlog is full. So it may begin to lag only later.
-        // One that is gone installs nothing.
+        // A receiver accepts entries during its install until its backlog is full, so it may start
+        // to lag only later. An unreachable receiver does not extend the hold.
         let useful = node.first_index().0.saturating_sub(1)..needless;
         let is_awaited = self.retention.snapshots.iter().any(|(to, arrived)| {
             arrived.is_none_or(|at| at.elapsed() < HOLD_AFTER_SNAPSHOT)
@@ -133,16 +140,17 @@ impl RaftActor {
         is_awaited || !self.retention.repairs.is_empty()
     }
 
-    /// The entry that has lowered the cluster's version. It is 0 as long as a follower needs the entries before it.
+    /// Returns the index at which the cluster version was lowered, if the raft log can be trimmed
+    /// up to there. Returns 0 while a follower needs earlier entries.
     ///
-    /// A new member of the older release would stop at the earlier entry that set the higher version. If the log no
-    /// longer has this entry, the member gets a snapshot.
+    /// A new member of the older release would exit at the earlier entry that set the higher
+    /// version. With that entry trimmed, it gets a snapshot instead.
     fn lowered(&self) -> Index {
         let lowered = self.retention.version_lowered;
         if !self.node.is_leader() || self.node.first_index() > lowered {
             return Index(0);
         }
-        // A follower that has not answered yet is probably new.
+        // A follower that has acknowledged nothing is probably new.
         let holds = |peer: &PeerProgress| peer.matched.0 == 0 || peer.matched >= lowered;
         if self.node.status().progress.iter().all(holds) { lowered } else { Index(0) }
     }
@@ -165,7 +173,8 @@ impl RaftActor {
         let applied = self.node.last_applied();
         let held = self.log_is_held();
         if !held {
-            // Exactly the configured number, because a low number is chosen to save memory, or to have snapshots sent.
+            // Keep no more than configured: operators set a low number to save memory, or to force
+            // snapshots.
             let keep = self.options.catch_up_entries;
             let to = Index(applied.0.saturating_sub(keep));
             self.node.compact(to.max(self.lowered().min(applied)));

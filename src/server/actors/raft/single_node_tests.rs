@@ -1,4 +1,4 @@
-//! Tests of a member that is its own quorum.
+//! Tests of the raft actor on a leader, which starts as the sole voter.
 
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
@@ -13,7 +13,6 @@ use crate::core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP};
 use crate::core::reconfig::ReconfigError;
 use crate::core::types::MemberId;
 
-/// Runs a test of a member.
 fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
     actix::System::new().block_on(async {
         let dir = tempfile::tempdir().unwrap();
@@ -23,7 +22,7 @@ fn with_member(test: impl AsyncFnOnce(&mut Rig)) {
     });
 }
 
-/// Lets the other member leave, and this member lead.
+/// Removes the other member, and waits until this one is the leader.
 async fn go_on_alone(rig: &mut Rig) {
     rig.remove_leader();
     rig.applied().await;
@@ -36,7 +35,7 @@ async fn go_on_alone(rig: &mut Rig) {
     }
 }
 
-/// Adds voter `id`.
+/// Returns the conf change that adds voter `id`.
 fn join(id: u64) -> raftpb::ConfChange {
     let peer_urls = vec![format!("http://h:{id}")];
     let member = MemberRecord { id, peer_urls, ..MemberRecord::default() };
@@ -49,14 +48,14 @@ fn join(id: u64) -> raftpb::ConfChange {
     }
 }
 
-/// Proposes that member 3 joins.
+/// Proposes to add member 3.
 fn add_member(rig: &Rig) -> oneshot::Receiver<ProposalResult> {
     let (reply, joined) = oneshot::channel();
     rig.raft.do_send(ChangeConf { change: join(3), allowed: Box::new(|| Ok(())), reply });
     joined
 }
 
-/// Lets member 3 join.
+/// Adds member 3, and waits until that is applied.
 async fn let_join(rig: &Rig) {
     assert!(add_member(rig).await.unwrap().is_ok());
 }
@@ -74,7 +73,7 @@ fn only_its_own_quorum_is_up_to_date_without_a_question() {
     });
 }
 
-/// Lets raft tick, on time or after a pause.
+/// Triggers a tick, on time or as if after a pause.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Tick {
@@ -90,7 +89,7 @@ impl Handler<Tick> for RaftActor {
     }
 }
 
-/// Otherwise it would keep leases alive that its successor ends.
+/// Otherwise it would renew leases that its successor expires.
 #[test]
 fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
     with_member(async |rig| {
@@ -132,7 +131,7 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
     });
 }
 
-/// Lets this member lead member 3, which never answers.
+/// Makes this member the leader of member 3, which never responds.
 async fn lead_a_silent_member(rig: &mut Rig) {
     rig.found();
     rig.applied().await;
@@ -141,19 +140,19 @@ async fn lead_a_silent_member(rig: &mut Rig) {
 }
 
 async fn last_index(raft: &Addr<RaftActor>) -> u64 {
-    // The first question may find work half done.
+    // The first message may be handled before a pending drive.
     raft.send(GetStatus).await.unwrap();
     raft.send(GetStatus).await.unwrap().last_index.0
 }
 
-/// Proposes a request of this member. The caller has to keep the answer, as nobody proposes for callers that are gone.
+/// Proposes a local write. Keep the receiver, since raft drops cancelled proposals.
 fn put(raft: &Addr<RaftActor>, id: u64) -> oneshot::Receiver<ProposalResult> {
     let (put, answer) = proposal(id);
     raft.do_send(Requests { proposals: vec![put], reads: Vec::new() });
     answer
 }
 
-/// Has member 3 pass on a request.
+/// Simulates a proposal that member 3 forwards.
 fn pass_on(raft: &Addr<RaftActor>) {
     raft.do_send(Step(vec![raftpb::Message {
         r#type: MSG_PROP,
@@ -164,7 +163,7 @@ fn pass_on(raft: &Addr<RaftActor>) {
     }]));
 }
 
-/// Each append costs each follower a sync.
+/// Each append costs every follower an fsync.
 #[test]
 fn a_leader_proposes_together_what_comes_while_its_log_writes() {
     with_member(async |rig| {
@@ -182,7 +181,7 @@ fn a_leader_proposes_together_what_comes_while_its_log_writes() {
     });
 }
 
-/// A request that the applier can read.
+/// Returns a proposal that the applier can decode.
 fn command(id: u64) -> (Proposal, oneshot::Receiver<ProposalResult>) {
     let (request, answer) = proposal(id);
     (
@@ -198,7 +197,7 @@ fn submit(rig: &Rig, id: u64) -> oneshot::Receiver<ProposalResult> {
     answer
 }
 
-/// Waits until the log has entry `index`.
+/// Waits until the raft log has entry `index`.
 async fn proposed(raft: &Addr<RaftActor>, index: u64) {
     let began = Instant::now();
     while last_index(raft).await < index {
@@ -219,7 +218,7 @@ async fn gathers_while_the_log_writes(rig: &Rig) {
     proposed(&raft, before + 2).await;
 }
 
-/// Waits until the log has written all that raft has sent it. Meanwhile, no time passes by itself.
+/// Waits until all WAL writes have finished. It never sleeps, so a paused clock does not advance.
 async fn written(rig: &Rig) {
     let (view, began) = (&rig.shared.raft, std::time::Instant::now());
     while view.persisted.load(Ordering::Acquire) < view.appended.load(Ordering::Acquire) {
@@ -255,7 +254,7 @@ fn only_a_member_with_others_keeps_many_entries_in_memory() {
     });
 }
 
-/// Asks whether the log lacks the newest commit index.
+/// Returns whether the latest commit index has yet to be sent to the WAL writer.
 #[derive(Message)]
 #[rtype(result = "bool")]
 struct CommitWaits;
@@ -292,7 +291,7 @@ fn the_commit_index_is_written_after_a_tick_without_entries_or_at_a_stop() {
     }
 }
 
-/// Ends the actor.
+/// Stops the actor.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct End;
@@ -322,7 +321,8 @@ fn requests_that_raft_has_not_taken_end_with_it() {
     });
 }
 
-/// Leases that end one after the other keep the log writing. A leader that hands over refuses what comes later.
+/// A stream of lease revokes would keep the WAL busy and starve queued writes. During a leadership
+/// transfer, the node would refuse them.
 #[test]
 fn what_waits_is_proposed_with_a_revoke_and_before_a_transfer() {
     with_member(async |rig| {
@@ -347,7 +347,7 @@ fn what_waits_is_proposed_with_a_revoke_and_before_a_transfer() {
     });
 }
 
-/// Two callers add a member at the same time. Each finds that the members allow it.
+/// Two callers add a member concurrently, and both pass the first check.
 #[test]
 fn a_change_that_has_waited_for_another_is_checked_again() {
     with_member(async |rig| {
@@ -373,7 +373,7 @@ fn a_change_that_has_waited_for_another_is_checked_again() {
     });
 }
 
-/// Sets the entries and the bytes that are kept for slow followers.
+/// Sets how many entries and bytes are kept for slow followers.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Keep(u64, usize);
@@ -386,7 +386,7 @@ impl Handler<Keep> for RaftActor {
     }
 }
 
-/// Trims the log. Answers how many stay.
+/// Trims the raft log, and returns the number of entries left.
 #[derive(Message)]
 #[rtype(result = "usize")]
 struct Trim;
@@ -517,7 +517,7 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let _second = propose_empty(201);
-        // The leader's own proposals do not take those of clients along.
+        // `LeaderProposals` must not flush the delayed client writes.
         rig.raft.do_send(LeaderProposals(Vec::new()));
         assert_eq!(last_index(&rig.raft).await, index);
 

@@ -19,11 +19,10 @@ use crate::core::types::{Index, MemberId};
 use crate::storage::disk::OsDisk;
 use crate::storage::wal;
 
-/// etcd's numbers of messages: the question for a read index, and the answer to it.
+/// etcd's message types `MsgReadIndex` and `MsgReadIndexResp`.
 const MSG_READ_INDEX: u32 = 15;
 const MSG_READ_INDEX_RESP: u32 = 16;
 
-/// Starts a member that follows the leader.
 async fn follower(dir: &std::path::Path) -> Rig {
     let mut rig = Rig::start(dir, false);
     rig.found();
@@ -36,7 +35,7 @@ pub(super) fn proposal(id: u64) -> (Proposal, oneshot::Receiver<ProposalResult>)
     (Proposal { id, data: id.to_string().into(), reply: reply.into() }, answer)
 }
 
-/// The entries that the follower passes to the leader next.
+/// Returns the entries of the next proposal that the follower forwards.
 async fn handed_on(rig: &mut Rig) -> Vec<raftpb::Entry> {
     loop {
         let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await;
@@ -57,12 +56,12 @@ fn committed(rig: &mut Rig, change: &raftpb::ConfChange) {
     rig.append(vec![entry]);
 }
 
-/// The leader's message with the entries behind entry `index`.
+/// Returns a `MsgApp` with the entries that follow `index`.
 fn append(index: u64, entries: Vec<raftpb::Entry>, commit: u64) -> raftpb::Message {
     raftpb::Message { r#type: MSG_APP, index, log_term: 1, entries, commit, ..Default::default() }
 }
 
-/// The log's thread may hang in a sync for any time.
+/// An fsync can block the WAL writer indefinitely.
 #[test]
 fn what_is_not_in_the_log_is_neither_acknowledged_nor_applied() {
     actix::System::new().block_on(async {
@@ -74,7 +73,7 @@ fn what_is_not_in_the_log_is_neither_acknowledged_nor_applied() {
         let entry = raftpb::Entry { term: 1, index, ..Default::default() };
         rig.step(append(before.0, vec![entry], before.0));
         let mut sent = rig.acted().await;
-        // Only the commit index moves, which is no reason for a sync.
+        // Only the commit index advances, which needs no fsync.
         rig.step(append(index, Vec::new(), index));
         sent.extend(rig.acted().await);
         assert_eq!(sent, [], "sent while the log hangs");
@@ -121,7 +120,7 @@ fn a_read_waits_until_the_index_that_it_was_told_is_applied() {
     });
 }
 
-/// A new leader has given the leases more time than the old leader knows.
+/// A new leader has extended the leases, so the old leader's revokes are stale.
 #[test]
 fn what_only_a_leader_may_propose_is_not_handed_on() {
     actix::System::new().block_on(async {
@@ -138,7 +137,6 @@ fn what_only_a_leader_may_propose_is_not_handed_on() {
     });
 }
 
-/// The applier confirms most batches only if raft asks for it.
 #[test]
 fn whoever_waits_for_the_applier_is_told() {
     actix::System::new().block_on(async {
@@ -149,7 +147,7 @@ fn whoever_waits_for_the_applier_is_told() {
             rig.append(vec![entry]);
             let committed = rig.last();
             let (waiter, told) = oneshot::channel();
-            // This message is behind the append in the mailbox, so the entry is known as committed.
+            // This follows the append in the mailbox, so raft knows that the entry is committed.
             rig.raft.do_send(AwaitApplied(waiter));
             let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
             assert!(told.expect("an answer").is_ok());
@@ -176,11 +174,11 @@ fn an_apply_has_a_bounded_number_of_entries_and_bytes() {
         assert!(part.iter().map(|entry| entry.index).eq(next..next + part.len() as u64));
         counts.push(part.len());
     }
-    // Two large entries, two, one with small entries behind it, and small entries alone.
+    // Two large entries, two more, one large with many small ones, then only small ones.
     assert_eq!(counts, [2, 2, 10_241, 16_384, 13_371]);
 }
 
-/// The entries take more `Apply` messages than the applier gets at once, and nothing else wakes raft.
+/// The entries need more `Apply` messages than may be in flight, and only `Applied` wakes raft.
 #[test]
 fn a_member_that_is_far_behind_applies_all_entries() {
     actix::System::new().block_on(async {
@@ -247,7 +245,7 @@ fn a_proposer_of_a_change_finds_it_made() {
     });
 }
 
-/// After a crash, a member of two would wait for the vote of the removed member.
+/// Otherwise, after a crash, the remaining member would wait for the removed member's vote.
 #[test]
 fn the_log_says_that_a_change_of_the_members_is_committed() {
     actix::System::new().block_on(async {
@@ -267,7 +265,7 @@ fn the_log_says_that_a_change_of_the_members_is_committed() {
         };
         rig.step(append(before, vec![entry], before));
         loop {
-            // The entry is on disk when the answer comes.
+            // The acknowledgement means that the entry is on disk.
             let sent = tokio::time::timeout(PATIENCE, rig.sent.recv()).await;
             if sent.expect("an answer in time").expect("a network").index == index {
                 break;
@@ -279,7 +277,7 @@ fn the_log_says_that_a_change_of_the_members_is_committed() {
         rig.raft.do_send(AwaitApplied(waiter));
         let told = tokio::time::timeout(PATIENCE, told).await.expect("told in time");
         assert!(told.expect("an answer").is_ok());
-        // The log has acted on all earlier messages when it answers this one.
+        // A barrier: the WAL writer handles its messages in order.
         rig.wal.send(Release(Index(0))).await.unwrap();
         let log = wal::read(&OsDisk, &dir.path().join("wal"), |_| Default::default());
         assert_eq!(log.unwrap().hard_state.commit, index);

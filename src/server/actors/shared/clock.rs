@@ -1,4 +1,4 @@
-//! The clocks of a member: the time since its start, and the date.
+//! A member's clocks: monotonic uptime, and wall-clock time.
 
 use tokio::time::Instant;
 
@@ -6,25 +6,24 @@ use super::Shared;
 use crate::core::types::Uptime;
 use crate::core::v2::Timestamp;
 
-/// The system's time now.
 pub fn system_time() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     Timestamp(since.map_or(0, |since| i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)))
 }
 
 impl Shared {
-    /// The time since the start of the member, for the core.
+    /// Returns the member's uptime, which is the clock that the core uses.
     pub fn now(&self) -> Uptime {
         Uptime(self.started.elapsed().as_millis() as u64)
     }
 
-    /// Seconds since 1970. This clock counts from the system's time at the start of the member.
+    /// Returns Unix time in seconds. It is the start time plus the uptime, so it never jumps.
     pub fn unix_s(&self) -> u64 {
         (self.started_unix_ms + self.now().0) / 1000
     }
 
-    /// The time for the deadlines of the v2 API. It follows the system's clock also when this clock is set, as it does
-    /// on the other members.
+    /// Returns wall-clock time, for v2 TTLs. It follows adjustments of the system clock, to stay
+    /// comparable between members.
     pub fn moment(&self) -> Timestamp {
         match self.has_system_clock {
             true => system_time(),
@@ -32,7 +31,7 @@ impl Shared {
         }
     }
 
-    /// [`Shared::moment`] in milliseconds since 1970.
+    /// Returns [`Shared::moment`] as Unix time in milliseconds.
     pub fn unix_ms(&self) -> i64 {
         self.moment().0 / 1_000_000
     }
@@ -42,7 +41,7 @@ impl Shared {
         Timestamp(self.started_unix_ms as i64 * 1_000_000)
     }
 
-    /// The time of [`Shared::now`] at `at`.
+    /// Converts `at` to the clock of [`Shared::now`].
     pub fn uptime_at(&self, at: Instant) -> Uptime {
         Uptime(at.saturating_duration_since(self.started).as_millis() as u64)
     }

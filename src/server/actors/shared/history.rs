@@ -1,4 +1,4 @@
-//! The history of keys, as the watch hub reads it.
+//! The watch hub's access to MVCC history.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -32,23 +32,24 @@ impl<'a> SharedHistory<'a> {
         }
     }
 
-    /// The same, but [`History::value_at`] also reads the compacted revisions that `pin` keeps.
+    /// Like `new`, but [`History::value_at`] also reads the compacted revisions that `pin` keeps.
     pub fn pinned(shared: &'a Shared, pin: Option<&'a RevisionPin>) -> Self {
         SharedHistory { pin, ..SharedHistory::new(shared) }
     }
 
-    /// The same for a thread that must not wait for the disk: [`History::value_at`] does not read the engine.
+    /// Like `new`, but [`History::value_at`] never reads the engine. For threads that must not
+    /// block on the disk.
     pub fn in_memory(shared: &'a Shared) -> Self {
         SharedHistory { mode: ReadMode::MemoryOnly, ..SharedHistory::new(shared) }
     }
 
-    /// With `true`, compacted revisions stay readable until the compactor may drop them. This is only for watchers
-    /// whose first revision was checked against the compact revision.
+    /// With `true`, compacted revisions stay readable until the compactor may drop them. This is
+    /// only for watchers whose first revision was checked against the compact revision.
     pub fn until_dropped(self, until_dropped: bool) -> Self {
         SharedHistory { until_dropped, ..self }
     }
 
-    /// The first revision that is readable at this moment.
+    /// Returns the oldest revision that is readable right now.
     fn first_revision(&self) -> i64 {
         match self.until_dropped {
             true => self.shared.pins.floor(),
@@ -85,8 +86,8 @@ impl History for SharedHistory<'_> {
         visit: &mut dyn FnMut(Event) -> bool,
     ) -> Result<(), HistoryError> {
         let view = self.now.engine.view()?;
-        // A compaction raises the first revision before it removes anything. So if the view lacks revisions of this
-        // range, that is known by now.
+        // Checked after opening the view. A compaction raises the first revision before it deletes
+        // anything, so this catches every gap in the view.
         let compacted = self.first_revision();
         if from.main < compacted {
             return Err(HistoryError::Compacted { asked: from.main, compacted });
@@ -120,7 +121,7 @@ impl History for SharedHistory<'_> {
         let values = ValueReader::new(&*self.now.engine).with_cache(&*self.now.value_cache);
         match store.value(&values.in_mode(self.mode), found.modified) {
             Ok(value) => Ok(Some(value)),
-            // Without a compaction in between, the row is missing.
+            // A missing row is expected after a concurrent compaction. Otherwise it is corruption.
             Err(ReadError::Superseded(_))
                 if at < self.shared.published.load().store.compact_revision() =>
             {

@@ -8,10 +8,10 @@
 //! | `published`, its value cache | applier; readers and committer | Reads use it directly |
 //! | `pins` | long reads, watch hub | A read pins its revision before it begins |
 //! | `scheduler`, auth tokens | transport, watch hub, applier | Each read is admitted by them |
-//! | `sizes`, `measured`, `lifted_live` | committer, applier, monitor | The quota holds mid-commit |
+//! | `sizes`, `measured`, `lifted_live` | committer, applier, monitor | Quota checks never wait |
 //! | `raft` | raft | Health and leader checks answer while raft or the WAL hangs |
 //! | `reachable`, `witnessed`, `same_restore` | peer connections | So do peer handshakes |
-//! | `reclaiming` | defragmentation, applier | It guards files that a blocked thread uses |
+//! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
 //! | `exit` | any part that fails | It overtakes all mailboxes, so nothing more is acknowledged |
 //!
 //! Three channels have a bound in bytes, which a mailbox lacks, and share it between their two
@@ -61,9 +61,9 @@ pub use pins::{RevisionPin, RevisionPins};
 pub use published::{Divergence, LocalState, PublishedState};
 pub use raft_state::{RaftView, TICKS_MISSED_MAX};
 
-/// A random number. Another start of a member is unlikely to get the same number.
+/// Returns a random number, which differs between restarts.
 pub fn random() -> u64 {
-    // The standard library takes the keys of its maps from the system's randomness.
+    // The standard library seeds `RandomState` from the operating system.
     std::hash::RandomState::new().hash_one(0)
 }
 
@@ -78,52 +78,55 @@ pub struct Shared {
     pub pins: Arc<RevisionPins>,
     /// The members that the peer network can reach.
     pub reachable: Arc<Liveness>,
-    /// What the other members have reported of their logs.
+    /// The raft log positions that peers have reported, to detect a peer that later loses data.
     pub witnessed: Mutex<Ledger>,
-    /// What the raft log descends from.
+    /// The origin of this member's raft log, which tells restored clusters with equal IDs apart.
     pub lineage: Lineage,
-    /// The peers that have ever named this member's restore, and whether their last connection has.
+    /// The peers that have ever claimed the same restore as this member, and whether their latest
+    /// connection did.
     pub same_restore: Mutex<BTreeMap<MemberId, bool>>,
-    /// The live and the physical bytes of the engine, as they were last measured.
+    /// The engine's live and physical bytes, as last measured.
     sizes: [AtomicU64; 2],
-    /// The last index that `sizes` count.
+    /// The last raft index that `sizes` includes.
     measured: AtomicU64,
-    /// The bound on live bytes after a NOSPACE alarm was lifted, until space is back. 0 stands for the quota's own
-    /// bound.
+    /// The raised limit on live bytes after a NOSPACE alarm was lifted, until enough space is
+    /// freed. 0 means the configured limit.
     lifted_live: AtomicU64,
-    /// The commit index in the log when this member started.
+    /// The commit index in the WAL at startup.
     pub committed_at_start: Index,
-    /// The revision at the start, if this member has started as one of several founders.
+    /// The revision at startup, if this member bootstrapped the cluster together with others.
     pub founding_revision: Option<i64>,
-    /// Where readers of the engine report damage. A start puts the member's own handle here.
+    /// Where readers of the engine report corruption. Startup replaces the default.
     pub exit: Exit,
-    /// The memory budget and the reader threads. A start puts the configured one here.
+    /// The memory budget and the reader threads. Startup replaces the default.
     pub scheduler: Arc<Scheduler>,
     /// `None` unless calls are traced.
     pub tracer: Option<Tracer>,
-    /// Locked while a defragmentation runs, and while a snapshot replaces the engine. Both work on the same files.
+    /// Locked while a defragmentation runs, and while a snapshot replaces the engine. Both work on
+    /// the same files.
     pub reclaiming: Mutex<()>,
-    /// The changes on their way from the applier to the watch hub.
+    /// The bytes of events in the watch hub's mailbox.
     pub hub_backlog: Backlog,
-    /// The watch streams that have sent responses since the hub last looked.
+    /// The watch streams that have sent responses since the hub last checked.
     pub(crate) watch_deliveries: Mutex<Vec<StreamId>>,
-    /// Whether the member follows the system's clock. In a simulation it does not.
+    /// False in the simulator.
     has_system_clock: bool,
     started: Instant,
-    /// `started` in milliseconds since 1970.
+    /// `started` as Unix time in milliseconds.
     started_unix_ms: u64,
     next_request: AtomicU64,
 }
 
 impl Shared {
-    /// The state of a member that has just read its data directory.
+    /// Creates the state of a member that has just loaded its data directory.
     pub fn new(cluster_id: ClusterId, member_id: MemberId, published: PublishedState) -> Self {
         let unix_ms = system_time().0 as u64 / 1_000_000;
         let shared = Shared::started_at(cluster_id, member_id, published, unix_ms, random());
         Shared { has_system_clock: true, ..shared }
     }
 
-    /// As [`Shared::new`], at so many milliseconds since 1970, and with a number of [`random()`].
+    /// Like [`Shared::new`], but deterministic: the caller supplies the start time and the
+    /// [`random()`] number.
     pub fn started_at(
         cluster_id: ClusterId,
         member_id: MemberId,
@@ -131,9 +134,10 @@ impl Shared {
         unix_ms: u64,
         random: u64,
     ) -> Self {
-        // As in etcd, the first two bytes are the member's. etcd counts the other bytes from the time. Some machines
-        // start with the same time after each boot. There, old requests that are still in the log would have the IDs of
-        // new requests, and answer them. So the count begins at a random number.
+        // As in etcd, a request ID starts with two bytes of the member ID. etcd derives the rest
+        // from the clock, but some machines boot with the same time every time. A replayed entry
+        // could then have the ID of a new request, and complete it. So the counter starts at
+        // random.
         let first = (member_id.0 << 48) | (random >> 17);
         let (engine, applied) = (published.engine.clone(), published.applied);
         let shared = Shared {
@@ -166,8 +170,8 @@ impl Shared {
         shared
     }
 
-    /// The oldest release whose servers can take over this member's data. It is the cluster's version. After this
-    /// version was lowered, the older release counts only once there is a snapshot behind that entry.
+    /// Returns the oldest release that can run on this member's data: normally the cluster version.
+    /// After a downgrade, it drops only once a raft snapshot contains the lowered version.
     pub fn storage_version(&self) -> Option<Version> {
         let now = self.published.load();
         let version = now.members.cluster_version?;
@@ -175,18 +179,19 @@ impl Shared {
         Some(if ready { version } else { Version { minor: version.minor + 1, ..version } })
     }
 
-    /// Whether `engine` is still the member's. It blocks until a running installation or defragmentation has ended.
+    /// Whether `engine` is still the current one. Blocks during a snapshot install or a
+    /// defragmentation.
     pub fn still_uses(&self, engine: &Arc<dyn Engine>) -> bool {
         let _settled = self.reclaiming.lock();
         Arc::ptr_eq(engine, &self.published.load().engine)
     }
 
-    /// A request ID that no other request of the cluster has.
+    /// Returns a new request ID, unique in the cluster.
     pub fn next_id(&self) -> u64 {
         self.next_request.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 
-    /// The last report of member `id` that this member has witnessed.
+    /// Returns what member `id` last reported about its raft log.
     pub fn report_of(&self, id: MemberId) -> Option<Report> {
         self.witnessed.lock().reports.get(&id).copied()
     }
@@ -196,9 +201,9 @@ impl Shared {
         Claim { lineage: self.lineage, term: self.published.load().term }
     }
 
-    /// Whether `id` is a member. Any peer counts as one for a member that has started without a
-    /// WAL: until the raft log adds it, or for as long as it is alone in the cluster that it has
-    /// founded. It may be the wiped first member of a cluster whose other members were down.
+    /// Whether `id` counts as a member. After a start without a WAL every peer does, until the raft
+    /// log adds this member, or while it is alone in a cluster that it has just bootstrapped. It
+    /// may be the wiped first member of a cluster whose other members were down.
     pub fn lists(&self, id: MemberId) -> bool {
         let members = &self.published.load().members;
         let has_just_founded = self.committed_at_start == Index(1)
@@ -207,7 +212,7 @@ impl Shared {
         members.get(id).is_some() || members.get(self.member_id).is_none() || has_just_founded
     }
 
-    /// Whether the word of `id` may stop this member.
+    /// Whether peer `id` is trusted enough that its evidence of data loss stops this member.
     pub fn heeds(&self, id: MemberId) -> bool {
         self.lists(id)
             && (self.lineage.restore.is_none() || self.same_restore.lock().get(&id) == Some(&true))
@@ -222,10 +227,11 @@ impl Shared {
         }
     }
 
-    /// Reads from the newest published state. Reads again if a compaction has removed the data in between.
+    /// Runs `read` on the newest published state, and retries if a concurrent compaction removed
+    /// the data.
     ///
     /// # Errors
-    /// The errors of `read`. `Storage`, `Damaged` and `Superseded` mean that the engine has failed, and stop the member.
+    /// `Storage`, `Damaged` and `Superseded` mean that the engine has failed, and stop the member.
     pub fn read<T>(
         &self,
         mut read: impl FnMut(&PublishedState, &ValueReader<'_>) -> Result<T, ReadError>,
@@ -233,8 +239,7 @@ impl Shared {
         loop {
             let now = self.published.load();
             match read(&now, &ValueReader::new(&*now.engine).with_cache(&*now.value_cache)) {
-                // The published state was older than a compaction. The newer state has the answer, or the error
-                // `Compacted`.
+                // A compaction overtook this read. The retry succeeds or returns `Compacted`.
                 Err(ReadError::Superseded(_))
                     if self.published.load().store.compact_revision()
                         > now.store.compact_revision() => {}
@@ -251,12 +256,8 @@ impl Shared {
         }
     }
 
-    /// The hash of all keys at main revision `at`, with the revision and the term of the state that it was read from.
-    /// For the revision of a remembered compaction, it is the hash of that time, with the compact revision of that
-    /// time.
-    ///
-    /// # Errors
-    /// As [`Shared::read`].
+    /// Returns the `HashKV` at revision `at`, with the current revision and term. If `at` is a
+    /// recent compaction's revision, it returns the hash and compact revision stored at that time.
     pub fn hash_kv(&self, at: i64) -> Result<(KvHash, i64, Term), ReadError> {
         if let Some(hash) = self.published.load().local.compaction_hashes.get(at) {
             let now = self.published.load();
@@ -265,7 +266,7 @@ impl Shared {
         self.read(|now, values| {
             let _reading = InFlight::new(Metrics::global().db_open_read_txns.clone());
             let view = values.view()?;
-            // If a compaction has removed revisions from the view, the snapshot must know of the compaction.
+            // Retry if the view may lack revisions that the MVCC snapshot still expects.
             if self.published.load().store.compact_revision() != now.store.compact_revision() {
                 return Err(ReadError::Superseded(Revision::default()));
             }

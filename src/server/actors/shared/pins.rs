@@ -1,5 +1,5 @@
-//! Revisions that long reads and lagging watchers still need. A compaction takes effect at once, but waits a while
-//! before it drops them.
+//! Pins the revisions that long reads and lagging watchers still need. A compaction takes effect at
+//! once for new requests, but waits a limited time before it deletes pinned revisions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-/// The longest wait of a compaction. Kubernetes asks for the next one after this time.
+/// How long a compaction waits for pins at most. This is Kubernetes' compaction interval.
 const WAIT_MAX: Duration = Duration::from_secs(300);
-/// The longest wait while a client waits for the deletes: below the default timeout of etcdctl.
+/// The limit if a client waits for the deletes (`--physical`). It is below etcdctl's default
+/// timeout.
 const HURRIED_WAIT_MAX: Duration = Duration::from_secs(3);
-/// A compaction does not wait for a client that has taken no piece of its reply for so long.
+/// A compaction ignores a pin whose client has read nothing for this long.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// The time between two looks at these limits.
+/// How often a waiting compaction checks these limits.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pins of a member.
 #[derive(Default)]
 pub struct RevisionPins {
     state: Mutex<State>,
@@ -32,12 +32,13 @@ struct State {
     next_id: u64,
     /// Revisions below it may have been dropped.
     floor: i64,
-    /// When the wait ends, for each compaction above the floor that a client waits for.
+    /// The deadline of each pending compaction that a client waits for, by revision.
     deadlines: BTreeMap<i64, Instant>,
 }
 
 impl State {
-    /// The first deadline for the deletes of a compaction at `at`. Later compactions queue behind it.
+    /// Returns the earliest deadline of the compactions from `at` on, since later ones queue up
+    /// behind the one at `at`.
     fn deadline(&self, at: i64) -> Option<Instant> {
         self.deadlines.range(at..).map(|(_, deadline)| *deadline).min()
     }
@@ -50,14 +51,14 @@ impl State {
 
 #[derive(Default)]
 struct Pinned {
-    /// `None` stands for all revisions.
+    /// `None` pins all revisions.
     revision: Option<i64>,
     idle_since: Option<Instant>,
 }
 
 impl RevisionPins {
-    /// Pins all revisions. The caller loads the published state *afterwards*, so no compaction can pass in between, and
-    /// then calls [`RevisionPin::narrow`].
+    /// Pins all revisions. Load the published state *afterwards*, so that no compaction slips in
+    /// between, and then call [`RevisionPin::narrow`].
     pub fn pin(self: &Arc<Self>) -> RevisionPin {
         let mut state = self.state.lock();
         let id = state.next_id;
@@ -66,15 +67,15 @@ impl RevisionPins {
         RevisionPin { pins: self.clone(), id }
     }
 
-    /// Waits until a compaction at `at`, which was published at `since`, may drop revisions. The pins that are still
-    /// below it are lost.
+    /// Waits until a compaction at `at`, published at `since`, may drop revisions. Pins that are
+    /// still below `at` then become invalid.
     pub async fn release_below(&self, at: i64, since: Instant) {
         while !self.try_release_below(at, since.elapsed() >= WAIT_MAX) {
             timeout(CHECK_INTERVAL, self.changed.notified()).await.ok();
         }
     }
 
-    /// A client waits for the deletes of the compaction at `at`, so the pins below it have only seconds left.
+    /// Shortens the wait of the compaction at `at` to a few seconds, because a client waits for it.
     pub fn hurry(&self, at: i64) {
         let mut state = self.state.lock();
         if at > state.floor {
@@ -83,12 +84,13 @@ impl RevisionPins {
         }
     }
 
-    /// The pins below `at` are lost at once. Call this before a store that lacks their revisions is published.
+    /// Invalidates the pins below `at`. Call this before publishing a store that lacks their
+    /// revisions.
     pub fn lose_below(&self, at: i64) {
         self.state.lock().raise_floor(at);
     }
 
-    /// Since the member's start, no revision from this one on was dropped.
+    /// No revision at or above the returned one was dropped since startup.
     pub fn floor(&self) -> i64 {
         self.state.lock().floor
     }
@@ -110,26 +112,27 @@ impl RevisionPins {
     }
 }
 
-/// Keeps a revision readable until it is dropped or lost.
+/// Keeps a revision readable, until the pin is dropped or a compaction stops waiting for it.
 pub struct RevisionPin {
     pins: Arc<RevisionPins>,
     id: u64,
 }
 
 impl RevisionPin {
-    /// Lets go of the revisions below `revision`.
+    /// Unpins the revisions below `revision`.
     pub fn narrow(&self, revision: i64) {
         self.pins.state.lock().pins.entry(self.id).or_default().revision = Some(revision);
         self.pins.changed.notify_one();
     }
 
-    /// Notes whether the read waits for its client.
+    /// Records whether the read is waiting for its client.
     pub fn set_idle(&self, is_idle: bool) {
         let since = is_idle.then(Instant::now);
         self.pins.state.lock().pins.entry(self.id).or_default().idle_since = since;
     }
 
-    /// Waits until this pin holds up a client's compaction. Returns the time at which the pin will be lost.
+    /// Waits until this pin blocks a compaction that a client waits for. Returns when the pin will
+    /// become invalid.
     pub async fn hurried(&self) -> Instant {
         loop {
             let hurried = self.pins.hurried.notified();
@@ -145,13 +148,13 @@ impl RevisionPin {
         state.deadline(state.pins[&self.id].revision?.saturating_add(1))
     }
 
-    /// Whether nothing of the revision has been dropped. If so, all that was read *before* this call is right.
+    /// Whether the pinned revision is still intact. If so, all reads *before* this call were valid.
     pub fn holds(&self) -> bool {
         let state = self.pins.state.lock();
         state.pins[&self.id].revision >= Some(state.floor)
     }
 
-    /// Whether `revision` is the pinned one or a later one, and nothing of it has been dropped.
+    /// Whether `revision` is at or above the pinned one, and still intact.
     pub fn covers(&self, revision: i64) -> bool {
         let state = self.pins.state.lock();
         state.pins[&self.id].revision.is_some_and(|pinned| revision >= pinned.max(state.floor))

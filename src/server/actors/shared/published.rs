@@ -16,12 +16,12 @@ use crate::core::mvcc::hash::CompactionHashes;
 use crate::core::types::{Index, Term};
 use crate::core::v2;
 
-/// All replicated state after a batch of entries, with the engine that has the older values. A reader loads both
-/// together. So they always fit, even while a snapshot of the leader replaces them.
+/// An immutable snapshot of all replicated state, with the engine that holds its values. Readers
+/// load both atomically, so they match even while a leader's snapshot replaces the engine.
 #[derive(Clone)]
 pub struct PublishedState {
     pub engine: Arc<dyn Engine>,
-    /// Values of `store` that were written or read lately.
+    /// Recently written or read values of `store`.
     pub value_cache: Arc<ValueCache>,
     pub store: Snapshot,
     pub leases: LeaseTable,
@@ -39,7 +39,7 @@ pub struct PublishedState {
 /// What is known about this member's copy of the state. It is not replicated.
 #[derive(Clone, Default)]
 pub struct LocalState {
-    /// Set if a majority of the voters has other data, although this member's checksums hold.
+    /// Set if this member's data differs from the majority's, although its checksums are valid.
     pub divergence: Option<Divergence>,
     /// For `HashKV` and the corruption check.
     pub compaction_hashes: CompactionHashes,
@@ -66,8 +66,8 @@ pub struct Divergence {
 }
 
 impl PublishedState {
-    /// The state of `machine` over `engine`. `previous` is the last publication, with the effects of the entries since
-    /// then. Parts without a change are shared with it.
+    /// Captures the state of `machine`. `previous` is the last published state, with the effects of
+    /// the entries since then; unchanged parts are shared with it.
     pub fn of(
         machine: &StateMachine,
         engine: Arc<dyn Engine>,

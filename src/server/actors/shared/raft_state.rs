@@ -1,5 +1,4 @@
-//! The state of the raft node: who leads, how far the log is committed and applied, and whether this member can answer
-//! reads without a question to others.
+//! The raft status that all threads can read: leader, term, commit index and WAL progress.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,7 +10,7 @@ use super::Shared;
 use crate::core::reconfig::Leadership;
 use crate::core::types::{Index, MemberId, Term, Uptime};
 
-/// A leader that ticks later than after so many ticks has to ask whether it still leads.
+/// After this many heartbeat intervals without a tick, a leader has to confirm its leadership.
 pub const TICKS_MISSED_MAX: u32 = 3;
 
 /// The state that the raft actor publishes.
@@ -28,19 +27,19 @@ pub struct RaftView {
     pub quarantined: AtomicBool,
     /// See [`Shared::is_fenced`].
     fenced: AtomicBool,
-    /// Whether the disk under the log has not answered for an election timeout. This member may lead or follow.
+    /// Whether a WAL write has been stuck for an election timeout, on a leader or a follower.
     pub disk_stalled: AtomicBool,
-    /// The number of the last output that raft has sent to the log.
+    /// The sequence number of the last write that raft sent to the WAL writer.
     pub appended: AtomicU64,
-    /// The number of the last output that is on disk.
+    /// The sequence number of the last WAL write that is on disk.
     pub persisted: AtomicU64,
-    /// The time of raft's last tick, in milliseconds of [`Shared::now`]. After a pause, a leader sets it only once a
-    /// quorum has answered.
+    /// The time of raft's last tick, in milliseconds of [`Shared::now`]. After a pause, a leader
+    /// updates it only once a quorum has confirmed its leadership.
     pub ticked: AtomicU64,
-    /// The leader, as the callers that wait for a change see it. It is set just before they are woken, so they go on in
-    /// the order in which they came.
+    /// A copy of `leader` for tasks that wait for a change. It is set just before they are woken,
+    /// so that new callers do not overtake them.
     announced: AtomicU64,
-    /// Wakes these callers.
+    /// Wakes those tasks.
     changed: Notify,
     /// The times of the last election and of the last loss of a leader.
     times: Mutex<LeaderTimes>,
@@ -66,8 +65,8 @@ impl Shared {
         self.leader() == Some(self.member_id)
     }
 
-    /// Notes the present leader, or 0 if there is no leader. Answers whether that is a change, and whether this member
-    /// led before.
+    /// Records the leader, or 0 for none. Returns whether it changed, and whether this member was
+    /// the leader before.
     pub fn set_leader(&self, leader: MemberId) -> (bool, bool) {
         let view = &self.raft;
         let before = MemberId(view.leader.swap(leader.0, Ordering::AcqRel));
@@ -86,13 +85,13 @@ impl Shared {
         (changed, led)
     }
 
-    /// Whether this member is a follower whose disk does not answer. It learns of committed entries but cannot apply
-    /// them, so reads of committed data should go to another member.
+    /// Whether this member is a follower with a stalled disk. It learns of commits but cannot apply
+    /// them, so clients should use another member.
     pub fn is_fenced(&self) -> bool {
         self.raft.fenced.load(Ordering::Acquire)
     }
 
-    /// Notes whether this member is fenced. Answers whether that is a change.
+    /// Returns whether the value changed.
     pub fn set_fenced(&self, fenced: bool) -> bool {
         let changed = self.raft.fenced.swap(fenced, Ordering::AcqRel) != fenced;
         if changed {
@@ -102,28 +101,28 @@ impl Shared {
         changed
     }
 
-    /// Whether this member can already read every write that any member has acknowledged before this call. Only a
-    /// member that is its own quorum knows that without a question to others.
+    /// Whether a linearizable read can skip the read-index round, because the published state has
+    /// every acknowledged write. Only a sole voter can know that.
     ///
-    /// A write is acknowledged after its commit. While this member decides alone, it shows the index of each commit
-    /// before any other member learns of the commit, so the index that is loaded here covers the write. When this
-    /// member stops deciding alone, it shows that before the others can commit without it.
+    /// A write is acknowledged after its commit. A sole voter publishes each commit index before
+    /// any peer learns of it, so the index that is loaded here covers the write. It also clears
+    /// `decides_alone` before others can commit without it.
     pub fn is_current(&self) -> bool {
-        // The flag comes first, because the index has to be at least as new as the flag.
+        // Load the flag first: the commit index has to be at least as new as the flag.
         self.raft.decides_alone.load(Ordering::Acquire) && self.apply_lag() == 0
     }
 
-    /// Waits for a leader that `fits`.
+    /// Waits until there is a leader for which `fits` returns true.
     pub async fn leader_that(&self, fits: impl Fn(MemberId) -> bool) -> MemberId {
         self.leader_or_none_that(|leader| leader.0 != 0 && fits(leader)).await
     }
 
-    /// As [`Shared::leader_that`], where 0 stands for no leader.
+    /// Like [`Shared::leader_that`], but `fits` is also called with 0 while there is no leader.
     pub async fn leader_or_none_that(&self, fits: impl Fn(MemberId) -> bool) -> MemberId {
         loop {
             let changed = self.raft.changed.notified();
             tokio::pin!(changed);
-            // Before the leader is read. Otherwise a change right after it would be missed.
+            // Register before reading the leader, so that no change is missed.
             changed.as_mut().enable();
             let leader = MemberId(self.raft.announced.load(Ordering::Acquire));
             if fits(leader) {
@@ -149,14 +148,15 @@ impl Shared {
         Term(self.raft.term.load(Ordering::Acquire))
     }
 
-    /// Whether raft has ticked lately. If not, the process was paused or an actor hangs. Then another member may lead,
-    /// and this member does not know it yet.
+    /// Whether raft has ticked recently. If not, the process was paused or the raft actor hangs,
+    /// and another leader may have been elected unnoticed.
     pub fn ticks(&self, heartbeat: Duration) -> bool {
         let silent = self.now().0.saturating_sub(self.raft.ticked.load(Ordering::Acquire));
         u128::from(silent) <= u128::from(TICKS_MISSED_MAX) * heartbeat.as_millis()
     }
 
-    /// The number of entries that are committed but not applied. If there are too many, the member refuses requests.
+    /// The number of entries that are committed but not applied. If there are too many, the member
+    /// refuses requests.
     pub fn apply_lag(&self) -> u64 {
         let applied = self.published.load().applied.0;
         self.raft.committed.load(Ordering::Acquire).saturating_sub(applied)

@@ -1,4 +1,4 @@
-//! The space that the engine occupies, and the quota for it.
+//! The engine's size, and the space quota.
 
 use std::sync::atomic::Ordering;
 
@@ -11,8 +11,8 @@ use crate::core::quota::{Quota, Sizes};
 use crate::core::types::Index;
 
 impl Shared {
-    /// Measures the engine for [`Shared::sizes`]. To be called after each commit, after a defragmentation, and when the
-    /// engine was replaced. Answers `false` if the engine has failed.
+    /// Updates [`Shared::sizes`]. Call this after a commit, a defragmentation or a snapshot
+    /// install. Returns false if the engine has failed.
     pub fn measure(&self, engine: &dyn Engine) -> bool {
         let (live, physical) = match (engine.size_in_use(), engine.size()) {
             (Ok(live), Ok(physical)) => (live, physical),
@@ -27,15 +27,15 @@ impl Shared {
         true
     }
 
-    /// As [`Shared::measure`], for an engine that holds everything up to `index`.
+    /// Like [`Shared::measure`], and records that the engine holds all entries up to `index`.
     pub fn measure_at(&self, engine: &dyn Engine, index: Index) {
         if self.measure(engine) {
             self.measured.store(index.0, Ordering::Release);
         }
     }
 
-    /// The last index that [`Shared::sizes`] count. Later entries may be applied, but the engine did not hold them yet
-    /// when it was measured. After a start, these are the entries that the log brings back.
+    /// Returns the last raft index that [`Shared::sizes`] includes. Later entries, such as those
+    /// replayed at startup, may be applied but were not in the engine when it was measured.
     pub fn measured(&self) -> Index {
         Index(self.measured.load(Ordering::Acquire))
     }
@@ -46,8 +46,8 @@ impl Shared {
         Sizes { live, physical }
     }
 
-    /// The quota in force. It differs from the configured quota after a NOSPACE alarm was lifted, see
-    /// [`Quota::lifted`].
+    /// Returns the effective quota. It exceeds the configured one after a NOSPACE alarm was lifted:
+    /// see [`Quota::lifted`].
     pub fn quota(&self, configured: Quota) -> Quota {
         match self.lifted_live.load(Ordering::Relaxed) {
             0 => configured,
@@ -55,7 +55,7 @@ impl Shared {
         }
     }
 
-    /// Sets a bound on live bytes. With `None`, the quota's own bound is in force again.
+    /// Overrides the limit on live bytes. `None` restores the configured limit.
     pub fn set_lifted(&self, live: Option<u64>) {
         self.lifted_live.store(live.unwrap_or(0), Ordering::Relaxed);
     }

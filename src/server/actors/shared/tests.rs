@@ -1,4 +1,4 @@
-//! A shared state that other tests use too, and the tests of history and request IDs.
+//! Tests of the shared state, and a fixture that other tests use too.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ impl Bench {
         Bench { shared, machine, next: 1 }
     }
 
-    /// Applies and publishes a put. Answers its events.
+    /// Applies and publishes a put, and returns its events.
     pub fn put(&mut self, key: &str) -> Vec<Event> {
         let put = pb::PutRequest { key: key.to_string().into(), ..Default::default() };
         self.apply(Command::Put(put)).events
@@ -97,7 +97,8 @@ impl Bench {
     }
 }
 
-/// Some machines start with the same time after each boot. An old request in the log must not answer a new request.
+/// Some machines boot with the same time every time. A replayed entry must not complete a new
+/// request.
 #[test]
 fn starts_at_the_same_date_have_other_request_ids() {
     let member = MemberId(0xabcd_ef01_2345_6789);
@@ -111,7 +112,7 @@ fn starts_at_the_same_date_have_other_request_ids() {
     assert_eq!((first >> 48, second >> 48), (0x6789, 0x6789), "it is the member's");
 }
 
-/// Without the error, a watcher that lags would miss changes and not know it.
+/// Without the error, a lagging watcher would silently miss events.
 #[test]
 fn history_that_a_compaction_takes_away_under_its_reader_is_an_error() {
     let mut bench = Bench::new();

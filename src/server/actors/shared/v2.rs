@@ -6,14 +6,14 @@ use crate::core::types::{Index, MemberId};
 use crate::core::v2;
 
 impl Shared {
-    /// The state of the v2 API at `index`. `None` if the engine already holds later entries.
+    /// Returns the v2 tree at `index`, if that is the index of one of the last two engine batches.
     pub fn v2_at(&self, index: Index) -> Option<v2::StoreSnapshot> {
         let now = self.published.load();
         let found = now.local.v2_batches.iter().flatten().find(|(at, _)| *at == index);
         found.map(|(_, state)| state.clone())
     }
 
-    /// The answers of the other members about requests of the v2 API.
+    /// Returns what the peers have reported about their support for v2 requests.
     pub fn v2_support(&self) -> V2Support {
         let now = self.published.load();
         let ids = now.members.members().map(|member| MemberId(member.id));

@@ -57,7 +57,6 @@ pub struct Renew(pub LeaseId, pub oneshot::Sender<RenewResult>);
 #[rtype(result = "()")]
 struct Flush;
 
-/// What a transport actor is connected to.
 #[derive(Clone)]
 pub struct Dependencies {
     pub raft: Recipient<Requests>,
