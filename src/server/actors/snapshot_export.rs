@@ -81,9 +81,6 @@ pub async fn with_flushed<T: Send + 'static>(
     + Send
     + 'static,
 ) -> Result<T, ExportError> {
-    let (reply, flushed) = oneshot::channel();
-    applier.do_send(Flush(reply));
-    flushed.await.map_err(|_| ExportError::Stopped)?;
     // Copying diverged data to a peer could make it the majority's.
     if let Some(divergence) = &shared.published.load().local.divergence {
         // If the channel is full, a leadership transfer is already requested.
@@ -92,6 +89,9 @@ pub async fn with_flushed<T: Send + 'static>(
             "its data differs from the majority's, so another member has to send the snapshot";
         return Err(EngineError::Unusable(why.to_owned()).into());
     }
+    let (reply, flushed) = oneshot::channel();
+    applier.do_send(Flush(reply));
+    flushed.await.map_err(|_| ExportError::Stopped)?;
     let shared = shared.clone();
     // Dropping this future drops the receiver, which cancels the work.
     let (wanted, _receiver) = oneshot::channel::<()>();

@@ -43,12 +43,13 @@ impl Member {
     /// Renews a follower's batch of leases, and returns their TTLs. `None` means that a lease could
     /// not be renewed immediately; the follower then retries that keep-alive individually.
     pub async fn try_keep_alive(&self, ids: Vec<LeaseId>) -> Vec<Option<i64>> {
-        let count = ids.len();
+        let (count, term) = (ids.len(), self.shared.term());
         let is_ready = self.limits.fast_keep_alive || self.shared.apply_lag() == 0;
         if is_ready
             && self.is_leading()
             && let Ok(ttls) = self.actors.leases.send(TryRenew(ids)).await
             && self.still_leads()
+            && self.shared.term() == term
         {
             return ttls;
         }

@@ -7,7 +7,8 @@
 //! first request wakes this actor, whose task queues up behind the calls that are ready to run. By
 //! its turn they have added their requests too, and it sends them all as one message.
 //!
-//! Admission control bounds the open calls, and with them every message here.
+//! Sends ignore the mailboxes' capacity: admission control bounds the open calls, and neither
+//! receiver ever waits for a disk.
 
 mod replies;
 #[cfg(test)]

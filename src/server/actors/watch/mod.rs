@@ -337,7 +337,8 @@ impl Handler<Events> for WatchHub {
 
     fn handle(&mut self, events: Events, ctx: &mut Self::Context) {
         self.shared.hub_backlog.taken(&events);
-        if self.streams.is_empty() {
+        // The first `Open` skips ahead to the published state, past what is still in the mailbox.
+        if self.streams.is_empty() || events.revision < self.hub.revision() {
             return self.show_stats();
         }
         self.before(ctx);

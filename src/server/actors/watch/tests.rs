@@ -143,6 +143,21 @@ fn what_the_hub_had_no_room_for_is_read_from_history() {
 }
 
 #[test]
+fn a_late_message_does_not_set_the_hub_back() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        rig.bench.put("k1");
+        let revision = rig.bench.revision();
+        rig.bench.put("k2");
+        let _first = rig.watch(1, prefix("k")).await;
+        rig.hub.do_send(Events { revision, events: None, compacted: None, bytes: 0 });
+        let mut second = rig.watch(2, prefix("k")).await;
+        rig.put("k3", 1).await;
+        assert_eq!(keys(&mut second, 1).await, ["k3"]);
+    });
+}
+
+#[test]
 fn the_first_stream_begins_at_the_published_revision() {
     System::new().block_on(async {
         let mut rig = Rig::new(HubOptions::default());
