@@ -7,7 +7,7 @@ use quorate_proto::raftpb::ConfChangeType as Type;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::{Member, NoAnswer};
+use super::{Member, NoAnswer, RETRY};
 use crate::actors::raft::{ChangeConf, ConfChangeCheck, TransferLeader};
 use crate::actors::request::RequestError;
 use crate::actors::shared::Shared;
@@ -152,6 +152,9 @@ impl Member {
         peer_urls: Vec<String>,
         is_learner: bool,
     ) -> Result<MemberRecord, ChangeError> {
+        if !is_learner {
+            self.wait_for_cluster_version().await?;
+        }
         let unix_s = self.shared.unix_s();
         let id = member_id(&peer_urls, "", Some(unix_s));
         let allowed = self.allowed(move |now, shared| {
@@ -162,6 +165,22 @@ impl Member {
         let context = ChangeContext { member, is_promote: false };
         self.change_conf(change(kind, id, Some(&context)), allowed).await?;
         Ok(context.member)
+    }
+
+    /// A sole voter has to decide the cluster version before it adds a second one. Afterwards it
+    /// needs the new member for a quorum, and no member joins a cluster that has no version.
+    async fn wait_for_cluster_version(&self) -> Result<(), RequestError> {
+        let deadline = self.deadline();
+        loop {
+            let members = self.published().members.clone();
+            if members.cluster_version.is_some() || members.voters().len() > 1 {
+                return Ok(());
+            }
+            if tokio::time::Instant::now() >= deadline {
+                return Err(RequestError::TimedOut);
+            }
+            tokio::time::sleep(RETRY).await;
+        }
     }
 
     pub async fn remove_member(&self, id: MemberId) -> Result<(), ChangeError> {

@@ -197,3 +197,19 @@ fn a_proposal_is_pending_until_its_caller_has_gone() {
         assert_eq!(pending(&silent.member), "etcd_server_proposals_pending 0");
     });
 }
+
+#[test]
+fn a_second_voter_is_not_proposed_before_the_cluster_has_a_version() {
+    actix::System::new().block_on(async {
+        tokio::time::pause();
+        // Without raft's mailbox, whatever is proposed fails with `Stopped`.
+        let member = silent(Duration::from_secs(7)).member;
+        let add = || member.add_member(vec!["http://b:2380".to_owned()], false);
+        assert!(matches!(add().await, Err(ChangeError::Request(RequestError::TimedOut))));
+        let mut decided = PublishedState::clone(&member.now());
+        Arc::make_mut(&mut decided.members).cluster_version = Version::parse("3.7.0");
+        member.shared.published.store(Arc::new(decided));
+        let added = add().await;
+        assert!(matches!(added, Err(ChangeError::Request(RequestError::Stopped))), "{added:?}");
+    });
+}
