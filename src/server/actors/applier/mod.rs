@@ -181,7 +181,7 @@ pub struct Applier {
 }
 
 impl Applier {
-    pub fn new(machine: StateMachine, deps: Dependencies, options: Options) -> Self {
+    pub fn new(mut machine: StateMachine, deps: Dependencies, options: Options) -> Self {
         let now = deps.shared.now();
         let index_file = deps.installer.index_file();
         Applier {

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use super::Shared;
 use crate::core::reconfig::Leadership;
-use crate::core::types::{Index, MemberId, Term, Uptime};
+use crate::core::types::{MemberId, Term, Uptime};
 
 /// After this many heartbeat intervals without a tick, a leader has to confirm its leadership.
 pub const TICKS_MISSED_MAX: u32 = 3;
