@@ -1,18 +1,20 @@
-//! Memory for short keys and values. Several of them share an allocation, so a change mostly costs none.
+//! An arena for small keys and values. Several share one allocation, so most changes do not
+//! allocate.
 
 use bytes::{Bytes, BytesMut};
 
-/// The bytes of a shared allocation. It is there as long as any of its parts, so who keeps a part may keep so much.
+/// The size of a shared allocation. It is freed with its last slice, so one slice can pin this many
+/// bytes.
 const SHARED: usize = 4096;
-/// A longer part has an allocation of its own.
+/// Anything larger gets its own allocation.
 const SHORT: usize = SHARED / 4;
 
-/// The free rest of the newest allocation.
+/// The unused part of the newest allocation.
 #[derive(Default)]
 pub(super) struct Arena(BytesMut);
 
 impl Arena {
-    /// Memory with the bytes that `write` adds. Their number is `length`.
+    /// Returns the bytes that `write` appends. It must append exactly `length` bytes.
     pub fn fill(&mut self, length: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         if length > SHORT {
             let mut own = BytesMut::with_capacity(length);

@@ -1,9 +1,9 @@
-//! Drops superseded revisions: at once for readers, in slices for the disk.
+//! Compaction: hides old revisions from readers at once, and deletes them incrementally.
 //!
-//! A compaction at R takes effect when its entry is applied ([`Store::compact`]). The revisions that it supersedes are
-//! dropped later, key by key in key order ([`Compaction::slice`]). The dropped revisions of a key depend only on its
-//! changes up to R. So writes may go on between slices, and a compaction that a crash cut short starts again from the
-//! beginning.
+//! A compaction at R takes effect when its raft entry is applied ([`Store::compact`]). The
+//! revisions that it supersedes are deleted later, in key order and in bounded slices of work
+//! ([`Compaction::slice`]). Which revisions of a key are deleted depends only on its changes up to
+//! R. So writes can continue between slices, and after a crash the compaction simply starts over.
 
 use std::ops::Bound;
 
@@ -13,7 +13,7 @@ use super::encoding::revision_key;
 use super::{Key, ReadError, Store};
 use crate::types::Revision;
 
-/// Key of the `meta` bucket: set before anything is deleted.
+/// The key in `meta` that records the compact revision before anything is deleted.
 pub const SCHEDULED: &[u8] = b"scheduledCompactRev";
 /// The key in `meta` that is set when all superseded revisions are gone.
 pub const FINISHED: &[u8] = b"finishedCompactRev";
@@ -30,7 +30,8 @@ impl Store {
     /// Makes revisions below `at` unreadable.
     ///
     /// # Errors
-    /// `Compacted` if that is so already, `Future` if `at` is not reached.
+    /// `Compacted` if `at` is not above the compact revision, `Future` if it is above the current
+    /// revision.
     pub fn compact(&mut self, at: i64) -> Result<ScheduledCompaction, ReadError> {
         let previous = self.now.compact_revision;
         if at <= previous {
@@ -72,9 +73,10 @@ impl Compaction {
         self.at
     }
 
-    /// Visits up to `keys` further keys, drops up to `limit` revisions (at least 1) from the index and adds their
-    /// deletion to `batch`. If the history of a key does not fit, the next slice continues it. The oldest revisions go
-    /// first, so the rest is a valid history that was compacted at a lower revision.
+    /// Visits up to `keys` further keys, drops up to `limit` revisions (at least 1) from the index
+    /// and adds their deletion to `batch`. If the history of a key does not fit, the next slice
+    /// continues it. The oldest revisions go first, so the rest is a valid history that was
+    /// compacted at a lower revision.
     pub fn slice(
         &mut self,
         store: &mut Store,

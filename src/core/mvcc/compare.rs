@@ -27,7 +27,8 @@ pub(super) struct CompareScan {
 }
 
 impl CompareScan {
-    /// Whether the comparison holds at main revision `at`. `None` if `meter` ran out first.
+    /// Returns whether the comparison holds at main revision `at`, or `None` if the budget in
+    /// `meter` ran out first.
     pub fn step(
         &mut self,
         store: &Snapshot,
@@ -54,7 +55,7 @@ impl CompareScan {
             };
             Ok(*self.holds.insert(satisfied(compare, &kv)))
         })?;
-        // A missing key has no value that could be compared, and zeros otherwise.
+        // For a missing key, a value comparison fails, and all other fields compare as 0.
         let without_key =
             || target != Ok(CompareTarget::Value) && satisfied(compare, &KeyValue::default());
         Ok(is_complete.then(|| self.holds.unwrap_or_else(without_key)))

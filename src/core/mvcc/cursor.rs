@@ -1,4 +1,4 @@
-//! A position in a range of keys, from which a scan goes on in a later snapshot.
+//! A position in a key range, from which a scan can resume on a later snapshot.
 
 use std::ops::Bound;
 
@@ -6,10 +6,11 @@ use super::key_index::KeyRevision;
 use super::{KeyRange, ReadError, Snapshot};
 use crate::admission::Cost;
 
-/// About the memory of a row beside its bytes. It keeps a step over tiny values as short as any other.
+/// The approximate memory overhead of a row. Charging it keeps a step over many tiny values as
+/// short as any other.
 pub const ROW_OVERHEAD: usize = 64;
 
-/// The work of a step, and its limit. A step may pass the limit by one value.
+/// The work budget of one scan step. A step may exceed it by one value.
 pub(super) struct Meter {
     limit: Cost,
     pub spent: Cost,
@@ -66,7 +67,8 @@ impl Cursor {
         }
     }
 
-    /// Calls `visit` with the next keys until it answers false. Answers false if `meter` ran out first.
+    /// Calls `visit` with the next keys until it returns false. The result is false if the budget
+    /// in `meter` ran out first.
     pub fn visit(
         &mut self,
         Keys { store, key, range_end, at }: Keys<'_>,
@@ -102,7 +104,8 @@ impl Cursor {
         Ok(!matches!(self, Cursor::At(_)))
     }
 
-    /// Adds the number of the remaining keys to `count`. Answers false if `meter` ran out first.
+    /// Adds the number of remaining keys to `count`. Returns false if the budget in `meter` ran out
+    /// first.
     pub fn count(&mut self, keys: Keys<'_>, meter: &mut Meter, count: &mut usize) -> bool {
         let Keys { store, key, range_end, at } = keys;
         let Some(from) = self.bound(key) else { return true };

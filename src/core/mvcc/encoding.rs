@@ -1,4 +1,4 @@
-//! The bytes of revisions and values in an engine.
+//! How revisions and values are encoded in the storage engine.
 
 use bytes::{BufMut, Bytes};
 use prost::encoding::{
@@ -21,13 +21,13 @@ pub fn revision_key(revision: Revision, tombstone: bool) -> Bytes {
     Bytes::copy_from_slice(&key[..length])
 }
 
-/// As [`revision_key`], in memory that keys share.
+/// Like [`revision_key`], but allocates from `arena`.
 pub(super) fn revision_key_in(arena: &mut Arena, revision: Revision, tombstone: bool) -> Bytes {
     let (key, length) = revision_bytes(revision, tombstone);
     arena.fill(length, |to| to.put_slice(&key[..length]))
 }
 
-/// The bytes of a revision key, and their number.
+/// Returns a buffer with the revision key, and the key's length.
 fn revision_bytes(revision: Revision, tombstone: bool) -> ([u8; REVISION_BYTES + 1], usize) {
     let mut key = [0; REVISION_BYTES + 1];
     key[..8].copy_from_slice(&revision.main.to_be_bytes());
@@ -37,7 +37,7 @@ fn revision_bytes(revision: Revision, tombstone: bool) -> ([u8; REVISION_BYTES +
     (key, REVISION_BYTES + usize::from(tombstone))
 }
 
-/// Reads a revision key. The answer's second part says whether the key marks a tombstone.
+/// Parses a revision key. Returns the revision, and whether the key marks a tombstone.
 pub fn parse_revision_key(key: &[u8]) -> Option<(Revision, bool)> {
     let tombstone = match key.len() {
         REVISION_BYTES => false,
@@ -52,7 +52,7 @@ pub fn parse_revision_key(key: &[u8]) -> Option<(Revision, bool)> {
     Some((Revision { main, sub }, tombstone))
 }
 
-/// The fields of a stored `KeyValue`, without a copy.
+/// The fields of a stored `KeyValue`, borrowed from its encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct KeyValueRef<'a> {
     pub key: &'a [u8],
@@ -64,14 +64,15 @@ pub struct KeyValueRef<'a> {
 }
 
 impl KeyValueRef<'_> {
-    /// The message, as `KeyValue` encodes itself. `KeyValue` clones `Bytes` for it, which costs more than the encoding.
+    /// Encodes the same bytes as `KeyValue` does, but avoids its clones of `Bytes`, which cost more
+    /// than the encoding itself.
     pub fn encode(&self) -> KeyValueBytes {
         let mut bytes = Vec::with_capacity(self.encoded_len());
         self.write(&mut bytes);
         KeyValueBytes(bytes.into())
     }
 
-    /// As [`KeyValueRef::encode`], in memory that short messages share.
+    /// Like [`KeyValueRef::encode`], but allocates from `arena`.
     pub(super) fn encode_in(&self, arena: &mut Arena) -> KeyValueBytes {
         KeyValueBytes(arena.fill(self.encoded_len(), |to| self.write(to)))
     }
@@ -145,12 +146,12 @@ pub fn peek(mut value: &[u8]) -> Option<KeyValueRef<'_>> {
     Some(stored)
 }
 
-/// The bytes of a deletion. Each is a part of the next, so they share their memory.
+/// The encoded forms of a deletion. Each field is a slice of the next, so they share one buffer.
 pub(super) struct Tombstone {
     pub key: Bytes,
     /// The value under the revision key: a `KeyValue` with only the key.
     pub stored: KeyValueBytes,
-    /// As [`tombstone_event`].
+    /// What watchers receive: see [`tombstone_event`].
     pub event: KeyValueBytes,
 }
 

@@ -20,22 +20,23 @@ pub struct KvHash {
     pub revision: i64,
 }
 
-/// The revision of a key that a compaction leaves.
+/// Selects which revision of a key counts as surviving a compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Keep {
     /// The revisions that `HashKV` keeps: a tombstone that closes a generation is not kept.
     Alive,
-    /// The revisions that the deletion itself keeps.
+    /// The revisions that physical compaction leaves in the engine, which may be tombstones.
     Physical,
 }
 
-/// A hash under way: entries up to `at`, without those that the compaction at `compacted` has superseded. It may take
-/// any number of slices, if no later compaction deletes revisions meanwhile.
+/// An incremental hash of the changes up to `at`, except those superseded by the compaction at
+/// `compacted`. The work can be split into any number of slices, as long as no later compaction
+/// deletes revisions in between.
 #[derive(Debug)]
 pub struct KvHasher {
     at: i64,
     compacted: i64,
-    /// Comes first.
+    /// The first phase, which fills `kept`. `None` once it is complete.
     gathering: Option<KeepScan>,
     kept: KeptRevisions,
     /// The main revision that the next slice begins with.
@@ -43,7 +44,7 @@ pub struct KvHasher {
     hash: u32,
 }
 
-/// The search of all keys for the revisions that are not superseded.
+/// A scan of the key index for the revisions that are not superseded.
 #[derive(Debug)]
 struct KeepScan {
     keep: Keep,
@@ -54,20 +55,22 @@ struct KeepScan {
     any: bool,
 }
 
-/// Keys looked at for each entry that a slice may hash: it takes a fraction of the time.
+/// A slice may scan this many index keys for each row that it may hash, since scanning a key is
+/// much cheaper.
 const KEYS_PER_ENTRY: usize = 8;
 
-/// Revisions that are not superseded. They are found by key and needed in ascending order. Sorting them all at once
-/// would keep a CPU busy for long.
+/// Revisions that are not superseded. They are found in key order but needed in revision order.
+/// They are sorted one bucket ("part") at a time, since a single sort would block the thread for
+/// too long.
 #[derive(Default, Debug)]
 struct KeptRevisions {
     /// The revisions by [`KeptRevisions::part_of`] of their main revision, in no order.
     parts: BTreeMap<i64, Vec<Revision>>,
-    /// The part that was asked for last.
+    /// The bucket of the last lookup.
     part: Option<i64>,
-    /// The revisions of that part, ascending.
+    /// The revisions of that bucket, in ascending order.
     current: Vec<Revision>,
-    /// The number of revisions in `current` that are passed.
+    /// How many revisions in `current` are below that of the last lookup.
     passed: usize,
 }
 
@@ -80,7 +83,7 @@ impl KeptRevisions {
         self.parts.entry(Self::part_of(revision)).or_default().push(revision);
     }
 
-    /// Whether `revision` is in the set. The caller asks in ascending order.
+    /// Whether `revision` is in the set. Lookups must come in ascending order.
     fn pass(&mut self, revision: Revision) -> bool {
         let part = Self::part_of(revision);
         if self.part != Some(part) {
@@ -107,14 +110,15 @@ impl KvHasher {
         }
     }
 
-    /// The hash after a compaction at `at`. `previous` is the compact revision before it (-1 if there is none). Each
-    /// slice needs a snapshot without the revisions that the previous compaction superseded, and with all revisions
-    /// that this compaction supersedes.
+    /// The hash after a compaction at `at`. `previous` is the compact revision before it (-1 if
+    /// there is none). Each slice needs a snapshot without the revisions that the previous
+    /// compaction superseded, and with all revisions that this compaction supersedes.
     pub fn of_compaction(at: i64, previous: i64) -> Self {
         KvHasher::new(at, previous, Keep::Physical)
     }
 
-    /// Looks at so many keys more for revisions that are not superseded; answers whether these were the last.
+    /// Scans up to `keys` more keys for revisions that are not superseded. Returns whether the scan
+    /// is complete.
     fn gather(&mut self, now: &Snapshot, keys: usize) -> bool {
         while let Some(KeepScan { keep, at, after, any }) = &mut self.gathering {
             let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -140,8 +144,9 @@ impl KvHasher {
                 *after = last;
                 return false;
             }
-            // No key keeps a revision at `at`. etcd then hashes all stored revisions, so its answer changes when a
-            // compaction's deletions reach the disk. The hash here is etcd's final answer.
+            // If no key keeps a revision at `at`, etcd hashes all stored revisions, so its result
+            // changes as a compaction's deletions reach the disk. Scan again to get the hash that
+            // etcd ends up with.
             let stored = (Keep::Physical, self.compacted);
             self.gathering = (!*any && (*keep, *at) != stored).then_some(KeepScan {
                 keep: stored.0,
@@ -153,10 +158,7 @@ impl KvHasher {
         true
     }
 
-    /// Hashes about `entries` more; answers the hash when there are no more.
-    ///
-    /// # Errors
-    /// `Storage`, `Damaged`.
+    /// Hashes about `entries` more rows. Returns the hash once it is complete.
     pub fn slice(
         &mut self,
         now: &Snapshot,
@@ -170,7 +172,7 @@ impl KvHasher {
         let (mut seen, mut main) = (0, from);
         let mut stopped = false;
         now.changes(view, from, at, &mut |revision, tombstone, value| {
-            // A transaction is not cut in two: a slice begins with a main revision.
+            // Stop only between transactions: the next slice resumes at a main revision.
             if seen >= entries && revision.main > main {
                 self.next = revision.main;
                 stopped = true;
@@ -201,11 +203,11 @@ impl KvHasher {
 }
 
 impl Snapshot {
-    /// `HashKV` at main revision `at`, 0 meaning the current one. A negative revision has the hash of an empty history
-    /// and is no error, as in etcd.
+    /// `HashKV` at main revision `at`, where 0 means the current one. As in etcd, a negative
+    /// revision returns the hash of an empty history.
     ///
     /// # Errors
-    /// `Compacted`, `Future`, `Storage`.
+    /// `Compacted` or `Future` if `at` is not readable.
     pub fn hash_kv(&self, view: &dyn View, at: i64) -> Result<KvHash, ReadError> {
         if at > 0 {
             self.check_readable(at)?;
@@ -222,11 +224,11 @@ impl Snapshot {
     }
 }
 
-/// Compaction hashes remembered at most: as many as etcd's leader compares.
+/// How many compaction hashes are kept: as many as etcd's leader compares.
 const COMPACTION_HASHES_MAX: usize = 10;
 
-/// The hashes of the newest compactions. A member answers with them for exactly their revision, so
-/// that members which compact at different times can still be compared.
+/// The hashes of the latest compactions. A request for exactly such a revision is served from here,
+/// so that members which compact at different times can still be compared.
 #[derive(Clone, Default, Debug)]
 pub struct CompactionHashes {
     /// The hashes by ascending revision.
@@ -234,7 +236,7 @@ pub struct CompactionHashes {
 }
 
 impl CompactionHashes {
-    /// Remembers a hash, and forgets the oldest beyond ten.
+    /// Records a hash, and keeps only the ten newest.
     pub fn record(&mut self, hash: KvHash) {
         let place = self.hashes.partition_point(|known| known.revision < hash.revision);
         self.hashes.insert(place, hash);
@@ -243,8 +245,8 @@ impl CompactionHashes {
         }
     }
 
-    /// The hash of the compaction at exactly this revision. There is no answer for 0, which stands for the current
-    /// revision.
+    /// The hash of the compaction at exactly this revision. Returns `None` for 0, which means the
+    /// current revision.
     pub fn get(&self, revision: i64) -> Option<KvHash> {
         if revision == 0 {
             return None;
@@ -258,11 +260,8 @@ impl CompactionHashes {
     }
 }
 
-/// The hash of everything that an engine holds: for each table its name, then its keys and values, without the counters
-/// in `meta` that differ between members. Hashes of different members are not comparable.
-///
-/// # Errors
-/// The errors of the view.
+/// Hashes the whole engine: each table's name, keys and values, except the member-specific rows in
+/// `meta`. Hashes of different members are not comparable.
 pub fn hash_all(view: &dyn View) -> Result<u32, EngineError> {
     let mut hash = 0;
     for table in Table::ALL {
@@ -290,7 +289,7 @@ mod tests {
         let mut hashes = CompactionHashes::default();
         assert_eq!(hashes.get(1), None);
         let hash = |revision| KvHash { hash: 1, compact_revision: revision - 1, revision };
-        // In the order in which they come, whatever that is.
+        // Hashes may be recorded out of order.
         for revision in [3, 0, 1, 2].into_iter().chain(4..=12) {
             hashes.record(hash(revision));
         }
@@ -308,7 +307,7 @@ mod tests {
         let revisions = (0..2000).map(|n| Revision { main: n * n / 100, sub: n % 2 });
         let (some, others): (Vec<_>, Vec<_>) =
             revisions.partition(|revision| revision.main % 3 == 0);
-        // By key, that is in any order.
+        // The scan adds them in key order, which is unrelated to revision order.
         some.iter().rev().for_each(|revision| kept.add(*revision));
         let mut asked: Vec<_> = others.iter().chain(&some).copied().collect();
         asked.sort_unstable();

@@ -1,4 +1,5 @@
-//! Reads changes in the order in which they were made: for watches that replay history, and for hashes.
+//! Reads changes in the order in which they were made: for watches that replay history, and for
+//! hashes.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -12,8 +13,8 @@ use crate::event::{Event, EventKind};
 use crate::types::Revision;
 
 impl Snapshot {
-    /// Calls `visit` with every stored change of main revisions `from..=to` in order, until it breaks: first the
-    /// changes in the engine, then those that the engine does not hold yet.
+    /// Calls `visit` with every stored change of main revisions `from..=to` in order, until it
+    /// breaks: first the changes in the engine, then those that the engine does not hold yet.
     ///
     /// # Errors
     /// `Storage`, or `Damaged` if a key of the table is not a revision key.
@@ -27,10 +28,7 @@ impl Snapshot {
         self.changes_from(view, Revision::main(from.max(0)), to, visit)
     }
 
-    /// As [`Snapshot::changes`], but it may begin within a main revision.
-    ///
-    /// # Errors
-    /// As [`Snapshot::changes`].
+    /// Like [`Snapshot::changes`], but can start at a sub revision.
     pub fn changes_from(
         &self,
         view: &dyn View,
@@ -59,7 +57,7 @@ impl Snapshot {
         if broke {
             return Ok(());
         }
-        // The view may be newer than the snapshot and hold some of these already.
+        // The view may be newer than the snapshot. Skip overlay changes that it already returned.
         let start = match last {
             Some(last) => Revision { sub: last.sub.saturating_add(1), ..last },
             None => from,
@@ -75,7 +73,7 @@ impl Snapshot {
     }
 }
 
-/// The event that a stored change makes.
+/// Converts a stored change into a watch event.
 ///
 /// # Errors
 /// `Damaged` if the stored value is not a `KeyValue`.

@@ -1,26 +1,28 @@
-//! The history of a key: its puts and tombstones, without those that compactions have dropped.
+//! The history of a key: its puts and tombstones that are not compacted yet.
 //!
 //! ```text
 //! put 2, put 4, delete 6, put 8      2, 4, 6t, 8
 //! the same, compacted at 5           4, 6t, 8
 //! compacted at 6                     6t, 8
 //! compacted at 7                     8
-//! put 2, delete 3, compacted at 4    nothing: the key goes
+//! put 2, delete 3, compacted at 4    nothing: the key is removed
 //! ```
 //!
-//! A generation is a run of changes from a creation to a tombstone. Each put has its version, which counts the puts of
-//! its generation. So the version also tells where the generation begins, and a change costs the same after any number
-//! of generations. A lock that a client takes again and again is a key with many.
+//! As in etcd, a generation is the changes from a creation to a tombstone. Each put stores its
+//! version, which counts the puts of its generation and so also locates the generation's start. A
+//! change therefore costs the same after any number of generations. This matters for a lock that is
+//! acquired repeatedly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 
 use crate::types::Revision;
 
-/// So many changes are searched one by one, the newest first: most readers ask for one of them.
+/// This many of the newest changes are searched linearly before a binary search, since most reads
+/// want one of them.
 const NEAR: usize = 8;
 
-/// A change in memory that the writer shares with readers.
+/// One change. Its fields are atomic because the writer fills slots of an array that readers share.
 #[derive(Default, Debug)]
 struct RevisionSlot {
     main: AtomicI64,
@@ -53,7 +55,7 @@ impl RevisionSlot {
     }
 }
 
-/// The place of the newest change whose main revision is at most `main`.
+/// The position of the newest change whose main revision is at most `main`.
 fn newest(all: &[RevisionSlot], main: i64) -> Option<usize> {
     let later = all.iter().rev().take(NEAR).take_while(|place| place.main() > main).count();
     let end = if later < NEAR {
@@ -73,7 +75,7 @@ pub struct KeyRevision {
     pub version: i64,
 }
 
-/// Where a put stands in the life of its key.
+/// A key's create revision and version as of one put.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyVersion {
     /// The main revision of the key's creation.
@@ -81,7 +83,7 @@ pub struct KeyVersion {
     pub version: i64,
 }
 
-/// The history of a live key that has a single revision: of most keys.
+/// The history of a live key with a single revision, which is the common case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SingleRevision {
     pub modified: Revision,
@@ -110,29 +112,32 @@ impl SingleRevision {
 
 impl From<SingleRevision> for KeyIndex {
     fn from(SingleRevision { modified, created, version }: SingleRevision) -> Self {
-        // The row that a restore leaves when it raises the revision has no version. It is no tombstone.
+        // A restore that bumps the revision leaves a row with version 0, which must not be mistaken
+        // for a tombstone.
         KeyIndex::beginning(modified, version.max(1), created)
     }
 }
 
-/// The history of a key, without the compacted part. A clone shares its memory, but never sees a later change.
+/// The uncompacted history of a key. A clone shares the slot array but has its own length, so it
+/// never sees later changes.
 ///
-/// Changes may also be added in place (`append`). Readers that share the history see them, so a reader asks only for
-/// revisions up to its own.
+/// Changes can also be appended in place (`append`). Readers of the same `KeyIndex` do see those,
+/// so they must query only revisions up to that of their snapshot.
 ///
-/// **Invariant**: of all clones, only the newest gets more changes.
+/// **Invariant**: only the newest clone is appended to.
 #[derive(Debug)]
 pub struct KeyIndex {
     /// The changes, ascending.
     places: Arc<[RevisionSlot]>,
-    /// The places at the front whose changes are dropped.
+    /// The number of leading slots whose changes are compacted away.
     dropped: usize,
-    /// The places in use, with the dropped ones.
+    /// The number of slots in use, including the dropped ones.
     used: AtomicUsize,
-    /// The creation of the oldest change's generation. Later creations are among the changes.
+    /// The create revision of the oldest generation, whose first put may be compacted. Later
+    /// generations have theirs among the changes.
     created: i64,
-    /// The version of the newest change. With it, a put need not wait for the place of that change, which is mostly not
-    /// in the CPU cache.
+    /// A copy of the newest change's version. It saves a put the likely cache miss of reading that
+    /// slot.
     newest_version: AtomicI64,
 }
 
@@ -149,7 +154,7 @@ impl Clone for KeyIndex {
 }
 
 impl KeyIndex {
-    /// A history with a single change, and with room for the next.
+    /// A history with a single change, and capacity for one more.
     fn beginning(revision: Revision, version: i64, created: i64) -> Self {
         let places = [RevisionSlot::default(), RevisionSlot::default()];
         places[0].set(revision, version);
@@ -168,7 +173,7 @@ impl KeyIndex {
     }
 
     fn used(&self) -> usize {
-        // With `Release` below: who sees the number also sees the changes.
+        // Pairs with the `Release` stores: a reader that sees the length also sees the slots.
         self.used.load(Ordering::Acquire)
     }
 
@@ -180,36 +185,39 @@ impl KeyIndex {
         &self.places[self.dropped..self.used()]
     }
 
-    /// Where the put at a place stands in the life of the key. `None` if there is a tombstone, or no change.
+    /// The create revision and version of the put at this position. Returns `None` for a tombstone,
+    /// or past the end.
     fn key_version(&self, place: usize) -> Option<KeyVersion> {
         self.key_version_with(place, self.all().get(place).map_or(0, RevisionSlot::version))
     }
 
-    /// As `key_version`, for a place with this version.
+    /// Like `key_version`, when the slot's version is already known.
     fn key_version_with(&self, place: usize, version: i64) -> Option<KeyVersion> {
         if version <= 0 {
             return None;
         }
-        // A generation has no gaps. This is not above 0 if the generation is the oldest.
+        // Versions within a generation are consecutive, which gives the position of its first put.
+        // That is 0 or negative for the oldest generation.
         let creation = place as i64 + 1 - version;
         let oldest = creation <= 0;
         let created = if oldest { self.created } else { self.all()[creation as usize].main() };
         Some(KeyVersion { created, version })
     }
 
-    /// The same history in short, if the key is alive and has a single revision.
+    /// Returns the inline form of this history, if the key is alive and has a single revision.
     pub fn only(&self) -> Option<SingleRevision> {
         let [change] = self.all() else { return None };
         let KeyVersion { created, version } = self.key_version(0)?;
         Some(SingleRevision { modified: change.revision(), created, version })
     }
 
-    /// Where the oldest change stands in the life of the key, if this change is a put.
+    /// The create revision and version of the oldest change, if it is a put.
     pub fn oldest_put(&self) -> Option<KeyVersion> {
         self.key_version(0)
     }
 
-    /// Where the newest change stands in the life of the key, if this change is a put. Only for the writer.
+    /// The create revision and version of the newest change, if it is a put. Only the writer may
+    /// call this.
     pub(super) fn newest_put(&self) -> Option<KeyVersion> {
         self.key_version_with(self.all().len().checked_sub(1)?, self.newest_version())
     }
@@ -219,10 +227,11 @@ impl KeyIndex {
         self.all().iter().map(|place| (place.revision(), place.is_tombstone()))
     }
 
-    /// Adds a put, or a tombstone, in place. Answers false if there is no room, and changes nothing then.
+    /// Appends a put or a tombstone in place. Returns false, with nothing changed, if the slot
+    /// array is full.
     ///
     /// # Panics
-    /// If a dead key gets a tombstone: the caller deletes only keys that exist.
+    /// On a tombstone for a deleted key: the caller deletes only keys that exist.
     pub(super) fn append(&self, revision: Revision, tombstone: bool) -> bool {
         let newest = self.newest_version();
         assert!(newest > 0 || !tombstone, "tombstone at {revision} for a dead key");
@@ -235,7 +244,7 @@ impl KeyIndex {
         true
     }
 
-    /// Takes back the changes after main revision `main` that were added in place.
+    /// Rolls back the changes after main revision `main` that were appended in place.
     pub(super) fn withdraw(&self, main: i64) {
         let all = self.all();
         let stay = all.partition_point(|place| place.main() <= main);
@@ -244,18 +253,18 @@ impl KeyIndex {
         self.used.store(self.dropped + stay, Ordering::Release);
     }
 
-    /// Adds a put, or a tombstone, and makes room for it.
+    /// Appends a put or a tombstone, and grows the slot array if needed.
     pub(super) fn push(&mut self, revision: Revision, tombstone: bool) {
         if !self.append(revision, tombstone) {
-            // At first the memory doubles. Later it grows by a quarter.
+            // Double the capacity of a short history, and grow a long one by about a quarter.
             let changes = self.all().len();
             self.relocate((changes + 2).min(32 + changes / 4));
             self.append(revision, tombstone);
         }
     }
 
-    /// Moves the changes to memory of their own, with room for more.
-    fn relocate(&mut self, room: usize) {
+    /// Copies the changes to a new array with `spare` free slots.
+    fn relocate(&mut self, spare: usize) {
         let all = self.all();
         let used = all.len();
         let place = |at: usize| {
@@ -265,7 +274,7 @@ impl KeyIndex {
             }
             place
         };
-        self.places = (0..used + room).map(place).collect();
+        self.places = (0..used + spare).map(place).collect();
         (self.dropped, self.used) = (0, AtomicUsize::new(used));
     }
 
@@ -287,7 +296,8 @@ impl KeyIndex {
         self.newest_version() > 0
     }
 
-    /// The main revision from which on [`KeyIndex::get`] always finds the key, or never does. Only for the writer.
+    /// The main revision since which [`KeyIndex::get`] either always or never finds the key. Only
+    /// the writer may call this.
     pub(super) fn stable_since(&self) -> i64 {
         let (all, changes) = (self.all(), self.newest_version().max(1) as usize);
         all.get(all.len().saturating_sub(changes)).map_or(0, RevisionSlot::main)
@@ -307,16 +317,18 @@ impl KeyIndex {
         newest(all, at).map(|place| (all[place].revision(), all[place].is_tombstone()))
     }
 
-    /// Brings the newest change into the CPU cache. It may lie in two cache lines.
+    /// Prefetches the newest change into the CPU cache. It may span two cache lines.
     pub(super) fn fetch_newest(&self) {
         std::hint::black_box(self.all().last().map(|newest| newest.main() ^ newest.version()));
     }
 
-    /// The number of changes that a compaction at `at` drops, and the change up to `at` that it keeps for readers.
+    /// The number of changes that a compaction at `at` drops, and the change up to `at` that it
+    /// keeps for readers.
     fn kept_at(&self, at: i64) -> (usize, Option<&RevisionSlot>) {
         let all = self.all();
         let Some(newest) = newest(all, at) else { return (0, None) };
-        // A transaction at `at` may have deleted the key and put it again. As in etcd, the first tombstone counts then.
+        // A transaction at `at` may have deleted the key and put it again. As in etcd, its first
+        // tombstone is then the change that is kept.
         let at_once = all[..=newest].iter().rev().take_while(|place| place.main() == at);
         let tombstones = at_once.enumerate().filter(|(_, place)| place.is_tombstone());
         let kept = newest - tombstones.last().map_or(0, |(back, _)| back);
@@ -341,10 +353,11 @@ impl KeyIndex {
         self.kept_at(at).0
     }
 
-    /// Drops the revisions that no reader at `at` or later can see, oldest first and at most `limit`. Calls `dropped`
-    /// with each revision and whether it is a tombstone. Answers false if the key has no revisions left.
+    /// Drops up to `limit` revisions that no reader at `at` or later can see, oldest first. Calls
+    /// `dropped` with each revision and whether it is a tombstone. Returns false if the key has no
+    /// revisions left.
     ///
-    /// After a run that ends at the limit, the key looks as after a compaction at a lower revision.
+    /// Stopping at the limit leaves the history as if it were compacted at a lower revision.
     pub fn compact(
         &mut self,
         at: i64,
@@ -359,7 +372,8 @@ impl KeyIndex {
             self.created = oldest.created;
         }
         self.dropped += count;
-        // In constant time on average: the rest is copied only when it is short, or smaller than the dropped part.
+        // Amortized O(1): copy the remainder only if it is short, or no longer than the dropped
+        // part.
         if count > 0 && self.all().len() <= self.dropped.max(32) {
             self.relocate(0);
         }
@@ -480,7 +494,7 @@ mod tests {
         assert_eq!(index.superseded(8), 0);
     }
 
-    /// All changes of a key, with the rules of docs/etcd/formats.md ("Key index") in plain words.
+    /// A naive reference model of a key's history, following docs/etcd/formats.md ("Key index").
     struct Plain(Vec<(Revision, bool)>);
 
     impl Plain {

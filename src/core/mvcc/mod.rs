@@ -1,14 +1,18 @@
-//! The multi-version store: an index of every key's history in memory, and values under revision keys in an engine.
+//! The multi-version store: an in-memory index of every key's history, and the values in a storage
+//! engine, keyed by revision.
 //!
-//! The applier owns a [`Store`] and publishes a [`Snapshot`]: an O(1) clone that readers use without locks. Changes
-//! that are applied but not yet in the engine are part of the snapshot (`pending`, `committing`). So a reader finds
-//! every value in the snapshot, or in an engine view that it opens *after* it took the snapshot.
+//! The applier owns a [`Store`] and publishes a [`Snapshot`]: an O(1) clone that readers use
+//! without locks. Changes that are applied but not yet in the engine are part of the snapshot (the
+//! overlays `pending` and `committing`). So a reader finds every value either in the snapshot, or
+//! in an engine view that it opens *after* taking the snapshot.
 //!
-//! Histories of keys and lists of changes grow in memory that older snapshots share (`key_index.rs`, `overlay.rs`). So most
-//! puts copy nothing that readers hold. A snapshot never looks beyond its own revision.
+//! Key histories and overlays are appended to in place, in memory shared with older snapshots
+//! (`key_index.rs`, `overlay.rs`), so most puts need no copy-on-write. This is safe because a
+//! snapshot never reads beyond its own revision.
 //!
-//! **Invariant**: `revision` counts transactions that changed something. It starts at 1. Each transaction's changes are
-//! `(revision, 0), (revision, 1), ...` in the order in which they were made.
+//! **Invariant**: `revision` counts transactions that changed something. It starts at 1. Each
+//! transaction's changes are `(revision, 0), (revision, 1), ...` in the order in which they were
+//! made.
 
 mod arena;
 pub mod compact;
@@ -43,7 +47,8 @@ use self::key_index::KeyRevision;
 use self::overlay::Overlay;
 use crate::types::Revision;
 
-/// A user key that is kept: its own memory, never a slice of a request.
+/// An owned user key. It is never a slice of a request, which would keep the whole request in
+/// memory.
 pub type Key = Arc<[u8]>;
 
 /// Keys `from <= key < to`; `to` is `None` for "to the end".
@@ -54,7 +59,8 @@ pub struct KeyRange<'a> {
 }
 
 impl<'a> KeyRange<'a> {
-    /// Reads the key and the range end of a request (docs/etcd/api.md, "Key ranges"); `None` for one key.
+    /// Reads the key and the range end of a request (docs/etcd/api.md, "Key ranges"); `None` for
+    /// one key.
     pub fn of(key: &'a [u8], range_end: &'a [u8]) -> Option<Self> {
         match range_end {
             [] => None,
@@ -67,7 +73,7 @@ impl<'a> KeyRange<'a> {
 /// The store at one moment, complete and immutable.
 #[derive(Clone)]
 pub struct Snapshot {
-    /// To be asked only for revisions up to `revision`: it may know of later changes.
+    /// Query it only up to `revision`: it may contain later changes.
     index: Index,
     pending: Overlay,
     /// The changes of each batch that the engine may not hold yet. The oldest batch comes first.
@@ -85,7 +91,7 @@ pub enum ReadError {
     Compacted { asked: i64, compacted: i64 },
     #[error("revision {asked} is not reached yet, the current one is {current}")]
     Future { asked: i64, current: i64 },
-    /// A compaction has removed the value since the snapshot was taken: read again from a newer one.
+    /// A compaction removed the value after the snapshot was taken. Retry on a newer snapshot.
     #[error("revision {0} was compacted while it was read")]
     Superseded(Revision),
     #[error("the value stored at revision {0} does not decode")]
@@ -97,9 +103,9 @@ pub enum ReadError {
     Storage(#[from] EngineError),
 }
 
-/// An engine and a view of it, opened when the first value is asked for.
+/// Reads values from an engine, through a view that is opened on first use.
 ///
-/// **Invariant**: made after the snapshot that it completes.
+/// **Invariant**: it is created after the snapshot that it is used with.
 pub struct ValueReader<'a> {
     engine: &'a dyn Engine,
     view: OnceCell<Box<dyn View + 'a>>,
@@ -112,28 +118,28 @@ pub struct ValueReader<'a> {
 pub enum ReadMode {
     /// It is read from the engine, and offered to the cache.
     FillCache,
-    /// It is only read, so that a scan evicts nothing.
+    /// It is read from the engine but not cached, so that a scan evicts nothing.
     KeepCache,
     /// The read fails, for a thread that must not wait for the disk.
     MemoryOnly,
 }
 
-/// Remembers values that were read from an engine.
+/// A cache of values that were read from the engine.
 pub trait ReadCache: Sync {
-    /// The value of a revision, if it is remembered.
+    /// The value of a revision, if it is cached.
     fn get(&self, revision: Revision) -> Option<KeyValueBytes>;
 
-    /// Takes a value that was read, to remember it or not.
+    /// Offers a value to the cache, which may decline it.
     fn keep(&self, revision: Revision, value: &KeyValueBytes);
 }
 
 impl<'a> ValueReader<'a> {
-    /// Values of `engine`, opened lazily.
+    /// Creates a reader without a cache. No view is opened yet.
     pub fn new(engine: &'a dyn Engine) -> Self {
         ValueReader { engine, view: OnceCell::new(), read_cache: None, mode: ReadMode::FillCache }
     }
 
-    /// Asks `read_cache` before the engine. It remembers values of the same store.
+    /// Looks in `read_cache` before the engine. The cache must belong to the same store.
     #[must_use]
     pub fn with_cache(self, read_cache: &'a dyn ReadCache) -> Self {
         ValueReader { read_cache: Some(read_cache), ..self }
@@ -146,9 +152,6 @@ impl<'a> ValueReader<'a> {
     }
 
     /// The view, opened on first use.
-    ///
-    /// # Errors
-    /// If the engine cannot open one.
     pub fn view(&self) -> Result<&(dyn View + 'a), EngineError> {
         if let Some(view) = self.view.get() {
             return Ok(&**view);
@@ -169,19 +172,19 @@ impl Snapshot {
         self.compact_revision
     }
 
-    /// Keys that exist now.
+    /// The number of keys that exist now.
     pub fn live_keys(&self) -> usize {
         self.index.live()
     }
 
-    /// The keys that a request for this key and range end would visit now.
+    /// The number of keys that a request for this key and range end would visit now.
     pub fn keys_in(&self, key: &[u8], range_end: &[u8]) -> usize {
         KeyRange::of(key, range_end).map_or(1, |KeyRange { from, to }| {
             self.count(std::ops::Bound::Included(from), to, self.revision)
         })
     }
 
-    /// Changes that the engine may not hold yet.
+    /// The number of changes that the engine may not hold yet.
     pub fn uncommitted(&self) -> usize {
         self.pending.len() + self.committing.iter().map(Overlay::len).sum::<usize>()
     }
@@ -191,8 +194,8 @@ impl Snapshot {
         self.index.get(key)?.get(at.min(self.revision))
     }
 
-    /// The newest change of `key` up to main revision `at`, and whether it is a tombstone. It may be one that a
-    /// compaction has yet to remove.
+    /// The newest change of `key` up to main revision `at`, and whether it is a tombstone. It may
+    /// be one that a compaction has yet to remove.
     pub fn last_change(&self, key: &[u8], at: i64) -> Option<(Revision, bool)> {
         let at = at.min(self.revision);
         match self.index.get(key)? {
@@ -201,12 +204,12 @@ impl Snapshot {
         }
     }
 
-    /// The keys, for scans that bound their work. To be asked only for revisions that can be read.
+    /// The key index, for scans that limit their work. Query it only at readable revisions.
     pub fn index(&self) -> &Index {
         &self.index
     }
 
-    /// The stored `KeyValue` of a change that [`Snapshot::find`] or a scan named.
+    /// The stored `KeyValue` at a revision returned by [`Snapshot::find`] or a scan.
     ///
     /// # Errors
     /// `Superseded` if it is compacted away, or `Storage`.
@@ -235,10 +238,7 @@ impl Snapshot {
         Ok(value)
     }
 
-    /// Checks that `at` can be read.
-    ///
-    /// # Errors
-    /// `Compacted` or `Future`.
+    /// Checks that `at` is neither compacted nor in the future.
     pub fn check_readable(&self, at: i64) -> Result<(), ReadError> {
         check_readable(at, self.compact_revision, self.revision)
     }
@@ -254,7 +254,7 @@ fn check_readable(asked: i64, compacted: i64, current: i64) -> Result<(), ReadEr
     }
 }
 
-/// The applier's side. The store changes only here.
+/// The writable store, owned by the applier. All changes go through it.
 pub struct Store {
     now: Snapshot,
     arena: Arena,
@@ -290,23 +290,23 @@ impl Store {
         std::mem::take(&mut self.put_bytes)
     }
 
-    /// Changes waiting for an engine batch.
+    /// The number of changes waiting for an engine batch.
     pub fn pending(&self) -> usize {
         self.now.pending.len()
     }
 
-    /// About the number of bytes in these changes.
+    /// The approximate size of the changes waiting for an engine batch.
     pub fn pending_bytes(&self) -> usize {
         self.now.pending.bytes()
     }
 
-    /// The same for all changes that the engine may not hold yet.
+    /// The approximate size of all changes that the engine may not hold yet.
     pub fn overlay_bytes(&self) -> usize {
         self.pending_bytes() + self.now.committing.iter().map(Overlay::bytes).sum::<usize>()
     }
 
-    /// Adds the waiting changes to an engine batch. They stay readable until [`Store::committed`] was called for this
-    /// batch. Further batches may be taken before.
+    /// Moves the pending changes into an engine batch. They stay readable from memory until
+    /// [`Store::committed`] is called for this batch. Several batches may be in flight.
     pub fn take_batch(&mut self, batch: &mut Batch) {
         let taken = std::mem::take(&mut self.now.pending);
         for change in taken.since(Revision::default()) {
@@ -316,7 +316,7 @@ impl Store {
         Arc::make_mut(&mut self.now.committing).push(taken);
     }
 
-    /// The engine now holds the oldest batch that was taken.
+    /// Drops the overlay of the oldest batch in flight, which the engine has now committed.
     pub fn committed(&mut self) {
         if self.now.committing.is_empty() {
             return;
@@ -327,10 +327,11 @@ impl Store {
         }
     }
 
-    /// Goes back to `before`, an older state of this store. `changed` has all keys that have changed since.
+    /// Rolls back to `before`, an earlier snapshot of this store. `changed` must list every key
+    /// changed since.
     fn undo(&mut self, before: Snapshot, changed: impl Iterator<Item = Bytes>) {
         self.now = before;
-        // The later changes are still in memory that both states share.
+        // Restoring the snapshot does not undo what was appended in place to shared memory.
         self.now.pending.separate();
         for key in changed {
             self.now.index.withdraw(&key, self.now.revision);

@@ -1,7 +1,7 @@
-//! Changes that the engine may not hold yet, in the order of their revisions.
+//! The overlay: applied changes that the engine may not hold yet, in revision order.
 //!
-//! The applier adds changes to memory that it shares with readers. So a clone costs a pointer, and no earlier change is
-//! copied. A clone has the changes that were there when it was made.
+//! The applier appends to chunks that it shares with readers, so a clone is O(1) and no earlier
+//! change is copied. A clone sees only the changes that existed when it was made.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,17 +18,17 @@ pub(super) struct Change {
     pub value: KeyValueBytes,
 }
 
-/// The number of changes in a part.
+/// The number of changes per chunk.
 const PART: usize = 256;
 
 type Part = Arc<[OnceLock<Change>]>;
 
-/// Ascending changes. If a main revision has changes here, so has each main revision between it and the first.
+/// Changes in ascending order, with no gaps in their main revisions.
 ///
-/// **Invariant**: of all clones, only the newest gets more changes.
+/// **Invariant**: only the newest clone is appended to.
 #[derive(Clone, Default)]
 pub(super) struct Overlay {
-    /// All but the last are full.
+    /// The chunks. All but the last are full.
     parts: Arc<Vec<Part>>,
     len: usize,
     bytes: usize,
@@ -69,7 +69,8 @@ impl Overlay {
     /// The changes from `revision` on.
     pub fn since(&self, revision: Revision) -> impl Iterator<Item = &Change> {
         let is_before = |at: usize| at < self.len && self.at(at).revision < revision;
-        // Each main revision has at least one change. Most have no more, so this is mostly the place.
+        // Each main revision has at least one change, so the distance from the first is a lower
+        // bound on the position. Most have exactly one, so it is usually exact.
         let first = if self.len > 0 { self.at(0).revision.main } else { 0 };
         let ahead = usize::try_from(revision.main.saturating_sub(first)).unwrap_or(0);
         let (mut low, mut high) = (ahead.min(self.len), self.len);
@@ -88,7 +89,8 @@ impl Overlay {
         self.since(revision).next().filter(|change| change.revision == revision)
     }
 
-    /// Makes this the newest clone again: the last part gets memory in which no later clone has added changes.
+    /// Makes this clone writable again after a rollback: copies the last chunk without the changes
+    /// that later clones appended.
     pub fn separate(&mut self) {
         let Some(shared) = Arc::make_mut(&mut self.parts).pop() else { return };
         let all = std::mem::replace(&mut self.len, self.parts.len() * PART);
@@ -147,7 +149,7 @@ mod tests {
             assert_eq!((clone.len(), clone.since(Revision::default()).count()), (n, n));
             assert_eq!(clone.get(Revision::main(n as i64)), None);
         }
-        // A clone that was separated goes its own way.
+        // After `separate`, a clone can be appended to independently.
         for n in [0, 1, 100, PART - 1, PART, PART + 1, 299] {
             let mut other = clones[n].clone();
             other.separate();

@@ -1,7 +1,7 @@
-//! A read in steps of bounded cost.
+//! Runs a read in steps of bounded cost.
 //!
-//! Each step may use a newer snapshot of the same store. The caller makes sure that no revision from
-//! [`QueryScan::oldest_revision`] on is dropped meanwhile.
+//! Each step may use a newer snapshot of the same store. Until the read ends, the caller must keep
+//! compaction from dropping [`QueryScan::oldest_revision`] or any later revision.
 
 use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb as pb;
@@ -82,14 +82,14 @@ impl QuerySummary {
     }
 }
 
-/// The progress of a query. Every call has to get the same query.
+/// The progress of a query. Every call must pass the same query.
 pub struct QueryScan {
     /// The compact revision when the query began.
     compacted: i64,
     compared: usize,
     compare: CompareScan,
     range: RangeScan,
-    /// Has the ranges that are complete.
+    /// The result so far. It includes only completed ranges.
     pub summary: QuerySummary,
     /// The work of all steps.
     pub cost: Cost,
@@ -134,11 +134,10 @@ impl QueryScan {
         self.summary.ranges.iter().chain([&self.range.summary]).map(|range| range.bytes).sum()
     }
 
-    /// Works up to `limit` and one value more, and appends the next rows of the response. Answers whether the query is
-    /// complete.
+    /// Runs one step, which exceeds `limit` by at most one value, and appends the next rows of the
+    /// response. Returns whether the query is complete.
     ///
-    /// # Errors
-    /// Any [`ReadError`]. The scan cannot go on afterwards.
+    /// The scan cannot be resumed after an error.
     pub fn step(
         &mut self,
         query: &Query,

@@ -26,7 +26,7 @@ pub struct RangeResult {
 
 impl Snapshot {
     /// Calls `visit` with each key of the range that exists at main revision `at`, in order, until
-    /// it answers false.
+    /// it returns false.
     pub fn visit(
         &self,
         range: KeyRange<'_>,
@@ -42,10 +42,7 @@ impl Snapshot {
         self.index.count_live(from, to, at, usize::MAX).live
     }
 
-    /// Answers a range request in one step, however long that takes.
-    ///
-    /// # Errors
-    /// `Compacted`, `Future`, `Superseded`, `Storage`.
+    /// Executes a range request in one step, with no limit on the work.
     pub fn range(
         &self,
         values: &ValueReader<'_>,
@@ -60,12 +57,14 @@ impl Snapshot {
     }
 }
 
-/// How a chunk of a longer range ends early.
+/// When to end a read that returns only one chunk of a larger range.
 #[derive(Clone, Copy, Debug)]
 pub struct Cutoff {
-    /// A range in key order ends as at its limit once its rows have so many bytes.
+    /// A range in key order stops, as if it had reached its limit, once its rows total this many
+    /// bytes.
     pub bytes: usize,
-    /// If false, the count covers the whole range only if `more` is false.
+    /// Whether to count the keys after the chunk. If not, the count is complete only when `more` is
+    /// false.
     pub counts_rest: bool,
 }
 
@@ -101,7 +100,7 @@ pub(super) struct RangeRead<'a, 'e> {
 }
 
 impl RangeRead<'_, '_> {
-    /// As in etcd, such rows lack their lease.
+    /// Whether the rows can be built from the key index alone. As in etcd, they then have no lease.
     fn is_index_only(&self) -> bool {
         self.request.keys_only && self.request.sort_target() != SortTarget::Value
     }
@@ -112,7 +111,7 @@ impl RangeRead<'_, '_> {
             != [0; 4]
     }
 
-    /// Whether a found key lies within the request's revision bounds. A bound of 0 is off.
+    /// Whether a key passes the request's revision filters. A bound of 0 means no bound.
     fn passes(&self, found: KeyRevision) -> bool {
         let request = self.request;
         let within = |value: i64, min: i64, max: i64| {
@@ -170,7 +169,8 @@ impl RangeRead<'_, '_> {
     }
 }
 
-/// The progress of a range: it selects rows, counts the keys behind them, and then reads the rows that it had to sort.
+/// The progress of a range read. It selects rows, counts the remaining keys, and finally, if it had
+/// to sort, reads the selected rows.
 #[derive(Default)]
 pub(super) struct RangeScan {
     cursor: Cursor,
@@ -182,7 +182,7 @@ pub(super) struct RangeScan {
 }
 
 impl RangeScan {
-    /// Appends the next rows of the reply. Answers whether it is complete.
+    /// Appends the next rows of the reply. Returns whether the reply is complete.
     pub fn step(
         &mut self,
         read: &RangeRead<'_, '_>,

@@ -21,7 +21,7 @@ pub struct RestoredStore {
     pub unfinished: Option<i64>,
 }
 
-/// Why a start does not go on from a saved index. It then reads the whole engine.
+/// Why a saved index cannot be used at startup. The member then scans the whole engine.
 #[derive(thiserror::Error, Debug)]
 pub enum ResumeError {
     #[error("it belongs to another engine, or to an older state")]
@@ -34,11 +34,11 @@ pub enum ResumeError {
     Engine(#[from] EngineError),
 }
 
-/// The compactions that an engine knows of.
+/// The compaction state recorded in the engine.
 struct Compactions {
-    /// -1 if there is none.
+    /// The compact revision; -1 if there is none.
     at: i64,
-    /// The newest, if its superseded revisions may still be stored.
+    /// The latest compaction, if its superseded revisions may still be stored.
     unfinished: Option<i64>,
 }
 
@@ -51,27 +51,27 @@ impl Compactions {
     }
 }
 
-/// The revision of the store that `view` shows, without reading its rows.
+/// Returns the store's revision in `view`, without scanning its rows.
 ///
 /// # Errors
-/// `Corrupt` for a mark of a compaction; the errors of the view.
+/// `Corrupt` if a stored compact revision is malformed.
 pub fn stored_revision(view: &dyn View) -> Result<i64, EngineError> {
     let last = view.last(Table::Key)?.and_then(|(key, _)| parse_revision_key(&key));
     // A compaction may have removed the last change, if it was a tombstone.
     Ok(last.map_or(1, |(revision, _)| revision.main).max(Compactions::read(view)?.at))
 }
 
-/// Runs the two halves of a restore: one reads changes, and the other puts them into the index. Both take long, so the
-/// caller may give each a thread.
+/// Runs the two stages of a restore: `read` reads changes, and `enter` inserts them into the index.
+/// Both are slow, so the runner may put them on separate threads.
 ///
-/// `read` gets a function that hands over the next part of the changes. `enter` has to get each part, in the same
-/// order. Both functions answer false when no further part is wanted.
+/// `read` passes each batch of changes to a callback, which must forward them to `enter` in order.
+/// The callback and `enter` return false to stop.
 pub type PipelineRunner = fn(
     read: &mut dyn FnMut(&mut dyn FnMut(ChangeBatch) -> bool),
     enter: &mut (dyn FnMut(ChangeBatch) -> bool + Send),
 );
 
-/// Runs both halves on the caller's thread.
+/// Runs both stages on the caller's thread.
 fn in_turn(
     read: &mut dyn FnMut(&mut dyn FnMut(ChangeBatch) -> bool),
     enter: &mut (dyn FnMut(ChangeBatch) -> bool + Send),
@@ -80,18 +80,15 @@ fn in_turn(
 }
 
 impl Store {
-    /// Reads the store that `view` shows.
+    /// Rebuilds the store by scanning `view`.
     ///
     /// # Errors
-    /// `Corrupt` with the table and the impossible key, or the errors of the view.
+    /// `Corrupt`, with the row's key, if a row is invalid.
     pub fn restore(view: &dyn View) -> Result<RestoredStore, EngineError> {
         Store::restore_by(view, in_turn)
     }
 
-    /// As [`Store::restore`], with `run_pipeline` to run the work.
-    ///
-    /// # Errors
-    /// As [`Store::restore`].
+    /// Like [`Store::restore`], but `run_pipeline` runs the work.
     pub fn restore_by(
         view: &dyn View,
         run_pipeline: PipelineRunner,
@@ -103,18 +100,15 @@ impl Store {
         Ok(reader.done(entered.index, &compactions))
     }
 
-    /// As [`Store::restore`], but reads only the changes that came after `saved`.
+    /// Like [`Store::restore`], but reads only the changes made after `saved`.
     ///
     /// # Errors
-    /// [`ResumeError`]: the answer might not be what [`Store::restore`] answers.
+    /// Fails if the result could differ from that of [`Store::restore`].
     pub fn resume(view: &dyn View, saved: SavedIndex) -> Result<RestoredStore, ResumeError> {
         Store::resume_by(view, saved, in_turn)
     }
 
-    /// As [`Store::resume`], with `run_pipeline` to run the work.
-    ///
-    /// # Errors
-    /// As [`Store::resume`].
+    /// Like [`Store::resume`], but `run_pipeline` runs the work.
     pub fn resume_by(
         view: &dyn View,
         saved: SavedIndex,
@@ -125,7 +119,7 @@ impl Store {
         }
         let SavedIndex { revision, compact_revision, index, attached, .. } = saved;
         let compactions = Compactions::read(view)?;
-        // A key may have been deleted after the file, and the compaction has left no trace of it.
+        // A key may have been deleted after the index was saved, and its tombstone compacted away.
         if compactions.at > revision {
             return Err(ResumeError::Compacted { compacted: compactions.at, revision });
         }
@@ -141,7 +135,7 @@ impl Store {
         }
         let mut restored = reader.done(entered.index, &compactions);
         if compactions.at >= 0 && compactions.unfinished.is_none() {
-            // The engine has dropped these revisions already.
+            // Compact only the index: the engine has already dropped these revisions.
             let mut compaction = Compaction::new(compactions.at);
             while !compaction.slice(&mut restored.store, &mut Batch::default(), SLICE, SLICE).done {
             }
@@ -150,18 +144,19 @@ impl Store {
     }
 }
 
-/// Revisions that are dropped from a saved index at a time, and keys that are looked at for it.
+/// The limit on keys visited and revisions dropped per slice when compacting a loaded index.
 const SLICE: usize = 100_000;
 
-/// Up to so many changes are put into the index at a time, in the order of their keys. In the order of their revisions, each
-/// would come upon another leaf, which is not in the CPU cache.
+/// Up to this many changes are sorted by key and inserted together. In revision order, each would
+/// hit a different leaf and miss the CPU cache.
 const BATCH_CHANGES: usize = 1 << 18;
-/// The first parts have only so many changes, because the index waits for them. Later parts grow.
+/// The first batches are this small, because the inserting stage is idle until they arrive. Later
+/// batches grow.
 const FIRST_BATCH_CHANGES: usize = 1 << 14;
-/// The changes go into the index earlier if their keys take so many bytes, as each change has a copy of its key.
+/// A batch also ends when its keys total this many bytes, since each change has a copy of its key.
 const BATCH_BYTES: usize = 32 << 20;
 
-/// Puts all changes from a revision key on into an index.
+/// Inserts all changes from the revision key `from` onwards into an index.
 fn read_all(
     view: &dyn View,
     from: Bound<&[u8]>,
@@ -185,13 +180,13 @@ struct Reader {
     /// The greatest main revision.
     revision: i64,
     attached: LeasedKeys,
-    /// The changes that are not handed over yet.
+    /// The batch being filled.
     part: ChangeBatch,
-    /// The number of changes that are handed over.
+    /// The number of changes in earlier batches.
     handed: usize,
 }
 
-/// Stored changes on their way into an index.
+/// A batch of stored changes to insert into an index.
 #[derive(Default)]
 pub struct ChangeBatch {
     changes: Vec<BatchedChange>,
@@ -199,9 +194,9 @@ pub struct ChangeBatch {
 }
 
 struct BatchedChange {
-    /// The place in the part's `keys`.
+    /// The key's location in the batch's `keys`.
     key: Range<usize>,
-    /// The [`head`] of the part of the key that not all gathered keys share. It is known when they are sorted.
+    /// The [`head`] of the key after the batch's common prefix. Set when the batch is sorted.
     head: u64,
     revision: Revision,
     /// `None` for a tombstone.
@@ -209,7 +204,7 @@ struct BatchedChange {
 }
 
 impl Reader {
-    /// Reads all changes from a revision key on, and hands them over in parts.
+    /// Reads all changes from the revision key `from` onwards, and passes them on in batches.
     fn scan(
         &mut self,
         view: &dyn View,
@@ -235,7 +230,7 @@ impl Reader {
         part
     }
 
-    /// The store with the index of all changes.
+    /// Builds the store around the finished index.
     fn done(self, index: Index, compactions: &Compactions) -> RestoredStore {
         let mut attached: Vec<(Key, LeaseId)> = self.attached.into_iter().collect();
         attached.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
@@ -247,7 +242,7 @@ impl Reader {
         RestoredStore { store, attached, unfinished: compactions.unfinished }
     }
 
-    /// Takes the next change of the table.
+    /// Parses a row of the key table, and adds it to the batch.
     fn read(&mut self, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
         let Some((revision, tombstone)) = parse_revision_key(key) else {
             return Err(corrupt(key, "not a revision key"));
@@ -277,13 +272,13 @@ impl Reader {
 }
 
 impl ChangeBatch {
-    /// `before`: the changes in all earlier parts.
+    /// `before` is the number of changes in all earlier batches.
     fn is_full(&self, before: usize) -> bool {
         self.changes.len() >= (before / 2).clamp(FIRST_BATCH_CHANGES, BATCH_CHANGES)
             || self.keys.len() >= BATCH_BYTES
     }
 
-    /// Puts the changes into the order of their keys.
+    /// Sorts the changes by key, then by revision.
     fn sort(&mut self) {
         let keys = &self.keys;
         let Some(first) = self.changes.first() else { return };
@@ -300,7 +295,7 @@ impl ChangeBatch {
             change.head = head(&keys[change.key.clone()][shared..]);
         }
         self.changes.sort_unstable_by(|a, b| {
-            // The keys lie scattered in memory, so most are not looked at.
+            // Comparing heads first avoids most cache misses on the keys themselves.
             let order = a.head.cmp(&b.head);
             let order = order.then_with(|| keys[a.key.clone()].cmp(&keys[b.key.clone()]));
             order.then(a.revision.cmp(&b.revision))
@@ -308,10 +303,10 @@ impl ChangeBatch {
     }
 }
 
-/// An index that gets stored changes.
+/// Inserts stored changes into an index.
 struct IndexLoader {
     index: Index,
-    /// Whether each change followed what the index had of its key.
+    /// Whether every change so far continued its key's history without a gap.
     follows: bool,
 }
 

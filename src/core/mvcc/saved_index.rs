@@ -1,11 +1,12 @@
-//! The index in a file, so that a start reads only the changes that came after it (docs/formats.md, "Saved index").
+//! Saves the key index to a file, so that startup reads only later changes from the engine
+//! (docs/formats.md, "Saved index").
 //!
-//! A file is the index at a moment: after all changes that a certain engine batch and the batches before it hold. The same
-//! batch puts a [`Mark`] into the engine's `meta` table. So an engine that has the mark of a file went through the moment of
-//! the file, and later changes have main revisions above the file's. An engine of another member, an older copy of this
-//! engine, and an engine that was replaced do not have the mark.
+//! A file holds the index as of one engine batch, and that batch also writes a [`Mark`] to the
+//! engine's `meta` table. So an engine with the file's mark has passed through exactly the saved
+//! state, and its later changes have higher main revisions. Another member's engine, an older copy
+//! of this engine, or a replacement does not have the mark.
 //!
-//! A file is only ever a shortcut. If anything about it is doubtful, the start reads the whole engine.
+//! The file is only a cache. If there is any doubt about it, startup scans the whole engine.
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
@@ -23,30 +24,30 @@ use super::{Key, Snapshot};
 use crate::lease::LeaseTable;
 use crate::types::{Index as LogIndex, LeaseId};
 
-/// Key of the `meta` table: the marks of the newest files, the newest first. It is this engine's own, and never copied
-/// into etcd's files.
+/// The key in `meta` with the marks of the latest index files, newest first. It is local to this
+/// engine, and never copied into etcd's files.
 pub const MARKS: &[u8] = b"quorateIndex";
 
 const MAGIC: [u8; 8] = *b"qrtindex";
 const VERSION: u32 = 1;
-/// About the length of a record.
+/// The approximate size of a record.
 const RECORD_BYTES: usize = 1 << 20;
-/// Keys with a lease in a record at most.
+/// The maximum number of leased keys per record.
 const RECORD_KEYS: usize = 10_000;
 
-/// Names a moment of an engine. No other moment has the same mark.
+/// Uniquely identifies the engine state at which an index file was saved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Mark {
-    /// A number that this member gives only once.
+    /// A number that this member never reuses.
     pub id: u64,
-    /// The last applied entry.
+    /// The index of the last applied raft entry.
     pub applied: u64,
 }
 
 impl Mark {
     const BYTES: usize = 16;
 
-    /// A mark for a moment after the entry `applied`.
+    /// A mark for the state after the raft entry `applied`.
     pub fn new(id: u64, applied: LogIndex) -> Self {
         Mark { id, applied: applied.0 }
     }
@@ -55,16 +56,14 @@ impl Mark {
         (u128::from(self.id) << 64 | u128::from(self.applied)).to_be_bytes()
     }
 
-    /// Adds this mark to a batch. The file of the mark `before` stays good until the new file is complete.
+    /// Adds this mark to a batch. It keeps the mark `before`, so that the previous file stays
+    /// usable until the new one is complete.
     pub fn put(self, before: Option<Mark>, batch: &mut Batch) {
         let marks = [Some(self), before].into_iter().flatten().flat_map(Mark::to_bytes);
         batch.put(Table::Meta, MARKS, marks.collect::<Bytes>());
     }
 
-    /// Whether the engine went through the moment of this mark.
-    ///
-    /// # Errors
-    /// The errors of the view.
+    /// Whether the engine has this mark, and so has passed through the saved state.
     pub fn is_in(self, view: &dyn View) -> Result<bool, EngineError> {
         let marks = view.get(Table::Meta, MARKS)?.unwrap_or_default();
         Ok(marks.chunks(Self::BYTES).any(|mark| mark == self.to_bytes()))
@@ -94,7 +93,7 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new()
 }
 
-/// The index of a moment, in pieces for a file.
+/// Serializes a snapshot of the index, one chunk at a time.
 pub struct Encoder {
     /// The state that the file is made from.
     pub basis: SavePoint,
@@ -116,7 +115,7 @@ enum Stage {
 }
 
 impl Encoder {
-    /// The index of `now`. `leases` are as of the same moment.
+    /// Starts to encode the index of `now`. `leases` must be from the same moment.
     pub fn new(mark: Mark, now: &Snapshot, leases: &LeaseTable) -> Self {
         let (revision, compact_revision) = (now.revision, now.compact_revision);
         Encoder {
@@ -141,7 +140,7 @@ impl Encoder {
     }
 }
 
-/// The pieces follow each other in the file. Each has about a MiB.
+/// Yields the file's content in consecutive chunks of about 1 MiB.
 impl Iterator for Encoder {
     type Item = Vec<u8>;
 
@@ -194,7 +193,7 @@ pub struct SavePoint {
     pub mark: Mark,
     /// The last main revision.
     pub revision: i64,
-    /// [`Index::changes`] then.
+    /// The value of [`Index::changes`] at that point.
     pub changes: u64,
 }
 
@@ -210,7 +209,7 @@ pub struct SavedIndex {
     pub(super) attached: LeasedKeys,
 }
 
-/// Why a file gives no index.
+/// Why an index file cannot be loaded.
 #[derive(thiserror::Error, Debug)]
 pub enum SavedIndexError {
     #[error(transparent)]
@@ -224,7 +223,7 @@ pub enum SavedIndexError {
 }
 
 impl SavedIndex {
-    /// The state that the file was made from. From here on the index counts its changes.
+    /// The state that the file was made from. A loaded index counts its changes from 0.
     pub fn basis(&self) -> SavePoint {
         SavePoint { mark: self.mark, revision: self.revision, changes: 0 }
     }
@@ -289,7 +288,7 @@ fn next_record(
     let (length, sum) = head.split_at(4);
     let number = |bytes: &[u8]| u32::from_le_bytes(bytes.try_into().expect("4 bytes"));
     bytes.clear();
-    // The vector grows only as far as there are bytes, whatever length a damaged file claims.
+    // Grow the buffer only as data arrives, since a damaged file may claim any length.
     input.take(u64::from(number(length))).read_to_end(bytes)?;
     *crc = crc32c::crc32c_append(*crc, bytes);
     let is_whole = bytes.len() == number(length) as usize && *crc == number(sum);
@@ -343,7 +342,8 @@ mod tests {
         }
     }
 
-    /// The disk has to sync the log between two pieces, and each piece is in memory as a whole.
+    /// Chunks must stay small: each is held in memory, and WAL syncs need the disk between two
+    /// chunks.
     #[test]
     fn long_histories_and_long_keys_make_no_long_pieces() {
         let (mut store, mut leases) = (Store::default(), LeaseTable::new(1));
@@ -370,7 +370,8 @@ mod tests {
             store.now.revision += 1;
             store.now.index.put(b"key", Revision::main(store.now.revision));
         };
-        // The history has room for more, which the file shares.
+        // Leave spare capacity in the history, so that the next put lands in memory that the
+        // encoder shares.
         (0..3).for_each(|_| put(&mut store));
         let encoder = Encoder::new(MARK, &store.now, &LeaseTable::new(1));
         put(&mut store);

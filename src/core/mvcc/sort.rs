@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use super::key_index::KeyRevision;
 
-/// What a row is sorted by. The least comes first.
+/// The sort key of a row. The smallest comes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     Number(i64),
@@ -15,7 +15,7 @@ pub(super) enum Rank {
 
 pub(super) struct Row {
     pub rank: Rank,
-    /// The row's place in key order. Ties stay in this order in both directions.
+    /// The row's position in key order. It breaks ties, in both sort directions.
     pub position: usize,
     pub found: KeyRevision,
     /// Empty unless the reply is made from the index alone.

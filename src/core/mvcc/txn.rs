@@ -15,7 +15,7 @@ use crate::header::header;
 use crate::lease::LeaseTable;
 use crate::types::{LeaseId, Revision};
 
-/// Why a write is refused; the same on every member.
+/// Why a write is rejected. Every member reaches the same result.
 #[derive(thiserror::Error, Debug)]
 pub enum TxnError {
     #[error("lease {0} is not known")]
@@ -33,7 +33,7 @@ pub struct Txn<'a, 'e> {
     pub values: &'a ValueReader<'e>,
     /// The changes, in order.
     pub events: &'a mut Vec<Event>,
-    /// Whether a caller waits for the answer. Without a caller, the ranges of a write need not run.
+    /// Whether a caller waits for the response. If not, the transaction's range reads are skipped.
     pub has_waiter: bool,
     changes: i64,
 }
@@ -59,7 +59,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         self.store.now.revision
     }
 
-    /// The place of the next change. The first change moves the store to its new revision.
+    /// Allocates the revision of the next change. The first change increments the store's revision.
     fn next_revision(&mut self) -> Revision {
         if self.changes == 0 {
             self.store.now.revision += 1;
@@ -73,17 +73,15 @@ impl<'a, 'e> Txn<'a, 'e> {
         self.now().find(key, i64::MAX)
     }
 
-    /// Executes a put.
-    ///
-    /// # Errors
-    /// `LeaseNotFound`, `KeyNotFound`, `Read`; nothing is changed then.
+    /// Executes a put. On an error, nothing is changed.
     pub fn put(&mut self, request: &pb::PutRequest) -> Result<pb::PutResponse, TxnError> {
         let lease = LeaseId(request.lease);
         if lease.0 != 0 && !self.leases.contains(lease) {
             return Err(TxnError::LeaseNotFound(lease));
         }
         let keeps = request.ignore_value || request.ignore_lease;
-        // Other puts learn of the key's last change when they are entered, so they look for the key only once.
+        // Look the key up only if its old value is needed. `Index::put` returns the previous
+        // version, so a plain put searches the index once.
         let asks = keeps || (request.prev_kv && self.has_waiter);
         let found = if asks { self.current(&request.key) } else { None };
         let mut previous = None;
@@ -100,7 +98,7 @@ impl<'a, 'e> Txn<'a, 'e> {
             }
             if request.ignore_lease {
                 lease = LeaseId(kept.lease);
-                // A file of another server may hold a key whose lease is gone.
+                // A database written by another server may hold a key whose lease no longer exists.
                 if lease.0 != 0 && !self.leases.contains(lease) {
                     return Err(TxnError::LeaseNotFound(lease));
                 }
@@ -137,10 +135,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         })
     }
 
-    /// Executes a delete of one key or a range, keys in order.
-    ///
-    /// # Errors
-    /// `Read`; nothing is changed then.
+    /// Deletes one key, or a range in key order. On an error, nothing is changed.
     pub fn delete_range(
         &mut self,
         request: &pb::DeleteRangeRequest,
@@ -169,7 +164,7 @@ impl<'a, 'e> Txn<'a, 'e> {
             first.get_or_insert(revision);
             true
         });
-        // The edits would copy each node that the clone shares.
+        // Drop the clone first, or the edits would copy every node that it shares.
         drop(index);
         if let Some(first) = first {
             self.store.now.index.tombstone_range(from, to, first);
@@ -182,7 +177,8 @@ impl<'a, 'e> Txn<'a, 'e> {
         self.store.now.index.tombstone(key, revision);
     }
 
-    /// Deletes a key everywhere but in the index. Answers the revision of its tombstone.
+    /// Records a deletion in the overlay, the leases and the events, but not in the index. Returns
+    /// the tombstone's revision.
     fn record_deletion(&mut self, key: &[u8]) -> Revision {
         let revision = self.next_revision();
         let Tombstone { key, stored, event } =
@@ -193,7 +189,7 @@ impl<'a, 'e> Txn<'a, 'e> {
         revision
     }
 
-    /// Reads inside the transaction: earlier operations of it are seen.
+    /// Reads inside the transaction, and sees its earlier operations.
     fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, TxnError> {
         let ranged = self.now().range(self.values, request)?;
         Ok(pb::RangeResponse {
@@ -204,14 +200,16 @@ impl<'a, 'e> Txn<'a, 'e> {
         })
     }
 
-    /// Executes a transaction: compares at its start, then checks, then the chosen operations.
+    /// Executes a transaction: evaluates all compares first, then validates and runs the chosen
+    /// operations.
     ///
     /// # Errors
-    /// The reason why a chosen operation was refused. The transaction then changes nothing.
+    /// If one of those operations is rejected. The transaction then changes nothing.
     pub fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, TxnError> {
         let chosen = choose(self.now(), self.values, request)?;
         check(self.now(), self.leases, &chosen)?;
-        // A put that keeps a value passed the check, but an earlier operation may delete its key.
+        // A put with `ignore_value` or `ignore_lease` can still fail, if an earlier operation
+        // deletes its key. Prepare to roll back.
         let undo = chosen.keeps().then(|| (self.now().clone(), self.leases.clone()));
         let put_bytes = self.store.put_bytes;
         let events = self.events.len();
@@ -304,8 +302,8 @@ fn choose<'r>(
     Ok(TxnBranch { succeeded, ops })
 }
 
-/// Checks the chosen operations before anything changes, in their order and with nested transactions in their place. So
-/// the client learns the first fault, as from etcd since 3.7.
+/// Validates the chosen operations before anything changes, in execution order (depth first). So
+/// the client gets the first error, as it does from etcd since 3.7.
 fn check(now: &Snapshot, leases: &LeaseTable, chosen: &TxnBranch<'_>) -> Result<(), TxnError> {
     for op in &chosen.ops {
         match op {

@@ -1,4 +1,4 @@
-//! Estimates the work and the reply of a write before it is proposed.
+//! Estimates the work and the reply size of a write before it is proposed.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -10,10 +10,12 @@ use super::query::Query;
 use crate::admission::Cost;
 use crate::command::Command;
 
-/// A write that can return no more rows is not measured. That covers compare-and-swap and locks.
+/// The size of a reply with at most this many rows is not measured in advance. That covers
+/// compare-and-swap and locks.
 const UNMEASURED_ROWS_MAX: usize = 4;
 
-/// The cost of a put, delete or transaction if it were applied to `store`. A transaction counts by its dearer branch.
+/// The cost of a put, delete or transaction if it were applied to `store`. A transaction is charged
+/// for its more expensive branch.
 pub fn write_cost(command: &Command, store: &Snapshot) -> Cost {
     let (keys, bytes) = match command {
         Command::Put(put) => (1, put.encoded_len()),
@@ -39,7 +41,8 @@ fn txn_keys(txn: &pb::TxnRequest, store: &Snapshot) -> usize {
     compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
 }
 
-/// A read of all rows that the reply to a write may have, in either branch. `None` if they are few.
+/// Returns a query for all rows that a write's reply may contain, in either branch, or `None` if
+/// they are too few to measure.
 pub fn reply_query(command: &Command, store: &Snapshot) -> Option<Query> {
     let mut rows = 0;
     returned_ranges(command, &mut |range| {

@@ -1,14 +1,15 @@
-//! Sorted keys in a single piece of memory, each with a short record. The prefix that all keys share is held once.
+//! Sorted keys in a single allocation, each with a small record. Their common prefix is stored
+//! once.
 //!
 //! ```text
-//! number of keys: u16 │ length of the prefix: u32 │ end of each entry: u32 … │ prefix │ entries
-//! entry: length of the rest of the key: varint │ rest of the key │ record
+//! number of keys: u16 │ prefix length: u32 │ end of each entry: u32 … │ prefix │ entries
+//! entry: suffix length: varint │ key suffix │ record
 //! ```
 //!
-//! Numbers are little-endian. The end of an entry is counted from the beginning of the first entry.
+//! Numbers are little-endian. End offsets are relative to the first entry.
 //!
-//! A change makes a new block, so readers share blocks with the writer. Copying a block costs less than copying the
-//! pointers of a tree that has an allocation for each key.
+//! Blocks are copy-on-write, so readers can share them with the writer. Copying a block is cheaper
+//! than copying the pointers of a tree node with one allocation per key.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ impl Default for Block {
     }
 }
 
-/// A block taken apart.
+/// A borrowed view of a block's sections.
 #[derive(Clone, Copy)]
 pub(super) struct Parts<'a> {
     ends: &'a [[u8; 4]],
@@ -35,7 +36,7 @@ pub(super) struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    /// `None` if the lengths do not fit together.
+    /// Returns `None` if the header's lengths exceed `bytes`.
     fn of(bytes: &'a [u8]) -> Option<Self> {
         let (keys, bytes) = bytes.split_first_chunk()?;
         let (prefix, bytes) = bytes.split_first_chunk()?;
@@ -53,19 +54,19 @@ impl<'a> Parts<'a> {
         self.prefix
     }
 
-    /// Where entry `at` begins; also answers for the entry after the last.
+    /// The offset of entry `at`. For `at == len()`, the end of the last entry.
     fn start(&self, at: usize) -> usize {
         at.checked_sub(1).map_or(0, |before| u32::from_le_bytes(self.ends[before]) as usize)
     }
 
-    /// The rest of the key and the record of entry `at`.
+    /// The key suffix and the record of entry `at`.
     pub(super) fn entry(&self, at: usize) -> (&'a [u8], &'a [u8]) {
         self.try_entry(at).expect("a block is checked when it comes from outside")
     }
 
     fn try_entry(&self, at: usize) -> Option<(&'a [u8], &'a [u8])> {
         let mut entry = self.entries.get(self.start(at)..self.start(at + 1))?;
-        // Nearly every length takes a byte, and a search reads several.
+        // Fast path for searches: the length is nearly always a one-byte varint.
         if let [length @ 0..0x80, entry @ ..] = entry {
             return entry.split_at_checked(usize::from(*length));
         }
@@ -73,19 +74,20 @@ impl<'a> Parts<'a> {
         entry.split_at_checked(usize::try_from(rest).ok()?)
     }
 
-    /// The [`head`] of the rest of the key of entry `at`. `None` for a long key, and near the end of the block.
+    /// The [`head`] of the key suffix of entry `at`. Returns `None` for a suffix of 128 bytes or
+    /// more, or if fewer than 8 bytes remain in the block.
     fn head(&self, at: usize) -> Option<u64> {
         let (length, rest) = self.entries.get(self.start(at)..)?.split_first()?;
         let head = u64::from_be_bytes(*rest.first_chunk()?);
         match *length {
-            // The record follows the key.
+            // Mask out the bytes that were read past the end of a short key.
             length @ 0..8 => Some(head & !(u64::MAX >> (8 * length))),
             8..0x80 => Some(head),
             _ => None,
         }
     }
 
-    /// The place of `key`, or else the place where it belongs.
+    /// Binary search: returns the position of `key`, or `Err` with its insertion point.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(rest) = key.strip_prefix(self.prefix) else {
             return Err(if key < self.prefix { 0 } else { self.len() });
@@ -113,7 +115,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// The number of bytes at which both begin alike.
+/// The length of the common prefix.
 pub(super) fn shared(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
@@ -128,10 +130,10 @@ struct Writer {
 }
 
 impl Writer {
-    /// Begins a block of `keys` keys. `room` is the expected length of the entries.
-    fn new(keys: usize, prefix: &[u8], room: usize) -> Self {
+    /// Starts a block of `keys` keys. `capacity` is the expected size of the entries in bytes.
+    fn new(keys: usize, prefix: &[u8], capacity: usize) -> Self {
         let entries = 6 + 4 * keys + prefix.len();
-        let mut bytes = Vec::with_capacity(entries + room);
+        let mut bytes = Vec::with_capacity(entries + capacity);
         let keys = u16::try_from(keys).expect("a block is cut before it has so many keys");
         let length = u32::try_from(prefix.len()).expect("a key is shorter than 4 GiB");
         bytes.extend(keys.to_le_bytes());
@@ -141,7 +143,7 @@ impl Writer {
         Writer { bytes, entries, written: 0 }
     }
 
-    /// Notes that an entry ends here.
+    /// Records the end offset of the entry just written.
     fn end(&mut self) {
         let end = u32::try_from(self.bytes.len() - self.entries).expect("a block is below 4 GiB");
         let at = 6 + 4 * self.written;
@@ -149,7 +151,7 @@ impl Writer {
         self.written += 1;
     }
 
-    /// Adds an entry. The rest of its key comes in two parts.
+    /// Adds an entry whose key suffix is the concatenation of the two slices in `rest`.
     fn entry(&mut self, rest: (&[u8], &[u8]), record: &[u8]) {
         encode_varint((rest.0.len() + rest.1.len()) as u64, &mut self.bytes);
         self.bytes.extend(rest.0);
@@ -158,14 +160,15 @@ impl Writer {
         self.end();
     }
 
-    /// Adds entries of a block with the same prefix as they are.
+    /// Copies entries verbatim from a block with the same prefix.
     fn entries(&mut self, from: &Parts<'_>, range: Range<usize>) {
         let (start, stop) = (from.start(range.start), from.start(range.end));
         let place = self.bytes.len() - self.entries;
         self.bytes.extend(&from.entries[start..stop]);
         let last = self.bytes.len() - self.entries;
         assert!(u32::try_from(last).is_ok(), "a block is below 4 GiB");
-        // The last end is the greatest, so no other needs a check. The CPU then moves several at a time.
+        // The largest offset was checked above. Without further overflow checks, this loop can be
+        // vectorized.
         let moved = (place as u32).wrapping_sub(start as u32);
         let ends = 6 + 4 * self.written..6 + 4 * (self.written + range.len());
         let (ends, _) = self.bytes[ends].as_chunks_mut::<4>();
@@ -182,7 +185,8 @@ impl Writer {
 }
 
 impl Block {
-    /// Takes a block from outside; `None` if it is damaged or its keys do not ascend. The caller checks the records.
+    /// Validates a block read from disk. Returns `None` if it is malformed or its keys are not
+    /// ascending. The caller validates the records.
     pub(super) fn checked(bytes: &[u8]) -> Option<Self> {
         let parts = Parts::of(bytes)?;
         let mut before = None;
@@ -200,10 +204,10 @@ impl Block {
         &self.0
     }
 
-    /// Brings the block into the CPU cache. The CPU waits here for all its lines together, and a search would
-    /// wait for one after the other.
+    /// Prefetches the block into the CPU cache. The cache misses overlap here, while a binary
+    /// search would take them one at a time.
     pub(super) fn fetch(&self) {
-        // Only long keys make a longer block, and a search reads little of them.
+        // A block is larger only if its keys are long, and a search reads little of those.
         let lines = self.0[..self.0.len().min(4096)].iter().step_by(64);
         std::hint::black_box(lines.fold(0, |sum, byte| sum ^ byte));
     }
@@ -212,7 +216,7 @@ impl Block {
         Parts::of(&self.0).expect("a block is checked when it comes from outside")
     }
 
-    /// This block with `key` at the place where [`Parts::search`] did not find it.
+    /// Returns a copy with `key` inserted at `at`, the insertion point from [`Parts::search`].
     pub(super) fn with(&self, at: usize, key: &[u8], record: &[u8]) -> Block {
         let old = self.parts();
         if old.len() == 0 {
@@ -232,7 +236,7 @@ impl Block {
         new.done()
     }
 
-    /// This block without entry `at`.
+    /// Returns a copy without entry `at`.
     pub(super) fn without(&self, at: usize) -> Block {
         let old = self.parts();
         let mut new = Writer::new(old.len() - 1, old.prefix, old.entries.len());
@@ -241,7 +245,8 @@ impl Block {
         new.done()
     }
 
-    /// This block with other records in some entries. Their places ascend.
+    /// Returns a copy with the records at the given positions replaced. The positions must be
+    /// ascending.
     pub(super) fn replaced(&self, records: &[(usize, impl AsRef<[u8]>)]) -> Block {
         let old = self.parts();
         let more: usize = records.iter().map(|(_, record)| record.as_ref().len()).sum();
@@ -267,15 +272,15 @@ impl Block {
             return Block::default();
         };
         let length = shared(first, last);
-        let room = keys.iter().map(|key| key.len() - length + 4).sum();
-        let mut new = Writer::new(keys.len(), &first[..length], room);
+        let capacity = keys.iter().map(|key| key.len() - length + 4).sum();
+        let mut new = Writer::new(keys.len(), &first[..length], capacity);
         for key in keys {
             new.entry((&key[length..], &[]), &[]);
         }
         new.done()
     }
 
-    /// A block of entries of other blocks, in this order.
+    /// Concatenates ranges of entries from other blocks.
     pub(super) fn joined(from: &[(Parts<'_>, Range<usize>)]) -> Block {
         let filled = || from.iter().filter(|(_, range)| !range.is_empty());
         let first = filled().next().map(|(parts, range)| parts.key(range.start));
@@ -286,13 +291,13 @@ impl Block {
         }
     }
 
-    /// As [`Block::joined`]. The new prefix has `length` bytes, which all the keys share.
+    /// Like [`Block::joined`], with a prefix of `length` bytes, which all keys must share.
     fn gathered(from: &[(Parts<'_>, Range<usize>)], length: usize) -> Block {
         let filled = from.iter().find(|(_, range)| !range.is_empty());
         let (parts, range) = filled.expect("some entry is to be gathered");
         let first = parts.key(range.start);
         let keys = from.iter().map(|(_, range)| range.len()).sum();
-        // Each key may get a part of its old prefix back, and its length may then take more bytes.
+        // If the prefix gets shorter, each suffix grows, and its length varint may grow too.
         let of_part = |(parts, range): &(Parts<'_>, Range<usize>)| {
             let back = parts.prefix.len().saturating_sub(length);
             let more = if back > 0 { back + 4 } else { 0 };
@@ -347,7 +352,7 @@ mod tests {
 
     #[test]
     fn keys_are_found_whatever_their_first_bytes_tell() {
-        // Zeros also stand behind a short key in a comparison.
+        // `head` pads short keys with zeros, so include keys that really end in zeros.
         let mut all = vec!["", "b", "abcdefg", "abcdefgh", "abcdefghi", "abcdefgha", "abcdefg\0"];
         all.extend((1..11).map(|length| &"a\0\0\0\0\0\0\0\0\0"[..length]));
         all.extend((1..11).map(|length| &"\0\0\0\0\0\0\0\0\0\u{1}"[..length]));
@@ -398,7 +403,7 @@ mod tests {
         }
         let longer = [good.bytes(), &[0]].concat();
         assert!(Block::checked(&longer).is_none());
-        // What passes can be read without a panic.
+        // Any block that passes validation can be read without a panic.
         for at in 0..good.bytes().len() {
             for value in 0..=255 {
                 let mut bytes = good.bytes().to_vec();

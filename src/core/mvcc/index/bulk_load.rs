@@ -1,5 +1,5 @@
-//! Takes an index apart into its leaves, and builds an index of leaves. So a file of the index is written and read
-//! without looking at each key.
+//! Exports an index as a sequence of leaves, and rebuilds it from them. This lets the index file be
+//! written and loaded a leaf at a time, instead of a key at a time.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::node::{Branch, CHILDREN, Node};
 use crate::mvcc::key_index::{KeyIndex, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
-/// A leaf in a file.
+/// The serialized form of a leaf.
 #[derive(Serialize, Deserialize)]
 pub struct SavedLeaf<'a> {
     #[serde(borrow, with = "serde_bytes")]
@@ -21,11 +21,12 @@ pub struct SavedLeaf<'a> {
     histories: Vec<SavedHistory>,
 }
 
-/// About the number of bytes that a change takes in a file.
+/// The approximate serialized size of a change.
 const CHANGE_BYTES: usize = 8;
 
-/// A history in a file: its changes, each with main and sub revision and whether it is a tombstone. A put that comes
-/// first may be older than the key's creation tells, so it has creation and version.
+/// The serialized form of a key's history. Each change is (main revision, sub revision, is
+/// tombstone). If the oldest change is a put, `first` holds its create revision and version, which
+/// cannot be derived once earlier puts are compacted.
 #[derive(Serialize, Deserialize)]
 struct SavedHistory {
     first: Option<(i64, i64)>,
@@ -43,7 +44,7 @@ impl SavedHistory {
         SavedHistory { first, changes }
     }
 
-    /// `None` if no key can have this history.
+    /// Rebuilds the history. Returns `None` if it is invalid.
     fn read(&self) -> Option<KeyIndex> {
         let revision = |(main, sub, _): &(i64, i64, bool)| Revision { main: *main, sub: *sub };
         let (oldest, rest) = self.changes.split_first()?;
@@ -70,7 +71,7 @@ impl SavedHistory {
 
 /// All leaves of an index, in order.
 pub struct Leaves {
-    /// The nodes from the root to the next leaf, each with the place of its next child.
+    /// The nodes from the root to the next leaf, each with the position of its next child.
     path: Vec<(Arc<Node>, usize)>,
 }
 
@@ -85,13 +86,14 @@ impl SharedLeaf {
         }
     }
 
-    /// About the number of bytes that the leaf takes in a file.
+    /// The approximate serialized size of the leaf, in bytes.
     pub fn weight(&self) -> usize {
         let changes = self.leaf().histories().iter().map(|history| history.changes().len());
         self.leaf().weight() + CHANGE_BYTES * changes.sum::<usize>()
     }
 
-    /// The leaf for a file. `at` is the main revision at which the index was shared.
+    /// Returns the serialized form. `at` is the main revision of the snapshot being saved; later
+    /// changes are left out.
     pub fn saved(&self, at: i64) -> SavedLeaf<'_> {
         let leaf = self.leaf();
         let histories = leaf.histories().iter().map(|history| SavedHistory::of(history, at));
@@ -112,7 +114,8 @@ impl Iterator for Leaves {
                     self.path.push((child, 0));
                 }
                 Node::Branch(_) => drop(self.path.pop()),
-                // Deltas that come later than this look are later than the index too.
+                // Cloning merges the deltas. Any delta added after this check is newer than the
+                // snapshot, so it can be ignored.
                 Node::Leaf(leaf) if leaf.has_deltas() => *node = Arc::new(Node::Leaf(leaf.clone())),
                 Node::Leaf(_) => return self.path.pop().map(|(leaf, _)| SharedLeaf(leaf)),
             }
@@ -127,10 +130,10 @@ impl Index {
     }
 }
 
-/// Builds an index of leaves that come in order.
+/// Builds an index from leaves in key order.
 #[derive(Default)]
 pub struct Builder {
-    /// Each leaf with a key between it and the leaf before.
+    /// Each leaf, with a separator key between it and the previous leaf.
     nodes: Vec<(Vec<u8>, Arc<Node>)>,
     last: Option<Vec<u8>>,
     keys: usize,
@@ -161,11 +164,11 @@ impl Builder {
         Some(())
     }
 
-    /// The index of all leaves.
+    /// Builds the branches above the leaves, and returns the index.
     pub fn done(self) -> Index {
         let Builder { mut nodes, keys, revisions, .. } = self;
         while nodes.len() > 1 {
-            // A little room is left, so that the next writes do not cut every branch.
+            // Leave spare capacity, so that the next writes do not split every branch.
             let branches = nodes.len().div_ceil(CHILDREN - 2);
             let share = nodes.len().div_ceil(branches);
             let mut rest = nodes.into_iter();
@@ -236,7 +239,7 @@ mod tests {
             let index = example(keys);
             let mut rebuilt = rebuilt(&index).expect("it is sound");
             assert_eq!(content(&rebuilt), content(&index));
-            // It goes on as any other.
+            // The rebuilt index accepts further writes.
             for n in 0..keys {
                 let key = format!("/registry/{}/{n}", n % 8);
                 rebuilt.put(key.as_bytes(), Revision::main(10_000 + n));

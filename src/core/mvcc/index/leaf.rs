@@ -1,13 +1,15 @@
-//! A leaf: a run of keys with their revisions. The only revision of a key is in the record beside the key. A longer
-//! history is an allocation of its own, and the record has its place in the leaf's list.
+//! A leaf of the key index: consecutive keys with their revisions. A key with a single revision
+//! stores it inline, in its record. A longer history is allocated separately, and the record holds
+//! its position in the leaf's `histories`.
 //!
 //! ```text
-//! 0 │ place in the list: u16                              a history
-//! 1 │ main │ sub                                          created by this change
-//! 2 │ main │ sub │ main of the creation │ version         an older key
+//! 0 │ position in `histories`: u16                a separate history
+//! 1 │ main │ sub                                  one revision, which created the key
+//! 2 │ main │ sub │ create revision │ version      one revision of a key created earlier
 //! ```
 //!
-//! The numbers of the last two are varints. A delta (`leaf_deltas.rs`) counts instead of the record of its entry.
+//! The numbers in the last two forms are varints. A delta (`leaf_deltas.rs`) overrides the record
+//! of its entry.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,23 +23,24 @@ use super::{History, NewState, OldState, fetch_counters};
 use crate::mvcc::key_index::{KeyIndex, KeyVersion, SingleRevision};
 use crate::types::Revision;
 
-/// A history counts as so many bytes of its leaf. A reader's copy of a leaf costs an atomic operation for each, so a
-/// leaf has few.
+/// Each history adds this many bytes to its leaf's weight. That limits the histories per leaf,
+/// because copying a leaf costs an atomic increment for each.
 const HISTORY_BYTES: usize = 64;
 
-/// A history with more changes gets no delta, because the leaf would keep the memory of both. It rarely needs more room.
+/// A longer history gets no delta, because the leaf would keep both copies in memory. Such a
+/// history rarely runs out of capacity anyway.
 const DELTA_CHANGES_MAX: usize = 16;
 
-/// A visit of so many entries first fetches all histories of the leaf.
+/// A visit of at least this many entries first prefetches all histories of the leaf.
 const FETCH_FROM: usize = 8;
 
-/// The memory of a record while it is written.
+/// A buffer for encoding a record.
 type Record = smallvec::SmallVec<[u8; 48]>;
 
 /// The content of a record.
 enum RecordContent {
     Single(SingleRevision),
-    /// A history at this place of the list.
+    /// A position in the leaf's `histories`.
     Listed(usize),
 }
 
@@ -79,11 +82,11 @@ impl RecordContent {
                 let numbers = [modified.main, modified.sub, created, version];
                 record.push(if is_first { 1 } else { 2 });
                 for number in &numbers[..if is_first { 2 } else { 4 }] {
-                    let mut room = [0; 10];
-                    let mut free = &mut room[..];
+                    let mut buffer = [0; 10];
+                    let mut free = &mut buffer[..];
                     encode_varint(*number as u64, &mut free);
                     let length = 10 - free.len();
-                    record.extend_from_slice(&room[..length]);
+                    record.extend_from_slice(&buffer[..length]);
                 }
             }
         }
@@ -99,7 +102,7 @@ pub(super) struct Leaf {
     summary: Summary,
 }
 
-/// A copy has the deltas in its block and its list, and none beside them.
+/// Cloning merges the deltas into the block and `histories`, so a clone has no deltas.
 impl Clone for Leaf {
     fn clone(&self) -> Self {
         fetch_counters(&self.histories);
@@ -130,7 +133,7 @@ impl Leaf {
         Leaf { block, histories, deltas: LeafDeltas::default(), summary }
     }
 
-    /// Takes a leaf from outside; `None` if it is damaged.
+    /// Validates a leaf read from disk. Returns `None` if it is malformed.
     pub(super) fn checked(block: &[u8], histories: Vec<Arc<KeyIndex>>) -> Option<Self> {
         let block = Block::checked(block)?;
         let parts = block.parts();
@@ -154,7 +157,8 @@ impl Leaf {
         self.summary
     }
 
-    /// Whether the block and the list lack something. Those of a copy lack nothing.
+    /// Whether there are deltas that the block and `histories` do not reflect yet. False for a
+    /// fresh clone.
     pub(super) fn has_deltas(&self) -> bool {
         !self.deltas.is_empty()
     }
@@ -187,7 +191,7 @@ impl Leaf {
         }
     }
 
-    /// As [`Block::fetch`], with the deltas.
+    /// Like [`Block::fetch`], but also prefetches the deltas.
     pub(super) fn fetch_entries(&self) {
         std::hint::black_box(self.has_deltas());
         self.block.fetch();
@@ -199,8 +203,8 @@ impl Leaf {
         Some(self.history(at, parts.entry(at).1))
     }
 
-    /// Adds a put to a live key, and copies nothing that readers share. Answers where the put before it stands in the
-    /// key's life. `None` if it takes an edit; nothing has changed then.
+    /// Adds a put to a live key without copying the leaf. Returns the key's previous create
+    /// revision and version, or `None`, with nothing changed, if the put needs [`Leaf::edit`].
     pub(super) fn overwrite(&self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
         let parts = self.block.parts();
         let at = parts.search(key).ok()?;
@@ -219,14 +223,15 @@ impl Leaf {
                         && add_delta(&|| history.clone());
                 is_added.then_some(before)
             }
-            // A history gives a row without a version the version 1, and older readers would see that.
+            // Converting to a history would turn version 0 into 1, and readers of older snapshots
+            // would see that.
             History::Single(only @ SingleRevision { created, version, .. }) => (version > 0
                 && add_delta(&|| only.into()))
             .then_some(KeyVersion { created, version }),
         }
     }
 
-    /// Calls `visit` with the entries of a range of places, until it answers false. `key` is memory for the keys.
+    /// Calls `visit` with the entries in `range` until it returns false. `key` is a scratch buffer.
     pub(super) fn visit<'s>(
         &'s self,
         range: Range<usize>,
@@ -238,8 +243,8 @@ impl Leaf {
         key.extend_from_slice(parts.prefix());
         let deltas = self.deltas.newest();
         if range.len() >= FETCH_FROM {
-            // Histories lie scattered in memory. The CPU waits here for all of them together, and the loop below would
-            // wait for one after the other.
+            // Histories are scattered in memory. Prefetching overlaps the cache misses, which the
+            // loop below would take one at a time.
             self.block.fetch();
             fetch_counters(&self.histories);
             let histories = self.histories.iter().chain(deltas.iter().map(|(_, history)| history));
@@ -268,7 +273,8 @@ impl Leaf {
         }
     }
 
-    /// Adds a tombstone to each live key in a range of places. Each takes `next`, and advances its sub revision.
+    /// Adds a tombstone to each live key in `range`. Each gets the revision `next`, whose sub
+    /// revision is then incremented.
     pub(super) fn tombstone(&mut self, range: Range<usize>, next: &mut Revision) {
         self.merge_deltas();
         let (parts, mut records) = (self.block.parts(), Vec::new());
@@ -294,7 +300,7 @@ impl Leaf {
         }
     }
 
-    /// Lets `change` decide what becomes of `key`.
+    /// Calls `change` with the current state of `key`, and stores the state that it returns.
     pub(super) fn edit(&mut self, key: &[u8], change: impl FnOnce(OldState<'_>) -> NewState) {
         self.merge_deltas();
         let parts = self.block.parts();
@@ -341,7 +347,8 @@ impl Leaf {
         }
     }
 
-    /// The record of something new, which is put into the list if it is long; `None` for nothing.
+    /// Encodes the record for a new state, and adds a long history to `histories`. Returns `None`
+    /// if there is nothing to store.
     fn record(&mut self, becomes: NewState) -> Option<Record> {
         let recorded = match becomes {
             NewState::Same | NewState::Nothing => return None,
@@ -354,7 +361,7 @@ impl Leaf {
         Some(recorded.write())
     }
 
-    /// Takes a history out of the list. The last history gets its place.
+    /// Swap-removes a history, and updates the record of the history that moved into its position.
     fn unlist(&mut self, place: usize) {
         self.histories.swap_remove(place);
         let moved = RecordContent::Listed(self.histories.len()).write();
@@ -366,7 +373,7 @@ impl Leaf {
         }
     }
 
-    /// A leaf of entries of other leaves, in this order. These have no deltas.
+    /// Concatenates ranges of entries from other leaves, which must have no deltas.
     pub(super) fn joined(from: &[(&Leaf, Range<usize>)]) -> Leaf {
         assert!(from.iter().all(|(leaf, _)| !leaf.has_deltas()), "amendments would be lost");
         let parts: smallvec::SmallVec<[(Parts<'_>, Range<usize>); 2]> =

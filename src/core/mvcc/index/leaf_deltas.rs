@@ -1,25 +1,26 @@
-//! Histories that stand in for entries of a leaf, until the leaf is copied.
+//! Deltas: histories that override entries of a leaf until the leaf is next copied.
 //!
-//! To change a record takes a copy of the leaf, and of each branch above it, because readers share them. In a large index
-//! none of these is in the CPU cache. So the writer notes the key's longer history beside the leaf, and a single copy
-//! takes in several such notes. Readers of older clones see the notes too. This does no harm: a longer history gives the same
-//! answers about their revisions.
+//! Changing a record means copying the leaf and every branch above it, because readers share them.
+//! In a large index, none of these is in the CPU cache. So the writer attaches the key's extended
+//! history to the leaf instead, and one later copy merges several such deltas. Readers of older
+//! snapshots see the deltas too. That is harmless: an extended history returns the same results at
+//! their revisions.
 
 use std::sync::{Arc, OnceLock};
 
 use crate::mvcc::key_index::KeyIndex;
 
-/// A leaf has room for so many. Each search in the leaf reads them all.
+/// The maximum number of deltas per leaf. Every lookup in the leaf scans them all.
 pub(super) const DELTAS_MAX: usize = 8;
 
-/// The place of an entry in its leaf, and the history that counts for it.
+/// The position of an entry in its leaf, and the history that overrides it.
 pub(super) type LeafDelta = (usize, Arc<KeyIndex>);
 
 #[derive(Default, Debug)]
 pub(super) struct LeafDeltas(OnceLock<Box<[OnceLock<LeafDelta>; DELTAS_MAX]>>);
 
 impl LeafDeltas {
-    /// All of them, the oldest first.
+    /// All deltas, oldest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = &LeafDelta> {
         self.0.get().map_or(&[][..], |all| &all[..]).iter().map_while(OnceLock::get)
     }
@@ -28,12 +29,12 @@ impl LeafDeltas {
         self.iter().next().is_none()
     }
 
-    /// The history that stands in for entry `at`.
+    /// The history that overrides entry `at`, if any.
     pub(super) fn of(&self, at: usize) -> Option<&KeyIndex> {
         self.iter().filter(|(place, _)| *place == at).last().map(|(_, history)| &**history)
     }
 
-    /// The deltas that count, in the order of their entries.
+    /// The newest delta of each entry, in entry order.
     pub(super) fn newest(&self) -> smallvec::SmallVec<[&LeafDelta; DELTAS_MAX]> {
         let mut newest = smallvec::SmallVec::<[&LeafDelta; DELTAS_MAX]>::new();
         for delta in self.iter() {
@@ -45,7 +46,8 @@ impl LeafDeltas {
         newest
     }
 
-    /// Lets the answer of `history` stand in for entry `at`. Answers false if there is no room. Only for the writer.
+    /// Overrides entry `at` with the result of `history`. Returns false if all slots are taken.
+    /// Only the writer may call this.
     pub(super) fn add(&self, at: usize, history: impl FnOnce() -> KeyIndex) -> bool {
         let all = self.0.get_or_init(Box::default);
         let Some(free) = all.iter().find(|place| place.get().is_none()) else { return false };

@@ -1,21 +1,22 @@
-//! The index: all keys in order, each with its history.
+//! The key index: all keys in order, each with its history.
 //!
-//! It is a tree whose nodes are shared, so a clone costs a pointer. A write copies the leaf of its key and the branches
-//! above it, unless it has copied them already since the last clone. Leaves are packed (`leaf.rs`), because most keys have a
-//! single revision, and there may be millions.
+//! It is a copy-on-write B+ tree, so a clone is O(1). A write copies its key's leaf and the
+//! branches above it, unless they were already copied since the last clone. Leaves are packed
+//! (`leaf.rs`), because there may be millions of keys, and most have a single revision.
 //!
-//! An overwrite of a live key mostly copies nothing. It is added to the key's history in place, or noted beside the leaf
-//! (`leaf_deltas.rs`). Older clones share both. So a clone always gives the same answers, but only about revisions up to its
-//! own.
+//! Overwriting a live key usually copies nothing. The put is appended to the key's history in
+//! place, or attached to the leaf as a delta (`leaf_deltas.rs`). Older clones see both. So a clone
+//! is a stable snapshot only for revisions up to its own.
 //!
-//! **Invariant**: of all clones, only the newest is written.
+//! **Invariant**: only the newest clone is written to.
 //!
-//! **Invariant**: a creation or a deletion changes no node and no history that a clone shares. So each node knows the
-//! number of its live keys (`summary.rs`).
+//! **Invariant**: creating or deleting a key never modifies a node or history that is shared with a
+//! clone. So each node can store its number of live keys (`summary.rs`).
 //!
-//! A leaf is a single allocation with some 100 short keys, or some 30 with histories. A map with an
-//! allocation for each key would take several times the memory, and copy more for each write. Each
-//! node also knows its last creation or deletion, so a count skips whole subtrees.
+//! A leaf packs about 100 short keys into one allocation, or about 30 with histories. A map with
+//! one allocation per key would use several times the memory, and copy more on each write. Each
+//! node also stores the revision of its last creation or deletion, so a count can skip whole
+//! subtrees.
 
 mod block;
 pub mod bulk_load;
@@ -54,7 +55,7 @@ enum OldState<'a> {
 
 /// The state of a key after a change.
 enum NewState {
-    /// The same state. A long history may have changed in its place.
+    /// Nothing to store. A long history may have been modified in place.
     Same,
     Nothing,
     Single(SingleRevision),
@@ -82,7 +83,7 @@ pub struct Index {
     changes: u64,
 }
 
-/// A tombstone for a key that is dead.
+/// The error for a tombstone on a key that is already deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DoubleTombstone;
 
@@ -121,8 +122,8 @@ impl History<'_> {
     }
 }
 
-/// The first bytes of a key as a number, with zeros behind a shorter key. If the numbers of two keys differ, they are in the
-/// order of the keys. To compare two short texts takes a call, and a search compares many.
+/// The first 8 bytes of a key as a big-endian integer, padded with zeros. If two heads differ, they
+/// order like their keys, which saves a search most of its `memcmp` calls.
 pub(super) fn head(key: &[u8]) -> u64 {
     if let Some(head) = key.first_chunk() {
         return u64::from_be_bytes(*head);
@@ -132,9 +133,9 @@ pub(super) fn head(key: &[u8]) -> u64 {
     u64::from_be_bytes(head)
 }
 
-/// Brings the counters of shared parts into the CPU cache. To be called before the list of the parts is copied,
-/// which raises each counter. The parts lie scattered in memory. The CPU waits here for all of them together, and
-/// the copy would wait for one after the other.
+/// Prefetches the reference counts of `parts`. Call it before cloning the slice, which increments
+/// each count. The counts are scattered in memory: their cache misses overlap here, while the clone
+/// would take them one at a time.
 fn fetch_counters<T>(parts: &[Arc<T>]) {
     std::hint::black_box(parts.iter().map(Arc::strong_count).fold(0, usize::wrapping_add));
 }
@@ -148,7 +149,7 @@ fn is_empty(from: Bound<&[u8]>, to: Option<&[u8]>) -> bool {
 }
 
 impl Index {
-    /// The number of keys, with the deleted keys that no compaction has dropped yet.
+    /// The number of keys, including deleted keys that are not compacted yet.
     pub fn len(&self) -> usize {
         self.keys
     }
@@ -168,7 +169,8 @@ impl Index {
         self.revisions
     }
 
-    /// The number of puts and tombstones since this index was empty, or was built of leaves. Compactions do not lower it.
+    /// The number of puts and tombstones since this index was created or loaded from a file.
+    /// Compactions do not reduce it.
     pub fn changes(&self) -> u64 {
         self.changes
     }
@@ -178,8 +180,8 @@ impl Index {
         self.root.leaf_of(key).get(key)
     }
 
-    /// Calls `visit` with the keys from `from` on and below `to` (`None` for "to the end"), in order, until it answers
-    /// false.
+    /// Calls `visit` with each key from `from` up to but excluding `to` (`None` is unbounded), in
+    /// order, until it returns false.
     pub fn visit<'s>(
         &'s self,
         from: Bound<&[u8]>,
@@ -205,14 +207,15 @@ impl Index {
         self.changes += changes as u64;
     }
 
-    /// As [`Index::put`] of a live key, without a copy of its leaf. `None`: it takes a copy, and nothing has changed.
+    /// The fast path of [`Index::put`] for a live key. Returns `None`, with nothing changed, if the
+    /// leaf has to be copied.
     fn overwrite(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
         let before = self.root.leaf_of(key).overwrite(key, revision)?;
         self.count_changes(1);
         Some(before)
     }
 
-    /// Adds a put. Answers where the change of the key before it stands in the key's life, if the key existed.
+    /// Adds a put. Returns the key's previous create revision and version, if it existed.
     pub fn put(&mut self, key: &[u8], revision: Revision) -> Option<KeyVersion> {
         if let Some(before) = self.overwrite(key, revision) {
             return Some(before);
@@ -240,7 +243,8 @@ impl Index {
         before
     }
 
-    /// Takes back the changes of `key` after main revision `main` that a later clone has left in a shared history.
+    /// Rolls back the changes to `key` after main revision `main`, which a discarded clone appended
+    /// to a shared history.
     pub(super) fn withdraw(&mut self, key: &[u8], main: i64) {
         if let Some(History::Long(history)) = self.get(key) {
             history.withdraw(main);
@@ -258,7 +262,7 @@ impl Index {
         self.count_changes(1);
     }
 
-    /// Adds a tombstone to each live key from `from` on and below `to`, with a single edit of each leaf. The first key
+    /// Adds a tombstone to each live key in `from..to`, editing each leaf only once. The first key
     /// gets the revision `next`, and the others the following sub revisions.
     pub fn tombstone_range(&mut self, from: &[u8], to: Option<&[u8]>, mut next: Revision) {
         let (live, mut key) = (self.live(), from.to_vec());
@@ -279,11 +283,12 @@ impl Index {
         first
     }
 
-    /// Adds the next change that an engine holds of `key`: a put, or a tombstone if `key_version` is `None`. Answers whether the
-    /// change follows what the index has of the key. It need not if compactions have dropped changes between them.
+    /// Adds the next change to `key` that was read from the engine: a put, or a tombstone if
+    /// `key_version` is `None`. Returns whether it directly continues the key's history in the
+    /// index. It may not, if compaction has dropped changes in between.
     ///
     /// # Errors
-    /// [`DoubleTombstone`]; nothing has changed.
+    /// [`DoubleTombstone`] if the key is already deleted. The index is then unchanged.
     pub fn restore(
         &mut self,
         key: &[u8],
@@ -294,7 +299,7 @@ impl Index {
             Some(KeyVersion { created, version }) => KeyVersion { created, version: version + 1 },
             None => KeyVersion { created: revision.main, version: 1 },
         };
-        // Version 1 creates its key, which is mostly not in the index. The attempt would be a wasted search.
+        // Version 1 creates its key, so trying the fast path would waste a lookup.
         if key_version.is_some_and(|key_version| key_version.version > 1)
             && let Some(before) = self.overwrite(key, revision)
         {
@@ -353,7 +358,8 @@ impl Index {
         Ok(follows)
     }
 
-    /// Compacts the history of `key`, as [`KeyIndex::compact`] does. A key without revisions goes.
+    /// Compacts the history of `key`, as [`KeyIndex::compact`] does. Removes the key if no revision
+    /// is left.
     pub fn compact(
         &mut self,
         key: &[u8],

@@ -1,8 +1,9 @@
-//! The tree above the leaves. All leaves are equally deep.
+//! The nodes of the key index's B+ tree. All leaves are at the same depth.
 //!
-//! **Invariant**: `firsts` has a key for each child of a branch but the first. This key is at most the least key of the
-//! child, and above all keys before the child. The first child has no key here, because lower keys may come to it when the
-//! children before it are gone.
+//! **Invariant**: `firsts` has a separator key for each child of a branch except the first. A
+//! separator is at most its child's smallest key, and greater than all keys in earlier children.
+//! The first child has none, because it may receive smaller keys after the children before it were
+//! removed.
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -12,10 +13,11 @@ use super::leaf::Leaf;
 use super::summary::Summary;
 use super::{History, fetch_counters};
 
-/// A leaf beyond this weight is cut in two. A write copies a leaf, and a read searches it.
+/// A leaf is split above this weight in bytes, which bounds what a write copies and a read
+/// searches.
 const LEAF_BYTES: usize = 2048;
-/// A branch with more children is cut in two. A write copies the pointers of a branch on each level, which costs an
-/// atomic operation for each.
+/// A branch is split above this many children. A write copies one branch per level, at the cost of
+/// an atomic increment per child.
 pub(super) const CHILDREN: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -46,7 +48,7 @@ impl Clone for Branch {
 #[derive(Clone, Copy)]
 pub(super) struct Bounds<'a> {
     pub(super) from: Bound<&'a [u8]>,
-    /// The first key beyond the range.
+    /// The exclusive upper bound.
     pub(super) to: Option<&'a [u8]>,
 }
 
@@ -55,7 +57,7 @@ impl<'a> Bounds<'a> {
         matches!(self, Bounds { from: Bound::Unbounded, to: None })
     }
 
-    /// The places of a leaf's entries within the bounds.
+    /// The positions of a leaf's entries within the bounds.
     pub(super) fn entries(self, leaf: &Leaf) -> Range<usize> {
         let parts = leaf.block().parts();
         let place = |key: &[u8]| parts.search(key).unwrap_or_else(|at| at);
@@ -93,7 +95,7 @@ impl Default for Node {
 }
 
 impl Node {
-    /// The leaf that has `key`, if any has it.
+    /// The leaf in which `key` belongs.
     pub(super) fn leaf_of(&self, key: &[u8]) -> &Leaf {
         let mut node = self;
         loop {
@@ -110,7 +112,7 @@ impl Node {
         }
     }
 
-    /// Visits the entries within the bounds in order, until `visit` answers false.
+    /// Visits the entries within the bounds in order, until `visit` returns false.
     pub(super) fn visit<'s>(
         &'s self,
         bounds: Bounds<'_>,
@@ -147,7 +149,7 @@ impl Node {
         }
     }
 
-    /// To be called on the root after each edit.
+    /// Splits an overfull root, or replaces a root by its only child. Call it after each edit.
     pub(super) fn grow_or_shrink(self: &mut Arc<Self>, key: &[u8]) {
         if self.is_heavy() {
             let mut left = std::mem::take(self);
@@ -185,7 +187,7 @@ impl Node {
         }
     }
 
-    /// Cuts the node in two after a change of `key`; answers the second part, and a key between the parts.
+    /// Splits the node after a change to `key`. Returns the separator key and the right half.
     fn cut(&mut self, key: &[u8]) -> (Vec<u8>, Node) {
         match self {
             Node::Leaf(leaf) => {
@@ -199,7 +201,7 @@ impl Node {
             }
             Node::Branch(branch) => {
                 let (parts, children) = (branch.firsts.parts(), branch.children.len());
-                // The last child was just cut off from the child that has changed.
+                // `+ 2`, because the child with `key` has just been split in two.
                 let at = place_of_cut(children, branch.child_of(key) + 2 >= children);
                 let first = parts.key(at - 1);
                 let firsts = Block::joined(&[(parts, at..children - 1)]);
@@ -211,11 +213,11 @@ impl Node {
         }
     }
 
-    /// Both nodes, which are neighbours, as a single node. `first` is the key of the right node in the branch above.
+    /// Merges two sibling nodes. `first` is the right node's separator key in their parent.
     fn joined(left: &Node, first: &[u8], right: &Node) -> Node {
         match (left, right) {
             (Node::Leaf(left), Node::Leaf(right)) => {
-                // Their copies have no deltas.
+                // Cloning merges the deltas, as `Leaf::joined` requires.
                 let (left, right) = (left.clone(), right.clone());
                 Node::Leaf(Leaf::joined(&[(&left, 0..left.len()), (&right, 0..right.len())]))
             }
@@ -231,8 +233,8 @@ impl Node {
     }
 }
 
-/// Where a node with so many entries is cut. Keys often come in ascending order, and a node that such keys have filled
-/// stays almost full.
+/// Where to split a node with this many entries. Keys are often inserted in ascending order, so
+/// after an insert at the end, the left half stays almost full.
 fn place_of_cut(entries: usize, at_end: bool) -> usize {
     let at = if at_end { entries - entries / 16 - 1 } else { entries / 2 };
     at.max(1)
@@ -245,19 +247,19 @@ impl Branch {
         Branch { firsts, children, summary }
     }
 
-    /// As [`Block::fetch`], with the list of the children.
+    /// Like [`Block::fetch`], but also prefetches the child pointers.
     fn fetch(&self) {
         let ends = [self.children.first(), self.children.last()];
         std::hint::black_box(ends.map(|child| child.map(Arc::as_ptr)));
         self.firsts.fetch();
     }
 
-    /// The place of the child that has `key`, if any has it.
+    /// The position of the child in which `key` belongs.
     fn child_of(&self, key: &[u8]) -> usize {
         self.firsts.parts().search(key).map_or_else(|at| at, |at| at + 1)
     }
 
-    /// Cuts or joins child `at`, in which `key` was changed.
+    /// Splits, removes or merges child `at` as needed after a change to `key`.
     fn balance(&mut self, at: usize, key: &[u8]) {
         let child = &mut self.children[at];
         if child.is_heavy() {
@@ -278,7 +280,8 @@ impl Branch {
         }
     }
 
-    /// Removes child `at`. If it is the first, the next child loses its key and takes its place.
+    /// Removes child `at`. If it is the first, the next child becomes the first and loses its
+    /// separator key.
     fn remove(&mut self, at: usize) {
         self.children.remove(at);
         if !self.children.is_empty() {

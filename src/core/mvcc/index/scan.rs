@@ -1,7 +1,8 @@
-//! Counts and visits the keys that exist at a revision, with a bound on the work.
+//! Counts and visits the keys that exist at a revision, with a limit on the work.
 //!
-//! A count takes a subtree as a whole, unless a bound of the range or a later creation or deletion lies in it. So it is
-//! logarithmic at the newest revision, and each creation or deletion since the revision adds at most a path and a leaf.
+//! A count uses a subtree's summary, unless the subtree contains an end of the range or a later
+//! creation or deletion. So counting is logarithmic at the current revision. For an older one, each
+//! creation or deletion since then adds at most one path and one leaf.
 
 use std::ops::Bound;
 
@@ -9,20 +10,21 @@ use super::node::{Bounds, Node};
 use super::{Index, is_empty};
 use crate::mvcc::key_index::KeyRevision;
 
-/// How far a count or a visit came.
+/// The result of a count or a visit.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Scan {
     /// The keys that were counted or visited.
     pub live: usize,
-    /// The work done: keys that were looked at, and subtrees that were counted or skipped as a whole.
+    /// The work done: keys that were looked at, and subtrees that were counted or skipped as a
+    /// whole.
     pub examined: usize,
-    /// If the bound on the work ended the scan: the rest begins at this key, inclusive.
+    /// The key to resume at (inclusive), if the scan hit its work limit.
     pub resume: Option<Vec<u8>>,
 }
 
 impl Index {
-    /// Counts the keys from `from` on and below `to` that exist at main revision `at`. It stops when [`Scan::examined`]
-    /// has reached `examined_max`, or 1 if that is 0.
+    /// Counts the keys from `from` up to but excluding `to` that exist at main revision `at`. Stops
+    /// when [`Scan::examined`] reaches `examined_max` (at least 1).
     pub fn count_live(
         &self,
         from: Bound<&[u8]>,
@@ -34,7 +36,8 @@ impl Index {
             .run(self, from, to)
     }
 
-    /// Calls `visit` with the keys that [`Index::count_live`] counts, in order, until it answers false.
+    /// Calls `visit` with the keys that [`Index::count_live`] counts, in order, until it returns
+    /// false.
     pub fn visit_live(
         &self,
         from: Bound<&[u8]>,
@@ -64,7 +67,8 @@ impl<V: FnMut(&[u8], KeyRevision) -> bool> Scanner<V> {
         scan
     }
 
-    /// The number of live keys within the bounds, if none of them has to be looked at.
+    /// The number of live keys within the bounds, if the node's summary makes visiting them
+    /// unnecessary.
     fn summarized(&self, node: &Node, bounds: Bounds<'_>) -> Option<usize> {
         match (node.summary().live_at(self.at)?, node) {
             (0, _) => Some(0),
@@ -76,7 +80,7 @@ impl<V: FnMut(&[u8], KeyRevision) -> bool> Scanner<V> {
         }
     }
 
-    /// Answers whether the scan goes on. `key` is memory for the keys.
+    /// Returns whether the scan should continue. `key` is a scratch buffer.
     fn descend(
         &mut self,
         node: &Node,
@@ -84,7 +88,7 @@ impl<V: FnMut(&[u8], KeyRevision) -> bool> Scanner<V> {
         key: &mut Vec<u8>,
         scan: &mut Scan,
     ) -> bool {
-        // At the bound on the work, the scan goes down to the next key, at which it can resume.
+        // At the work limit, ignore summaries and descend to a leaf to find the key to resume at.
         if scan.examined < self.examined_max
             && let Some(live) = self.summarized(node, bounds)
         {

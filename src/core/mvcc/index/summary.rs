@@ -1,4 +1,4 @@
-//! What a node knows of all its keys, so that a count or a visit need not look at them.
+//! A summary of the keys below a node, which lets counts and visits skip the subtree.
 
 use super::History;
 
@@ -7,8 +7,9 @@ use super::History;
 pub(super) struct Summary {
     /// The number of keys that exist now.
     pub(super) live: usize,
-    /// The same keys exist at each main revision from this one on. It is the last creation or deletion, or later: a
-    /// compaction raises it to the change that it keeps, and both halves of a leaf inherit it.
+    /// The set of live keys is unchanged since this main revision. It is an upper bound on the last
+    /// creation or deletion: compaction raises it to the change that it keeps, and both halves of a
+    /// split leaf inherit it.
     pub(super) stable_since: i64,
 }
 
@@ -33,7 +34,7 @@ impl Summary {
         self.stable_since = self.stable_since.max(part.stable_since);
     }
 
-    /// Follows the change of a part.
+    /// Updates the summary after a child or key changed from `before` to `after`.
     pub(super) fn replace(&mut self, before: Summary, after: Summary) {
         self.live -= before.live;
         self.add(after);

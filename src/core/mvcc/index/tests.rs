@@ -1,4 +1,4 @@
-//! The index against a map of histories.
+//! Model tests that compare the index with a map of histories.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::lease::LeaseTable;
 use crate::mvcc::Store;
 use crate::mvcc::saved_index::{Encoder, Mark, SavedIndex};
 
-/// What the index has to agree with.
+/// The reference model.
 #[derive(Clone, Default)]
 struct Model(BTreeMap<Vec<u8>, KeyIndex>);
 
@@ -44,7 +44,7 @@ impl Model {
     }
 }
 
-/// The answers of a history.
+/// The results of all queries on a history at one revision.
 #[derive(Clone, PartialEq, Debug)]
 struct Seen {
     found: Option<KeyRevision>,
@@ -62,12 +62,12 @@ impl Seen {
     }
 }
 
-/// What a put answers about the change before it.
+/// What `Index::put` returns if this was the key's previous change.
 fn key_version(KeyRevision { created, version, .. }: KeyRevision) -> KeyVersion {
     KeyVersion { created, version }
 }
 
-/// Keys with shared beginnings and of very different lengths.
+/// Keys with common prefixes and very different lengths.
 fn key(rng: &mut fastrand::Rng, keys: usize) -> Vec<u8> {
     let n = rng.usize(..keys);
     match n % 7 {
@@ -80,7 +80,7 @@ fn key(rng: &mut fastrand::Rng, keys: usize) -> Vec<u8> {
     }
 }
 
-/// Counts and visits, at once and in slices.
+/// Checks counts and visits, with and without a work limit.
 fn check_scans(
     index: &Index,
     from: Bound<&[u8]>,
@@ -148,7 +148,7 @@ fn an_index_answers_as_a_map_of_histories_does() {
         let mut now = 1;
         for step in 0..12_000 {
             let key = key(&mut rng, keys);
-            // Times of growth and of decline.
+            // Alternate between phases of growth and shrinkage.
             let puts = if step / 3000 % 2 == 0 { 70 } else { 20 };
             if rng.u32(..100) < puts {
                 now += 1;
@@ -174,7 +174,7 @@ fn an_index_answers_as_a_map_of_histories_does() {
         for (index, model, now) in &readers {
             compare(index, model, &mut rng, keys, *now);
         }
-        // Everything goes, in parts.
+        // Delete and compact all keys, one at a time.
         for (key, history) in std::mem::take(&mut model.0) {
             if history.is_alive() {
                 now += 1;
@@ -188,8 +188,9 @@ fn an_index_answers_as_a_map_of_histories_does() {
     }
 }
 
-/// Keys that come in order leave their branches full. So when the lowest keys go, the first branch is not joined to the
-/// next, which takes its place. Later keys may be lower than all that this branch has ever had.
+/// Ascending inserts leave branches full. So when the smallest keys are removed, the first branch
+/// is not merged but dropped, and the next becomes the first. It must then accept keys smaller than
+/// any it has held.
 #[test]
 fn keys_are_found_that_are_lower_than_all_that_are_left() {
     let key = |family: &str, n: i64| format!("{family}/{n:05}").into_bytes();
@@ -218,13 +219,14 @@ fn keys_are_found_that_are_lower_than_all_that_are_left() {
     }
 }
 
-/// Checks what `node.rs` and `leaf.rs` promise of a node whose keys are all `from <= key < to`. Answers its height.
+/// Checks the invariants of `node.rs` and `leaf.rs` for a node whose keys are all in `from..to`.
+/// Returns its height.
 fn check_node(node: &Node, from: &[u8], to: Option<&[u8]>) -> usize {
     let is_below_end = |key: &[u8]| to.is_none_or(|to| key < to);
     match node {
         Node::Leaf(leaf) => {
             assert!(leaf.len() > 0, "an empty leaf stays");
-            // With the deltas.
+            // Cloning merges the deltas.
             let leaf = &leaf.clone();
             let sound = Leaf::checked(leaf.block().bytes(), leaf.histories().to_vec());
             check_summary(node, sound.expect("keys in order, and one for each history").summary());
@@ -271,8 +273,9 @@ fn check_tree(index: &Index) {
     }
 }
 
-/// A key for each number, in the order of the numbers. Neighbours share a long beginning, and some keys are the
-/// beginning of the next. Many are so long that a leaf has few. So some hundred keys make a tree of several levels.
+/// Maps numbers to keys, preserving order. Neighbours share a long prefix, and some keys are a
+/// prefix of the next. Many are so long that few fit in a leaf, so a few hundred keys make a tree
+/// of several levels.
 fn ordered_key(n: i64) -> Vec<u8> {
     let (family, place) = (n / 200, n % 200);
     let mut key = format!("{family:04}").into_bytes();
@@ -282,10 +285,10 @@ fn ordered_key(n: i64) -> Vec<u8> {
     key
 }
 
-/// The number of the first key. There is room on both sides.
+/// The number of the first key, chosen so that keys can be added on both sides.
 const MIDDLE: i64 = 1_000_000;
 
-/// The place of a run of keys among all keys.
+/// Where a run of consecutive keys lies among all keys.
 #[derive(Clone, Copy)]
 enum Place {
     Lowest,
@@ -293,7 +296,8 @@ enum Place {
     Highest,
 }
 
-/// An index, and a plain map with the same keys. The map has the changes of each key, and a tombstone has version 0.
+/// An index, and a plain map with the same keys. The map has the changes of each key, and a
+/// tombstone has version 0.
 #[derive(Clone, Default)]
 struct Twins {
     index: Index,
@@ -341,11 +345,11 @@ impl Twins {
         }
     }
 
-    /// Compacts a key, with so many changes at a time.
+    /// Compacts a key, `limit` changes at a time.
     fn compact(&mut self, n: i64, at: i64, limit: usize) {
         let changes = self.plain.get_mut(&n).expect("a key of the map");
         let until = changes.partition_point(|change| change.modified.main <= at);
-        // The newest change stays, unless it is a tombstone from before.
+        // The newest change is kept, unless it is a tombstone before `at`.
         let is_gone = |newest: &KeyRevision| newest.version == 0 && newest.modified.main < at;
         let stays = changes[..until].last().is_some_and(|newest| !is_gone(newest));
         let superseded = until - usize::from(stays);
@@ -360,7 +364,8 @@ impl Twins {
         assert_eq!(dropped, superseded, "dropped of {n} at {at}");
     }
 
-    /// Puts a run of keys, and answers their numbers. Between others, some of them may exist.
+    /// Puts a run of keys, and returns their numbers. With `Place::Between`, some may already
+    /// exist.
     fn put_run(&mut self, place: Place, rng: &mut fastrand::Rng) -> Vec<i64> {
         let (count, stride) = (rng.i64(1..1000), rng.i64(1..4));
         let ends = self.plain.keys().next().zip(self.plain.keys().next_back());
@@ -380,7 +385,8 @@ impl Twins {
         run
     }
 
-    /// Deletes a run of keys. A compaction drops each at once, or a later one drops all.
+    /// Deletes a run of keys, and either compacts each at once or leaves them to a later
+    /// compaction.
     fn delete_run(&mut self, place: Place, rng: &mut fastrand::Rng) {
         let count = rng.usize(..=self.plain.len());
         let others = self.plain.len() - count;
@@ -405,7 +411,7 @@ impl Twins {
         }
     }
 
-    /// Goes back to an older state, as after a transaction that failed in its middle.
+    /// Makes changes and rolls them back, like a transaction that fails halfway.
     fn undo_run(&mut self, place: Place, rng: &mut fastrand::Rng) {
         let before = self.clone();
         let run = self.put_run(place, rng);
@@ -415,7 +421,7 @@ impl Twins {
         run.iter().for_each(|n| self.index.withdraw(&ordered_key(*n), self.now));
     }
 
-    /// Writes the index into a file, and goes on with what the file has.
+    /// Saves the index, and replaces it with the reloaded copy.
     fn restart(&mut self) {
         let mut store = Store::default();
         (store.now.index, store.now.revision) = (self.index.clone(), self.now);
@@ -488,8 +494,9 @@ impl Twins {
     }
 }
 
-/// Clients make and delete keys in runs: a family, a day, a queue. So whole branches fill up and go, at either end of
-/// the tree or inside it. This does not happen to keys that come and go by chance. `INDEX_SEEDS` tries more.
+/// Clients create and delete consecutive keys: a prefix, a day, a queue. So whole branches fill up
+/// and disappear, at either end of the tree or inside it, which random keys never cause. Set
+/// `INDEX_SEEDS` to try more seeds.
 #[test]
 fn runs_of_keys_come_and_go_anywhere() {
     let seeds = std::env::var("INDEX_SEEDS");
@@ -509,7 +516,8 @@ fn runs_of_keys_come_and_go_anywhere() {
     }
 }
 
-/// As a lock that a client takes again and again. If each change copied what came before, this would take minutes.
+/// Models a lock that is acquired repeatedly. If each change copied the history, this would take
+/// minutes.
 #[test]
 fn a_key_that_was_often_deleted_changes_as_fast_as_any_other() {
     let mut index = Index::default();
@@ -533,7 +541,7 @@ fn a_key_that_was_often_deleted_changes_as_fast_as_any_other() {
 #[test]
 fn counts_and_pages_examine_few_of_many_keys_with_history() {
     const KEYS: usize = 100_000;
-    /// Two leaves, and the children beside two paths.
+    /// The cost of the range's two ends: two leaves, and the siblings along their paths.
     const EDGES: usize = 200;
     let key = |n: usize| format!("/registry/pods/{n:06}").into_bytes();
     let put_all = |index: &mut Index, main| {
@@ -550,7 +558,7 @@ fn counts_and_pages_examine_few_of_many_keys_with_history() {
     };
     let mut index = Index::default();
     (1..=3).for_each(|main| put_all(&mut index, main));
-    // Overwrites cost nothing, however old the revision.
+    // Overwrites add no work to a count, however old its revision.
     (1..=3).for_each(|at| check(&index, at, KEYS - 20, EDGES));
 
     for n in 1..=10 {
@@ -595,7 +603,7 @@ fn restored_puts_to_keys_that_exist_share_a_copy_of_their_leaf() {
     let mut copies = 0;
     for n in 0..20 {
         let before = index.clone();
-        // Each second put does not follow.
+        // Every second put skips a version.
         let key_version = KeyVersion { created: 1, version: 2 + i64::from(n % 2) };
         assert_eq!(index.restore(&[n], Revision::main(2), Some(key_version)), Ok(n % 2 == 0));
         copies += usize::from(!Arc::ptr_eq(&index.root, &before.root));
@@ -618,7 +626,7 @@ fn what_an_engine_holds_makes_the_same_index() {
     assert_eq!(index.restore(b"c", Revision::main(10), key_version(10, 1)), Ok(true));
     assert_eq!(index.restore(b"c", Revision::main(11), None), Ok(true));
     assert_eq!((index.len(), index.live()), (3, 2));
-    // The tombstone that was refused is no change.
+    // The rejected tombstone is not counted.
     assert_eq!((index.revisions(), index.changes()), (7, 7));
     let found = index.get(b"a").and_then(|history| history.get(7));
     assert_eq!(found, Some(KeyRevision { modified: Revision::main(7), created: 2, version: 5 }));
