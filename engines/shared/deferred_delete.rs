@@ -1,14 +1,15 @@
-//! Frees the space of a removed file little by little.
+//! Frees the space of a deleted file gradually.
 //!
-//! When the last user closes a removed file, the file system frees all its space in a single change of its journal.
-//! Every sync of any file waits for this change, above all on ext4 with discards. The write-ahead log's syncs wait too,
-//! and every write of a member waits for them.
+//! When the last handle of an unlinked file is closed, the file system frees all its blocks in one
+//! journal transaction. Every sync of any file waits for that, especially on ext4 with discards.
+//! This stalls the WAL, and with it every write of the member. So the file is first truncated piece
+//! by piece.
 //!
-//! A purge of the log removes several files at once. A single thread frees all files of the process in turn, so a
-//! sync waits for one piece, and not for a piece of each file. Files that cannot wait for their turn are freed at once.
+//! A WAL purge deletes several files at once. One thread per process truncates them in turn, so a
+//! sync waits for one piece, not for one piece per file.
 //!
-//! A piece has 1 MiB, and 1 MiB more for every two files that wait. Files are freed at once if more
-//! than 100 wait, or if they hold more space than their disk had left at their removal.
+//! A piece is 1 MiB, plus 1 MiB for every two queued files. Files are freed at once if more than
+//! 100 are queued, or if they occupy more space than their disk had free when they were deleted.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -21,25 +22,26 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The least bytes given back at a time: less than a millisecond in which others wait.
+/// The smallest piece to truncate at a time. It blocks other syncs for less than a millisecond.
 const PIECE_BYTES: u64 = 1 << 20;
 
-/// A piece grows by [`PIECE_BYTES`] for so many files that wait. On a busy disk, each piece waits for long
-/// writes. Pieces of a fixed length would free less than the log writes then.
+/// The piece grows by [`PIECE_BYTES`] each time this many more files are queued. On a busy disk,
+/// each truncation waits behind large writes, so fixed pieces would free space more slowly than the
+/// WAL uses it.
 const WAITING_PER_PIECE: usize = 2;
 
-/// The most files that wait. Each takes a descriptor.
+/// The maximum number of queued files. Each holds a file descriptor.
 const FILES_MAX: usize = 100;
 
-/// The wait for other users of the file: handles of this process that are just being closed.
+/// How long to wait for other handles of the file, which this process may be about to close.
 const OTHERS_END_WITHIN: Duration = Duration::from_secs(1);
 
 static REMOVED: Queue = Queue::new(free_bytes);
 
-/// The handle of a file that outlives all others of it in this process.
+/// A file handle that must be the last one to be closed in this process.
 ///
-/// If the file has no name any more when this is dropped, a thread empties it from its end, unless another process
-/// still reads it.
+/// If the file is unlinked when this is dropped, a background thread truncates it gradually, unless
+/// another process still has it open.
 #[derive(Debug)]
 pub struct DeferredDelete(Option<File>);
 
@@ -67,38 +69,35 @@ impl Drop for DeferredDelete {
     }
 }
 
-/// Removes a file, of which the space is given back little by little.
-///
-/// # Errors
-/// If its name cannot be removed.
+/// Unlinks a file, and frees its space gradually.
 pub fn remove(path: &Path) -> io::Result<()> {
     let _last = File::options().write(true).open(path).map(DeferredDelete::new);
     fs::remove_file(path)
 }
 
-/// Whether the file has no name left, and is large enough to be freed in pieces.
+/// Whether the file is unlinked, and large enough to be freed in pieces.
 fn is_removed(file: &File) -> bool {
     file.metadata().is_ok_and(|of| of.nlink() == 0 && of.blocks() * 512 > PIECE_BYTES)
 }
 
-/// The bytes that the disk of a file has left for this user.
+/// The space available to this user on the file's disk.
 fn free_bytes(file: &File) -> u64 {
     rustix::fs::fstatvfs(file).map_or(0, crate::files::available)
 }
 
-/// A file that waits for its turn.
+/// A file that is queued for truncation.
 struct UnlinkedFile {
     file: File,
     bytes: u64,
-    /// What its disk had left when it came.
+    /// The free space on its disk when it was queued.
     free_bytes: u64,
-    /// The end of the wait for its other users.
+    /// When to stop waiting for its other handles to close.
     deadline: Instant,
 }
 
 /// The files that are to be freed, oldest first.
 struct Queue {
-    /// `None` while no thread works.
+    /// `None` while no background thread is running.
     waiting: Mutex<Option<VecDeque<UnlinkedFile>>>,
     free_bytes: fn(&File) -> u64,
 }
@@ -109,15 +108,17 @@ impl Queue {
     }
 
     fn free(&'static self, file: File) {
-        // Other users get at least as much of the journal's time.
+        // Sleep as long as the truncation took, to leave others at least half of the file system
+        // journal's time.
         let work = || self.work(|took| thread::sleep(took.max(Duration::from_millis(1))));
         if self.push(file) && thread::Builder::new().name("freeing".into()).spawn(work).is_err() {
-            // Without a thread the system frees all at once; so it does if the process ends.
+            // Without a thread, close the files and let the kernel free them at once, as it does at
+            // exit.
             while self.pop().is_some() {}
         }
     }
 
-    /// Adds a file. Answers whether the caller has to start a thread.
+    /// Queues a file. Returns whether the caller has to start the background thread.
     fn push(&self, file: File) -> bool {
         let removed = UnlinkedFile {
             bytes: file.metadata().map_or(0, |of| of.len()),
@@ -131,15 +132,16 @@ impl Queue {
         is_idle
     }
 
-    /// The next file. Without one, the thread has to end.
+    /// Returns the next file. On `None`, the background thread must exit.
     fn pop(&self) -> Option<UnlinkedFile> {
         let mut waiting = self.waiting.lock();
         waiting.take_if(|files| files.is_empty());
         waiting.as_mut()?.pop_front()
     }
 
-    /// A file that cannot wait: there are too many, or they hold more space than its disk has left. A full disk stops
-    /// the member, which is worse than a slow sync.
+    /// Returns a file that must be freed at once, because the queue is too long or occupies more
+    /// space than the file's disk has free. A full disk stops the member, which is worse than a
+    /// slow sync.
     fn pop_urgent(&self) -> Option<UnlinkedFile> {
         let mut waiting = self.waiting.lock();
         let files = waiting.as_mut()?;
@@ -153,7 +155,8 @@ impl Queue {
         PIECE_BYTES * (1 + files / WAITING_PER_PIECE) as u64
     }
 
-    /// Empties files until none is left. After each piece, `pause` gets the time that it took.
+    /// Truncates files until the queue is empty. Calls `pause` after each piece, with the time that
+    /// it took.
     fn work(&self, mut pause: impl FnMut(Duration)) {
         while let Some(UnlinkedFile { file, mut bytes, deadline, .. }) = self.pop() {
             if !is_alone_by(&file, deadline) {
@@ -173,7 +176,7 @@ impl Queue {
     }
 }
 
-/// Waits until no other user has the file open. Answers false if that has not happened by `deadline`.
+/// Waits until nobody else has the file open. Returns false if `deadline` passes first.
 fn is_alone_by(file: &File, deadline: Instant) -> bool {
     while !is_alone(file) {
         if Instant::now() > deadline {
@@ -184,11 +187,12 @@ fn is_alone_by(file: &File, deadline: Instant) -> bool {
     true
 }
 
-/// Whether nobody else has opened the file: only then does the system grant a lease for writing.
+/// Whether nobody else has the file open. Linux grants a write lease (`F_SETLEASE`) only in that
+/// case.
 fn is_alone(file: &File) -> bool {
     use std::os::fd::AsRawFd;
 
-    // SAFETY: the descriptor is open; the calls take numbers alone.
+    // SAFETY: the descriptor is open, and the calls take no pointers.
     unsafe {
         let granted = libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) == 0;
         granted && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_UNLCK) == 0
@@ -213,7 +217,7 @@ mod tests {
         (dir, file)
     }
 
-    /// A clone is the same open file, so it counts as no other user.
+    /// Truncates `file`. A duplicated descriptor does not count as another user of it.
     fn release(file: &File) {
         let queue = roomy();
         queue.push(file.try_clone().unwrap());
@@ -242,7 +246,7 @@ mod tests {
         files
     }
 
-    /// The places of the files that are closed before the first piece, and so are not emptied.
+    /// The positions of the files that are closed at once instead of being truncated.
     fn closed_at_once(queue: &Queue, lengths: &[u64]) -> Vec<usize> {
         let (files, mut waiting) = (queued(queue, lengths), None);
         queue.work(|_| waiting = waiting.or(queue.waiting.lock().as_ref().map(VecDeque::len)));
@@ -317,7 +321,7 @@ mod tests {
         assert_eq!(file.metadata().unwrap().len(), 0);
     }
 
-    /// Another process may copy it.
+    /// Another process may still be copying the file.
     #[test]
     fn a_file_that_somebody_reads_stays() {
         let (dir, file) = filled();
@@ -330,7 +334,7 @@ mod tests {
         assert_eq!([&reader, &next].map(length), [BYTES as u64, 0]);
     }
 
-    /// A backup may be a second name.
+    /// A backup may be a hard link to the file.
     #[test]
     fn a_file_with_another_name_stays() {
         let (dir, file) = filled();

@@ -1,4 +1,4 @@
-//! Tells whether a path still leads to an open file. Reads do not notice that their file was deleted or replaced.
+//! Detects that an open file was deleted or replaced, which reads through its handle do not notice.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -14,19 +14,16 @@ use crate::files::failed;
 pub struct FileId(u64, u64);
 
 impl FileId {
-    /// The ID of `file`, which errors call `path`.
-    ///
-    /// # Errors
-    /// `Io`.
+    /// Returns the ID of `file`. `path` is only for error messages.
     pub fn of(file: &File, path: &Path) -> Result<FileId, EngineError> {
         let found = file.metadata().map_err(|error| failed("examine", path, error))?;
         Ok(FileId(found.dev(), found.ino()))
     }
 
-    /// Verifies that the next start would find this file at `path`.
+    /// Verifies that `path` still names this file, so that a restart would find it.
     ///
     /// # Errors
-    /// `Corrupt` if it would not; `Io`.
+    /// `Corrupt` if the file was deleted, moved or replaced.
     pub fn verify(self, path: &Path) -> Result<(), EngineError> {
         let what = match fs::metadata(path) {
             Ok(found) if FileId(found.dev(), found.ino()) == self => return Ok(()),

@@ -1,4 +1,4 @@
-//! Files, directories and the names in them. Every error names the operation and the path.
+//! File and directory helpers, with errors that name the operation and the path.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, IoSlice};
@@ -12,39 +12,33 @@ use crate::deferred_delete;
 /// The lock file in each engine's directory. It is empty.
 const LOCK: &str = "lock";
 
-/// The directory that many file systems have at their top. Only root may list it.
+/// A directory at the root of many file systems. Only root may list it.
 pub const LOST_FOUND: &str = "lost+found";
 
-/// Buffers of one write: the system's limit.
+/// The maximum number of buffers in a vectored write (`IOV_MAX`).
 const BUFFERS_MAX: usize = 1024;
 
-/// The error of a system call: `doing` is a verb, as in "open".
+/// Wraps the error of a system call. `doing` is a verb, such as "open".
 pub fn failed(doing: &str, path: &Path, source: io::Error) -> EngineError {
     EngineError::Io { what: format!("{doing} {}", path.display()), source }
 }
 
-/// Options that let only the owner use a file which they create.
+/// Open options that create a file with owner-only permissions.
 pub fn private_file() -> OpenOptions {
     let mut options = File::options();
     options.mode(0o600);
     options
 }
 
-/// Creates `dir` and its missing parent directories, with access for the owner alone. Existing directories stay as they
-/// are.
-///
-/// # Errors
-/// `Io`.
+/// Creates `dir` and its missing parents with owner-only permissions. Existing directories are not
+/// changed.
 pub fn create_dir(dir: &Path) -> Result<(), EngineError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.map_err(|error| failed("create directory", dir, error))
 }
 
-/// Removes all permissions of group and others from `dir` and everything in it. Files of other users keep their
-/// modes, also if root calls this: a member may reach them only through their group.
-///
-/// # Errors
-/// `Io`.
+/// Recursively removes all group and other permissions from `dir`. Files of other users keep their
+/// modes, even when run as root: the member may depend on group access to them.
 pub fn restrict(dir: &Path) -> Result<(), EngineError> {
     let mut dirs = vec![dir.to_path_buf()];
     while let Some(dir) = dirs.pop() {
@@ -75,12 +69,12 @@ fn restrict_one(path: &Path) -> Result<(), EngineError> {
     if_ours(restricted(), "restrict", path).map(drop)
 }
 
-/// The result of a call on `path`; `None` if `path` belongs to another user, or is gone.
+/// Maps "permission denied" and "not found" to `None`, and adds `path` to other errors.
 fn if_ours<T>(done: io::Result<T>, doing: &str, path: &Path) -> Result<Option<T>, EngineError> {
     match done {
         Ok(done) => Ok(Some(done)),
-        // On a volume that belongs to a group the server may use files without owning them. The root of a volume
-        // may hold `lost+found`, which only the system's administrator can list.
+        // On a group-owned volume, the server may use files that it does not own. A volume may also
+        // contain `lost+found`, which only root can list.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
         // An engine's threads remove files at any time.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -88,20 +82,20 @@ fn if_ours<T>(done: io::Result<T>, doing: &str, path: &Path) -> Result<Option<T>
     }
 }
 
-/// A lock on a directory, until this value goes.
+/// A lock on a directory, released on drop.
 #[derive(Debug)]
 pub struct Lock(File);
 
 impl Drop for Lock {
-    /// Unlocks the file. Closing it is not enough: a child process that was started at this moment shares the file
-    /// until its own program is loaded. If unlocking fails, closing unlocks the file in the end.
+    /// Unlocks explicitly, because a child process forked just now shares the descriptor until its
+    /// `exec`, so closing is not enough. If this fails, the last close releases the lock.
     fn drop(&mut self) {
         let _ = self.0.unlock();
     }
 }
 
-/// Takes the lock that keeps other processes out of `dir`, and keeps this process from opening it twice. The engine's
-/// own files cannot carry the lock, because a reclaim replaces them.
+/// Takes the lock that keeps other processes out of `dir`, and keeps this process from opening it
+/// twice. The engine's own files cannot carry the lock, because a reclaim replaces them.
 ///
 /// # Errors
 /// `Unusable` if the lock is taken; `Io`.
@@ -124,10 +118,8 @@ pub fn lock(dir: &Path) -> Result<Lock, EngineError> {
     }
 }
 
-/// Writes all `parts` one after the other, from `at` on.
-///
-/// # Errors
-/// Errors of the system. Any part may have been written then.
+/// Writes all `parts` consecutively, starting at offset `at`. After an error, they may be partly
+/// written.
 pub fn write_parts(file: &File, parts: &[&[u8]], mut at: u64) -> io::Result<()> {
     for parts in parts.chunks(BUFFERS_MAX) {
         let mut slices: Vec<IoSlice<'_>> = parts.iter().map(|part| IoSlice::new(part)).collect();
@@ -147,15 +139,12 @@ pub fn write_parts(file: &File, parts: &[&[u8]], mut at: u64) -> io::Result<()> 
     Ok(())
 }
 
-/// Whether a file or directory of this name exists.
-///
-/// # Errors
-/// `Io`.
+/// Whether a file or directory exists at `path`.
 pub fn exists(path: &Path) -> Result<bool, EngineError> {
     path.try_exists().map_err(|error| failed("examine", path, error))
 }
 
-/// The bytes that the file system of `path` has left for this user; `None` if that is not known.
+/// The space available to this user on the file system of `path`, if known.
 pub fn free_bytes(path: &Path) -> Option<u64> {
     rustix::fs::statvfs(path).ok().map(available)
 }
@@ -164,10 +153,7 @@ pub(crate) fn available(disk: rustix::fs::StatVfs) -> u64 {
     disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
-/// Removes a file, unless it is absent.
-///
-/// # Errors
-/// `Io`.
+/// Removes a file, if it exists.
 pub fn remove_if_there(path: &Path) -> Result<(), EngineError> {
     match deferred_delete::remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path, error)),
@@ -175,20 +161,14 @@ pub fn remove_if_there(path: &Path) -> Result<(), EngineError> {
     }
 }
 
-/// Makes the names in `dir` durable.
-///
-/// # Errors
-/// `Io`.
+/// Makes the directory entries in `dir` durable.
 pub fn sync_dir(dir: &Path) -> Result<(), EngineError> {
     File::open(dir)
         .and_then(|dir| dir.sync_all())
         .map_err(|error| failed("sync directory", dir, error))
 }
 
-/// Makes the names in `dir` durable, and its own, which may be as new.
-///
-/// # Errors
-/// `Io`.
+/// Syncs `dir` and its parent, since `dir` itself may have just been created.
 pub fn sync_new_dir(dir: &Path) -> Result<(), EngineError> {
     sync_dir(dir)?;
     match parent(dir) {
@@ -197,7 +177,7 @@ pub fn sync_new_dir(dir: &Path) -> Result<(), EngineError> {
     }
 }
 
-/// The directory that has the name of `dir`, if the path says which that is.
+/// The parent of `dir`, or `None` for the root or a bare name.
 pub fn parent(dir: &Path) -> Option<&Path> {
     dir.parent().filter(|parent| !parent.as_os_str().is_empty())
 }

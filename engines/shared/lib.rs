@@ -1,15 +1,16 @@
-//! The code that storage engines with files share.
+//! Code shared by the file-based storage engines.
 //!
-//! - [`files`] keeps other processes and other users out of a directory, and makes names durable.
-//! - [`file_id`] finds out that an open file was deleted or replaced.
-//! - [`reclaim`] gives space back by copying, while commits go on.
+//! - [`files`] locks directories, restricts their permissions, and syncs them.
+//! - [`file_id`] detects that an open file was deleted or replaced.
+//! - [`reclaim`] defragments by copying, while commits continue.
 //! - [`refresh`] makes a scrub read the disk, not the page cache.
-//! - [`replace`] keeps the owner, the mode and the symlinks of a file that is replaced.
-//! - [`long_keys`] stores keys that are longer than a file can hold.
-//! - [`scope`] tells whether a crash has happened inside an engine.
-//! - [`sigbus`] says why a process ends when a mapped file cannot be read.
+//! - [`replace`] preserves the owner, mode and symlinks of a file that is replaced.
+//! - [`long_keys`] stores keys that exceed an engine's key size limit.
+//! - [`scope`] tells whether a crash happened inside an engine.
+//! - [`sigbus`] prints an explanation when a mapped file cannot be read.
 //! - [`poison`] stops an engine after a failure.
-//! - [`write_back`] and [`deferred_delete`] keep the syncs and the removal of a file from holding up the syncs of others.
+//! - [`write_back`] and [`deferred_delete`] keep the sync or deletion of one file from stalling the
+//!   syncs of others.
 
 #[cfg(not(target_os = "linux"))]
 compile_error!(
@@ -31,6 +32,6 @@ pub mod write_back;
 
 use parking_lot::Mutex;
 
-/// Held by a thread that works through all rows of an engine, for some milliseconds at a time and without waiting for a
-/// sync. Two such threads at once would leave no CPU for the calls on a machine with two.
+/// Serializes background jobs that scan a whole engine: on a two-core machine, two at once would
+/// leave no CPU for requests. Hold it for a few milliseconds at a time, and never across a sync.
 pub static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());

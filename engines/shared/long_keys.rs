@@ -1,22 +1,22 @@
-//! Keys that are longer than an engine's file can hold.
+//! Stores keys that exceed an engine's key size limit.
 //!
-//! Nearly all keys are short. But the name of a user or role is a key too, and the log may bring a name of any length,
-//! by way of an etcd member.
+//! Nearly all engine keys are short. But user and role names are keys too, and an etcd member can
+//! put a name of any length into the raft log.
 //!
 //! # Format
-//! A file holds keys of at most `max` bytes. A shorter key is a row as it is. All keys that begin with the same `max`
-//! bytes are a *group* and share the row under these bytes, so that rows and groups have the order of the keys. The
-//! value of the row holds, for each key in order:
+//! The file allows keys of at most `max` bytes. A shorter key is stored unchanged. All keys with
+//! the same first `max` bytes form a *group*, and share one row under that prefix, which preserves
+//! key order. The row's value holds, for each key in order:
 //!
 //! ```text
-//! tag (5)   bytes behind this length (5)   length of the rest (4)   the rest of the key   the value
+//! tag (5)   length of what follows (5)   suffix length (4)   key suffix   value
 //! ```
 //!
-//! This is a field of protobuf with a number that no message of etcd has. So a program that expects a message of etcd
-//! finds an empty message, not a damaged message.
+//! This is a protobuf field whose number no etcd message uses. So a program that expects an etcd
+//! message sees an empty one, not a corrupt one.
 //!
-//! A group with a single key of exactly `max` bytes is a plain row, as in files from before there were groups. The
-//! exception is a value that begins like the value of a group.
+//! A group with a single key of exactly `max` bytes is stored as a plain row, as in files that
+//! predate groups, unless its value starts with the tag.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -27,10 +27,10 @@ use engine_api::{Batch, EngineError, Op, Table, View, is_empty_range};
 
 use Bound::{Excluded, Included, Unbounded};
 
-/// Field 536870911, of the kind that has a length.
+/// The protobuf tag of field 536870911, length-delimited.
 const TAG: [u8; 5] = [0xfa, 0xff, 0xff, 0xff, 0x0f];
 
-/// Takes a key and its value; answers whether to go on.
+/// Called with a key and its value. Returns whether to continue.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
 /// Translates between an engine's keys and the keys of its file.
@@ -39,19 +39,20 @@ pub struct LongKeys {
     max: usize,
 }
 
-/// The rests of the keys of a group, and their values.
+/// The keys of a group, as a map from key suffix to value.
 type Group = BTreeMap<Bytes, Bytes>;
 
 impl LongKeys {
-    /// The form of long keys for a file whose keys have at most `max` bytes.
+    /// Creates the translation for a file whose keys have at most `max` bytes.
     pub const fn new(max: usize) -> Self {
         LongKeys { max }
     }
 
-    /// Translates `batch` into the form for the file. `get` reads the rows that were committed to the file before.
+    /// Rewrites `batch` so that long keys are stored in groups. `get` reads the file's committed
+    /// rows.
     ///
     /// # Errors
-    /// The errors of `get`; `Unusable` if a group outgrows its format, `Corrupt` if a group is damaged.
+    /// `Unusable` if a long key and its value exceed 4 GiB, `Corrupt` if a group is damaged.
     pub fn fold<'b>(
         self,
         batch: &'b Batch,
@@ -92,12 +93,12 @@ impl LongKeys {
         Ok(Cow::Owned(folded))
     }
 
-    /// A view of the keys, over one of the file.
+    /// Wraps a view of the file's rows in a view with the full keys.
     pub fn view<V: View>(self, file: V) -> impl View {
         LongKeyView { file, keys: self }
     }
 
-    /// The same bound for the file's keys. A bound within a group includes the whole group.
+    /// Translates a bound to the file's keys. A bound within a group includes the whole group.
     fn widened(self, bound: Bound<&[u8]>) -> Bound<&[u8]> {
         match bound {
             Included(key) | Excluded(key) if key.len() >= self.max => Included(&key[..self.max]),
@@ -105,7 +106,7 @@ impl LongKeys {
         }
     }
 
-    /// Calls `visit` with the rows that a row of the file stands for, until it breaks.
+    /// Calls `visit` with each full key and value stored in one row of the file, until it breaks.
     ///
     /// # Errors
     /// `Corrupt` if a group is damaged.
@@ -126,10 +127,11 @@ impl LongKeys {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// Calls `visit` with all rows of a table in the form of the file, until it breaks. `view` shows the keys in full.
+    /// Scans a table of `view`, which has full keys, and calls `visit` with its rows as the file
+    /// would store them, until it breaks.
     ///
     /// # Errors
-    /// The errors of `view`; `Unusable` if a group outgrows its format.
+    /// `Unusable` if a long key and its value exceed 4 GiB.
     pub fn scan_folded(
         self,
         view: &dyn View,
@@ -190,7 +192,7 @@ fn damaged() -> EngineError {
     }
 }
 
-/// The rests and values in the row of a group.
+/// Decodes a group's row into key suffixes and values.
 fn rows(mut row: &[u8]) -> Result<Vec<(&[u8], &[u8])>, EngineError> {
     if !row.starts_with(&TAG) {
         return Ok(vec![(&[], row)]);
@@ -214,7 +216,7 @@ fn group(row: &Bytes) -> Result<Group, EngineError> {
     Ok(rows.map(|(rest, value)| (row.slice_ref(rest), row.slice_ref(value))).collect())
 }
 
-/// The row of a group that is not empty.
+/// Encodes a non-empty group as a row.
 fn encode(group: &Group) -> Result<Bytes, EngineError> {
     if let Some((rest, value)) = group.first_key_value()
         && group.len() == 1
@@ -237,7 +239,7 @@ fn encode(group: &Group) -> Result<Bytes, EngineError> {
     Ok(row.into())
 }
 
-/// A number as protobuf has it, seven bits a byte, here always in five.
+/// Encodes a protobuf varint, padded to five bytes.
 fn encode_length(length: u32) -> [u8; 5] {
     let mut bytes = [0, 7, 14, 21, 28].map(|shift| (length >> shift) as u8 | 0x80);
     bytes[4] &= 0x7f;
@@ -339,7 +341,8 @@ mod tests {
         rows
     }
 
-    /// Two engines get the same batches: an engine that takes any key, and a file that takes keys of three bytes.
+    /// Two engines get the same batches: an engine that takes any key, and a file that takes keys
+    /// of three bytes.
     #[test]
     fn a_file_of_short_keys_holds_long_ones() {
         let (model, file) = (Model::default(), Model::default());
@@ -410,7 +413,8 @@ mod tests {
         let row = encode(&group).unwrap();
         assert_eq!(super::group(&row).unwrap(), group);
         let whole = |length: usize| rows(&row[..length]).is_ok();
-        // a group may end after its first key, and a value shorter than a tag is a plain value
+        // Only a cut between two keys is valid. Skip lengths below the tag's, which parse as plain
+        // values.
         let sound: Vec<usize> = (TAG.len()..=row.len()).filter(|length| whole(*length)).collect();
         assert_eq!(sound, [14, row.len()]);
     }

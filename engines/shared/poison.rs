@@ -4,18 +4,17 @@ use std::sync::OnceLock;
 
 use engine_api::EngineError;
 
-/// Why an engine takes no further commit; empty while it does.
+/// Why an engine rejects further commits. Empty while it is healthy.
 #[derive(Default, Debug)]
 pub struct Poison(OnceLock<String>);
 
 impl Poison {
-    /// The reason, once there is one.
+    /// Why the engine was stopped, if it was.
     pub fn reason(&self) -> Option<&str> {
         self.0.get().map(String::as_str)
     }
 
-    /// # Errors
-    /// `Poisoned`, with the reason, if the engine is stopped.
+    /// Fails with `Poisoned` and the reason if the engine is stopped.
     pub fn check(&self) -> Result<(), EngineError> {
         match self.reason() {
             Some(reason) => Err(EngineError::Poisoned(reason.to_owned())),
@@ -23,11 +22,11 @@ impl Poison {
         }
     }
 
-    /// Stops the engine because of `error`, unless the error says that nothing has changed. Answers `error`, for
-    /// `map_err`.
+    /// Stops the engine, unless `error` is `Unusable`, which means that nothing was changed.
+    /// Returns `error`, for use in `map_err`.
     pub fn stop(&self, error: EngineError) -> EngineError {
         if !matches!(error, EngineError::Unusable(_)) {
-            // the first reason stays
+            // Keep the first reason.
             let _ = self.0.set(error.to_string());
         }
         error

@@ -10,11 +10,12 @@ use rustix::fs::{Advice, SeekFrom, fadvise, seek};
 /// The size of the largest page. Linux evicts only whole pages.
 const SLICE_BYTES: u64 = 2 << 20;
 
-/// Linux cuts a longer read-ahead short on some disks.
+/// On some disks, Linux truncates a larger read-ahead request.
 const READ_AHEAD_BYTES: u64 = 128 << 10;
 
-/// Evicts the file from the page cache a slice at a time, and has each slice read again at once. Dirty and mapped pages
-/// stay. It ignores errors: a page that cannot be read fails its next reader.
+/// Evicts the file from the page cache a slice at a time, and has each slice read again at once.
+/// Dirty and mapped pages stay. It ignores errors: a page that cannot be read fails its next
+/// reader.
 pub fn refresh(path: &Path, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> ControlFlow<()> {
     let (mut at, end) = (0, path.metadata().map_or(0, |metadata| metadata.len()));
     while at < end {
@@ -25,8 +26,8 @@ pub fn refresh(path: &Path, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Con
     ControlFlow::Continue(())
 }
 
-/// Refreshes the first slice with data from `from` on, and returns its offset. The file is closed between slices,
-/// because a reclaim may remove it.
+/// Refreshes the first slice with data from `from` on, and returns its offset. The file is closed
+/// between slices, because a reclaim may remove it.
 fn refresh_slice(path: &Path, from: u64) -> Option<u64> {
     let file = File::open(path).ok()?;
     let start = seek(&file, SeekFrom::Data(from)).ok()? / SLICE_BYTES * SLICE_BYTES;

@@ -1,5 +1,5 @@
-//! What a file needs that takes the place of another. A bare rename would change the owner and the mode, and would
-//! replace a symlink instead of its target.
+//! Helpers for replacing a file. A plain rename would change its owner and mode, and would replace
+//! a symlink instead of its target.
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 
 use crate::files::parent;
 
-/// The path to which the symlink `path` leads, or `path` itself if it is no symlink. The result need not exist.
+/// Resolves `path` if it is a symlink, and otherwise returns it unchanged. The target need not
+/// exist.
 ///
 /// # Errors
-/// If the kernel would not follow the link: a loop, or another user's link in a directory such as `/tmp`.
+/// If the kernel would not follow the link: a loop, or another user's link in a directory such as
+/// `/tmp`.
 pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_path_buf();
     while path.is_symlink() {
@@ -23,33 +25,33 @@ pub fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// `path` with a longer name, so on the same file system.
+/// Appends `suffix` to `path`, which gives a sibling on the same file system.
 pub fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(suffix);
     name.into()
 }
 
-/// The directory that has the name of `path`.
+/// The directory that contains `path`.
 pub fn dir_of(path: &Path) -> &Path {
     parent(path).unwrap_or(Path::new("."))
 }
 
-/// Gives a new file the owner, the group and the mode of `other`, if this exists, and as far as the user may and the
-/// file system can. Otherwise a tool that root runs would leave a file that its owner cannot open.
+/// Gives a new file the owner, group and mode of `other`, if that exists (best effort). Otherwise a
+/// tool run as root would leave a file that the original owner cannot open.
 pub fn own_like(file: &File, other: &Path) {
     let Ok(old) = fs::metadata(other) else { return };
     if may_be_planted(other, &old) {
         return;
     }
-    // The permissions of one group must not go to another.
+    // If the group cannot be preserved, do not grant its permissions to a different group.
     let kept = if fchown(file, None, Some(old.gid())).is_ok() { 0o777 } else { 0o707 };
     let _ = file.set_permissions(Permissions::from_mode(old.mode() & kept));
     let _ = fchown(file, Some(old.uid()), None);
 }
 
-/// Whether any user could have made the file, to get what is saved under its name. This is the kernel's rule for
-/// `fs.protected_regular`.
+/// Whether another user could have planted the file in a shared directory, to gain access to what
+/// is saved under its name. This is the kernel's rule for `fs.protected_regular`.
 fn may_be_planted(path: &Path, found: &Metadata) -> bool {
     const STICKY_AND_WORLD_WRITABLE: u32 = 0o1002;
     fs::metadata(dir_of(path)).is_ok_and(|dir| {

@@ -1,7 +1,7 @@
 //! Tracks whether a thread runs code of an engine.
 //!
-//! Engines trust their own files, so damage can make them panic or follow a bad pointer. A panic hook or a signal handler
-//! asks [`Scope::current`] to tell this from a bug elsewhere.
+//! Engines trust their own files, so damage can make them panic or follow a bad pointer. A panic
+//! hook or a signal handler asks [`Scope::current`] to tell this from a bug elsewhere.
 //!
 //! The wrapper that sets the scope has to forward each method of the engine trait.
 
@@ -30,7 +30,8 @@ impl Scope {
     /// The scope of this thread. Async-signal-safe.
     pub fn current() -> Scope {
         CURRENT.get().unwrap_or_else(|| {
-            // Only fjall reads on threads of its own, and the library starts one of them.
+            // Recognize fjall's background threads by name, since the library starts one of them
+            // itself. No other engine reads on its own threads.
             let mut name = [0_u8; 16];
             // SAFETY: the call writes at most 16 bytes.
             unsafe { libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr()) };
@@ -38,7 +39,8 @@ impl Scope {
         })
     }
 
-    /// Runs `work` in this scope. A panic does not leave the scope: a member does not unwind.
+    /// Runs `work` in this scope. A panic does not restore the outer scope, which is fine because a
+    /// member does not unwind.
     #[inline]
     pub fn run<T>(self, work: impl FnOnce() -> T) -> T {
         let outer = CURRENT.replace(Some(self));
@@ -49,9 +51,6 @@ impl Scope {
 }
 
 /// Opens an engine in [`Scope::Engine`]. All its calls and its drop run in this scope too.
-///
-/// # Errors
-/// The errors of `open`.
 pub fn open_scoped(
     open: impl FnOnce() -> Result<Arc<dyn Engine>, EngineError>,
 ) -> Result<Arc<dyn Engine>, EngineError> {

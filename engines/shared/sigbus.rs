@@ -1,15 +1,15 @@
-//! Says why a process ends when a page of a mapped file cannot be read.
+//! Prints an explanation when a page of a memory-mapped file cannot be read.
 //!
-//! The disk has then failed, or another program has cut the file short. The system sends SIGBUS, which ends a process
-//! without a word.
+//! That happens if the disk fails or another program truncates the file. The kernel then sends
+//! SIGBUS, which by default kills the process without a message.
 
 use std::path::Path;
 use std::sync::OnceLock;
 
 static MESSAGE: OnceLock<String> = OnceLock::new();
 
-/// From now on, a SIGBUS leaves a message on the standard error before it ends the process. The message names `dir`,
-/// where the mapped file lies. The directory of the first call stays.
+/// Installs a SIGBUS handler that prints a message to stderr before the process dies. The message
+/// names `dir`, the directory of the mapped file. Only the first call has an effect.
 pub fn explain_faults(dir: &Path) {
     let message = format!(
         "storage engine in {}: a page of a mapped file cannot be read (SIGBUS). The disk has failed, or another program \
@@ -19,11 +19,12 @@ pub fn explain_faults(dir: &Path) {
     if MESSAGE.set(message).is_err() {
         return;
     }
-    // SAFETY: an action may be all zeros; the handler only does what a signal handler may do.
+    // SAFETY: a zeroed `sigaction` is valid, and the handler is async-signal-safe.
     unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = on_fault as *const () as usize;
-        // Not SA_RESETHAND: a second thread that meets the same page would end the process before the message.
+        // No SA_RESETHAND: a second thread that faults on the same page would kill the process
+        // before the message is printed.
         action.sa_flags = libc::SA_ONSTACK;
         libc::sigemptyset(&raw mut action.sa_mask);
         libc::sigaction(libc::SIGBUS, &raw const action, std::ptr::null_mut());
@@ -37,10 +38,11 @@ pub fn leave_to_caller() {
 
 extern "C" fn on_fault(signal: libc::c_int) {
     if let Some(message) = MESSAGE.get() {
-        // SAFETY: the message stays for good.
+        // SAFETY: the message is in a static, and is never freed.
         unsafe { libc::write(libc::STDERR_FILENO, message.as_ptr().cast(), message.len()) };
     }
-    // SAFETY: a signal handler may call both. The signal comes when this handler returns, and ends the process.
+    // SAFETY: both calls are async-signal-safe. The signal is delivered when this handler returns,
+    // and kills the process.
     unsafe {
         libc::signal(signal, libc::SIG_DFL);
         libc::raise(signal);

@@ -1,20 +1,21 @@
-//! Gives space back by copying an engine's rows into a new file, while commits go on.
+//! Online defragmentation: copies an engine's rows into a new file while commits continue.
 //!
-//! The new file is filled slice by slice, in the order of `ORDER` and of keys. Each slice has the newest view that can
-//! be had without waiting: a view that stayed open would keep pages of the old file from being reused, and the file
-//! would grow. The keys that commits change are noted ([`Changes`]), without values. When the view changes, the noted
-//! keys at or below the position reached are read again from the new view and written to the new file. The noted keys
-//! above it are dropped, because the copy will reach them. So after a slice:
+//! Rows are copied in small slices, table by table (`ORDER`) and in key order. Each slice reads the
+//! newest view available without waiting, because a long-lived view would prevent page reuse and
+//! make the old file grow. Commits record the keys that they change ([`Changes`]). On each new
+//! view, changed keys at or before the copy's position are copied again. Later ones are ignored,
+//! since the copy will reach them. So after each slice:
 //!
 //! > up to the position, the new file equals the slice's view.
 //!
-//! The copy works in short slices, and its pages reach the disk a few at a time. So it holds up neither the commits
-//! nor the write-ahead log on the same disk for long. While commits come, it also keeps to a pace: as slow as it can be
-//! and still end while the caller waits. etcd's tools wait for a few seconds.
+//! Slices are small and their pages are written back gradually, so the copy stalls neither commits
+//! nor the WAL on the same disk for long. While there are commits, it is also throttled to the
+//! slowest pace that finishes before the caller times out, which etcd's tools do after a few
+//! seconds.
 //!
-//! An engine calls [`Copier::copy_all`] and then [`Copier::catch_up`], both while commits go on. Then it keeps commits
-//! out and calls [`Copier::complete`] for the last small slice. The engine itself makes sure that a crash leaves the
-//! old file or the new file.
+//! An engine calls [`Copier::copy_all`] and then [`Copier::catch_up`], both while commits continue.
+//! Then it blocks commits and calls [`Copier::complete`] for the small remainder. The engine must
+//! itself ensure that a crash leaves either the old file or the new one.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -30,8 +31,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use crate::ONE_AT_A_TIME;
 use crate::files::{failed, free_bytes};
 
-/// The order of copying. The largest table comes last: it grows at its end, which the copy meets without
-/// a note.
+/// The order in which tables are copied. The largest comes last: it grows at its end, so the copy
+/// reaches its new rows without copying anything twice.
 const ORDER: [Table; Table::ALL.len()] = [
     Table::Alarm,
     Table::Auth,
@@ -45,37 +46,41 @@ const ORDER: [Table; Table::ALL.len()] = [
     Table::Key,
 ];
 
-/// Bytes of rows copied in a slice, from one view: it bounds memory, the age of a view and how long a
-/// CPU is taken (a millisecond or two, which a request may have to wait).
+/// The bytes of rows per slice. This bounds memory, the age of a view, and how long a request may
+/// have to wait for the CPU (a millisecond or two).
 const SLICE_BYTES: u64 = 128 << 10;
 
-/// Memory for a row within a slice beyond its bytes: the operation that carries it.
+/// The memory overhead of a row in a slice: its batch operation.
 const SLICE_ROW_BYTES: u64 = 100;
 
-/// The approximate bytes that a row takes in a file beyond its own bytes.
+/// The approximate overhead of a row in a file.
 const ROW_BYTES: u64 = 8;
 
-/// Bytes copied between two syncs of the first pass, so that no sync keeps the disk busy for long. redb also reuses the
-/// pages that earlier slices have freed only after a sync. No view is open for longer than this.
+/// The bytes copied between syncs in the first pass, so that no sync occupies the disk for long.
+/// Also, redb reuses the pages freed by earlier slices only after a sync. No view stays open across
+/// a sync.
 const SYNC_BYTES: u64 = 32 << 20;
 
-/// A round below this, in bytes, shows that the copy has caught up with the commits.
+/// The copy has caught up with the commits when a round copies fewer bytes than this.
 const CAUGHT_UP_BYTES: u64 = 256 << 10;
 
-/// Bytes copied between two syncs of the rounds that catch up: few, because commits wait for the last sync.
+/// The bytes copied between syncs while catching up. It is small because commits are blocked during
+/// the final sync.
 const CATCH_UP_SYNC_BYTES: u64 = 4 << 20;
 
-/// Rounds to catch up before the last slice. Each is shorter than the round before, unless commits are faster than the
-/// copy, which then gives up.
+/// Give up after this many catch-up rounds. Each round is shorter than the previous one, unless
+/// commits outpace the copy.
 const CATCH_UPS_MAX: usize = 16;
 
-/// The end of the disk's space, in bytes. A reclaim leaves half of it.
-const LAST_BYTES: u64 = 64 << 20;
+/// Below this much free space, a disk counts as nearly full. A reclaim must leave half of this
+/// amount, or half of the free space if that is less.
+const LOW_SPACE_BYTES: u64 = 64 << 20;
 
-/// Bytes copied between two looks at the space that the disk has left.
-const LOOK_BYTES: u64 = 8 << 20;
+/// The bytes copied between checks of the free disk space.
+const SPACE_CHECK_BYTES: u64 = 8 << 20;
 
-/// Memory for the notes of changed keys. Beyond it commits have outrun the copy, which then gives up.
+/// The memory limit for tracking changed keys. Above it, commits have outpaced the copy, which
+/// gives up.
 const NOTED_BYTES_MAX: usize = 64 << 20;
 
 /// The option that sets the rate of an engine that reclaims by copying.
@@ -87,10 +92,11 @@ pub const RECLAIM_RATE: OptionSpec = OptionSpec {
            few seconds",
 };
 
-/// The rate of a copy whose engine has no other user. It has no limit, and may take the disk's last space.
+/// The rate for a copy of an engine that nothing else uses. The copy is unthrottled, and may use
+/// all free disk space.
 pub const ALONE: u64 = u64::MAX;
 
-/// Bytes a second, as [`RECLAIM_RATE`] says; 0: chosen here.
+/// The value of [`RECLAIM_RATE`] in bytes per second. 0 means automatic.
 ///
 /// # Panics
 /// If the engine has no such option.
@@ -98,13 +104,10 @@ pub fn reclaim_rate(options: &Options) -> u64 {
     options.number(RECLAIM_RATE.name) << 20
 }
 
-/// Refuses to write `left` more bytes for a reclaim beside `path` if its disk, which has `free` bytes, would then be
-/// nearly full. Commits go on meanwhile, and a commit that finds no space stops the member.
-///
-/// # Errors
-/// `Io`.
+/// Fails if writing `left` more bytes would nearly fill the disk of `path`, which has `free` bytes
+/// available. Commits continue during a reclaim, and one that runs out of space stops the member.
 pub fn check_space(path: &Path, free: u64, left: u64) -> Result<(), EngineError> {
-    if free.saturating_sub(left) >= free.min(LAST_BYTES) / 2 {
+    if free.saturating_sub(left) >= free.min(LOW_SPACE_BYTES) / 2 {
         return Ok(());
     }
     let what = format!(
@@ -115,7 +118,7 @@ pub fn check_space(path: &Path, free: u64, left: u64) -> Result<(), EngineError>
     Err(failed("reclaim space in", path, io::Error::new(io::ErrorKind::StorageFull, what)))
 }
 
-/// Lets one reclaim of an engine run at a time, and end before its time.
+/// Allows one reclaim of an engine at a time, and lets it be cancelled.
 #[derive(Default)]
 pub struct ReclaimLock {
     running: Mutex<()>,
@@ -127,19 +130,18 @@ impl ReclaimLock {
     /// Waits for the running reclaim, and begins the next, which runs until the guard is dropped.
     pub fn begin(&self) -> MutexGuard<'_, ()> {
         let running = self.running.lock();
-        // a cancel was meant for an earlier reclaim
+        // Any earlier cancellation was meant for a previous reclaim.
         *self.cancelled.lock() = false;
         running
     }
 
-    /// Lets the reclaim that is under way end with `Cancelled`.
+    /// Makes the running reclaim fail with `Cancelled`.
     pub fn cancel(&self) {
         *self.cancelled.lock() = true;
         self.changed.notify_all();
     }
 
-    /// # Errors
-    /// `Cancelled` if the reclaim is to end.
+    /// Fails with `Cancelled` if the reclaim was cancelled.
     pub fn check(&self) -> Result<(), EngineError> {
         if *self.cancelled.lock() { Err(EngineError::Cancelled) } else { Ok(()) }
     }
@@ -147,7 +149,7 @@ impl ReclaimLock {
     /// Waits until `deadline`.
     ///
     /// # Errors
-    /// `Cancelled`, also when that is past.
+    /// `Cancelled` if the reclaim is cancelled, even if the deadline has already passed.
     pub fn wait_until(&self, deadline: Instant) -> Result<(), EngineError> {
         let mut cancelled = self.cancelled.lock();
         while !*cancelled && !self.changed.wait_until(&mut cancelled, deadline).timed_out() {}
@@ -155,8 +157,8 @@ impl ReclaimLock {
     }
 }
 
-/// The keys that commits change, while a reclaim needs them. An engine guards this value with the lock of its
-/// committer.
+/// Tracks the keys that commits change during a reclaim. The engine protects it with its commit
+/// lock.
 #[derive(Default)]
 pub struct Changes(Option<DirtyKeys>);
 
@@ -169,23 +171,23 @@ pub struct DirtyKeys {
 }
 
 impl Changes {
-    /// Notes all commits from now on.
+    /// Starts tracking.
     pub fn begin(&mut self) {
         self.0 = Some(DirtyKeys::default());
     }
 
-    /// Forgets all notes, and stops taking notes.
+    /// Stops tracking, and discards the recorded keys.
     pub fn end(&mut self) {
         self.0 = None;
     }
 
-    /// Notes the keys of a committed batch.
+    /// Records the keys of a committed batch.
     pub fn note(&mut self, batch: &Batch) {
         let Some(noted) = self.0.as_mut().filter(|noted| !noted.overflowed) else { return };
         for op in &batch.ops {
             let (Op::Put { table, key, .. } | Op::Delete { table, key }) = op;
             noted.bytes += key.len() + size_of::<(Table, Bytes)>();
-            // a copy: the key may share its buffer with a whole request
+            // Copy the key, which may otherwise keep a whole request's buffer alive.
             noted.keys.push((*table, Bytes::copy_from_slice(key)));
         }
         if noted.bytes > NOTED_BYTES_MAX {
@@ -193,23 +195,24 @@ impl Changes {
         }
     }
 
-    /// The changes that were noted since the last call.
+    /// Returns the keys recorded since the last call.
     ///
     /// # Panics
-    /// Without a [`Changes::begin`] before.
+    /// If tracking was not started with [`Changes::begin`].
     pub fn take(&mut self) -> DirtyKeys {
         std::mem::take(self.0.as_mut().expect("changes are noted while a reclaim runs"))
     }
 }
 
-/// All committed rows, and the keys that have changed since the previous call. Both are taken together, while no
-/// commit runs.
+/// A view of all committed rows, and the keys changed since the previous view. No commit may run
+/// between taking the two.
 pub struct CommittedView<'v> {
     pub view: Box<dyn View + 'v>,
     pub changed: DirtyKeys,
 }
 
-/// The progress of the copy: all tables before `ORDER[table]`, and the keys up to `key` of that table.
+/// The progress of the copy: all tables before `ORDER[table]`, and the keys up to `key` of that
+/// table.
 #[derive(Default)]
 struct Position {
     table: usize,
@@ -224,34 +227,36 @@ impl Position {
     }
 }
 
-/// The rate is divided by this number while commits come.
-const GIVEN_WAY: u64 = 4;
+/// A configured rate is divided by this while there are commits.
+const BUSY_RATE_DIVISOR: u64 = 4;
 
-/// Commits count as going on until this long after the last commit. There are many slices between two commits.
-const CALM: Duration = Duration::from_secs(1);
+/// The engine counts as busy for this long after a commit, since many slices fit between two
+/// commits.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
-/// The duration of a copy beside commits if no rate is set. Clients wait for five seconds. A busy machine needs twice
-/// as long as a calm one, and the copy still has to catch up with the commits made meanwhile. A slower copy disturbs
-/// calls less.
-const TAKES: Duration = Duration::from_millis(1500);
+/// The target duration of a copy on a busy engine, if no rate is set. A slower copy disturbs
+/// requests less, but clients time out after five seconds, a loaded machine takes twice as long,
+/// and catching up takes time too.
+const TARGET_DURATION: Duration = Duration::from_millis(1500);
 
-/// The highest rate beside commits, in bytes a second, if no rate is set. Data that is too large for [`TAKES`] takes
-/// longer.
+/// The highest automatic pace on a busy engine, in bytes per second. With too much data for
+/// [`TARGET_DURATION`], the copy takes longer.
 const RATE_MAX: u64 = 256 << 20;
 
-/// The longest time that a copy keeps to its own pace. The rest is copied at full speed, because clients give up soon.
+/// Automatic throttling ends after this time. The rest is copied at full speed, because the client
+/// will soon time out.
 const PACED_MAX: Duration = Duration::from_secs(2);
 
 /// The pace of a copy: decides when the next slice may begin.
 struct CopyThrottle {
-    /// Bytes a second without commits; 0 if no rate is set.
+    /// Bytes per second while there are no commits; 0 if no rate is set.
     rate: u64,
     began: Instant,
-    /// The bytes to copy at the start. Beyond this, commits outrun the lower rate, and beyond twice as much the full
-    /// rate.
+    /// The expected bytes to copy. Copying more means that commits outpace the reduced rate, so the
+    /// full rate applies. Beyond twice as much, throttling ends.
     live: u64,
     copied: u64,
-    /// The time at which a slice last met a commit.
+    /// When a slice last saw a new commit.
     disturbed: Option<Instant>,
     due: Instant,
 }
@@ -270,21 +275,21 @@ impl CopyThrottle {
         if self.copied / 2 > self.live {
             return began;
         }
-        let calm = self.disturbed.is_none_or(|last| began - last >= CALM);
+        let calm = self.disturbed.is_none_or(|last| began - last >= IDLE_AFTER);
         if self.rate == 0 {
-            // by the share that is done: a slice that took long is made up for
-            let takes = TAKES.max(Duration::from_secs(self.live / RATE_MAX));
+            // Schedule by the fraction copied, so that later slices make up for a slow one.
+            let takes = TARGET_DURATION.max(Duration::from_secs(self.live / RATE_MAX));
             let share = self.copied.min(self.live) as f64 / self.live as f64;
             return if calm { began } else { self.began + takes.mul_f64(share).min(PACED_MAX) };
         }
-        let weight = if calm || self.copied > self.live { 1 } else { GIVEN_WAY };
+        let weight = if calm || self.copied > self.live { 1 } else { BUSY_RATE_DIVISOR };
         let takes = Duration::from_secs_f64((slice.bytes * weight) as f64 / self.rate as f64);
         self.due = self.due.max(began) + takes;
         self.due
     }
 }
 
-/// The work of a slice.
+/// The result of copying a slice.
 struct Slice {
     /// Bytes of rows written to the new file.
     bytes: u64,
@@ -293,14 +298,15 @@ struct Slice {
     at_end: bool,
 }
 
-/// Answers the rows as they are now. It waits for a commit that is under way.
+/// Returns a current view. Waits if a commit is in progress.
 pub type NextView<'a, 'v> = &'a mut dyn FnMut() -> Result<CommittedView<'v>, EngineError>;
 
-/// Answers the rows as they are now, or `None` while a commit is under way.
+/// Returns a current view, or `None` if a commit is in progress.
 pub type TryNextView<'a, 'v> =
     &'a mut dyn FnMut() -> Result<Option<CommittedView<'v>>, EngineError>;
 
-/// Commits a batch to the new file, as [`Engine::commit`](engine_api::Engine::commit) does. No view sees it yet.
+/// Commits a batch to the new file, like [`Engine::commit`](engine_api::Engine::commit). Readers do
+/// not see it yet.
 pub type Commit<'a> = &'a mut dyn FnMut(&Batch, Durability) -> Result<(), EngineError>;
 
 /// Copies an engine's rows into a new file; see the module.
@@ -312,22 +318,22 @@ pub struct Copier<'t> {
     pace: CopyThrottle,
     /// The bytes of the rows at the start.
     live: u64,
-    /// A copy that takes more than this runs behind commits that are faster.
+    /// Give up after copying this many bytes: commits are outpacing the copy.
     bytes_max: u64,
-    /// Answers the bytes that the disk has left. `None`: the system does not know them, or no writes need them.
+    /// Returns the free disk space, or `None` if it is unknown or no other writer needs it.
     free: Box<dyn Fn() -> Option<u64> + 't>,
 }
 
 impl<'t> Copier<'t> {
-    /// Begins a copy of the file at `path`, whose rows take `live` bytes, at `rate` bytes a second, or with 0 at a pace
-    /// of its own choice; see also [`ALONE`]. The copy ends early when `turn` is cancelled.
+    /// Starts a copy of the file at `path`, whose rows take `live` bytes. `rate` is in bytes per
+    /// second, 0 for automatic, or [`ALONE`]. Cancelling `turn` aborts the copy.
     pub fn new(turn: &'t ReclaimLock, path: PathBuf, live: u64, rate: u64) -> Self {
         let file = path.clone();
         Copier {
             turn,
             path,
             position: Position::default(),
-            // some more, for the rows that change during a short copy
+            // Add a margin for rows that change during a short copy.
             pace: CopyThrottle::new(rate, live.saturating_add(32 << 20), Instant::now()),
             live,
             bytes_max: live.saturating_mul(4).saturating_add(1 << 30),
@@ -338,11 +344,10 @@ impl<'t> Copier<'t> {
         }
     }
 
-    /// Copies all rows, while commits go on. The copied rows are durable when this returns.
+    /// Copies all rows while commits continue. The copied rows are durable when this returns.
     ///
     /// # Errors
-    /// `Cancelled`; `Io` if commits are faster than the copy, or if the disk has too little space for both; the errors
-    /// of `next`, `newer` and `commit`.
+    /// `Cancelled`, or `Io` if commits outpace the copy or the disk has too little space for both.
     pub fn copy_all<'v>(
         &mut self,
         next: NextView<'_, 'v>,
@@ -355,11 +360,11 @@ impl<'t> Copier<'t> {
         loop {
             if self.pace.copied >= look_at {
                 self.check_space()?;
-                look_at = self.pace.copied + LOOK_BYTES;
+                look_at = self.pace.copied + SPACE_CHECK_BYTES;
             }
             let began = Instant::now();
             let committed = match last.take() {
-                // without a wait for a commit, which takes as long as its sync
+                // Reuse the last view rather than wait for a running commit and its sync.
                 Some(view) => {
                     newer()?.unwrap_or(CommittedView { view, changed: DirtyKeys::default() })
                 }
@@ -371,7 +376,7 @@ impl<'t> Copier<'t> {
             unsynced += slice.bytes;
             let due = self.pace.next(&slice, began);
             let sync = slice.at_end || unsynced >= SYNC_BYTES;
-            // during a wait it would keep pages of the old file
+            // Drop the view before any wait, since it pins pages of the old file.
             last = (!sync && due <= Instant::now()).then_some(committed.view);
             if sync {
                 commit(&Batch::default(), Durability::Durable)?;
@@ -387,11 +392,11 @@ impl<'t> Copier<'t> {
         }
     }
 
-    /// Copies the changes that were committed meanwhile, until so little is left that commits can wait for it. Commits
-    /// go on until then.
+    /// Copies the changes committed in the meantime, until the remainder is small enough to copy
+    /// with commits blocked.
     ///
     /// # Errors
-    /// As [`copy_all`](Copier::copy_all).
+    /// `Cancelled`, or `Io` if commits outpace the copy.
     pub fn catch_up(
         &mut self,
         next: NextView<'_, '_>,
@@ -401,7 +406,7 @@ impl<'t> Copier<'t> {
         for _ in 0..CATCH_UPS_MAX {
             let bytes = self.round(next, commit)?;
             unsynced += bytes;
-            // many commits may come during a sync, so the last changes are copied without a sync
+            // Many commits may arrive during a sync, so only a round without one can be the last.
             if unsynced >= CATCH_UP_SYNC_BYTES {
                 commit(&Batch::default(), Durability::Durable)?;
                 unsynced = 0;
@@ -412,8 +417,8 @@ impl<'t> Copier<'t> {
         Err(self.outrun())
     }
 
-    /// Copies the changes since the last slice, slice by slice up to the end, without a sync. Returns the number of
-    /// bytes.
+    /// Copies the changes since the last slice, slice by slice up to the end, without a sync.
+    /// Returns the number of bytes.
     fn round(&mut self, next: NextView<'_, '_>, commit: Commit<'_>) -> Result<u64, EngineError> {
         let mut bytes = 0;
         loop {
@@ -429,11 +434,8 @@ impl<'t> Copier<'t> {
         }
     }
 
-    /// Copies the rest; all is durable when this returns. The caller keeps commits out from before this call until the
-    /// new file has taken the place of the old file.
-    ///
-    /// # Errors
-    /// The errors of `next` and `commit`.
+    /// Copies the remainder, and makes the new file durable. The caller must block commits from
+    /// before this call until the new file has replaced the old one.
     pub fn complete(
         mut self,
         next: NextView<'_, '_>,
@@ -443,7 +445,7 @@ impl<'t> Copier<'t> {
         commit(&Batch::default(), Durability::Durable)
     }
 
-    /// Adds a slice of the rows as they are now.
+    /// Copies one slice from a current view.
     fn copy_next(
         &mut self,
         next: NextView<'_, '_>,
@@ -453,8 +455,8 @@ impl<'t> Copier<'t> {
         self.copy_slice(&*view, changed, commit)
     }
 
-    /// Adds a slice, without a sync: the changes up to `view`, and further rows that take at most
-    /// [`SLICE_BYTES`] of memory. The memory never holds more than twice that, and a row.
+    /// Copies one slice, without a sync: first the `changed` keys, then up to [`SLICE_BYTES`] of
+    /// further rows. It holds at most twice that in memory, plus one row.
     fn copy_slice(
         &mut self,
         view: &dyn View,
@@ -481,7 +483,7 @@ impl<'t> Copier<'t> {
                 Some(value) => batch.put(table, key, value),
                 None => batch.delete(table, key),
             }
-            // half a slice is visible to no reader
+            // Committing part of a slice is safe: nobody reads the new file yet.
             if held >= SLICE_BYTES {
                 commit(&std::mem::take(&mut batch), Durability::Buffered)?;
                 held = 0;
@@ -519,12 +521,13 @@ impl<'t> Copier<'t> {
         Ok(Slice { bytes, met_commits, at_end })
     }
 
-    /// Ends a copy that takes the space that commits need meanwhile.
+    /// Fails if the copy would use up the disk space that commits need.
     fn check_space(&self) -> Result<(), EngineError> {
         let left = self.live.saturating_sub(self.pace.copied);
         match (self.free)() {
-            // A copy can be much smaller than the old file, so it is ended no earlier.
-            Some(free) if free < LAST_BYTES => check_space(&self.path, free, left),
+            // The copy may be much smaller than the estimate, so give up only once the disk is
+            // nearly full.
+            Some(free) if free < LOW_SPACE_BYTES => check_space(&self.path, free, left),
             _ => Ok(()),
         }
     }

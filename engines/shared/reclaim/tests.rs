@@ -6,7 +6,7 @@ use engine_conformance::{Model, Rng};
 
 use super::*;
 
-/// An engine that notes changes, and the target of its copy.
+/// An engine that tracks its changes, and the target of its copy.
 struct Copied {
     source: Model,
     changes: RefCell<Changes>,
@@ -34,7 +34,7 @@ impl Copied {
         self.changes.borrow_mut().note(batch);
     }
 
-    /// A few changes of rows of which there are about 300, with 20 kB each.
+    /// Commits random changes to a set of about 300 rows of about 20 kB each.
     fn commit_some(&self, batches: u64) {
         let rng = &mut *self.rng.borrow_mut();
         for _ in 0..batches {
@@ -57,7 +57,7 @@ impl Copied {
         Ok(CommittedView { view: self.source.view()?, changed: self.changes.borrow_mut().take() })
     }
 
-    /// No commit is under way.
+    /// A `TryNextView` that never finds a commit in progress.
     fn newer(&self) -> Result<Option<CommittedView<'_>>, EngineError> {
         self.committed().map(Some)
     }
@@ -115,7 +115,7 @@ fn a_copy_is_equal_whatever_is_committed_meanwhile() {
         let mut first = next;
         copier.copy_all(&mut first, &mut newer, &mut write).unwrap();
         assert!(copied.durable.get(), "{context}");
-        // commits go on, but slower
+        // Commits continue at a lower rate.
         let mut calmer = || {
             let mut batch = Batch::default();
             let key = copied.rng.borrow_mut().below(60).to_be_bytes().to_vec();
@@ -129,7 +129,7 @@ fn a_copy_is_equal_whatever_is_committed_meanwhile() {
         copier.complete(&mut || copied.committed(), &mut write).unwrap();
         assert!(copied.durable.get(), "{context}");
         copied.assert_equal(&context);
-        // two slices and a row
+        // The limit is two slices plus one row.
         assert!(copied.batch_bytes.get() < 2 * SLICE_BYTES + 50_000, "{context}");
     }
     assert!(slices.get() > 100, "only {} slices in all", slices.get());
@@ -142,7 +142,7 @@ fn commits_that_are_faster_than_the_copy_end_it() {
         let error = result.unwrap_err().to_string();
         assert!(error.starts_with("reclaim space in /the/file: commits are faster"), "{error}");
     };
-    // each slice finds as much to do again
+    // Every round finds as many new changes as the last.
     let copied = Copied::new(1);
     copied.changes.borrow_mut().begin();
     let mut write = |batch: &Batch, durability| copied.write(batch, durability);
@@ -156,7 +156,7 @@ fn commits_that_are_faster_than_the_copy_end_it() {
     let mut copier = copier(&turn);
     copier.copy_all(&mut next, &mut || busy().map(Some), &mut write).unwrap();
     expect_outrun(copier.catch_up(&mut next, &mut write));
-    // notes of changed keys are not kept without end
+    // The memory for tracking changed keys is limited.
     let mut batch = Batch::default();
     batch.put(Table::Key, vec![1; NOTED_BYTES_MAX / 8], "");
     (0..9).for_each(|_| copied.commit(&batch));
@@ -189,7 +189,7 @@ fn a_copy_does_not_wait_for_commits() {
     copied.assert_equal("in the end");
 }
 
-/// Commits go on meanwhile, and one that finds no space stops the member.
+/// Commits continue during the copy, and one that runs out of space stops the member.
 #[test]
 fn a_copy_leaves_space_for_commits() {
     let turn = ReclaimLock::default();
@@ -198,7 +198,7 @@ fn a_copy_leaves_space_for_commits() {
     (0..40).for_each(|n| batch.put(Table::Key, vec![n], vec![n; 1 << 20]));
     copied.commit(&batch);
     copied.changes.borrow_mut().begin();
-    // Copies 40 MiB on a disk with so many MiB; answers the MiB that were copied, and the result.
+    // Copies 40 MiB with `disk` MiB free. Returns the MiB copied, and the result.
     let copy = |disk: u64| {
         let written = Cell::new(0_u64);
         let mut copier = Copier::new(&turn, Path::new("/the/file").to_path_buf(), 40 << 20, 0);
@@ -215,14 +215,14 @@ fn a_copy_leaves_space_for_commits() {
                 left, which writes need";
     assert_eq!(copy(60), (0, Err(full.to_owned())));
     assert_eq!(copy(80), (40, Ok(())));
-    // It would fit, and leave too little: this is seen only on the way.
+    // The copy would fit but leave too little, which only the second check detects.
     let (written, done) = copy(70);
     assert_eq!(written, 8);
     assert!(done.unwrap_err().contains("the disk has 61 MiB left"));
     assert!(free_bytes(Path::new("/")).is_some() && free_bytes(Path::new("/the/file")).is_none());
 }
 
-/// An operator who has stopped the member of a full disk gives its free pages back to the disk.
+/// An operator must be able to defragment a stopped member on a nearly full disk.
 #[test]
 fn a_copy_without_commits_may_take_the_last_space() {
     let turn = ReclaimLock::default();
@@ -239,7 +239,7 @@ fn a_cancelled_copy_ends_and_the_next_one_does_not() {
     copied.commit(&batch);
     copied.changes.borrow_mut().begin();
     let mut write = |batch: &Batch, durability| copied.write(batch, durability);
-    // a call before it begins does not count
+    // A cancellation before `begin` has no effect.
     turn.cancel();
     let running = turn.begin();
     let mut newer = || copied.newer();
@@ -254,7 +254,7 @@ fn a_cancelled_copy_ends_and_the_next_one_does_not() {
     assert!(matches!(result, Err(EngineError::Cancelled)), "{result:?}");
     assert_eq!(slices, 1);
     drop(running);
-    // a copy that waits for its rate wakes up
+    // Cancelling wakes a throttled copy.
     let _running = turn.begin();
     thread::scope(|scope| {
         let waits = scope.spawn(|| turn.wait_until(Instant::now() + Duration::from_secs(3600)));
@@ -271,13 +271,13 @@ fn the_rate_holds_until_commits_are_faster_and_is_lower_while_they_come() {
     let mib = |n: u64, met_commits| Slice { bytes: n << 20, met_commits, at_end: false };
     let mut pace = CopyThrottle::new(2 << 20, 5 << 20, started);
     assert_eq!(pace.next(&mib(1, false), after(0)), after(500));
-    // a late slice delays all later slices
+    // A late slice delays all later slices.
     assert_eq!(pace.next(&mib(1, false), after(600)), after(1100));
     assert_eq!(pace.next(&mib(1, true), after(1100)), after(3100));
-    // the next commit may be on its way
+    // The engine still counts as busy shortly after a commit.
     assert_eq!(pace.next(&mib(1, false), after(2099)), after(5100));
     assert_eq!(pace.next(&mib(1, false), after(5100)), after(5600));
-    // more than there was: commits are faster than the lower rate, then than the full one
+    // Beyond the expected size, the full rate applies. Beyond twice that, no limit does.
     assert_eq!(pace.next(&mib(1, true), after(5600)), after(6100));
     assert_eq!(pace.next(&mib(5, true), after(6100)), after(6100));
 }
@@ -290,7 +290,7 @@ fn without_a_rate_a_copy_is_done_before_its_client_gives_up() {
     let mut pace = CopyThrottle::new(0, 100 << 20, started);
     assert_eq!(pace.next(&mib(20, false), after(1)), after(1), "nobody is disturbed");
     assert_eq!(pace.next(&mib(20, true), after(2)), after(600));
-    // the delay is made up for
+    // Later slices make up for a delay.
     assert_eq!(pace.next(&mib(20, true), after(1700)), after(900));
     assert_eq!(pace.next(&mib(40, true), after(1701)), after(1500));
     assert_eq!(pace.next(&mib(40, true), after(2500)), after(1500), "commits are fast");
