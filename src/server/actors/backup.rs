@@ -1,7 +1,9 @@
-//! The backup shipper: runs [`Shipper`] on a thread of its own, so that no other actor ever waits for the store.
+//! The backup shipper: runs [`Shipper`] on its own thread, so that no other actor ever waits for
+//! the object store.
 //!
-//! in:  applied entries through the [`Tap`]; `ShipRest` from the daemon
-//! out: `Flush` to the applier, for a snapshot; a read index, before a history begins
+//! - in: applied entries through the [`Tap`]; `ShipRest` from the daemon
+//! - out: `Flush` to the applier, for a snapshot; a read index request, before a new backup history
+//!   begins
 
 use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
@@ -32,10 +34,10 @@ use crate::core::mvcc::restore::stored_revision;
 use crate::storage::disk::{SharedDisk, read_file};
 use crate::storage::export::write_snapshot;
 
-/// So many bytes of the v2 API count as an item of a digest.
+/// When estimating the cost of a state digest, this many bytes of v2 data count as one item.
 const V2_BYTES_PER_ITEM: u64 = 200;
 
-/// Ships the entries that wait, because the member is about to stop.
+/// Uploads the pending entries, because the member is about to stop.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ShipRest;
@@ -49,10 +51,11 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// That of the settings, if they have one. The store gets no request, so it may be absent.
+    /// Returns the configured destination, if any. It sends no request, so the object store need
+    /// not be reachable.
     ///
     /// # Errors
-    /// The setting that is wrong, and why.
+    /// A message that names the invalid setting.
     pub fn of(config: &Config) -> Result<Option<Self>, String> {
         let Some(backup) = config.backup() else { return Ok(None) };
         let refused = |what| format!("invalid --backup-to: {what}");
@@ -75,7 +78,7 @@ impl Destination {
     }
 }
 
-/// A time with its unit spelled out, so that nobody takes minutes for months.
+/// Formats a duration with its unit spelled out, so that nobody mistakes minutes for months.
 fn in_words(time: Duration) -> String {
     let seconds = time.as_secs();
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
@@ -86,7 +89,8 @@ fn in_words(time: Duration) -> String {
     format!("{} {unit}{}", seconds / length, if seconds == length { "" } else { "s" })
 }
 
-/// Looks on a thread of its own, because a network mount may hang.
+/// Warns if the backup is on the same file system as the data. It checks on a separate thread,
+/// because a network mount may hang.
 fn warn_of_shared_disk(store: PathBuf, data_dir: PathBuf) {
     let device = |dir: &Path| dir.ancestors().find_map(|dir| Some(dir.metadata().ok()?.dev()));
     let look = move || {
@@ -101,7 +105,7 @@ fn warn_of_shared_disk(store: PathBuf, data_dir: PathBuf) {
 pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub applier: Addr<Applier>,
-    /// Answers whether a linearizable read could follow.
+    /// Waits for a read index, as a linearizable read does. Returns whether that succeeded.
     pub read_index: Box<dyn Fn() -> LocalBoxFuture<'static, bool> + Send>,
     pub disk: SharedDisk,
 }
@@ -111,7 +115,7 @@ pub struct BackupShipper(Rc<Shipper>);
 impl BackupShipper {
     pub fn new(config: &Config, to: Destination, tap: Arc<Tap>, deps: Dependencies) -> Self {
         let restored_file = config.member.data_dir.join("member").join(RESTORED_FILE);
-        // Without it, the history only gets another ID.
+        // Ignore errors: without this file, the backup history merely gets a different ID.
         let restored = read_file(&*deps.disk, &restored_file).ok();
         let options = ship::Options {
             cluster: deps.shared.cluster_id.0,

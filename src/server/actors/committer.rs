@@ -1,10 +1,10 @@
 //! The batch committer: the only writer to the engine.
 //!
-//! in:  `Commit` from actors/applier/mod.rs, one at a time
-//! out: `BatchCommitted` to actors/applier/mod.rs
+//! - in: `Commit` from actors/applier/mod.rs, one at a time
+//! - out: `BatchCommitted` to actors/applier/mod.rs
 //!
-//! The committer is alone on its thread, because an engine commit blocks. Between commits, it adds checksums to an
-//! engine that lacks them.
+//! The committer has its own thread, because an engine commit blocks. Between commits, it adds
+//! checksums to an engine that lacks them.
 //!
 //! Its thread keeps the normal priority, because under overload writes are throttled to its speed.
 //! So on busy CPUs, a WAL sync may wait for the committer's time slice.
@@ -23,7 +23,8 @@ use crate::actors::spawn::blocks_here;
 use crate::core::types::Index;
 use crate::metrics::Metrics;
 
-/// The bytes of rows that get checksums in a step, and the pause after it. A commit may wait for a step.
+/// The bytes of rows per step of the checksum migration, and the pause between steps. A commit may
+/// have to wait for one step.
 const CHECKSUM_STEP_BYTES: u64 = 1 << 20;
 const CHECKSUM_PAUSE: Duration = Duration::from_millis(20);
 
@@ -63,16 +64,18 @@ impl BatchCommitter {
         BatchCommitter { applier, shared, exit, metrics: Metrics::global(), migration: None }
     }
 
-    /// Does a step of the migration, and sets a timer for the next.
+    /// Runs one step of the checksum migration, and schedules the next.
     fn add_checksums(&mut self, ctx: &mut Context<Self>) {
         if self.exit.failed() {
             return;
         }
-        // An engine that is being replaced must not write: its paths lead to the new files.
+        // Do not write to an engine that is being replaced: its paths may already name the new
+        // files.
         if let Some(_in_place) = self.shared.reclaiming.try_lock() {
             let engine = self.shared.published.load().engine.clone();
             let lacked = self.migration.is_some() || !engine.has_checksums();
-            // New rows are appended ahead of the migration, so it has to be faster than the commits.
+            // Commits append rows ahead of the migration. Add their size to the step, so that it
+            // catches up.
             let step = engine.add_checksums(CHECKSUM_STEP_BYTES + self.migration.unwrap_or(0));
             self.metrics.engine_has_checksums.set(f64::from(engine.has_checksums()));
             match step {
@@ -91,7 +94,8 @@ impl BatchCommitter {
             }
             self.migration = Some(0);
         } else {
-            // No step makes up for a whole defragmentation.
+            // Reset the count, or one huge step would cover all commits made during a
+            // defragmentation.
             self.migration = self.migration.and(Some(0));
         }
         ctx.run_later(CHECKSUM_PAUSE, Self::add_checksums);
@@ -102,8 +106,8 @@ impl Actor for BatchCommitter {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        // The niceness stays: under overload, writes are throttled to the speed of this thread. The simulator's thread
-        // is not the committer's alone.
+        // Keep the nice value: under overload, writes are throttled to this thread's speed. In the
+        // simulator, the thread is shared, so leave it alone.
         if !blocks_here() {
             quorate_sched::patient();
         }
@@ -118,7 +122,7 @@ impl Handler<Commit> for BatchCommitter {
         failpoint!("beforeCommit");
         let started = std::time::Instant::now();
         if let Err(error) = commit.engine.commit(&commit.batch, commit.durability) {
-            // The applier gets no answer, so it cuts no further batch and the member stops.
+            // Without a reply, the applier sends no further batch, and the member stops.
             return self.exit.engine_failed("storage engine", &error);
         }
         failpoint!("afterCommit");
@@ -130,7 +134,7 @@ impl Handler<Commit> for BatchCommitter {
             *bytes += commit.batch.ops.iter().map(|op| op.len() as u64).sum::<u64>();
         }
         let durable = commit.durability == Durability::Durable;
-        // One commit is in flight at a time, so the mailbox gets at most one answer.
+        // Only one commit is in flight, so at most one reply is ever queued.
         self.applier.do_send(BatchCommitted { index: commit.index, durable });
     }
 }
@@ -160,7 +164,7 @@ mod tests {
 
     #[test]
     fn the_committer_keeps_the_niceness_that_it_was_started_with() {
-        // SAFETY: the call takes a number alone.
+        // SAFETY: the call takes no pointers.
         let nice = || unsafe { libc::nice(0) };
         let thread = std::thread::spawn(move || {
             actix::System::new().block_on(async {
@@ -174,7 +178,7 @@ mod tests {
         thread.join().unwrap();
     }
 
-    /// The log before a durable commit may be removed.
+    /// This matters because the WAL up to a durable commit may be deleted.
     #[test]
     fn only_what_the_engine_has_taken_is_told_and_as_durable_as_it_is() {
         actix::System::new().block_on(async {

@@ -1,15 +1,16 @@
-//! The compactor: drops superseded revisions in slices, and starts automatic compactions.
+//! The compactor: deletes superseded revisions in small slices, and starts automatic compactions.
 //!
-//! in:  `Compacted`, `StoreReplaced` from actors/applier/mod.rs, `AwaitCompaction` from member/mod.rs
-//! out: `CompactSlice` to actors/applier/mod.rs, `Requests` (a compaction) to actors/raft/mod.rs
+//! - in: `Compacted`, `StoreReplaced` from actors/applier/mod.rs; `AwaitCompaction` from
+//!   member/mod.rs
+//! - out: `CompactSlice` to actors/applier/mod.rs; `Requests` (a compaction) to actors/raft/mod.rs
 //!
-//! Before the first slice of a compaction, the revisions that it covers are hashed, unless the store is large.
-//! Compactions run one after the other, so nothing is dropped meanwhile, and the entries to hash are history.
-//! So the hash is computed beside all writes, slice by slice, on a thread that may block.
+//! Before a compaction deletes anything, the revisions that it covers are hashed, unless the store
+//! is large. Those revisions cannot change meanwhile: they are in the past, and compactions run one
+//! at a time. So the hash is computed concurrently with writes, in slices on a blocking thread.
 //!
-//! A slice has at most `compaction-batch-limit` revisions and about 0.2 ms of the applier's time,
-//! and is followed by a pause to match. A longer history is cut, oldest revisions first. No slice
-//! runs while the deletes of ten batches wait for the engine.
+//! A slice deletes at most `compaction-batch-limit` revisions, takes about 0.2 ms of the applier's
+//! time, and is followed by a proportional pause. A key with more revisions spans several slices,
+//! oldest first. No slice runs while ten batches' worth of deletes are waiting for the engine.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,8 +43,8 @@ use crate::metrics::{Metrics, RequestKind};
 #[rtype(result = "()")]
 pub struct Compacted(pub ScheduledCompaction);
 
-/// A snapshot of the leader has taken the place of the store. The new store is compacted at `compacted`. Its sender
-/// had not finished the compaction at `unfinished`.
+/// A snapshot from the leader has replaced the store. `compacted` is its compact revision, and
+/// `unfinished` a compaction that the sender had not completed.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct StoreReplaced {
@@ -51,8 +52,8 @@ pub struct StoreReplaced {
     pub unfinished: Option<i64>,
 }
 
-/// Waits until the compaction at this revision has removed everything that it should from the engine. If there was no
-/// such compaction, the answer comes when the compaction under way is done.
+/// Waits until the compaction at this revision is physically complete in the engine. If there was
+/// no such compaction, it waits for the one in progress.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct AwaitCompaction {
@@ -63,37 +64,38 @@ pub struct AwaitCompaction {
 /// The size of a slice, and the pauses between slices.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Revisions a slice.
+    /// The maximum number of revisions per slice.
     pub batch_limit: usize,
     /// Pause between slices.
     pub sleep: Duration,
     /// How long an automatic compaction may wait for the cluster.
     pub request_timeout: Duration,
-    /// The compactions of a store with more live bytes get no hash.
+    /// Compactions are not hashed if the store has more live bytes than this.
     pub hashed_bytes_max: u64,
 }
 
-/// `hashed_bytes_max` unless the members compare these hashes. A hash reads all values, however few are dropped.
+/// The value of `hashed_bytes_max` unless members compare compaction hashes. Hashing reads all
+/// values, however few the compaction drops.
 pub const HASHED_BYTES_MAX: u64 = 64 << 20;
 
-/// Entries hashed at a time, in slices of a compaction: hashing only reads. With the usual slices and pauses it
-/// takes a fifth of a CPU.
+/// A hash slice covers this many times the revisions of a delete slice, since it only reads. With
+/// the default slices and pauses, hashing takes a fifth of a CPU.
 const HASHED_PER_DROPPED: usize = 2;
 
-/// About the number of slices of a hash. The slices of a large store are longer, so that a compaction is done before
-/// the next compaction.
+/// The approximate maximum number of slices per hash. A large store gets larger slices, so that one
+/// compaction finishes before the next.
 const HASH_SLICES: usize = 10_000;
 
-/// A slice of a hash is done in so many parts, each with its part of the pause. On a machine with few CPUs,
-/// requests wait until the hashing thread gives its CPU back.
+/// Each hash slice and its pause are split into this many parts, because on a machine with few
+/// CPUs, requests wait until the hashing thread yields.
 const SLICE_PARTS: u32 = 4;
 
-/// A compaction to do.
+/// A queued compaction.
 #[derive(Clone, Copy)]
 struct Job {
     at: i64,
-    /// The compact revision before this compaction. `None` for a compaction that a restart has cut short: some of its
-    /// revisions are gone, so no hash can be taken.
+    /// The previous compact revision. `None` if this compaction was interrupted: some of its
+    /// revisions are already deleted, so it cannot be hashed.
     previous: Option<i64>,
     queued: Instant,
 }
@@ -112,10 +114,10 @@ pub struct Compactor {
     options: Options,
     auto: AutoCompaction,
     metrics: &'static Metrics,
-    /// The compactions to do. The first compaction is under way.
+    /// Pending compactions. The first is in progress.
     queue: VecDeque<Job>,
     running: bool,
-    /// Counts the stores, because a slice of an earlier store says nothing about the present store.
+    /// Incremented when the store is replaced, so that late results for the old store are ignored.
     store: u64,
     started: Instant,
     finished: i64,
@@ -123,7 +125,8 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    /// A compactor whose only work is the compaction `unfinished`, which the last stop cut short.
+    /// Creates a compactor. It first resumes `unfinished`, a compaction that the last shutdown
+    /// interrupted.
     pub fn new(
         shared: Arc<Shared>,
         applier: Addr<Applier>,
@@ -156,10 +159,12 @@ impl Compactor {
         }
     }
 
-    /// Hashes the revisions that the first compaction covers, then begins to drop the superseded revisions.
+    /// Hashes the revisions that the first compaction covers, then begins to drop the superseded
+    /// revisions.
     fn hash(&mut self, ctx: &mut Context<Self>) {
         let Some(&Job { at, previous, .. }) = self.queue.front() else { return };
-        // Without keys, etcd's hash depends on how far its deletes are. A remembered hash keeps it from comparing that.
+        // Always hash a store without live keys. etcd's `HashKV` then depends on the progress of
+        // its deletes, and a stored hash keeps that value out of comparisons.
         let has_keys = self.shared.published.load().store.live_keys() > 0;
         if has_keys && self.shared.sizes().live > self.options.hashed_bytes_max {
             return self.await_readers(ctx);
@@ -190,8 +195,8 @@ impl Compactor {
                     this.shared.record_compaction_hash(hash);
                 }
                 Err(error) if this.shared.exit.report_if_damage(&error) => return,
-                // The compaction continues without a hash. If the engine has failed, the next write to it stops the
-                // member.
+                // The compaction continues without a hash. If the engine has failed, the next write
+                // to it stops the member.
                 Err(error) => {
                     tracing::warn!(revision = at, %error, "failed to hash for compaction")
                 }
@@ -200,7 +205,8 @@ impl Compactor {
         }));
     }
 
-    /// Begins to drop revisions when the long reads that need them are done, or have had their time.
+    /// Starts deleting once the long-running reads that need the revisions have finished or timed
+    /// out.
     fn await_readers(&mut self, ctx: &mut Context<Self>) {
         const ALARM_POLL: Duration = Duration::from_millis(500);
         let Some(&Job { at, queued, .. }) = self.queue.front() else { return };
@@ -210,7 +216,8 @@ impl Compactor {
                 .await
                 .is_err()
             {
-                // All writes of the cluster wait for these deletes then.
+                // During a NOSPACE alarm, all writes depend on these deletes, so give the readers a
+                // deadline.
                 if shared.published.load().alarms.any(AlarmType::Nospace) {
                     shared.pins.hurry(at);
                 }
@@ -243,7 +250,7 @@ impl Compactor {
                 this.finish(at, ctx);
             } else {
                 failpoint!("compactAfterCommitBatch");
-                // The configured pause belongs to a whole slice.
+                // The configured pause is for a full slice, so scale it to the work done.
                 ctx.run_later(this.options.sleep.mul_f64(sliced.part), move |this, ctx| {
                     if store == this.store {
                         this.slice(false, ctx);
@@ -270,7 +277,7 @@ impl Compactor {
         self.start(ctx);
     }
 
-    /// Answers the callers that wait for finished work, once the engine has it on disk.
+    /// Replies to the callers whose compaction has finished, once its deletes are durable.
     fn release_waiting(&mut self, ctx: &mut Context<Self>) {
         let finished = self.finished;
         let ready: Vec<_> = self.waiting.extract_if(.., |waiting| waiting.at <= finished).collect();
@@ -280,7 +287,7 @@ impl Compactor {
         let (reply, durable) = oneshot::channel();
         self.applier.do_send(Checkpoint(reply));
         let answer = async move {
-            // If the checkpoint fails, the callers' channels end without an answer.
+            // If the checkpoint fails, the reply channels are dropped.
             if durable.await.is_ok() {
                 for waiting in ready {
                     answer(waiting.reply, ());
@@ -302,7 +309,7 @@ impl Compactor {
             let (reply, done) = oneshot::channel();
             let proposals = vec![Proposal { id, data, reply: reply.into() }];
             self.raft.do_send(Requests { proposals, reads: Vec::new() });
-            // An entry that was lost with its leader is never answered.
+            // A proposal that is lost in a leader change never gets a reply.
             let done = tokio::time::timeout(self.options.request_timeout, done);
             let asked = Instant::now();
             ctx.spawn(done.into_actor(self).map(move |done, this, _| {
@@ -333,14 +340,14 @@ impl Compactor {
     }
 }
 
-/// A hash under way, and its engine.
+/// A hash in progress, and the engine that it reads.
 struct HashJob {
     engine: Arc<dyn Engine>,
     hasher: KvHasher,
 }
 
-/// Hashes with the pauses that a compaction makes. `None` if another store took the place of this store, or the
-/// member is stopping.
+/// Computes a compaction's hash, with pauses between slices. Returns `None` if the store was
+/// replaced or the member is stopping.
 async fn hash_in_slices(
     shared: Arc<Shared>,
     scheduled: ScheduledCompaction,
@@ -363,7 +370,8 @@ async fn hash_in_slices(
             if !Arc::ptr_eq(&engine, &now.engine) {
                 return Ok(None);
             }
-            // The view is opened after the state was loaded, so it has all changes that the state no longer holds.
+            // Open the view after loading the snapshot, so that it has every change that has left
+            // the overlay.
             let values = ValueReader::new(&*now.engine);
             let done = hasher.slice(&now.store, values.view()?, entries)?;
             Ok(Some((HashJob { engine, hasher }, done)))
@@ -491,7 +499,8 @@ mod tests {
                     assert!(started.elapsed() < PATIENCE, "the compaction does not end");
                     checkpoint(&mut rig).await;
                 }
-                // A comparison tells the two kinds of hashes apart by this.
+                // The compact revision distinguishes a stored compaction hash from one computed on
+                // demand.
                 let (hash, ..) = rig.shared.hash_kv(3).unwrap();
                 assert_eq!(hash.compact_revision, if is_hashed { -1 } else { 3 });
                 rig.stop().await;

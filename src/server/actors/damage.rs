@@ -1,5 +1,5 @@
-//! Tells damaged data from other failures of the engine. A copy from a peer does not help against a full disk, a failed
-//! write or a bad option.
+//! Distinguishes data corruption from other engine failures. Repair from a peer does not help with
+//! a full disk, a failed write or a bad option.
 
 use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 
@@ -23,9 +23,10 @@ impl EngineFailure for EngineError {
     fn is_damage(&self) -> bool {
         match self {
             EngineError::Corrupt { .. } => true,
-            // A failed write has the same error numbers.
+            // Check the operation too: a failed write has the same error numbers, but is not
+            // damage.
             EngineError::Io { what, source } => what.starts_with("read") && is_unreadable(source),
-            // Only this text tells what a background thread of the engine has found.
+            // Corruption found by an engine's background thread is reported only in this text.
             EngineError::Poisoned(cause) => cause.starts_with("corrupt storage at "),
             _ => false,
         }
@@ -37,7 +38,7 @@ fn is_unreadable(error: &std::io::Error) -> bool {
 }
 
 impl EngineFailure for ReadError {
-    /// The caller has ruled out that a compaction has superseded the revision.
+    /// `Superseded` means a missing row here: the caller must have ruled out a compaction.
     fn is_damage(&self) -> bool {
         match self {
             ReadError::Damaged(_) | ReadError::Superseded(_) => true,
@@ -71,7 +72,7 @@ impl EngineFailure for WriteError {
             WriteError::Source { source, .. } => {
                 source.downcast_ref().is_some_and(<EngineError as EngineFailure>::is_damage)
             }
-            // A view is sorted, and never changes.
+            // A healthy engine view is sorted and immutable.
             WriteError::Order { .. } | WriteError::Changed => true,
             _ => false,
         }

@@ -1,10 +1,10 @@
-//! Ends a downgrade when all members run its target.
+//! Ends a downgrade once all members run the target version.
 //!
-//! in:  nothing but the clock
-//! out: `Requests` to actors/raft/mod.rs; questions to the other members, by [`Peers`]
+//! - in: only timers
+//! - out: `Requests` to actors/raft/mod.rs; version queries to other members, through [`Peers`]
 //!
-//! Only a leader that runs the target release can see this. So it happens where Quorate replaces servers of a later
-//! release.
+//! The leader must run the target version too. So this applies when Quorate replaces servers of a
+//! later release.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Lets a part of the member report that the member cannot go on.
+//! Lets any component report that the member has to stop.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ pub enum Reason {
     Removed,
 }
 
-/// Stops the member when a part of it fails. Each actor that owns such a part has a copy.
+/// Stops the member when a component fails. Each actor that can fail holds a clone.
 #[derive(Clone)]
 pub struct Exit {
     state: Arc<State>,
@@ -36,7 +36,7 @@ struct State {
 }
 
 impl Exit {
-    /// The handle, and where the daemon waits for the first reason.
+    /// Returns the handle, and the channel on which the daemon waits for the first reason to stop.
     pub fn new() -> (Self, mpsc::UnboundedReceiver<Reason>) {
         let (reasons, receiver) = mpsc::unbounded_channel();
         (Exit { state: Arc::default(), reasons }, receiver)
@@ -53,8 +53,8 @@ impl Exit {
         drop(self.reasons.send(Reason::Failed { part, error: text }));
     }
 
-    /// Reports damage. From here on the member serves and applies nothing. If its WAL is sound, raft goes on until
-    /// [`Exit::halt`], so that it can hand leadership over.
+    /// Reports damage. The member stops serving and applying. If its WAL is intact, raft keeps
+    /// running until [`Exit::halt`], so that it can transfer leadership.
     pub fn damaged(&self, finding: Finding) {
         if finding.kind == DamageKind::Wal {
             self.halt();
@@ -74,7 +74,8 @@ impl Exit {
         drop(self.reasons.send(Reason::Damaged(finding)));
     }
 
-    /// Reports `error` if it shows damage, and answers whether it does. Every error of the engine passes here.
+    /// Reports `error` if it indicates damage, and returns whether it does. Every engine error
+    /// passes through here.
     pub fn report_if_damage(&self, error: &dyn EngineFailure) -> bool {
         let is_damage = error.is_damage();
         if is_damage {
@@ -83,20 +84,20 @@ impl Exit {
         is_damage
     }
 
-    /// Reports an error after which `part` cannot go on, as damage or as a failure.
+    /// Reports an engine error that is fatal for `part`, either as damage or as a failure.
     pub fn engine_failed(&self, part: &'static str, error: &dyn EngineFailure) {
-        // A damaged engine may refuse all further calls. That must not halt the handover.
+        // A damaged engine may fail all further calls. That must not abort the leadership transfer.
         if !self.report_if_damage(error) && !self.is_damaged() {
             self.fail(part, error);
         }
     }
 
-    /// The first finding of the worst kind.
+    /// The first report of the most severe kind of damage.
     pub fn finding(&self) -> Option<Finding> {
         self.state.finding.lock().clone()
     }
 
-    /// Whether there is a finding. A sound member takes no lock for the answer.
+    /// Whether damage was reported. On a healthy member, this takes no lock.
     pub fn is_damaged(&self) -> bool {
         self.failed() && self.state.finding.lock().is_some()
     }
@@ -106,12 +107,12 @@ impl Exit {
         self.state.halted.store(true, Ordering::Release);
     }
 
-    /// Whether raft may send nothing, and the WAL may write nothing.
+    /// Whether raft must stop sending, and the WAL writer must stop writing.
     pub fn halted(&self) -> bool {
         self.state.halted.load(Ordering::Acquire)
     }
 
-    /// This member was removed from the cluster. It stops, and the stop is no failure.
+    /// Reports that this member was removed from the cluster, which stops it cleanly.
     pub fn removed(&self) {
         drop(self.reasons.send(Reason::Removed));
     }

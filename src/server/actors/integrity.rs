@@ -1,10 +1,11 @@
-//! Integrity: the leader compares the data of all members.
+//! The corruption check: the leader compares the data hashes of all members.
 //!
-//! in:  nothing but the clock
-//! out: `Requests` (alarms, a read index) to actors/raft/mod.rs; questions to the other members, by [`Peers`]
+//! - in: only timers
+//! - out: `Requests` (alarms, a read index) to actors/raft/mod.rs; hash queries to other members,
+//!   through [`Peers`]
 //!
-//! core/integrity.rs decides from the hashes. A round has no time limit. The next round of its kind begins an interval
-//! after its end.
+//! core/integrity.rs evaluates the hashes. A round has no time limit, and the interval to the next
+//! round of the same check starts when it ends.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,8 +30,7 @@ use crate::core::membership::{MemberRecord, Version};
 use crate::core::mvcc::hash::KvHash;
 use crate::core::types::MemberId;
 
-/// Questions to the other members about themselves. Each question ends by itself: the peer answers in time, or the
-/// result says why it did not.
+/// Queries to other members. Each has its own timeout, so callers need none.
 pub trait Peers: Send + Sync + 'static {
     /// The peer's hash at `revision`.
     fn hash(
@@ -46,9 +46,9 @@ pub trait Peers: Send + Sync + 'static {
 /// The checks, and their intervals.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The time between comparisons of all data. `None`: all data is never compared.
+    /// The interval of the full hash check. `None` disables it.
     pub periodic: Option<Duration>,
-    /// The time between comparisons of compactions' hashes. `None`: they are never compared.
+    /// The interval of the compaction hash check. `None` disables it.
     pub compactions: Option<Duration>,
     /// How long a read index or an alarm may wait for the cluster.
     pub request_timeout: Duration,
@@ -69,7 +69,7 @@ pub struct Dependencies {
     pub peers: Arc<dyn Peers>,
 }
 
-/// Why a round came to nothing.
+/// Why a round produced no result.
 #[derive(thiserror::Error, Debug)]
 enum RoundError {
     #[error("failed to hash: {0}")]
@@ -98,7 +98,8 @@ async fn ask_all(shared: &Shared, peers: &dyn Peers, revision: i64) -> Vec<PeerA
     let members = shared.published.load().members.clone();
     let others = members.members().filter(|member| member.id != shared.member_id.0);
     let asking = others.map(|member| async move {
-        // A former member may answer at its URL, and its data would stop this cluster.
+        // After a restore, a member of the old cluster may still answer at this URL, and its
+        // different data would stop the new cluster.
         let answer = if shared.lineage.restore.is_some() && member.client_urls.is_empty() {
             Err(NoHash::Unreachable("it has not run since the restore".to_owned()))
         } else {
@@ -112,8 +113,8 @@ async fn ask_all(shared: &Shared, peers: &dyn Peers, revision: i64) -> Vec<PeerA
 /// Compares this member's data with its peers' data before the member serves.
 ///
 /// # Errors
-/// If this member's data cannot be hashed, or hashes differ and this member's has no majority. The member must not
-/// start then.
+/// If this member's data cannot be hashed, or hashes differ and this member's has no majority. The
+/// member must not start then.
 pub async fn check_at_start(
     shared: &Arc<Shared>,
     peers: &dyn Peers,
@@ -183,7 +184,7 @@ pub async fn check_at_start(
     Ok(())
 }
 
-/// A periodic comparison.
+/// Runs one round of the full hash check. Returns the verdict, and how many peers replied.
 async fn periodic(
     deps: &Dependencies,
     options: Options,
@@ -259,8 +260,9 @@ impl CorruptionChecker {
         }
     }
 
-    /// To be called when all members have equal data. A removal alone is no reason to lift an alarm: the damage may have
-    /// spread with a snapshot, or a leader that counts no majority may have named a sound member.
+    /// Clears the CORRUPT alarms of removed members. Call it only when all hashes match. Removal
+    /// alone is not enough: the damage may have spread through a snapshot, or a leader that takes
+    /// no majority vote may have blamed a healthy member.
     fn lift_alarms_of_removed(&self, ctx: &mut Context<Self>) {
         let now = self.deps.shared.published.load_full();
         for member in now.members.removed().filter(|id| now.alarms.has(*id, pb::AlarmType::Corrupt))
@@ -286,8 +288,8 @@ impl CorruptionChecker {
         });
     }
 
-    /// Compares compactions, newest first, until a compaction is settled. `asked` is the compaction that the peers have
-    /// answered for.
+    /// Compares compaction hashes, newest first, until one gives a verdict. `asked` has the
+    /// previous step's hash and the peers' replies.
     fn compare_next(
         &mut self,
         mut open: std::vec::IntoIter<KvHash>,
@@ -308,7 +310,8 @@ impl CorruptionChecker {
         }));
     }
 
-    /// Judges the peers' hashes of a compaction. Answers whether the round is complete without older compactions.
+    /// Evaluates the peers' hashes of a compaction. Returns true if there is a verdict, so that
+    /// older compactions need no check.
     fn settle(&mut self, own: &KvHash, peers: &[PeerAnswer], ctx: &mut Context<Self>) -> bool {
         if peers.is_empty() {
             return false;
@@ -321,7 +324,8 @@ impl CorruptionChecker {
                     "compact-revision" = own.compact_revision,
                     "successfully checked hash on whole cluster"
                 );
-                // Only the check that raises alarms can tell that their cause is gone.
+                // If the full check is enabled, it may have raised the alarm, and only it can tell
+                // that the cause is gone.
                 let newest = self.deps.shared.published.load().store.compact_revision();
                 if self.options.periodic.is_none() && own.revision == newest {
                     self.lift_alarms_of_removed(ctx);
@@ -354,10 +358,12 @@ impl CorruptionChecker {
         }
     }
 
-    /// Raises the alarm for a member, 0 for the cluster, unless it is raised.
+    /// Raises the CORRUPT alarm for a member (0 for the whole cluster), unless it is already
+    /// active.
     fn alarm(&self, member: MemberId, ctx: &mut Context<Self>) {
         let (now, kind) = (self.deps.shared.published.load_full(), pb::AlarmType::Corrupt);
-        // The majority that has named a member is gone whenever one of it restarts. That is no new damage.
+        // Do not add a cluster alarm to a member's alarm: the majority against that member
+        // disappears whenever a healthy one restarts, which is not new damage.
         if now.alarms.has(member, kind) || member.0 == 0 && now.alarms.any(kind) {
             return;
         }
@@ -383,7 +389,7 @@ impl CorruptionChecker {
         self.deps.raft.do_send(Requests { proposals, reads: Vec::new() });
         let raised = tokio::time::timeout(self.options.request_timeout, raised);
         ctx.spawn(raised.into_actor(self).map(move |raised, _, _| {
-            // The next round finds the same and tries again.
+            // On failure, the next round reaches the same verdict and retries.
             if !matches!(raised, Ok(Ok(Ok(_)))) {
                 let verb = if action == AlarmAction::Activate { "raise" } else { "lift" };
                 tracing::warn!("suspected-member-id" = %member, "failed to {verb} corrupt alarm");
@@ -594,8 +600,8 @@ mod tests {
             fake.answers.lock().unwrap().extend([(2, hashed(at(7))), (3, hashed(at(7)))]);
             let run = Run::start(&bench.shared, &fake, false);
             run.until("rounds", |run| run.asked().len() >= 10).await;
-            // Each compaction is asked of both peers. The first round settles the oldest, which is not asked about
-            // again.
+            // Both peers are queried for each compaction. The first round settles the oldest, so
+            // later rounds skip it.
             assert_eq!(run.asked()[..10], [9, 9, 8, 8, 7, 7, 9, 9, 8, 8]);
             assert!(run.alarms.lock().unwrap().is_empty());
             let different = KvHash { hash: 6, ..at(9) };

@@ -1,8 +1,9 @@
-//! The messages between the member and its peer network. The network itself is peer: an actor that knows all
-//! members, and an actor for each peer.
+//! The messages between the member and its peer network. The network itself is in the `peer`
+//! module: one actor that knows all members, and one for each peer.
 //!
-//! raft ── `Send` ──► network          network ── `Step`, `Unreachable`, `SnapshotDone` ──► raft
-//! applier ── `Members` ──► network
+//! - raft to network: `Send`
+//! - network to raft: `Step`, `Unreachable`, `SnapshotDone`
+//! - applier to network: `Members`
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,54 +16,54 @@ use tokio::time::Instant;
 use crate::core::membership::Membership;
 use crate::core::types::MemberId;
 
-/// Messages of raft for other members, in the order in which they are to leave. A message that cannot be delivered is
-/// dropped, and `Unreachable` informs raft.
+/// Raft messages for other members, in sending order. An undeliverable message is dropped, and raft
+/// is told with `Unreachable`.
 #[derive(Message, Default, Debug)]
 #[rtype(result = "()")]
 pub struct Send(pub Vec<raftpb::Message>);
 
-/// The members after an applied change. The network dials new members, drops removed members, and uses changed peer
-/// URLs.
+/// The members after an applied change. The network dials new members, drops removed members, and
+/// uses changed peer URLs.
 #[derive(Message, Clone, Debug)]
 #[rtype(result = "()")]
 pub struct Members(pub Arc<Membership>);
 
-/// `Send`s that wait for the network. Raft drops a message that finds no room: any message can be lost, and raft asks
-/// the followers again.
+/// The capacity of the network's mailbox. When it is full, raft drops messages, which is safe: raft
+/// tolerates loss and retries.
 pub const MAILBOX: usize = 4096;
 
 /// The state of the other members. The network writes it, and all other parts read it.
 #[derive(Default, Debug)]
 pub struct Liveness {
-    /// Since when members can be reached that can.
+    /// For each reachable member, when it became reachable.
     reached: Mutex<HashMap<MemberId, Instant>>,
-    /// Whether members apply requests of the v2 API, as they said last.
+    /// Whether each member applies v2 requests, as it last reported.
     apply_v2: Mutex<HashMap<MemberId, bool>>,
-    /// Whether members run etcd, by the last stream that they dialled.
+    /// Whether each member runs etcd, judging by the last stream that it opened.
     run_etcd: Mutex<HashMap<MemberId, bool>>,
 }
 
-/// The answers of a cluster's members to the question whether they apply requests of the v2 API.
+/// The members that are not known to apply v2 requests.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct V2Support {
-    /// They do not apply them, and would end at the first.
+    /// Members that do not apply them, and would exit on the first one.
     pub refusing: Vec<MemberId>,
-    /// They have said nothing since this member started.
+    /// Members that have not reported since this member started.
     pub silent: Vec<MemberId>,
 }
 
 impl Liveness {
-    /// `id` can be reached from now on, if it could not before.
+    /// Marks `id` as reachable. If it already is, its timestamp is kept.
     pub fn up(&self, id: MemberId) {
         self.reached.lock().entry(id).or_insert_with(Instant::now);
     }
 
-    /// `id` cannot be reached any more. Answers whether it could be before.
+    /// Marks `id` as unreachable. Returns whether it was reachable before.
     pub fn down(&self, id: MemberId) -> bool {
         self.reached.lock().remove(&id).is_some()
     }
 
-    /// Since when `id` could be reached without interruption.
+    /// The time since which `id` has been continuously reachable.
     pub fn since(&self, id: MemberId) -> Option<Instant> {
         self.reached.lock().get(&id).copied()
     }
@@ -72,13 +73,13 @@ impl Liveness {
         self.reached.lock().len()
     }
 
-    /// Notes whether `id` applies requests of the v2 API. It says so with each stream that it dials, so a member that
-    /// comes back with another release is known by it.
+    /// Records whether `id` applies v2 requests. It reports this on every stream that it opens, so
+    /// a restart with another release is noticed.
     pub fn heard_v2(&self, id: MemberId, applies: bool) {
         self.apply_v2.lock().insert(id, applies);
     }
 
-    /// Notes which server has dialled a stream as member `id`.
+    /// Records whether the server that opened a stream as member `id` is etcd.
     pub fn heard_server(&self, id: MemberId, is_etcd: bool) {
         self.run_etcd.lock().insert(id, is_etcd);
     }
@@ -88,10 +89,10 @@ impl Liveness {
         self.run_etcd.lock().get(&id) == Some(&true)
     }
 
-    /// The answers of `members`.
+    /// Returns which of `members` are not known to apply v2 requests.
     pub fn v2_support(&self, members: impl Iterator<Item = MemberId>) -> V2Support {
         let mut members = members.peekable();
-        // Every request asks, and a member alone need not take the lock.
+        // This runs for every request, so skip the lock in a single-member cluster.
         if members.peek().is_none() {
             return V2Support::default();
         }

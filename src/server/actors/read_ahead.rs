@@ -1,13 +1,13 @@
-//! Brings the engine's files into the page cache at a start that has not read them.
+//! Warms the page cache with the engine's files, if startup has not read them.
 //!
-//! A start with a saved index reads few pages of the engine. Each of the first requests would then wait for the disk, and
-//! slow the reading ahead down. So a sole voter waits a while for it, and reads the rest while it serves. Any other member
-//! starts at once: its cluster may need its vote.
+//! With a saved index, startup reads little of the engine. The first requests would then each wait
+//! for the disk, and slow down the read-ahead. So a sole voter waits a limited time for it, and
+//! reads the rest while serving. Any other member starts at once, since its cluster may need its
+//! vote.
 //!
-//! The wait comes before raft runs, because a leader's leases would expire while no client can
-//! reach it. Files are read in the order of their bytes: a scan of the rows would wait for the disk
-//! at each page. At most half of the available memory is filled, or large files would evict their
-//! own first pages.
+//! The wait comes before raft starts, because a leader's leases would expire while no client can
+//! reach it. Files are read sequentially: a row scan would wait for the disk on each page. At most
+//! half of the available memory is filled, or large files would evict their own first pages.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,16 +15,18 @@ use std::time::Duration;
 use crate::actors::spawn::{blocking, task};
 use crate::storage::page_cache::ReadAheadQueue;
 
-/// About what a key costs a start without the saved index, on a quick disk. A longer wait would undo the index's gain.
+/// The approximate startup time per key without a saved index, on a fast disk. Waiting longer would
+/// cancel the benefit of the saved index.
 const WAIT_FOR_A_KEY: Duration = Duration::from_nanos(500);
 
 /// The longest wait. Meanwhile, no client is served.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// Begins to read the files of an engine with so many keys, given so many bytes of available memory. For a sole voter,
-/// it returns when they are read, or when the start has waited enough.
+/// Starts reading the files of an engine with `keys` keys, given `memory` available bytes. For a
+/// sole voter, it returns when they are read or the wait times out. Otherwise it returns at once.
 pub async fn read_ahead(files: Vec<PathBuf>, keys: usize, memory: u64, is_sole_voter: bool) {
-    // The other half is for the heap, which grows once the member serves, and for the cached pages of other processes.
+    // The other half is for the heap, which grows once the member serves, and for the cached pages
+    // of other processes.
     let reading = task(read(files, memory / 2));
     if is_sole_voter && tokio::time::timeout(patience(keys), reading).await.is_err() {
         tracing::info!("still reading the engine ahead; first reads may wait for the disk");
@@ -35,13 +37,13 @@ fn patience(keys: usize) -> Duration {
     (WAIT_FOR_A_KEY * u32::try_from(keys).unwrap_or(u32::MAX)).min(WAIT_MAX)
 }
 
-/// Reads the files once. It goes in steps, so that a member that stops does not wait for the end.
+/// Reads the files once, in steps, so that a shutdown need not wait for the end.
 async fn read(files: Vec<PathBuf>, bytes_max: u64) {
     let (mut unread, mut bytes) = (ReadAheadQueue::new(files, bytes_max), 0);
     while !unread.is_empty() {
         match blocking(move || unread.step().map(|read| (read, unread))).await {
             Ok(Ok((read, rest))) => (bytes, unread) = (bytes + read, rest),
-            // Requests read for themselves what they need.
+            // Not fatal: requests read what they need on demand.
             Ok(Err(error)) => return tracing::warn!(%error, "stopped reading the engine ahead"),
             // The member is stopping.
             Err(_) => return,
@@ -68,14 +70,14 @@ mod tests {
 
     use super::*;
 
-    /// Two files of a disk that hangs: their reader waits until [`release`].
+    /// Simulates two files on a hung disk: reading one blocks until [`release`].
     fn hanging(dir: &Path) -> Vec<PathBuf> {
         let paths = ["first", "second"].map(|name| dir.join(name));
         paths.iter().for_each(|path| nix::unistd::mkfifo(path, Mode::S_IRWXU).unwrap());
         paths.into()
     }
 
-    /// Waits for the reader of this file, and lets it go on.
+    /// Waits until this file has a reader, and unblocks it.
     async fn release(path: &Path) {
         let open = || File::options().write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
         for _ in 0..30_000 {
@@ -105,7 +107,8 @@ mod tests {
                 release(file).await;
             }
             assert!(has_waited);
-            // The reading holds this clock still. It then jumps to the end of the wait only if the start goes on waiting.
+            // The paused clock does not advance during the blocking read. It jumps to the timeout
+            // only if `read_ahead` keeps waiting afterwards.
             tokio::time::pause();
             let began = tokio::time::Instant::now();
             start.await;

@@ -1,5 +1,5 @@
-//! How many appends this member has received and sent, and how long its followers take to answer them: the statistics of
-//! the v2 API.
+//! Statistics for the v2 API: the raft appends that this member has received and sent, and its
+//! followers' latencies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -11,12 +11,13 @@ use tokio::time::Instant;
 use crate::core::raft::{MSG_APP, MSG_APP_RESP};
 use crate::core::types::MemberId;
 
-/// The counters since the start. The raft actor owns them, and has none unless the v2 API is served.
+/// The counters since the start. The raft actor owns them, and has none unless the v2 API is
+/// served.
 #[derive(Clone, Default, Debug)]
 pub struct AppendStats {
     pub received: AppendRate,
     pub sent: AppendRate,
-    /// By ID.
+    /// By member ID.
     pub followers: BTreeMap<u64, Follower>,
 }
 
@@ -24,14 +25,14 @@ pub struct AppendStats {
 #[derive(Clone, Default, Debug)]
 pub struct AppendRate {
     count: u64,
-    /// The time and the bytes of the last ones.
+    /// The time and size of the most recent appends.
     recent: VecDeque<(Instant, usize)>,
 }
 
 impl AppendRate {
-    /// Rates are those of so many appends, as in etcd.
+    /// Rates are computed over this many appends, as in etcd.
     const RECENT: usize = 200;
-    /// After so long without an append, there are no rates.
+    /// After this long without an append, no rates are reported.
     const SILENCE: Duration = Duration::from_secs(1);
 
     fn add(&mut self, append: &Message) {
@@ -42,15 +43,16 @@ impl AppendRate {
         self.recent.push_back((Instant::now(), append.encoded_len()));
     }
 
-    /// Forgets the last appends if a silence has followed them. As in etcd, only a reader does this. Otherwise rare writes
-    /// would show the rate within the few appends of each.
+    /// Clears the samples if the last append is older than `SILENCE`. As in etcd, this happens only
+    /// when the statistics are read. Otherwise, with rare writes, the rate would be that of a
+    /// single write's burst of appends.
     fn note_silence(&mut self) {
         if self.recent.back().is_some_and(|(at, _)| at.elapsed() > Self::SILENCE) {
             self.recent.clear();
         }
     }
 
-    /// Appends and bytes a second.
+    /// Appends and bytes per second.
     fn rates(&self) -> Option<[f64; 2]> {
         let time = self.recent.back()?.0 - self.recent.front()?.0;
         let amounts = [self.recent.len(), self.recent.iter().map(|(_, bytes)| bytes).sum()];
@@ -66,10 +68,10 @@ impl AppendRate {
     }
 }
 
-/// The answers of a follower. Times are in milliseconds.
+/// A follower's append latencies, in milliseconds, and its success and failure counts.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Follower {
-    /// When the oldest append left that has no answer yet.
+    /// When the oldest unacknowledged append was sent.
     asked: Option<Instant>,
     current: f64,
     sum: f64,
@@ -87,7 +89,7 @@ impl Default for Follower {
             current: 0.0,
             sum: 0.0,
             sum_of_squares: 0.0,
-            // As etcd begins.
+            // etcd's initial value.
             minimum: i64::MAX as f64,
             maximum: 0.0,
             failed: 0,
@@ -104,7 +106,7 @@ impl AppendStats {
         self.clone()
     }
 
-    /// Notes messages from other members: appends of the leader, and answers of followers.
+    /// Records incoming appends and append responses.
     pub fn received(&mut self, messages: &[Message]) {
         for message in messages {
             match message.r#type {
@@ -115,7 +117,7 @@ impl AppendStats {
         }
     }
 
-    /// Notes the appends among messages that leave for followers.
+    /// Records the appends among outgoing messages.
     pub fn sent(&mut self, messages: &[Message]) {
         for message in messages.iter().filter(|message| message.r#type == MSG_APP) {
             self.sent.add(message);
@@ -131,7 +133,7 @@ impl AppendStats {
         }
     }
 
-    /// Notes that messages to a follower are lost.
+    /// Records that messages to a follower were lost.
     pub fn lost(&mut self, to: MemberId) {
         if let Some(follower) = self.followers.get_mut(&to.0) {
             follower.asked = None;
@@ -139,7 +141,7 @@ impl AppendStats {
         }
     }
 
-    /// Forgets the followers of an earlier leadership.
+    /// Resets the follower statistics when this member becomes leader.
     pub fn lead(&mut self) {
         self.followers.clear();
     }
@@ -158,7 +160,8 @@ impl Follower {
     /// The follower in a reply of `/v2/stats/leader`.
     pub fn to_json(&self) -> String {
         let Follower { current, maximum, failed, answered, .. } = self;
-        // As a whole number: its digits as a fraction are others.
+        // Print the initial value as an integer. As a float, its last digits would differ from
+        // etcd's.
         let minimum = match answered {
             0 => (self.minimum as u64).to_string(),
             _ => self.minimum.to_string(),

@@ -1,7 +1,8 @@
-//! Watchers and statistics of the v2 API. They live with the state machine, so the applier answers for them.
+//! Watchers and statistics of the v2 API. They are part of the state machine, so the applier
+//! handles these messages.
 //!
-//! in:  `Watch`, `Unwatch`, `GetStats` from api/v2
-//! out: events to the [`WatchHandle`] end of each watcher
+//! - in: `Watch`, `Unwatch`, `GetStats` from api/v2
+//! - out: events to each watcher's [`WatchHandle`]
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -18,13 +19,14 @@ use crate::core::watch::window;
 use crate::metrics::Metrics;
 use crate::scheduler::{Pool, Reservation};
 
-/// An event with the memory that its watchers share.
+/// An event and its memory reservation, shared by all its watchers.
 type ChargedEvent = Arc<(Arc<Event>, Reservation)>;
 
 /// An event that waits for its client.
 struct QueuedEvent {
     event: Weak<Event>,
-    /// `None` beyond the watcher's window. Then the event lasts only while the store's history has it.
+    /// Keeps the event alive. `None` if it exceeds the watcher's memory window: it then survives
+    /// only while it is in the store's history.
     _owner: Option<ChargedEvent>,
 }
 
@@ -53,9 +55,9 @@ pub struct StartedWatch {
     pub events: Events,
 }
 
-/// A message to a watcher.
+/// The source of a watch's events.
 pub enum Events {
-    /// An event of the history, and nothing else.
+    /// A single event from the history, which completes the watch.
     Past(Arc<Event>),
     Live(WatchHandle),
 }
@@ -73,7 +75,7 @@ impl WatchHandle {
     pub async fn next(&mut self) -> Option<Arc<Event>> {
         let queued = self.events.recv().await?;
         let Some(event) = queued.event.upgrade() else {
-            // No event may follow one that is lost.
+            // The event was evicted. End the watch rather than leave a gap.
             self.events.close();
             while self.events.try_recv().is_ok() {}
             return None;
@@ -85,13 +87,14 @@ impl WatchHandle {
 
 impl Drop for WatchHandle {
     fn drop(&mut self) {
-        // The applier ends only a watcher whose channel is closed, because another watcher may have this number by now.
+        // Close first. The applier removes a watcher only if its channel is closed, because the ID
+        // may have been reused.
         self.events.close();
         self.applier.do_send(Unwatch(self.id));
     }
 }
 
-/// The bytes that an event keeps in memory, about.
+/// The approximate memory that an event holds.
 fn bytes(event: &Event) -> usize {
     let nodes = [Some(&event.node), event.prev_node.as_ref()].into_iter().flatten();
     nodes.map(|node| node.value.as_ref().map_or(0, |value| value.len())).sum()
@@ -111,13 +114,13 @@ pub struct Waiters {
 }
 
 impl Waiters {
-    /// No watchers. `expired` nodes have expired before.
+    /// Starts without watchers. `expired` is the store's current count of expired nodes.
     pub fn new(expired: u64) -> Self {
         Waiters { by_id: FxHashMap::default(), expired }
     }
 
-    /// Sends the events of the last requests to their watchers. A watcher ends if its client is too far behind. It keeps
-    /// as much of `pool` as a stream of the v3 API, or a single event.
+    /// Sends the latest events to their watchers, and cancels those whose clients are too far
+    /// behind. A watcher may hold as much of `pool` as a v3 stream, and always at least one event.
     pub fn deliver(&mut self, store: &mut Store, pool: &Pool) {
         let expired = store.stats().expire_count;
         let before = std::mem::replace(&mut self.expired, expired);
@@ -138,7 +141,8 @@ impl Waiters {
             let charge = || Arc::new((event.clone(), pool.force(NO_FLOW, added)));
             let owner = fits(spare(pool)).then(|| last.get_or_insert_with(charge).clone());
             let queued = QueuedEvent { event: Arc::downgrade(&event), _owner: owner };
-            // The limit does not depend on the memory that others hold.
+            // Cancel only beyond the largest window, so that it does not depend on other clients'
+            // memory use.
             if !fits(usize::MAX) || waiter.events.try_send(queued).is_err() {
                 store.cancel(watcher);
                 self.by_id.remove(&watcher);
@@ -190,7 +194,8 @@ impl Handler<Unwatch> for Applier {
     type Result = ();
 
     fn handle(&mut self, Unwatch(id): Unwatch, _: &mut Self::Context) {
-        // Numbers begin anew with a store that a snapshot has brought.
+        // Watcher IDs restart when a snapshot replaces the store, so this may be a different
+        // watcher.
         if self.v2.by_id.get(&id).is_some_and(|waiter| waiter.events.is_closed()) {
             self.v2.by_id.remove(&id);
             self.v2.show();
@@ -255,7 +260,7 @@ mod tests {
             else {
                 panic!("nothing has happened yet")
             };
-            // Two members and the cluster's version.
+            // The index is 3 after the entries for two members and the cluster version.
             assert_eq!((begin.index, watchers(&rig).await), (3, 2));
             for n in 0..=BACKLOG_MAX as u64 {
                 rig.requests(vec![set("/1/a", "x"), put("k", "v")]);
@@ -293,7 +298,8 @@ mod tests {
             assert_eq!(pool.used(), stalled.bytes() + value.len());
             assert_eq!((next(&mut live).await, next(&mut live).await), (Some(4), Some(5)));
             rig.requests((0..2000).map(|_| set("/1/b", "x")).collect());
-            // The last two engine batches each keep the history of their time.
+            // The last two engine batches each keep their version of the history alive, so flush
+            // them out.
             for _ in 0..3 {
                 rig.requests(vec![set("/1/a", "x")]);
                 rig.applied().await;
@@ -317,7 +323,7 @@ mod tests {
             };
             let pool = rig.shared.scheduler.watch.clone();
             let value = "x".repeat(window(usize::MAX) / 2 - 1);
-            // The second event has the first value as well, as that of the node before.
+            // The second event also holds the first value, in `prev_node`.
             rig.requests(vec![set("/1/a", &value), set("/1/a", &value)]);
             rig.applied().await;
             assert_eq!(pool.used(), value.len());

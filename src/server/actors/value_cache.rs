@@ -1,13 +1,15 @@
-//! The values that were written or read lately, for all threads of a member.
+//! A cache of recently written or read values, shared by all threads of a member.
 //!
-//! A revision never gets another value, so nothing here becomes wrong: a key that changes gets a new revision, and whoever
-//! reads a compacted revision is refused before. Only a snapshot of the leader replaces the store, and then
-//! [`PublishedState`](super::shared::PublishedState) begins with an empty cache.
+//! It is keyed by revision, and needs no invalidation: a revision's value never changes, and reads
+//! of compacted revisions are rejected before they get here. When a snapshot from the leader
+//! replaces the store, [`PublishedState`](super::shared::PublishedState) starts with an empty
+//! cache.
 //!
-//! Eviction is CLOCK. A full cache admits a value that was read only at its second miss within a short time, so a list
-//! evicts nothing.
+//! Eviction uses the CLOCK algorithm. A full cache admits a value from a read only on its second
+//! miss within a short time, so a large list evicts nothing.
 //!
-//! Nobody waits for a lock, because its holder may have a low priority. A locked shard counts as a miss.
+//! No thread waits for a shard's lock, because its holder may have a low priority. A locked shard
+//! counts as a miss.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -24,15 +26,16 @@ use crate::core::mvcc::encoding::{parse_revision_key, peek};
 use crate::core::mvcc::{ReadCache, Snapshot};
 use crate::core::types::Revision;
 
-/// Room for some 100,000 short values. Further memory serves better as page cache.
+/// Enough for about 100,000 small values. More memory is better spent on the page cache.
 const CAPACITY_MAX: usize = 48 << 20;
 const SHARDS: usize = 32;
-/// The memory of an entry beside its value: its slots in map and queue, and a reference count.
+/// The overhead of an entry: its slots in the map and the queue, and a reference count.
 const ENTRY_BYTES: usize = 128;
-/// Values of this length or more get only a part of the capacity. A hit saves about as much for any length.
+/// Values of at least this size may use only 1/`LARGE_PART` of the capacity, since a hit saves
+/// about the same time for any size.
 const LARGE: usize = 2 << 10;
 const LARGE_PART: usize = 6;
-/// The misses that a shard remembers.
+/// The number of recent misses that a shard remembers.
 const MISSES: usize = 64;
 
 struct Entry {
@@ -74,7 +77,7 @@ impl Shard {
         (self.bytes() + bytes > capacity).then_some(&mut self.small)
     }
 
-    /// Records a miss, and answers whether the revision had one lately.
+    /// Records a miss, and returns whether the same revision also missed recently.
     fn missed_again(&mut self, revision: Revision) -> bool {
         let hash = FxBuildHasher.hash_one(revision);
         if self.misses.contains(&hash) {
@@ -102,7 +105,7 @@ impl Shard {
         let queue = self.queue(value.len());
         queue.revisions.push_back(revision);
         queue.bytes += bytes;
-        // A copy, because the value may be a part of a larger buffer.
+        // Copy the value, which may otherwise keep a larger buffer alive.
         let value = KeyValueBytes(Bytes::copy_from_slice(value));
         self.entries.insert(revision, Entry { value, was_read: AtomicBool::new(false) });
     }
@@ -118,7 +121,7 @@ impl Shard {
     }
 }
 
-/// Values by their revision. It keeps nothing until it has a budget.
+/// Caches values by revision. It stores nothing until it is given a budget.
 #[derive(Default)]
 pub struct ValueCache {
     shards: [RwLock<Shard>; SHARDS],
@@ -131,7 +134,7 @@ pub struct ValueCache {
 }
 
 impl ValueCache {
-    /// Lets a new cache take up to so many bytes.
+    /// Sets the memory limit of a new cache.
     pub fn set_budget(&self, bytes: usize) {
         self.capacity.store(bytes.min(CAPACITY_MAX), Relaxed);
     }
@@ -141,15 +144,16 @@ impl ValueCache {
         self.used.load(Relaxed)
     }
 
-    /// Takes the values of a batch that is about to leave the overlay of `store`. The revisions that they supersede
-    /// stay until the next batch, because watchers may still need them as `prev_kv`.
+    /// Caches the values of a batch that is about to leave the overlay of `store`. The revisions
+    /// that they supersede are evicted one batch later, because watchers may still need them as
+    /// `prev_kv`.
     pub fn keep_written(&self, batch: &Batch, store: &Snapshot) {
         let mut superseded = self.superseded.lock();
         for revision in superseded.drain(..) {
             self.change(revision, |shard, _| shard.remove(revision));
         }
         for op in &batch.ops {
-            // A load without reads soon stops paying for the cache.
+            // Stop filling the cache under a write-only workload.
             if self.unread.load(Relaxed) >= self.capacity.load(Relaxed) {
                 return;
             }
@@ -180,7 +184,7 @@ impl ValueCache {
 
 impl ReadCache for ValueCache {
     fn get(&self, revision: Revision) -> Option<KeyValueBytes> {
-        // A store in each lookup would move the cache line between CPUs.
+        // Load first: an atomic store on every lookup would bounce the cache line between CPUs.
         if self.unread.load(Relaxed) > 0 {
             self.unread.store(0, Relaxed);
         }
@@ -209,7 +213,7 @@ mod tests {
     use crate::core::mvcc::encoding::revision_key;
 
     const BUDGET: usize = 1 << 20;
-    /// The cache has room for 2048 values of this length.
+    /// The cache holds 2048 values of this size.
     const SHORT: usize = 512 - ENTRY_BYTES;
 
     fn cache() -> ValueCache {

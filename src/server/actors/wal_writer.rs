@@ -1,11 +1,11 @@
-//! The WAL writer: appends the entries from raft, and syncs all waiting entries together.
+//! The WAL writer: appends raft's entries to the WAL, with group commit.
 //!
-//! in:  `Append`, `SyncCommit` from actors/raft/mod.rs, `SaveSnapshot` and `Release` from actors/snapshotter.rs,
-//!      `GetExtent` and `CloseSegment` from actors/scrubber/mod.rs
-//! out: `Persisted` to actors/raft/mod.rs
+//! - in: `Append`, `SyncCommit` from actors/raft/mod.rs; `SaveSnapshot`, `Release` from
+//!   actors/snapshotter.rs; `GetExtent`, `CloseSegment` from actors/scrubber/mod.rs
+//! - out: `Persisted` to actors/raft/mod.rs
 //!
-//! The writer is alone on its thread, because it blocks in fdatasync. Entries that arrive during a sync are written
-//! and synced together afterwards: group commit without a cap.
+//! The writer has its own thread, because it blocks in fdatasync. All entries that arrive during a
+//! sync share the next one, with no limit on their number.
 
 use actix::prelude::*;
 use failpoint::failpoint;
@@ -18,31 +18,32 @@ use crate::metrics::Metrics;
 use crate::storage::snap_dir::{SnapDir, SnapError};
 use crate::storage::wal::{Extent, WalError, WalLog};
 
-/// Puts entries and hard state into the log.
+/// Appends entries and hard state to the WAL.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Append {
-    /// The number that [`Persisted`] gets when this message is on disk. `None` if nothing waits for the disk.
+    /// The sequence number to report in [`Persisted`] once this is on disk. `None` if nothing waits
+    /// for that.
     pub number: Option<u64>,
-    /// A snapshot received from a leader. It replaces the whole log, and comes before `entries`. Its database is on
-    /// disk already.
+    /// A snapshot received from the leader. It replaces the whole raft log, and precedes `entries`.
+    /// Its database is already on disk.
     pub snapshot: Option<raftpb::Snapshot>,
     pub entries: Vec<raftpb::Entry>,
     pub hard_state: Option<raftpb::HardState>,
 }
 
-/// Brings the commit index to the disk, with everything before it. An [`Append`] does not sync for the sake of a commit
-/// index alone. `None` if the log has the newest hard state already.
+/// Makes the commit index durable, with everything before it. An [`Append`] does not sync if only
+/// the commit index changed. `None` if the latest hard state is already appended.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SyncCommit(pub Option<raftpb::HardState>);
 
-/// All messages up to this number are on disk.
+/// Every [`Append`] up to this sequence number is on disk.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]
 pub struct Persisted(pub u64);
 
-/// Records that a snapshot file exists. The record is on disk when the answer comes.
+/// Records in the WAL that a snapshot file exists. The reply is sent once the record is durable.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SaveSnapshot(pub walpb::Snapshot);
@@ -52,17 +53,17 @@ pub struct SaveSnapshot(pub walpb::Snapshot);
 #[rtype(result = "()")]
 pub struct Release(pub Index);
 
-/// Asks what the files of the log should hold. `None` if the member has failed.
+/// Asks what the WAL's files should contain. Returns `None` if the member has failed.
 #[derive(Message)]
 #[rtype(result = "Option<Extent>")]
 pub struct GetExtent;
 
-/// No more records go into the damaged segment with this sequence number.
+/// Stops appending to the damaged segment with this sequence number.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct CloseSegment(pub u64);
 
-/// Syncs and closes the log. The answer comes afterwards.
+/// Syncs and closes the WAL, and then replies.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Close;
@@ -71,9 +72,10 @@ pub struct Close;
 #[rtype(result = "()")]
 struct Flush;
 
-/// The most appends that are not on disk yet. With so many, raft sends no more.
+/// Raft sends no more appends while this many are not yet on disk.
 pub const APPENDS_IN_FLIGHT: usize = 4;
-/// Room for the appends in flight and the rare messages of the snapshotter.
+/// The mailbox capacity: enough for the appends in flight and the snapshotter's occasional
+/// messages.
 pub const MAILBOX: usize = 64;
 
 /// Why a write has not reached the disk.
@@ -93,7 +95,7 @@ pub struct WalWriter {
     exit: Exit,
     metrics: &'static Metrics,
     sync: bool,
-    /// The last number appended and not yet answered.
+    /// The latest sequence number that is appended but not yet reported as persisted.
     waiting: Option<u64>,
     entries_waiting: usize,
     flush_due: bool,
@@ -124,8 +126,8 @@ impl WalWriter {
         }
     }
 
-    /// Writes the snapshot's file, then its record. A file without a record does no harm, but a record without a file
-    /// does.
+    /// Writes the snapshot file before its WAL record: after a crash, a file without a record is
+    /// harmless, but a record without a file is not.
     fn replace(&mut self, snapshot: &raftpb::Snapshot) -> Result<(), WriteError> {
         failpoint!("raftBeforeSaveSnap");
         snapshotter::save(self.metrics, || self.snapshots.save(snapshot))?;
@@ -174,13 +176,13 @@ impl WalWriter {
         self.metrics.wal_batch_entries.record(self.entries_waiting as f64);
         self.entries_waiting = 0;
         if let Some(number) = self.waiting.take() {
-            // At most APPENDS_IN_FLIGHT of these are ever on their way.
+            // Bounded: at most APPENDS_IN_FLIGHT of these can be queued.
             self.raft.do_send(Persisted(number));
         }
         Ok(())
     }
 
-    /// Runs `work` unless the log has failed before; a failure stops the member.
+    /// Runs `work` unless the member has halted. An error stops the member.
     fn guarded(&mut self, work: impl FnOnce(&mut Self) -> Result<(), WriteError>) {
         if self.exit.halted() {
             return;
@@ -202,7 +204,7 @@ impl Handler<Append> for WalWriter {
         self.guarded(|this| this.append(append));
         if !self.flush_due {
             self.flush_due = true;
-            // Comes when the mailbox is empty. So all entries that have arrived share the sync.
+            // `Flush` runs once the mailbox is empty, so all queued appends share one sync.
             ctx.notify(Flush);
         }
     }
@@ -238,14 +240,15 @@ impl Handler<SaveSnapshot> for WalWriter {
     type Result = ();
 
     fn handle(&mut self, SaveSnapshot(record): SaveSnapshot, _: &mut Self::Context) {
-        // A received snapshot has overtaken this member's own snapshot: the log begins behind it. Its record may still
-        // wait for a sync, and old segments go next.
+        // A newer snapshot from the leader has made this one obsolete. Flush anyway: the newer
+        // record may not be synced yet, and old segments are released next.
         if record.index() <= self.recorded {
             return self.guarded(Self::flush);
         }
         self.recorded = record.index();
         self.guarded(|this| {
-            // A snapshot counts only below the commit index that the log knows, which may lag.
+            // Recovery ignores a snapshot above the WAL's commit index, which may lag, so raise
+            // that first.
             if this.log.hard_state().commit < record.index() {
                 let state = raftpb::HardState { commit: record.index(), ..this.log.hard_state() };
                 this.log.append(&[], Some(&state))?;
@@ -262,7 +265,8 @@ impl Handler<Release> for WalWriter {
     type Result = ();
 
     fn handle(&mut self, Release(index): Release, _: &mut Self::Context) {
-        // After a failure, the record of the snapshot may be missing. The next start then needs the segments before it.
+        // Release nothing after a failure: the snapshot record may be missing, and a restart then
+        // needs the older segments.
         self.guarded(|this| {
             this.log.release_to(index.0);
             Ok(())
@@ -297,13 +301,13 @@ impl Handler<Close> for WalWriter {
     fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
         self.guarded(|this| {
             this.flush()?;
-            // A commit index that moved alone is not on the disk yet.
+            // `flush` does not sync if only the commit index changed.
             if this.sync {
                 this.log.sync_with_mark()?;
             }
             Ok(())
         });
-        // Before the answer, because the process may end right after it.
+        // Stop preallocating before the reply, because the process may exit right after it.
         self.log.stop_preparing();
         ctx.stop();
     }
@@ -324,7 +328,7 @@ mod tests {
     const WAL: &str = "/m/wal";
     const SNAP: &str = "/m/snap";
 
-    /// Stands for raft.
+    /// A stand-in for the raft actor.
     struct Probe(mpsc::UnboundedSender<u64>);
 
     impl Actor for Probe {
@@ -382,7 +386,8 @@ mod tests {
             bench
         }
 
-        /// Appends an entry, with a hard state whose commit index is `commit`, and with `snapshot` if it is given.
+        /// Appends an entry, with a hard state whose commit index is `commit`, and with `snapshot`
+        /// if it is given.
         fn append(&self, index: u64, commit: u64, snapshot: Option<raftpb::Snapshot>) {
             let entry =
                 raftpb::Entry { term: 1, index, data: vec![7; 100].into(), ..Default::default() };
@@ -395,7 +400,8 @@ mod tests {
         }
     }
 
-    /// The log that a member finds on `disk`, and the snapshot records that the member may start from.
+    /// Recovers the WAL on `disk`. Also returns the snapshot records that a member could start
+    /// from.
     fn recovered(disk: &MemDisk) -> (RecoveredWal, Vec<walpb::Snapshot>) {
         let mut valid = Vec::new();
         let log = wal::read(disk, Path::new(WAL), |found| {
@@ -418,7 +424,7 @@ mod tests {
             bench.disk.fail_from(bench.disk.changes(), Fault::Io);
             bench.append(6, 0, None);
             assert!(bench.exits.recv().await.is_some(), "the member stops");
-            // This message comes behind all messages of the writer.
+            // This marker is queued after anything that the writer has sent.
             bench.raft.send(Persisted(99)).await.unwrap();
             assert_eq!(bench.persisted.recv().await, Some(99), "told before it was synced");
         });
@@ -448,7 +454,7 @@ mod tests {
         });
     }
 
-    /// The disk fails at every step in turn, and then the power.
+    /// Injects a disk failure at each step in turn, followed by a power loss.
     #[test]
     fn a_snapshot_is_never_on_record_without_its_file() {
         let conf_state = raftpb::ConfState { voters: vec![1], ..Default::default() };
@@ -500,7 +506,7 @@ mod tests {
         });
     }
 
-    /// Purges, and loses the power, between two messages of the writer.
+    /// Purges the WAL and simulates a power loss, between two of the writer's messages.
     #[derive(Message)]
     #[rtype(result = "u64")]
     struct StartAfterPurge(MemDisk, u64);
@@ -535,7 +541,7 @@ mod tests {
         });
     }
 
-    /// The commit index in the log lags, because it is synced only together with other records.
+    /// The commit index in the WAL lags, because it is synced only together with other records.
     #[test]
     fn a_snapshot_on_record_is_one_to_start_from() {
         actix::System::new().block_on(async {

@@ -1,8 +1,10 @@
-//! Repairs a damaged WAL or snapshot file without a peer's data: a new snapshot makes the file unnecessary.
+//! Repairs a damaged WAL segment or snapshot file without a peer's data, by taking a new snapshot
+//! that makes the file unnecessary.
 //!
-//! This order may never change: begin a sound segment, record a snapshot of an entry in it, move the damaged files
-//! aside. After a crash before the record, a start meets the damage as it would have without the scrub. After the
-//! record, it reads none of these files, and the next scrub finds them again.
+//! The order is essential: start a new segment, record a snapshot at an entry in it, then move the
+//! damaged files aside. After a crash before the record, startup hits the damage just as it would
+//! have without the scrub. After the record, startup reads none of the damaged files, and the next
+//! scrub finds them again.
 
 use std::time::Duration;
 
@@ -20,12 +22,12 @@ use crate::core::command::{Command, LoggedCommand};
 use crate::core::types::Index;
 use crate::storage::wal;
 
-/// The pause after a failed proposal, and the time that a snapshot gets before it is asked for again.
+/// The delay before retrying a failed proposal, or requesting the snapshot again.
 const RETRY: Duration = Duration::from_millis(200);
 
 impl Scrubber {
     pub(super) async fn can_repair(&self, damaged: &Damaged) -> Result<bool, ScrubError> {
-        // A directory is not created again: its file system may be unmounted.
+        // Do not recreate a missing directory: its file system may be unmounted.
         let dirs = [self.options.wal_dir.as_path(), self.snapshots.dir()];
         if !dirs.iter().all(|dir| matches!(self.disk.exists(dir), Ok(true))) {
             return Ok(false);
@@ -55,7 +57,8 @@ impl Scrubber {
         .await?
     }
 
-    /// Returns when a snapshot at `index` or later is on record. That needs a quorum, however long it takes.
+    /// Waits until a snapshot at `index` or later is recorded in the WAL. This needs a quorum, and
+    /// has no timeout.
     async fn record_snapshot(&self, index: Index) -> Result<(), ScrubError> {
         while self.snapshotter.send(GetRecorded).await? < index.0 {
             if self.exit.failed() {
@@ -73,7 +76,7 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Moves the applied index on with the entry of `etcdctl alarm list`, which changes nothing.
+    /// Advances the applied index with a no-op: the raft entry of `etcdctl alarm list`.
     async fn add_entry(&self) -> bool {
         let id = self.shared.next_id();
         let data = LoggedCommand::new(id, Command::Alarm(pb::AlarmRequest::default())).encode();

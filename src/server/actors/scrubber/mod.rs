@@ -1,10 +1,13 @@
-//! The scrubber: reads engine, WAL and snapshots in the background, so that damage is found before the data is needed.
+//! The scrubber: reads the engine, the WAL and the snapshots in the background, to find damage
+//! before the data is needed.
 //!
-//! in:  nothing but the clock
-//! out: `GetExtent` and `CloseSegment` to actors/wal_writer.rs, `GetRecorded` to actors/snapshotter.rs, `RecordSnapshot`
-//!      to actors/applier/mod.rs, `Requests` to actors/raft/mod.rs
+//! - in: only timers
+//! - out: `GetExtent` and `CloseSegment` to actors/wal_writer.rs; `GetRecorded` to
+//!   actors/snapshotter.rs; `RecordSnapshot` to actors/applier/mod.rs; `Requests` to
+//!   actors/raft/mod.rs
 //!
-//! A damaged engine stops the member for its repair. `local_repair.rs` deals with the other files.
+//! If the engine is damaged, the member stops for a repair. `local_repair.rs` handles the other
+//! files.
 
 mod local_repair;
 mod scan;
@@ -35,10 +38,12 @@ use crate::storage::scrub::{DamagedFile, read_time, write_time};
 use crate::storage::snap_dir::{SnapDir, SnapError};
 use crate::storage::wal::WalError;
 
-/// No scrub begins earlier after a start, when the disk is busy and the members may be unknown.
+/// The delay before the first scrub. Right after startup, the disk is busy and the membership may
+/// be unknown.
 const START_DELAY: Duration = Duration::from_mins(5);
 
-/// The resolution of the member's clock. A short scrub must not seem to end before its turn.
+/// The resolution of the member's clock. It is added to each wait, so that a short scrub cannot
+/// appear to end before its scheduled time.
 const TICK: Duration = Duration::from_millis(1);
 
 /// The labels of the metrics.
@@ -51,13 +56,14 @@ pub struct Options {
     pub interval: Duration,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
-    /// Whether the engine outlives the process. If not, the member takes no snapshots, and needs its received database.
+    /// Whether the engine outlives the process. If not, the member takes no snapshots, and needs
+    /// its received database.
     pub persistent: bool,
     pub auto_repair: bool,
     pub request_timeout: Duration,
 }
 
-/// Scrubs until the member ends.
+/// Scrubs periodically until the member stops.
 #[derive(Clone)]
 pub struct Scrubber {
     pub shared: Arc<Shared>,
@@ -90,7 +96,7 @@ impl From<MailboxError> for ScrubError {
     }
 }
 
-/// The damaged files beside the engine.
+/// Damaged WAL segments and snapshot files.
 struct Damaged {
     /// Newest first.
     segments: Vec<DamagedFile>,
@@ -109,7 +115,7 @@ impl Scrubber {
     async fn run(self) {
         let metrics = Metrics::global();
         for part in [ENGINE, WAL, SNAPSHOT] {
-            // A counter that appears with its first event shows no increase.
+            // Export the counters at 0, or Prometheus would miss their first increase.
             metrics.scrub_damage.with(&[part]).increment(0);
             metrics.scrub_bytes.with(&[part]).increment(0);
         }
@@ -145,7 +151,8 @@ impl Scrubber {
 
     async fn scrub(&self) -> Result<(), ScrubError> {
         let (metrics, began) = (Metrics::global(), Instant::now());
-        // The engine first: a local repair gives up log entries because the engine has them.
+        // Verify the engine first: a local repair discards WAL entries on the assumption that the
+        // engine has their data.
         if let Some(finding) = self.scan_engine().await? {
             report(ENGINE, &finding.cause);
             self.exit.damaged(finding);
@@ -170,7 +177,7 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Answers whether all files are sound afterwards.
+    /// Repairs or reports the damaged files. Returns whether all files are intact afterwards.
     async fn respond(&self, damaged: Damaged) -> Result<bool, ScrubError> {
         let finding = match (damaged.segments.first(), damaged.snapshots.last()) {
             (Some(file), _) => Finding::new(DamageKind::Wal, &file.cause),

@@ -1,4 +1,5 @@
-//! Reads the files of a running member. A file that the member itself replaces or purges meanwhile is no finding.
+//! Verifies the files of a running member. Files that the member itself replaces or purges
+//! meanwhile are not reported as damaged.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use crate::storage::scrub::{DamagedFile, Pace};
 use crate::storage::snap_dir::SnapError;
 use crate::storage::wal::{self, Extent};
 
-/// A scrub pauses for a second for so many bytes, so it is slower still on a slow disk.
+/// A scrub sleeps one second per this many bytes, in addition to the time spent reading.
 const BYTES_PER_SECOND: f64 = (32 << 20) as f64;
 
 impl Scrubber {
-    /// Runs `scan` with a pace that breaks when the member ends.
+    /// Runs `scan` with a callback that throttles it, and aborts it when the member stops.
     async fn paced<T: Send + 'static>(
         &self,
         part: &'static str,
@@ -30,7 +31,8 @@ impl Scrubber {
             let read = Metrics::global().scrub_bytes.with(&[part]);
             scan(this, &mut |bytes| {
                 read.increment(bytes);
-                // The snapshotter ends with the thread of this actor.
+                // The snapshotter shares this actor's thread, so its closed mailbox signals a
+                // shutdown.
                 if this.exit.failed() || !this.snapshotter.connected() {
                     return ControlFlow::Break(());
                 }
@@ -46,11 +48,12 @@ impl Scrubber {
     pub(super) async fn scan_engine(&self) -> Result<Option<Finding>, ScrubError> {
         self.paced(ENGINE, |this, pace| {
             let engine = this.shared.published.load().engine.clone();
-            // Its successor was verified when it was installed.
+            // Stop if the engine is replaced. The new one was verified when it was installed.
             let is_replaced = || !Arc::ptr_eq(&engine, &this.shared.published.load().engine);
             let mut pace = |bytes| if is_replaced() { ControlFlow::Break(()) } else { pace(bytes) };
             let Err(error) = engine.scrub(&mut pace) else { return Ok(None) };
-            // An installation takes the files away before it publishes the new engine.
+            // Installing a snapshot removes the old files before it publishes the new engine, which
+            // is not damage.
             if !this.shared.still_uses(&engine) {
                 return Ok(None);
             }

@@ -1,5 +1,5 @@
-//! Bounds the changes in the hub's mailbox. The applier never waits for the hub: changes that find no room are read from
-//! history.
+//! Limits the memory of the events in the hub's mailbox. The applier never waits for the hub:
+//! events that do not fit are dropped, and watchers read them from history.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -13,7 +13,7 @@ use crate::core::event::{Event, EventBatch};
 pub struct Backlog(AtomicUsize);
 
 impl Backlog {
-    /// A message for the hub, with the events if the mailbox has room.
+    /// Builds a message for the hub. It omits the events if the mailbox is full.
     pub fn pack(
         &self,
         plan: &MemoryPlan,
@@ -26,13 +26,14 @@ impl Backlog {
             return Events { revision, events: None, compacted, bytes: 0 };
         }
         let events = EventBatch::new(events);
-        // A huge revision leaves room for those behind it, or all watchers would become unsynced.
+        // Charge at most half the capacity, or one huge revision would crowd out the next and make
+        // all watchers unsynced.
         let bytes = events.bytes().min(capacity.div_ceil(2));
         self.0.fetch_add(bytes, Ordering::AcqRel);
         Events { revision, events: Some(events), compacted, bytes }
     }
 
-    /// The hub has taken a message.
+    /// Releases the bytes of a message that the hub has received.
     pub(super) fn taken(&self, events: &Events) {
         self.0.fetch_sub(events.bytes, Ordering::AcqRel);
     }

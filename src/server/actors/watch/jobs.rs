@@ -1,8 +1,10 @@
-//! Runs the hub's jobs on reader threads, and accounts for the memory of responses.
+//! Runs the hub's jobs (history scans and response encoding) on reader threads, and accounts for
+//! the memory of responses.
 //!
-//! Half of `Scheduler::watch` is for responses that queue in streams. The other half is left to jobs that wait for
-//! memory. A job that gets none there runs alone. Scans and encoders do that in separate pools, because only an encoder
-//! frees the memory of a scan.
+//! Responses queued in streams may use half of the `Scheduler::watch` pool. The other half is left
+//! for jobs, which wait for memory. A job that cannot get it there moves to an oversize pool, which
+//! admits one job at a time. Scans and encoders have separate oversize pools, because a scan's
+//! memory is freed only after an encoder has run.
 
 use std::sync::Arc;
 
@@ -18,7 +20,8 @@ use crate::core::watch::{EncodedEvents, Encoder, Job, Payload, Scan, Selection, 
 use crate::scheduler::{Pool, Reservation};
 
 const SLICE_BYTES: usize = Cost::SLICE.bytes as usize;
-/// A response up to this size is encoded at once, and for all its streams. A put of the largest value fits.
+/// A response up to this size is encoded eagerly, once for all its streams. A put of the largest
+/// value fits.
 const EAGER: Cost = Cost { keys: Cost::SMALL.keys, bytes: 4 << 20 };
 
 /// The bytes of `pool` that queued responses may still take.
@@ -39,10 +42,12 @@ impl Encoded {
     }
 }
 
-/// The events of a response in a stream. They are `None` if the engine has failed.
+/// The events of a queued response, possibly still being encoded. Yields `None` if the engine has
+/// failed.
 pub(super) type Encoding = MaybeDone<BoxFuture<'static, Option<Arc<Encoded>>>>;
 
-/// Events that each stream encodes when their turn comes. So a stream that stalls takes no more memory.
+/// Events that each stream encodes only when it is about to send them, so that a stalled stream
+/// uses no extra memory.
 #[derive(Clone)]
 pub(super) struct Unencoded {
     selection: Arc<Selection>,
@@ -50,7 +55,7 @@ pub(super) struct Unencoded {
     pin: Option<Arc<RevisionPin>>,
 }
 
-/// A payload as its streams share it.
+/// A response's payload, in a form that several streams can share.
 #[derive(Clone)]
 pub(super) enum Prepared {
     Encoded(Arc<Encoded>),
@@ -63,14 +68,15 @@ pub(super) enum Prepared {
 pub(super) struct Jobs {
     pub(super) shared: Arc<Shared>,
     pub(super) exit: Exit,
-    /// Keeps the previous values of the selection that is being encoded.
+    /// Keeps compaction from dropping the `prev_kv` values of the events being encoded.
     pub(super) pin: Option<Arc<RevisionPin>>,
     /// See [`SharedHistory::until_dropped`].
     pub(super) until_dropped: bool,
 }
 
 impl Jobs {
-    /// These jobs, with or without the compacted history that is not dropped yet.
+    /// Returns a copy whose jobs can, or cannot, read history that is compacted but not yet
+    /// deleted.
     pub(super) fn until_dropped(&self, until_dropped: bool) -> Self {
         Jobs { until_dropped, ..self.clone() }
     }
@@ -79,8 +85,8 @@ impl Jobs {
         SharedHistory::pinned(&self.shared, self.pin.as_deref()).until_dropped(self.until_dropped)
     }
 
-    /// Charges a payload to `flow`, and starts to encode it if it is small. `scan` is the memory of the scan that has
-    /// just ended.
+    /// Charges a payload to `flow`, and starts to encode it if it is small. `scan` is the memory of
+    /// the scan that has just ended.
     pub(super) fn prepare(
         &self,
         payload: Payload,
@@ -106,7 +112,7 @@ impl Jobs {
         let (jobs, mut memory) = (Jobs { pin, ..self.clone() }, pool.force(flow, size));
         // Other streams may share the result, so it must not queue behind one client's reads.
         let started = self.shared.scheduler.read(lane, NO_FLOW, move || {
-            // Previous values may be longer than the estimate.
+            // `prev_kv` values may be larger than estimated.
             let bytes_max = size + spare(&jobs.shared.scheduler.watch).min(WINDOW_MIN);
             let mut encoder = Encoder::new(selection.clone());
             if jobs.step(&mut encoder, bytes_max) != Some(Step::Done) {
@@ -142,14 +148,16 @@ impl Jobs {
             Prepared::Started(started) => started.left_future(),
             Prepared::Unencoded(events) => future::ready(Err(events)).right_future(),
         };
-        // A scan is charged to one flow. Any other that keeps it and stalls has to be found as well.
+        // A scan's memory is charged to only one flow. Charge one byte to each that shares it, so
+        // that stall detection finds them too.
         let mark = scan.map(|memory| memory.pool().force(flow, 1));
         let jobs = self.clone();
         MaybeDone::Future(Box::pin(async move {
             let _mark = mark;
             match started.await {
                 Ok(encoded) => Some(encoded),
-                // Boxed, because many responses queue and few get here.
+                // Boxed to keep this future small: many responses are queued, and few take this
+                // path.
                 Err(events) => Box::pin(jobs.encode(events, flow)).await,
             }
         }))
@@ -162,13 +170,13 @@ impl Jobs {
         let encoder = Encoder::new(selection);
         let (encoder, memory) =
             self.complete(encoder, WINDOW_MIN, flow, flow, &scheduler.oversize_responses).await?;
-        // This may free the events of a huge revision.
+        // Finish on a reader thread, since this may free the events of a huge revision.
         let fragments = scheduler.read(Lane::Bulk, flow, || encoder.finish()).await;
         drop(source);
         Some(Arc::new(Encoded { fragments, memory }))
     }
 
-    /// Does the remaining slices of a scan, of which the next `needs` so many bytes.
+    /// Runs the remaining slices of a scan. `needs` is the memory that the next one requires.
     pub(super) async fn complete_scan(
         self,
         scan: Scan,
@@ -178,7 +186,8 @@ impl Jobs {
         self.complete(scan, needs, flow, NO_FLOW, &self.shared.scheduler.oversize_scans).await
     }
 
-    /// Charges the memory to `flow`, and queues the slices under `queue`.
+    /// Runs `job` to completion. Its memory is charged to `flow`, and its slices are scheduled
+    /// under `queue`.
     async fn complete<J: Job + Send + 'static>(
         &self,
         mut job: J,
@@ -193,7 +202,8 @@ impl Jobs {
             if needs > memory.bytes() {
                 let bytes = needs + SLICE_BYTES;
                 if !is_alone {
-                    // No deadlock, though jobs hold memory while they wait: the one that runs alone waits for nothing.
+                    // Jobs hold memory while they wait here, but cannot deadlock: the job in the
+                    // oversize pool never waits for more.
                     let more = bytes - memory.bytes();
                     tokio::select! {
                         biased;
@@ -232,7 +242,7 @@ impl Jobs {
     fn step(&self, job: &mut dyn Job, bytes_max: usize) -> Option<Step> {
         let failed = |error: &HistoryError| self.exit.engine_failed("watch hub", error);
         if let Some(pin) = &self.pin {
-            // Restarts the idle time: a compaction waits only for an encoding that advances.
+            // Reset the pin's idle timer: compaction waits only for an encoder that makes progress.
             pin.set_idle(true);
         }
         job.step(&self.history(), bytes_max).inspect_err(failed).ok()

@@ -1,22 +1,23 @@
-//! The actor of the watch hub: receives events, and sends responses to the streams that match.
+//! The watch hub actor: receives events, and sends responses to the matching streams.
 //!
-//! in:  `Events` from actors/applier/mod.rs, while there are streams; `StreamRequest`, `Close` from member/watch.rs;
-//!      `Open`, `Delivered` from `outbox.rs`
-//! out: responses into each stream's [`Outbox`]; scans of history and long encodings to the reader threads (`jobs.rs`)
+//! - in: `Events` from actors/applier/mod.rs, while there are streams; `StreamRequest`, `Close`
+//!   from member/watch.rs; `Open`, `Delivered` from `outbox.rs`
+//! - out: responses to each stream's [`Outbox`]; history scans and large encodings to the reader
+//!   threads (`jobs.rs`)
 //!
 //! # The path of an event
 //!
 //! 1. The applier sends `Events` with every changed key and its encoded value.
-//! 2. The hub (`src/core/watch/`) finds the watchers of a key in a hash map, and those of ranges in
-//!    an interval tree. It makes a response for each revision. Watchers with the same changes share
-//!    their encoding. Reader threads encode what is large or needs the engine.
+//! 2. The hub (`src/core/watch/`) finds key watchers in a hash map, and range watchers in an
+//!    interval tree. It builds one response per revision. Watchers with the same events share one
+//!    encoding. Reader threads encode responses that are large or need the engine.
 //! 3. The response goes through the stream's `Outbox` to `api/grpc/watch.rs`, where each watcher
-//!    gets a message of its own. Messages that are ready leave together.
+//!    gets its own message. Messages that are ready are sent together.
 //!
-//! A stream's window is a quarter of the memory that is free for responses, from 64 KiB to 16 MiB.
-//! Beyond that, its watchers read the missed changes from history, in slices, and lose nothing. All
-//! watchers do so when a quarter of the memory share `watch` waits for the hub. A compaction waits
-//! for such watchers as it does for a list (`retention.rs`).
+//! A stream may queue responses up to its window: a quarter of the free response memory, between 64
+//! KiB and 16 MiB. Beyond that, its watchers become unsynced and catch up from history, in slices,
+//! without losing events. All watchers do so when the hub's mailbox holds a quarter of the `watch`
+//! memory share. Compaction waits for unsynced watchers as it does for a list (`retention.rs`).
 
 mod backlog;
 mod jobs;
@@ -56,8 +57,8 @@ pub struct Events {
     pub revision: i64,
     /// `None` if the hub is too far behind. Then watchers read the changes from history.
     pub events: Option<Arc<EventBatch>>,
-    /// A compaction at this revision took effect among them. The pin holds it up until the hub has pinned what its
-    /// watchers need.
+    /// The revision of a compaction applied with these changes. The pin delays its deletes until
+    /// the hub has pinned what its watchers need.
     pub compacted: Option<(i64, RevisionPin)>,
     /// The bytes of the events, as the [`Backlog`] counts them.
     pub bytes: usize,
@@ -71,21 +72,24 @@ struct Open {
     responses: outbox::Sender,
 }
 
-/// A request of a stream. The stream's next request is to be read only after `room` is answered.
+/// A client's request on a watch stream. For backpressure, the caller must wait on `room` before it
+/// reads the stream's next request.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct StreamRequest {
     pub stream: StreamId,
     pub request: WatchRequest,
-    /// Whether the client may have the watcher that the request creates, if it creates a watcher.
+    /// For a create request: whether the client is authorized to watch the range.
     pub permission: Result<(), CancelReason>,
-    /// The flow of the stream's work from now on. Only a request that creates a watcher identifies the user.
+    /// The user and connection to charge the stream's work to from now on. Only a create request
+    /// identifies the user.
     pub flow: Option<Flow>,
-    /// Answered as soon as the stream has room for a response; dropped if the stream is closed.
+    /// Signalled once the stream has capacity for another response. Dropped if the stream is
+    /// closed.
     pub room: oneshot::Sender<()>,
 }
 
-/// A stream for whose room the hub waits has handed responses to its connection.
+/// Wakes the hub when a full stream has passed responses to its connection.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Delivered;
@@ -100,22 +104,22 @@ pub struct Close(pub StreamId);
 #[rtype(result = "()")]
 struct Scanned(Scan, Reservation);
 
-/// The changes that a scan of history reads before other watchers have their turn.
+/// How many changes a history scan reads before other watchers get their turn.
 const SCAN_BUDGET: usize = 2000;
-/// The time after which an idle hub collects deliveries, for its metrics.
+/// How often an otherwise idle hub collects delivery counts, to keep its metrics current.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two updates of the pins of lagging streams.
 const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
 /// The flow of memory and work that belong to no connection.
 pub const NO_FLOW: Flow = Flow { user: u64::MAX, connection: u64::MAX };
 
-/// A stream as its client sees it.
+/// The actor's state for one watch stream.
 struct Stream {
     responses: outbox::Sender,
     flow: Flow,
-    /// The scan of a large revision ends when all its streams have dropped this.
+    /// The scan of a large revision is abandoned once all its streams have dropped this sender.
     large_scan: Option<mpsc::Sender<()>>,
-    /// The client's reader, while it waits for room.
+    /// Resumes the task that reads the client's requests. Set while it waits for capacity.
     reader: Option<oneshot::Sender<()>>,
 }
 
@@ -127,7 +131,7 @@ pub struct WatchHub {
     retention: Retention,
     retention_due: bool,
     streams: FxHashMap<StreamId, Stream>,
-    /// For [`Hub::overhead`].
+    /// The memory reserved for [`Hub::overhead`].
     overhead: Reservation,
     tick_due: bool,
     collect_due: bool,
@@ -139,7 +143,7 @@ pub struct WatchHub {
 }
 
 impl WatchHub {
-    /// A shell around `hub`.
+    /// Wraps the pure `hub` in an actor.
     pub fn new(hub: Hub, shared: Arc<Shared>, exit: Exit) -> Self {
         let metrics = Metrics::global();
         WatchHub {
@@ -185,11 +189,12 @@ impl WatchHub {
         self.overhead.resize(self.hub.overhead());
         self.wait_out_overdraft(ctx);
         self.set_timers(ctx);
-        // At once: a timer would wake this thread twice more.
+        // Update the metrics now: a timer would wake this thread twice more.
         self.show_stats();
     }
 
-    /// `scan` is the memory of the scan that the responses come from.
+    /// Moves the hub's responses to their streams. If they come from a scan, `scan` is its memory
+    /// reservation.
     fn send_responses(&mut self, scan: Option<&Arc<Reservation>>) {
         let mut payloads = FxHashMap::default();
         let retaining = self.retention.is_active().then(|| self.jobs.until_dropped(true));
@@ -211,7 +216,8 @@ impl WatchHub {
         let Some(scan) = scan else { return };
         let flow = self.streams[&scan.stream()].flow;
         let lane = Cost { keys: scan.lag(), bytes: 0 }.lane();
-        // All unsynced watchers wait for this slice, so it must not queue behind one client's reads.
+        // All unsynced watchers wait for this slice, so it must not queue behind one client's
+        // reads.
         let first = self.jobs.until_dropped(true).slice(scan, self.hub.scan_bytes(), lane, NO_FLOW);
         ctx.spawn(first.into_actor(self).map(move |read, this, ctx| match read {
             Some((scan, Step::Done)) => {
@@ -231,7 +237,7 @@ impl WatchHub {
             self.streams.entry(id).and_modify(|stream| stream.large_scan = Some(interest.clone()));
         }
         let rest = self.jobs.until_dropped(true).complete_scan(scan, needs, flow);
-        // In a task of its own: the actor polls each of its futures for every message.
+        // Use a separate task, because an actor polls all its futures on every message.
         let hub = ctx.address();
         task(async move {
             tokio::select! {
@@ -247,18 +253,19 @@ impl WatchHub {
         self.before(ctx);
         self.hub.end_scan(scan, &self.retention.history());
         self.send_responses(Some(&Arc::new(memory)));
-        // The hub has counted payloads that take no new memory.
+        // Refresh the hub's estimate of free memory: it deducted payloads that the scan's
+        // reservation already covers.
         self.before(ctx);
         self.after(ctx);
     }
 
-    /// Very many streams can overdraw the pool with their minimal windows. Stalled connections are closed only for a
-    /// request that waits, so the hub makes one.
+    /// With very many streams, even minimum windows can overdraw the pool. Stalled connections are
+    /// closed only while a reservation is waiting, so the hub requests one.
     fn wait_out_overdraft(&mut self, ctx: &mut Context<Self>) {
         let pool = &self.shared.scheduler.watch;
         if !self.is_overdrawn && pool.used() > pool.capacity() {
             self.is_overdrawn = true;
-            // A flow that holds nothing waits only for others.
+            // Use a flow that holds no memory, so that only other flows count as blocking it.
             let (pool, flow) = (pool.clone(), Flow { connection: u64::MAX - 1, ..NO_FLOW });
             let room = async move { drop(pool.reserve(flow, 1).await) };
             ctx.spawn(room.into_actor(self).map(|(), this, _| this.is_overdrawn = false));
@@ -297,7 +304,7 @@ impl WatchHub {
         }
     }
 
-    /// Lets a stream's next request be read once there is room for its response.
+    /// Lets a stream's next request be read once there is capacity for its response.
     fn grant_capacity(&mut self, id: StreamId, ctx: &mut Context<Self>) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         if let Some(reader) = stream.reader.take_if(|_| self.hub.has_capacity(id)) {
@@ -343,7 +350,8 @@ impl Handler<Events> for WatchHub {
         self.before(ctx);
         let told = self.hub.revision();
         match &events.events {
-            // These changes were published before the first stream was opened. The hub has known them since then.
+            // These changes were published before the first stream opened, so the hub's starting
+            // revision includes them.
             Some(_) if events.revision <= told => {}
             Some(batch)
                 if batch.events().first().is_none_or(|first| first.revision.main > told) =>
@@ -353,7 +361,8 @@ impl Handler<Events> for WatchHub {
             _ => self.hub.restored(events.revision),
         }
         if let Some((at, _pin)) = events.compacted {
-            // These responses pin their previous values.
+            // Send first, so that these responses pin their `prev_kv` values before `_pin` is
+            // dropped.
             self.send_responses(None);
             self.retention.compacted(at, &mut self.hub);
         }
@@ -361,7 +370,7 @@ impl Handler<Events> for WatchHub {
         if let Some(batch) = events.events
             && batch.events().len() as u64 > Cost::SLICE.keys
         {
-            // To free so many events takes milliseconds.
+            // Freeing this many events takes milliseconds, so do it on another thread.
             drop(blocking(move || drop(batch)));
         }
     }

@@ -1,6 +1,7 @@
-//! The responses of a stream on their way from the hub to a transport thread.
+//! The queue of a watch stream's responses, from the hub to a transport thread.
 //!
-//! Unlike a channel, it wakes the stream only when a response is encoded, and the hub only if it waits for room.
+//! Unlike a channel, it wakes the stream only once a response is encoded, and wakes the hub only if
+//! that is waiting for capacity.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -16,7 +17,7 @@ use super::{Delivered, Open, WatchHub};
 use crate::actors::shared::Shared;
 use crate::core::watch::{Response, StreamId};
 
-/// The responses for which an empty queue keeps memory.
+/// The capacity that an empty queue shrinks to.
 const IDLE_CAPACITY: usize = 32;
 
 #[derive(Default)]
@@ -24,14 +25,15 @@ struct State {
     queue: VecDeque<Response<Encoding>>,
     /// Set while the receiver has nothing to send.
     waker: Option<Waker>,
-    /// Responses that have left, and that the hub has not collected.
+    /// The number of responses sent since the hub last collected this count.
     delivered: usize,
     hub_waits: bool,
     is_closed: bool,
 }
 
 impl State {
-    /// Answers once whether the hub waits, and half of the responses have left.
+    /// Returns true, once per wait, if the hub is waiting and more than half of the responses have
+    /// been sent.
     fn should_wake_hub(&mut self) -> bool {
         self.delivered > self.queue.len() && std::mem::take(&mut self.hub_waits)
     }
@@ -43,7 +45,8 @@ pub(super) struct Sender(Arc<Mutex<State>>);
 impl Sender {
     pub(super) fn send(&self, mut response: Response<Encoding>) {
         let mut state = self.0.lock();
-        // An encoding that is under way takes over the waker.
+        // If the response is still being encoded, its future takes the waker and wakes the stream
+        // later.
         let is_ready =
             |waker: &Waker| response.events.poll_unpin(&mut Context::from_waker(waker)).is_ready();
         let waker = state.waker.take().filter(is_ready);
@@ -54,12 +57,13 @@ impl Sender {
         }
     }
 
-    /// The number of responses that have left since the last call.
+    /// The number of responses sent since the last call.
     pub(super) fn take_delivered(&self) -> usize {
         std::mem::take(&mut self.0.lock().delivered)
     }
 
-    /// Asks for a [`Delivered`]. Answers true instead if it is due already.
+    /// Requests a [`Delivered`] message when the queue has drained enough. Returns true instead if
+    /// it already has.
     pub(super) fn wait_for_room(&self) -> bool {
         let mut state = self.0.lock();
         state.hub_waits = true;
@@ -77,8 +81,8 @@ impl Drop for Sender {
     }
 }
 
-/// The responses of a stream, each with the owner of its memory. A response counts as delivered when the next is asked
-/// for.
+/// Yields a stream's responses, each with a handle that keeps its memory reserved. A response
+/// counts as delivered when the next one is polled.
 pub struct Outbox {
     stream: StreamId,
     state: Arc<Mutex<State>>,
@@ -88,7 +92,7 @@ pub struct Outbox {
     /// The response that is being sent, and its remaining fragments.
     sending: Option<Arc<Encoded>>,
     fragments: VecDeque<Response>,
-    /// No response may follow one that could not be read.
+    /// Set if a response could not be read. The stream then ends rather than skip events.
     has_failed: bool,
 }
 

@@ -1,7 +1,8 @@
 //! Pins the history that unsynced watchers need when a compaction takes effect.
 //!
-//! The hub sets a watcher back whenever memory is short, however fast its client reads. So a compaction cancels no watcher
-//! until it really drops revisions, and it waits for each lagging stream within the limits of `shared/pins.rs`.
+//! A watcher can become unsynced just because the server is short of memory, however fast its
+//! client reads. So a compaction cancels no watcher until it physically deletes revisions, and
+//! first waits for each lagging stream, within the limits of `shared/pins.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +12,9 @@ use crate::core::watch::{Hub, StreamId};
 
 pub(super) struct Retention {
     shared: Arc<Shared>,
-    /// The last compaction that the hub has heard of.
+    /// The latest compact revision reported to the hub.
     compacted: i64,
-    /// One for each stream, so that a stalled one does not use up the time of others.
+    /// One pin per stream, so that a stalled stream times out without affecting the others.
     pins: BTreeMap<StreamId, RevisionPin>,
 }
 
@@ -26,13 +27,13 @@ impl Retention {
         !self.pins.is_empty()
     }
 
-    /// Whether a watcher may be behind a compaction. At other times, compacted previous values are hidden as in etcd,
-    /// even if they are not dropped yet.
+    /// Whether a watcher may lag behind a compaction. Otherwise compacted `prev_kv` values are
+    /// hidden as in etcd, even if they are not deleted yet.
     pub(super) fn is_active(&self) -> bool {
         self.has_pins() || self.shared.published.load().store.compact_revision() > self.compacted
     }
 
-    /// The history from which the hub takes previous values.
+    /// The history from which the hub reads `prev_kv` values.
     pub(super) fn history(&self) -> SharedHistory<'_> {
         SharedHistory::in_memory(&self.shared).until_dropped(self.is_active())
     }
@@ -57,13 +58,13 @@ impl Retention {
             let pin = self.pins.entry(stream).or_insert_with(|| self.shared.pins.pin());
             pin.narrow(lag.revision.max(floor));
             if is_new || !lag.waits_for_client {
-                // Restarts the idle time.
+                // Reset the idle timer: only waiting for the client counts as idle.
                 pin.set_idle(true);
             }
         }
     }
 
-    /// The client of `stream` has taken a response.
+    /// Resets the pin's idle timer, because the client of `stream` has taken a response.
     pub(super) fn note_delivery(&self, stream: StreamId) {
         if let Some(pin) = self.pins.get(&stream) {
             pin.set_idle(true);

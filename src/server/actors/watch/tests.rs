@@ -1,4 +1,4 @@
-//! The actor with its reader threads and outboxes.
+//! Tests of the hub actor, together with its reader threads and outboxes.
 
 use std::task::Poll;
 
@@ -39,7 +39,7 @@ impl Rig {
         Outbox::open(&self.hub, &self.bench.shared, StreamId(stream))
     }
 
-    /// Asks for a watcher; the answer comes when the stream has room.
+    /// Requests a watcher. The receiver completes when the stream has capacity.
     fn ask(&self, stream: u64, create: WatchCreateRequest) -> oneshot::Receiver<()> {
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let (room, has_capacity) = oneshot::channel();
@@ -149,7 +149,7 @@ fn without_streams_the_hub_is_not_told_and_misses_nothing() {
         let shared = rig.bench.shared.clone();
         assert!(!shared.has_streams());
         rig.bench.put("k1");
-        // The applier found a stream, which was opened after it had published.
+        // A stream opens after the applier has published, but before it checks for streams.
         let events = rig.bench.put("k2");
         let late = rig.pack(events);
         let mut responses = rig.watch(1, prefix("k")).await;
@@ -173,7 +173,7 @@ fn without_streams_the_hub_is_not_told_and_misses_nothing() {
 fn a_previous_value_from_the_engine_keeps_its_place_in_the_stream() {
     System::new().block_on(async {
         let mut rig = Rig::new(HubOptions::default());
-        // The second is too long for the first attempt.
+        // The second value is too large for eager encoding.
         let lengths = [("k1", 100), ("k2", 500_000)];
         for (key, length) in lengths {
             rig.put(key, length).await;
@@ -229,7 +229,7 @@ fn a_compaction_waits_for_a_watcher_that_the_server_has_set_back() {
             rig.put(&format!("k{n:0100}"), 1).await;
         }
         let mut responses = rig.watch(1, prefix("k")).await;
-        // The delete finds no memory, neither at once nor in a scan.
+        // Exhaust the memory, so that the delete's events can be neither sent directly nor scanned.
         let pools = [&shared.scheduler.watch, &shared.scheduler.oversize_scans];
         let taken = pools.map(|pool| pool.force(NO_FLOW, SHARE));
         let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
