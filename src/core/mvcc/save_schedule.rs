@@ -1,61 +1,80 @@
-//! Decides when the index is saved in a file.
+//! Decides when to save the key index to a file.
+//!
+//! A saved index shortens startup, which then reads only the *backlog* from the engine: the changes
+//! made since the save. But each save writes the whole index, so it is followed by a pause in
+//! proportion to the file's size. Once the backlog is worth a save at all
+//! ([`Schedule::is_worth_it`]), the first matching row applies:
+//!
+//! | backlog | save |
+//! | --- | --- |
+//! | all revisions, because there is no usable file | after the pause |
+//! | under 1/16 of the revisions | not yet |
+//! | under 1/4 of the revisions | after 8 times the pause |
+//! | under one change per 64 bytes of the last file | after the pause |
+//! | more, as in a bulk load | at once |
 
 use super::Snapshot;
 use super::saved_index::SavePoint;
 use crate::types::Uptime;
 
-/// Knows the newest file, and when the next file is due.
+/// Tracks the last saved index, and when the next save is due.
 #[derive(Clone, Copy, Debug)]
 pub struct Schedule {
-    /// Nothing is saved for a start that reads fewer changes.
+    /// A smaller backlog is not worth a save, unless its values are large.
     changes_min: u64,
     /// The newest complete file.
     last: Option<SavePoint>,
-    /// No file is begun before, unless the store has changed much.
-    next: Uptime,
-    /// The same for a file that would save a start only few changes.
-    next_if_few: Uptime,
-    /// So many changes since the newest file are much.
-    much: u64,
+    /// The end of the pause after the last save or failure.
+    pause_until: Uptime,
+    /// The end of the longer pause that applies to a small backlog.
+    long_pause_until: Uptime,
+    /// Save a large backlog at once after this many changes.
+    save_at_once_after: u64,
     /// The size of the engine's rows.
     live_bytes: u64,
 }
 
-/// The usual `changes_min`: a start reads these in about 50 ms.
+/// The default `changes_min`. Startup reads this many changes in about 50 ms.
 pub const CHANGES_MIN: u64 = 50_000;
-/// Fewer changes are worth a file if they have so many bytes, at the mean size of a revision.
+/// A backlog of this many bytes is worth a save, however few changes it has. Its size is estimated
+/// from the mean size of a revision.
 const BYTES_MIN: u64 = 256 << 20;
 
-/// What the files may take of the disk on average, in bytes a second.
-const BYTES_PER_S: u64 = 1 << 20;
-/// So many times longer is the pause before a file that saves a start only few changes. Otherwise a large store with
-/// steady puts would write nearly as much for its files as for the puts.
-const PAUSES_IF_FEW: u64 = 8;
+/// The average disk bandwidth that saves may use. It determines the pause.
+const BUDGET_BYTES_PER_SECOND: u64 = 1 << 20;
+/// A small backlog waits this many times longer. Otherwise a large store with steady puts would
+/// write nearly as much for its index files as for the puts.
+const LONG_PAUSE_FACTOR: u64 = 8;
 
-/// What the files may take of the disk for a change, even if this is more. The log and the engine write some hundred bytes
-/// for it. With the pause alone, a start after a load of many millions of keys would read most of them from the engine.
-const BYTES_PER_CHANGE: u64 = 64;
+/// A save may skip the pause if it costs at most this many bytes per change. The WAL and the engine
+/// write several hundred anyway. Without this rule, a restart after loading millions of keys would
+/// read most of them from the engine.
+const BUDGET_BYTES_PER_CHANGE: u64 = 64;
 
-/// The changes since the last file are many if they are this part of the revisions, which a file has all. So all files
-/// of a growing store take four times the size of the last.
-const PART_MANY: u64 = 4;
-/// After a long pause, this part is enough.
-const PART_FEW: u64 = 16;
+/// A backlog is large from 1/4 of all revisions on. At that spacing, all saves of a growing store
+/// add up to four times the size of the last.
+const LARGE_BACKLOG_DIVISOR: u64 = 4;
+/// A backlog of 1/16 of all revisions is enough after the long pause.
+const SMALL_BACKLOG_DIVISOR: u64 = 16;
+
+/// The pause after a failed save, which usually means a full disk.
+const RETRY_MS: u64 = 60_000;
 
 impl Schedule {
-    /// Goes on after the file that the start has read, if it has read any.
+    /// `last` is the file that was loaded at startup, if any.
     pub fn new(changes_min: u64, last: Option<SavePoint>) -> Self {
         Schedule {
             changes_min,
             last,
-            next: Uptime(0),
-            next_if_few: Uptime(0),
-            much: u64::MAX,
+            pause_until: Uptime(0),
+            long_pause_until: Uptime(0),
+            save_at_once_after: u64::MAX,
             live_bytes: 0,
         }
     }
 
-    /// Notes the size of the engine's rows. With large values, few changes take long to read.
+    /// Records the size of the engine's rows. With large values, even a few changes are slow to
+    /// read.
     pub fn measured(&mut self, live_bytes: u64) {
         self.live_bytes = live_bytes;
     }
@@ -65,68 +84,69 @@ impl Schedule {
         self.last
     }
 
-    /// The number of changes that a start would read now, and whether these are all that the engine holds.
-    fn changes(&self, now: &Snapshot) -> (u64, bool) {
-        match self.last {
-            // A compaction up to the file's revision has dropped no later change.
-            Some(last) if now.compact_revision <= last.revision => {
-                (now.index.changes() - last.changes, false)
-            }
-            _ => (now.index.revisions() as u64, true),
-        }
+    /// The number of changes since the last file, or `None` if startup could not use that file.
+    fn changes_since_save(&self, now: &Snapshot) -> Option<u64> {
+        // A compaction beyond the file's revision may have dropped changes that the file lacks.
+        let usable = self.last.filter(|last| now.compact_revision <= last.revision)?;
+        Some(now.index.changes() - usable.changes)
     }
 
-    /// Whether a start would gain from a new file.
+    /// Whether a save would shorten startup noticeably.
     pub fn is_worth_it(&self, now: &Snapshot) -> bool {
-        let (changes, _) = self.changes(now);
-        let mean = self.live_bytes / (now.index.revisions() as u64).max(1);
-        changes >= self.changes_min || changes.saturating_mul(mean) >= BYTES_MIN
+        let revisions = now.index.revisions() as u64;
+        let backlog = self.changes_since_save(now).unwrap_or(revisions);
+        let mean_bytes = self.live_bytes / revisions.max(1);
+        backlog >= self.changes_min || backlog.saturating_mul(mean_bytes) >= BYTES_MIN
     }
 
-    /// When a new file is due if the store does not change any more. `None`: a start would gain too little.
+    /// When the next save is due if the store stops changing. Returns `None` if the backlog is too
+    /// small.
     pub fn due(&self, now: &Snapshot) -> Option<Uptime> {
-        let (changes, all) = self.changes(now);
-        let revisions = now.index.revisions() as u64;
-        if !self.is_worth_it(now) || (!all && changes < revisions / PART_FEW) {
+        if !self.is_worth_it(now) {
             return None;
         }
-        // A compaction may make all changes count again, which the last file has paid for.
-        Some(match all || changes >= revisions / PART_MANY {
-            true if !all && changes >= self.much => Uptime(0),
-            true => self.next,
-            false => self.next_if_few,
-        })
+        let Some(backlog) = self.changes_since_save(now) else {
+            // Never skip the pause here, or every compaction could trigger a save.
+            return Some(self.pause_until);
+        };
+        let revisions = now.index.revisions() as u64;
+        if backlog < revisions / SMALL_BACKLOG_DIVISOR {
+            None
+        } else if backlog < revisions / LARGE_BACKLOG_DIVISOR {
+            Some(self.long_pause_until)
+        } else if backlog < self.save_at_once_after {
+            Some(self.pause_until)
+        } else {
+            Some(Uptime(0))
+        }
     }
 
-    /// Whether a new file is due.
+    /// Whether a save is due at the time `at`.
     pub fn is_due(&self, now: &Snapshot, at: Uptime) -> bool {
         self.due(now).is_some_and(|due| at >= due)
     }
 
-    /// A file of so many bytes is complete.
+    /// Records a completed save of `bytes` bytes, and starts the pauses.
     pub fn saved(&mut self, basis: SavePoint, bytes: u64, at: Uptime) {
         self.last = Some(basis);
-        let pause = bytes * 1000 / BYTES_PER_S;
-        self.next = at.plus_ms(pause);
-        self.next_if_few = at.plus_ms(PAUSES_IF_FEW * pause);
-        self.much = bytes / BYTES_PER_CHANGE;
+        let pause = bytes * 1000 / BUDGET_BYTES_PER_SECOND;
+        self.pause_until = at.plus_ms(pause);
+        self.long_pause_until = at.plus_ms(LONG_PAUSE_FACTOR * pause);
+        self.save_at_once_after = bytes / BUDGET_BYTES_PER_CHANGE;
     }
 
-    /// There is no good file any more: the engine was replaced.
+    /// Forgets the last file, because the engine was replaced.
     pub fn forget(&mut self) {
         self.last = None;
     }
 
-    /// A file could not be written.
+    /// Records a failed save, and delays the next attempt.
     pub fn failed(&mut self, at: Uptime) {
-        self.next = at.plus_ms(AGAIN_MS);
-        self.next_if_few = self.next;
-        self.much = u64::MAX;
+        self.pause_until = at.plus_ms(RETRY_MS);
+        self.long_pause_until = self.pause_until;
+        self.save_at_once_after = u64::MAX;
     }
 }
-
-/// The pause after a failure, which is mostly a full disk.
-const AGAIN_MS: u64 = 60_000;
 
 #[cfg(test)]
 mod tests {
@@ -138,8 +158,8 @@ mod tests {
     use crate::mvcc::saved_index::Mark;
     use crate::types::Revision;
 
-    /// A store with so many keys, after puts of one key after the other, that is compacted at a revision. Each transaction
-    /// has so many puts.
+    /// A store after `puts` round-robin puts to `keys` keys, `ops` per transaction, optionally
+    /// compacted.
     fn store(keys: i64, puts: i64, ops: i64, compacted: Option<i64>) -> Store {
         let mut store = Store::default();
         for n in 0..puts {
@@ -164,12 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_due_when_a_start_would_read_much_and_the_disk_has_rested() {
+    fn a_file_is_due_when_the_backlog_is_large_enough_and_the_pause_is_over() {
         let mark = Mark { id: 1, applied: 1 };
         let last = Some(SavePoint { mark, revision: 1001, changes: 1000 });
         let last_of_few = Some(SavePoint { mark, revision: 11, changes: 1000 });
         let last_of_many = Some(SavePoint { mark, revision: 9501, changes: 9500 });
-        // The last file, the store, and whether a new file is due, or of use at a stop.
+        // The last file, the store, whether a save is due, and whether one is worthwhile at
+        // shutdown.
         for (last, store, due, of_use) in [
             (None, store(1, 0, 1, None), false, false),
             (None, store(30, 30, 1, None), false, false),
@@ -185,7 +206,7 @@ mod tests {
             (last, store(1000, 1002, 1, Some(1001)), false, false),
             (last, store(1000, 1002, 1, Some(1002)), true, true),
             (last, store(10, 1002, 1, Some(1002)), false, false),
-            // Few revisions may be many changes.
+            // A few transactions can make many changes.
             (None, store(200, 200, 100, None), true, true),
             (last_of_few, store(1000, 1500, 100, None), true, true),
         ] {
@@ -210,19 +231,19 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_grows_fast_is_saved_before_the_disk_has_rested() {
+    fn a_store_that_grows_fast_is_saved_without_a_pause() {
         let mark = Mark { id: 1, applied: 1 };
         let basis = SavePoint { mark, revision: 1001, changes: 1000 };
         let mut schedule = Schedule::new(100, None);
         let is_due = |schedule: &Schedule, puts, compacted| {
             schedule.is_due(store(puts, puts, 1, compacted).now(), Uptime(500))
         };
-        schedule.saved(basis, 3000 * BYTES_PER_CHANGE, Uptime(500));
+        schedule.saved(basis, 3000 * BUDGET_BYTES_PER_CHANGE, Uptime(500));
         assert!(!is_due(&schedule, 3999, None));
         assert!(is_due(&schedule, 4000, None));
         assert!(!is_due(&schedule, 4000, Some(1002)), "each compaction would write a file");
         schedule.saved(basis, 0, Uptime(500));
-        schedule.next_if_few = Uptime(1000);
+        schedule.long_pause_until = Uptime(1000);
         assert!(!is_due(&schedule, 1332, None), "the files would take too much");
         assert!(is_due(&schedule, 1334, None));
         schedule.failed(Uptime(500));
