@@ -165,7 +165,7 @@ impl Disk for OsFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.write_back.send();
+        self.write_back.flush();
         self.file.sync_data()
     }
 }

@@ -63,8 +63,8 @@ impl DiskState {
     }
 
     /// From now on, nobody else waits for the disk, and the file takes more memory.
-    pub(crate) fn hurry(&self) {
-        self.write_back.hurry();
+    pub(crate) fn start_bulk_load(&self) {
+        self.write_back.start_bulk_load();
         self.write_buffer.begin();
     }
 
@@ -127,8 +127,8 @@ impl DiskState {
     /// Sends the writes to this file, or to its file of values, before a sync.
     pub(crate) fn send(&self, written: &WriteBack) {
         match self.in_use.load(Ordering::Relaxed) {
-            true => written.send_gently(),
-            false => written.send(),
+            true => written.flush_low_latency(),
+            false => written.flush(),
         }
     }
 

@@ -129,7 +129,7 @@ impl Redb {
         }
         store.disk().put_in_use();
         if options.is_alone() {
-            store.hurry();
+            store.start_bulk_load();
         }
         Ok(Redb {
             dir: dir.to_path_buf(),

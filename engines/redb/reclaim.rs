@@ -47,7 +47,7 @@ impl Redb {
         let (data, new) = (self.dir.join(DATA), self.dir.join(NEW));
         let target = Store::create(&new, values, self.cache_bytes.min(COPY_CACHE_BYTES))?;
         if rate == ALONE {
-            target.hurry();
+            target.start_bulk_load();
         }
         self.writer.lock().begin();
         let live = self.store().live_bytes();
@@ -56,7 +56,7 @@ impl Redb {
         let mut newer =
             || self.writer.try_lock().map(|mut now| self.committed(&mut now)).transpose();
         let mut padded_max = 0;
-        target.send_meanwhile(|written| {
+        target.with_background_flush(|written| {
             copier.copy_all(&mut next, &mut newer, &mut |batch, durability| {
                 target.commit(batch, durability)?;
                 padded_max = target.usage().padded().max(padded_max);

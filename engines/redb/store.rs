@@ -247,9 +247,9 @@ impl Store {
     }
 
     /// From now on, nobody else waits for the disk.
-    pub(crate) fn hurry(&self) {
-        self.disk().hurry();
-        self.values().file.write_back.hurry();
+    pub(crate) fn start_bulk_load(&self) {
+        self.disk().start_bulk_load();
+        self.values().file.write_back.start_bulk_load();
     }
 
     /// Sends writes to the disk if the next durable commit would take long with them.
@@ -259,9 +259,9 @@ impl Store {
     }
 
     /// Does `work`, which calls its argument after each commit. Other threads send its writes to the disk meanwhile.
-    pub(crate) fn send_meanwhile<T>(&self, work: impl FnOnce(&dyn Fn()) -> T) -> T {
-        self.disk().write_back.send_meanwhile(|pages| {
-            self.values().file.write_back.send_meanwhile(|values| {
+    pub(crate) fn with_background_flush<T>(&self, work: impl FnOnce(&dyn Fn()) -> T) -> T {
+        self.disk().write_back.with_background_flush(|pages| {
+            self.values().file.write_back.with_background_flush(|values| {
                 work(&|| {
                     pages();
                     values();

@@ -2,7 +2,7 @@
 //!
 //! redb writes one page at a time, and neighbours long after each other. A page in a long run costs the file system less
 //! than half as much. Pages take memory while they wait. So they are gathered only during a durable commit, which writes
-//! most of them, and by an engine in a hurry.
+//! most of them, and by an engine during a bulk load.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,21 +1,21 @@
-//! Writes pages to the disk little by little.
+//! Flushes an engine's dirty pages gradually, so that its syncs do not stall the WAL.
 //!
-//! A sync sends everything that was written since the last sync at once. The pages of a tree lie scattered, so these
-//! are hundreds of requests. The syncs of other files on the same disk wait behind them, and so does the write-ahead
-//! log, which every write waits for. So before a sync, the pages are sent in pieces of a few requests, and each piece
-//! is waited for. This takes hardly longer, and another sync finds a short queue. An engine that writes much between
-//! two syncs sends it in between, so that no sync takes seconds. It does not wait for long pages: these are few
-//! requests, and the disk writes them while the next commit is made. They go in long pieces, because the log then has long
-//! syncs too, and each piece waits for one.
+//! A sync submits all dirty pages at once. A B-tree's pages are scattered, so that is hundreds of
+//! I/O requests, and WAL syncs on the same disk queue behind them. [`WriteBack`] therefore tracks
+//! the dirty *extents* (contiguous byte ranges), and flushes them before the sync in *chunks* of a
+//! few requests, waiting for each. This takes barely longer, and keeps the disk's queue short. A
+//! sync also waits for the disk's whole write cache, whichever files filled it, so that cache is
+//! flushed after each chunk's worth of bytes.
 //!
-//! Disks have caches too. A sync waits until the whole cache is written, whichever file its content belongs to. So the
-//! disk is told to write its cache after each MiB at the latest, or after each piece of long pages.
+//! All of this affects only latency. Durability and error reporting come from the sync.
 //!
-//! A copy of a whole engine would have to wait for each of these pieces. So another thread sends the copy's pages
-//! meanwhile.
-//!
-//! Nobody waits behind the syncs of an engine that is only filled. The disk then writes while the engine is filled, and
-//! is not waited for before the sync.
+//! | when | method | how it flushes |
+//! | --- | --- | --- |
+//! | before a sync | `flush` | in chunks of 1 MiB |
+//! | before a sync of the live database | `flush_low_latency` | in chunks from 128 KiB |
+//! | between syncs | `start_write_back` | early, so that no sync takes seconds |
+//! | during a defragmentation | `with_background_flush` | on a second thread |
+//! | during a bulk load | `start_bulk_load` | every 64 MiB, without waiting |
 
 use std::fs::File;
 use std::io;
@@ -30,68 +30,69 @@ use parking_lot::Mutex;
 
 use crate::deferred_delete::DeferredDelete;
 
-/// Requests on their way at a time: ranges of bytes that do not adjoin.
-const RUNS_MAX: usize = 8;
+/// The maximum number of extents, and so of I/O requests, in a chunk.
+const CHUNK_EXTENTS_MAX: usize = 8;
 
-/// Bytes on their way at a time, and in the disk's cache. A disk writes a run of this length in a millisecond or two. With
-/// shorter pieces, a copy of the whole engine waits for the disk too often to end in time on a busy machine.
-const PIECE_BYTES: u64 = 1 << 20;
+/// The normal chunk size, which a disk writes in a millisecond or two. With smaller chunks, a
+/// defragmentation waits for the disk too often to finish in time on a busy machine.
+const CHUNK_BYTES: u64 = 1 << 20;
 
-/// The few bytes of a sync of a file in use are sent in so many shorter pieces. Under a steady load of puts, some
-/// hundredths of all syncs of the log wait for a piece, so its length is a part of their 99th percentile.
-const SHORT_PIECES: u64 = 32;
+/// A low-latency flush aims for this many chunks. Under steady puts, a few percent of WAL syncs
+/// wait behind a chunk, so the chunk size shows in their p99.
+const SMALL_CHUNKS_PER_SYNC: u64 = 32;
 
-/// Syncs are rare if the pause between them is so many times as long as they are. Long pieces then delay less than a
-/// hundredth of a steady load. Short pieces would delay more puts, because a client with one put at a time meets each piece.
-const RARE: u32 = 100;
+/// Syncs count as rare if the idle time since the last flush exceeds its duration by this factor.
+/// Normal chunks then delay under 1% of a steady load. Small chunks would delay more puts, because
+/// a sequential client runs into every chunk.
+const RARE_SYNC_IDLE_RATIO: u32 = 100;
 
-/// A shorter piece takes the disk hardly less time.
-const SHORT_PIECE_MIN: u64 = 128 << 10;
+/// The smallest chunk size. A disk is barely faster for less.
+const SMALL_CHUNK_BYTES_MIN: u64 = 128 << 10;
 
-/// Bytes that wait for the next sync at most, if they are also sent between two syncs.
-const WAITING_MAX: u64 = 16 << 20;
+/// Between syncs, flush once this many bytes are dirty.
+const EARLY_FLUSH_BYTES: u64 = 16 << 20;
 
-/// The average length of ranges that are few requests, even if none of them adjoin.
-const LONG_RUN: u64 = 32 << 10;
+/// Extents count as large from this average size on. They need few I/O requests, even if they are
+/// scattered.
+const LARGE_EXTENT_BYTES: u64 = 32 << 10;
 
-/// Bytes in long ranges that the disk writes while the engine goes on, at most. A batch of large values has some 4 MiB,
-/// and so has a sync of the log then.
-const BEGUN_MAX: u64 = 8 << 20;
+/// The chunk size for large extents. A batch of large values has about 4 MiB, and so does each WAL
+/// sync under that load. Every chunk waits behind such a sync, so chunks must be large too.
+const ASYNC_CHUNK_BYTES: u64 = 8 << 20;
 
-/// Bytes that a thread of its own sends at a time. Of fewer bytes, more would lie apart.
-const MEANWHILE_BYTES: u64 = 8 << 20;
+/// Wake the background thread once this many bytes are dirty. With fewer, the pages would be more
+/// scattered.
+const BACKGROUND_FLUSH_BYTES: u64 = 8 << 20;
 
-/// The largest number of noted ranges, which take 1 MiB of memory. Further writes are left to the sync.
-const RANGES_MAX: usize = 64 << 10;
+/// Track at most this many extents, which take 1 MiB of memory. Further writes are left to the
+/// sync.
+const TRACKED_EXTENTS_MAX: usize = 64 << 10;
 
-/// Bytes after which the disk begins to write a file in a hurry. Pages of a tree come in no exact order. With fewer
-/// bytes at a time, fewer of them would adjoin, and the disk would get more and shorter requests.
-const HURRY_BYTES: u64 = 64 << 20;
+/// In a bulk load, start write-back each time this many bytes are written. Pages arrive out of
+/// order, so a lower threshold would give more and smaller I/O requests.
+const BULK_LOAD_FLUSH_BYTES: u64 = 64 << 20;
 
-/// Knows the writes to a file since its last sync.
+/// Tracks and flushes the writes to a file since its last sync.
 #[derive(Debug)]
 pub struct WriteBack {
     file: DeferredDelete,
-    /// The directory of the file. It has hardly anything to write itself, so syncing it only empties the disk's cache,
-    /// at least on ext4.
+    /// The file's directory, for `flush_disk_cache`.
     dir: File,
+    /// The dirty extents, in the order in which they were written.
     written: Mutex<Vec<Range<u64>>>,
-    /// The part of the file with the writes that the disk has begun and nobody has waited for.
-    begun: Mutex<Range<u64>>,
-    /// Locked while pieces are sent, so that one is on its way at a time.
-    sending: Mutex<()>,
-    /// When [`WriteBack::send_gently`] last sent more than a short piece.
-    sent: Mutex<Option<Range<Instant>>>,
-    /// In a hurry: the bytes written since the disk last began to write.
-    hurry: OnceLock<AtomicU64>,
+    /// The range that `flush_async` has submitted and not waited for.
+    in_flight: Mutex<Range<u64>>,
+    /// Held by `flush_in_chunks`, so that two threads do not submit chunks at once.
+    flushing: Mutex<()>,
+    /// The start and end of the last low-latency flush that exceeded the smallest chunk size.
+    last_flush: Mutex<Option<Range<Instant>>>,
+    /// Set in bulk-load mode: the bytes written since write-back was last started.
+    bulk_load: OnceLock<AtomicU64>,
 }
 
 impl WriteBack {
-    /// Watches the file at `path`, and opens it once more for this. The system reports a failed write once to each open
-    /// handle, and the sync's handle has to get this report.
-    ///
-    /// # Errors
-    /// If it cannot be opened.
+    /// Opens a separate handle to the file at `path`. Linux reports a write error once per open
+    /// handle, and flushing must not consume the report that the sync needs.
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = DeferredDelete::new(File::options().read(true).write(true).open(path)?);
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -100,21 +101,21 @@ impl WriteBack {
             file,
             dir,
             written: Mutex::default(),
-            begun: Mutex::default(),
-            sending: Mutex::default(),
-            sent: Mutex::default(),
-            hurry: OnceLock::new(),
+            in_flight: Mutex::default(),
+            flushing: Mutex::default(),
+            last_flush: Mutex::default(),
+            bulk_load: OnceLock::new(),
         })
     }
 
-    /// From now on, nobody else waits for the disk.
-    pub fn hurry(&self) {
-        self.hurry.get_or_init(AtomicU64::default);
+    /// Switches to bulk-load mode for good. Use it when no WAL competes for the disk: write-back
+    /// then runs alongside the load, and only the sync waits for it.
+    pub fn start_bulk_load(&self) {
+        self.bulk_load.get_or_init(AtomicU64::default);
     }
 
-    /// Whether [`WriteBack::hurry`] was called.
-    fn is_in_hurry(&self) -> bool {
-        self.hurry.get().is_some()
+    fn is_bulk_load(&self) -> bool {
+        self.bulk_load.get().is_some()
     }
 
     /// The file.
@@ -122,12 +123,12 @@ impl WriteBack {
         &self.file
     }
 
-    /// Takes note of a write. This does not wait for the disk, unless the disk is behind in a hurry.
+    /// Records a write. It blocks only in a bulk load, if the disk has fallen behind.
     pub fn wrote(&self, offset: u64, bytes: usize) {
-        if let Some(unsent) = self.hurry.get() {
+        if let Some(unflushed) = self.bulk_load.get() {
             let bytes = bytes as u64;
-            if unsent.fetch_add(bytes, Ordering::Relaxed) + bytes >= HURRY_BYTES {
-                unsent.store(0, Ordering::Relaxed);
+            if unflushed.fetch_add(bytes, Ordering::Relaxed) + bytes >= BULK_LOAD_FLUSH_BYTES {
+                unflushed.store(0, Ordering::Relaxed);
                 begin(&self.file, 0, 0);
             }
             return;
@@ -136,186 +137,198 @@ impl WriteBack {
         let mut written = self.written.lock();
         if let Some(last) = written.last_mut().filter(|last| last.end == offset) {
             last.end = end;
-        } else if written.len() < RANGES_MAX {
+        } else if written.len() < TRACKED_EXTENTS_MAX {
             written.push(offset..end);
         }
     }
 
-    /// The bytes of the noted writes.
-    pub fn waiting(&self) -> u64 {
+    /// The total size of the recorded writes that are not flushed yet.
+    pub fn dirty_bytes(&self) -> u64 {
         self.written.lock().iter().map(|range| range.end - range.start).sum()
     }
 
-    /// Sends the noted writes if the next sync would take long with them. Long pages are only waited for in the next
-    /// call. To be called between two syncs, by a thread that may wait.
+    /// Flushes early if the next sync would otherwise be slow. Large extents are written while the
+    /// engine prepares its next commit, and are waited for in the next call. Call it between syncs,
+    /// on a thread that may block.
     pub fn start_write_back(&self) {
-        self.settle();
-        if self.has_long_pages() {
-            self.begin_long();
-        } else if self.waiting() >= WAITING_MAX {
-            self.send();
+        self.wait_for_in_flight();
+        if self.has_large_extents() {
+            self.flush_async();
+        } else if self.dirty_bytes() >= EARLY_FLUSH_BYTES {
+            self.flush();
         }
     }
 
-    /// Whether the noted writes are many bytes in few requests.
-    fn has_long_pages(&self) -> bool {
-        let (waiting, runs) = (self.waiting(), self.written.lock().len() as u64);
-        waiting >= PIECE_BYTES && waiting >= runs * LONG_RUN
+    /// Whether at least a chunk is dirty, in extents that are large on average.
+    fn has_large_extents(&self) -> bool {
+        let dirty_bytes = self.dirty_bytes();
+        let extents = self.written.lock().len() as u64;
+        dirty_bytes >= CHUNK_BYTES && dirty_bytes >= extents * LARGE_EXTENT_BYTES
     }
 
-    /// Sends the noted writes in long pieces, and waits for all but the last.
-    fn begin_long(&self) {
-        for Piece { range, .. } in pieces(&self.take(), BEGUN_MAX, usize::MAX) {
-            self.settle();
-            // Nothing else in this range waits to be written.
+    /// Flushes in large chunks, and leaves the last one in flight.
+    fn flush_async(&self) {
+        for Chunk { range, .. } in chunks(&self.take_extents(), ASYNC_CHUNK_BYTES, usize::MAX) {
+            self.wait_for_in_flight();
+            // The gaps in this range have no dirty pages, so one call can cover it.
             begin(&self.file, range.start, range.end - range.start);
-            *self.begun.lock() = range;
+            *self.in_flight.lock() = range;
         }
     }
 
-    /// Waits for the writes that the disk has begun.
-    fn settle(&self) {
-        let begun = std::mem::take(&mut *self.begun.lock());
-        if !begun.is_empty() {
-            let bytes = begun.end - begun.start;
-            sync_range(&self.file, begun.start, bytes, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
-            // Only a hint as well.
-            let _ = self.dir.sync_data();
+    /// Waits for the chunk that `flush_async` left in flight.
+    fn wait_for_in_flight(&self) {
+        let in_flight = std::mem::take(&mut *self.in_flight.lock());
+        if !in_flight.is_empty() {
+            let bytes = in_flight.end - in_flight.start;
+            sync_range(&self.file, in_flight.start, bytes, libc::SYNC_FILE_RANGE_WAIT_BEFORE);
+            self.flush_disk_cache();
         }
     }
 
-    /// The noted writes in their order in the file, which are not noted any more.
-    fn take(&self) -> Vec<Range<u64>> {
+    /// Flushes the disk's write cache (best effort). The directory has almost nothing to write, so
+    /// syncing it does only that, at least on ext4.
+    fn flush_disk_cache(&self) {
+        let _ = self.dir.sync_data();
+    }
+
+    /// Removes and returns the dirty extents, sorted by offset.
+    fn take_extents(&self) -> Vec<Range<u64>> {
         let mut written = std::mem::take(&mut *self.written.lock());
         written.sort_unstable_by_key(|range| range.start);
         written
     }
 
-    /// Does `work`, which writes to the file and calls its argument now and then. If much waits to be sent by then, a thread
-    /// sends it while `work` goes on.
-    pub fn send_meanwhile<T>(&self, work: impl FnOnce(&dyn Fn()) -> T) -> T {
-        let (sign, signs) = mpsc::sync_channel(1);
+    /// Runs `work` while a second thread flushes, so that `work` need not wait for each chunk.
+    /// `work` must call its argument periodically, which wakes the thread if enough is dirty.
+    pub fn with_background_flush<T>(&self, work: impl FnOnce(&dyn Fn()) -> T) -> T {
+        let (wake, wakeups) = mpsc::sync_channel(1);
         thread::scope(|scope| {
-            let send = move || signs.iter().for_each(|()| self.send());
-            // Without a thread, the syncs send all.
-            let _ = thread::Builder::new().name("sending".into()).spawn_scoped(scope, send);
+            let flush = move || wakeups.iter().for_each(|()| self.flush());
+            // If the thread cannot start, everything is flushed at the next sync.
+            let _ = thread::Builder::new().name("sending".into()).spawn_scoped(scope, flush);
             let done = work(&|| {
-                if self.waiting() >= MEANWHILE_BYTES {
-                    // There is room unless the thread has still to begin with what waits.
-                    let _ = sign.try_send(());
+                if self.dirty_bytes() >= BACKGROUND_FLUSH_BYTES {
+                    // A full channel means that a wakeup is already pending.
+                    let _ = wake.try_send(());
                 }
             });
-            drop(sign);
+            drop(wake);
             done
         })
     }
 
-    /// Sends the noted writes to the disk, and waits for them. They are durable only after the next sync, which also
-    /// gets any error. In a hurry, all is left to the sync.
-    pub fn send(&self) {
-        self.send_in(PIECE_BYTES);
+    /// Flushes the recorded writes, and waits for them. They are durable only after the next sync,
+    /// which also reports any error. Does nothing in a bulk load.
+    pub fn flush(&self) {
+        self.flush_in_chunks(CHUNK_BYTES);
     }
 
-    /// The same before a sync of the file that a member works with, which is no copy. Few bytes go in shorter pieces,
-    /// unless syncs are rare. Long pages go in long pieces if the commit before had such pages too.
-    pub fn send_gently(&self) {
-        let had_long_pages = !self.begun.lock().is_empty();
-        if had_long_pages && self.has_long_pages() {
-            self.begin_long();
+    /// Like [`WriteBack::flush`], for the database that a member serves from. A small flush uses
+    /// smaller chunks, unless syncs are rare. Large extents use large chunks if the previous commit
+    /// had them too.
+    pub fn flush_low_latency(&self) {
+        let had_large_extents = !self.in_flight.lock().is_empty();
+        if had_large_extents && self.has_large_extents() {
+            self.flush_async();
         }
-        let (all, now) = (self.waiting(), Instant::now());
-        let last = self.sent.lock().clone().unwrap_or(now..now);
-        self.send_in(piece_bytes(all, last.end - last.start, now - last.end));
-        // A commit may end with a sync of its header alone.
-        if all > SHORT_PIECE_MIN {
-            *self.sent.lock() = Some(now..Instant::now());
+        let total = self.dirty_bytes();
+        let now = Instant::now();
+        let last = self.last_flush.lock().clone().unwrap_or(now..now);
+        self.flush_in_chunks(low_latency_chunk_bytes(total, last.end - last.start, now - last.end));
+        // Ignore tiny flushes: a commit may end with a second sync for just its header.
+        if total > SMALL_CHUNK_BYTES_MIN {
+            *self.last_flush.lock() = Some(now..Instant::now());
         }
     }
 
-    /// Sends the noted writes in pieces of at most so many bytes.
-    fn send_in(&self, most: u64) {
-        if self.is_in_hurry() {
+    /// Flushes in chunks of at most `bytes_max` bytes, and waits for each.
+    fn flush_in_chunks(&self, bytes_max: u64) {
+        if self.is_bulk_load() {
             return;
         }
-        let _alone = self.sending.lock();
-        self.settle();
+        let _flushing = self.flushing.lock();
+        self.wait_for_in_flight();
         let mut cached = 0;
-        for Piece { range, bytes } in pieces(&self.take(), most, RUNS_MAX) {
-            if cached + bytes > most {
-                // Only a hint as well.
-                let _ = self.dir.sync_data();
+        for Chunk { range, bytes } in chunks(&self.take_extents(), bytes_max, CHUNK_EXTENTS_MAX) {
+            if cached + bytes > bytes_max {
+                self.flush_disk_cache();
                 cached = 0;
             }
-            send(&self.file, range);
+            write_and_wait(&self.file, range);
             cached += bytes;
         }
     }
 }
 
-/// The bytes that are sent at a time.
-struct Piece {
+/// A range of the file that is flushed with one system call.
+struct Chunk {
     range: Range<u64>,
-    /// The written parts of the range.
+    /// The number of dirty bytes in the range.
     bytes: u64,
 }
 
-/// The most bytes in a piece if so many are to be sent. Those of the last sync `took` some time, and a `pause` followed.
-fn piece_bytes(all: u64, took: Duration, pause: Duration) -> u64 {
-    if pause > RARE * took {
-        return PIECE_BYTES;
+/// The chunk size for a low-latency flush of `total` bytes. `took` is the duration of the previous
+/// flush, and `pause` the time since it ended.
+fn low_latency_chunk_bytes(total: u64, took: Duration, pause: Duration) -> u64 {
+    if pause > RARE_SYNC_IDLE_RATIO * took {
+        return CHUNK_BYTES;
     }
-    (all / SHORT_PIECES).next_multiple_of(SHORT_PIECE_MIN).clamp(SHORT_PIECE_MIN, PIECE_BYTES)
+    (total / SMALL_CHUNKS_PER_SYNC)
+        .next_multiple_of(SMALL_CHUNK_BYTES_MIN)
+        .clamp(SMALL_CHUNK_BYTES_MIN, CHUNK_BYTES)
 }
 
-/// Cuts the ranges in `written`, which are in order, into pieces. A piece has at most `most` bytes and `runs_max`
-/// runs.
-fn pieces(written: &[Range<u64>], most: u64, runs_max: usize) -> Vec<Piece> {
-    let mut pieces: Vec<Piece> = Vec::new();
-    let mut runs = runs_max;
+/// Groups the sorted extents in `written` into chunks of at most `bytes_max` dirty bytes and
+/// `extents_max` extents.
+fn chunks(written: &[Range<u64>], bytes_max: u64, extents_max: usize) -> Vec<Chunk> {
+    let mut chunks: Vec<Chunk> = Vec::new();
+    let mut extents = extents_max;
     for range in written {
-        // overlapping bytes are sent already
-        let mut start = pieces.last().map_or(range.start, |last| last.range.end.max(range.start));
+        // Skip bytes that a chunk already covers.
+        let mut start = chunks.last().map_or(range.start, |last| last.range.end.max(range.start));
         while start < range.end {
-            let adjoins = pieces.last().is_some_and(|last| last.range.end == start);
-            let full = pieces.last().is_none_or(|last| last.bytes == most);
-            if full || (runs == runs_max && !adjoins) {
-                pieces.push(Piece { range: start..start, bytes: 0 });
-                runs = 1;
+            let adjoins = chunks.last().is_some_and(|last| last.range.end == start);
+            let full = chunks.last().is_none_or(|last| last.bytes == bytes_max);
+            if full || (extents == extents_max && !adjoins) {
+                chunks.push(Chunk { range: start..start, bytes: 0 });
+                extents = 1;
             } else if !adjoins {
-                runs += 1;
+                extents += 1;
             }
-            let last = pieces.last_mut().expect("one was pushed");
-            last.range.end = range.end.min(start + most - last.bytes);
+            let last = chunks.last_mut().expect("one was pushed");
+            last.range.end = range.end.min(start + bytes_max - last.bytes);
             last.bytes += last.range.end - start;
             start = last.range.end;
         }
     }
-    pieces
+    chunks
 }
 
-/// Lets the disk begin to write a part of a file, and does not wait for it. The part begins at `offset`, and ends with
-/// the file if `bytes` is 0.
+/// Starts write-back of `bytes` bytes at `offset`, without waiting for it. If `bytes` is 0, the
+/// range extends to the end of the file.
 pub fn begin(file: &File, offset: u64, bytes: u64) {
     sync_range(file, offset, bytes, libc::SYNC_FILE_RANGE_WRITE);
 }
 
-/// Lets later readers of a file see what the disk has. Once a sync has failed, the system may keep bytes in memory that
-/// it counts as written, although the disk does not have them.
+/// Evicts the file's clean pages from the page cache, so that later reads see what is on disk.
+/// After a failed sync, Linux may mark pages as clean that were never written.
 pub fn forget(file: &File) {
     use std::os::fd::AsRawFd;
 
-    // SAFETY: the descriptor is open; the call takes numbers alone.
+    // SAFETY: the descriptor is open, and the call takes no pointers.
     unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
 }
 
-fn send(file: &File, piece: Range<u64>) {
+fn write_and_wait(file: &File, chunk: Range<u64>) {
     const WRITE_AND_WAIT: libc::c_uint = libc::SYNC_FILE_RANGE_WAIT_BEFORE
         | libc::SYNC_FILE_RANGE_WRITE
         | libc::SYNC_FILE_RANGE_WAIT_AFTER;
-    sync_range(file, piece.start, piece.end - piece.start, WRITE_AND_WAIT);
+    sync_range(file, chunk.start, chunk.end - chunk.start, WRITE_AND_WAIT);
 }
 
-/// Only a hint. The next sync reports any failure here, also that of a file system without this call.
+/// Best effort: the file system may not support this call, and the next sync reports any write
+/// error.
 fn sync_range(file: &File, offset: u64, bytes: u64, flags: libc::c_uint) {
     use std::os::fd::AsRawFd;
 
@@ -334,7 +347,10 @@ mod tests {
     }
 
     fn ranges(written: &[Range<u64>]) -> Vec<Range<u64>> {
-        pieces(written, PIECE_BYTES, RUNS_MAX).into_iter().map(|piece| piece.range).collect()
+        chunks(written, CHUNK_BYTES, CHUNK_EXTENTS_MAX)
+            .into_iter()
+            .map(|chunk| chunk.range)
+            .collect()
     }
 
     #[test]
@@ -346,18 +362,19 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_is_cut_and_what_overlaps_is_sent_once() {
-        let end = 2 * PIECE_BYTES + PAGE;
+    fn a_large_extent_is_split_and_overlaps_are_flushed_once() {
+        let end = 2 * CHUNK_BYTES + PAGE;
         let written = [0..end, PAGE..2 * PAGE, end - PAGE..end + PAGE];
-        let expected = [0..PIECE_BYTES, PIECE_BYTES..2 * PIECE_BYTES, 2 * PIECE_BYTES..end + PAGE];
+        let expected = [0..CHUNK_BYTES, CHUNK_BYTES..2 * CHUNK_BYTES, 2 * CHUNK_BYTES..end + PAGE];
         assert_eq!(ranges(&written), expected);
     }
 
     #[test]
-    fn few_bytes_go_in_shorter_pieces_of_whole_pages_unless_syncs_are_rare() {
+    fn small_flushes_use_smaller_chunks_of_whole_pages_unless_syncs_are_rare() {
         let kib = |took, pause| {
             let [took, pause] = [took, pause].map(Duration::from_millis);
-            [0, 3000, 5000, 20_000, 1 << 20].map(|all| piece_bytes(all << 10, took, pause) >> 10)
+            [0, 3000, 5000, 20_000, 1 << 20]
+                .map(|total| low_latency_chunk_bytes(total << 10, took, pause) >> 10)
         };
         // The first sync, a high load, and a slow disk.
         for (took, pause) in [(0, 0), (20, 250), (50, 3500)] {
@@ -367,85 +384,86 @@ mod tests {
     }
 
     #[test]
-    fn nothing_written_is_nothing_to_send() {
+    fn nothing_written_is_nothing_to_flush() {
         assert_eq!(ranges(&[]), []);
         assert_eq!(ranges(&[5..5, 7..7]), []);
     }
 
-    /// Every written byte is in a piece, and no piece is too large.
+    /// Every written byte is in a chunk, and no chunk is too large.
     #[test]
-    fn pieces_hold_all_that_is_written_and_little_each() {
+    fn chunks_cover_all_writes_within_the_size_limit() {
         for stride in 1..40 {
             let mut written: Vec<_> = (0..500_u64).map(|n| page(n * stride % 397)).collect();
             written.sort_unstable_by_key(|range| range.start);
-            let pieces = pieces(&written, PIECE_BYTES, RUNS_MAX);
-            let holds = |piece: &Piece, of: &Range<u64>| {
-                piece.range.start <= of.start && of.end <= piece.range.end
+            let chunks = chunks(&written, CHUNK_BYTES, CHUNK_EXTENTS_MAX);
+            let holds = |chunk: &Chunk, of: &Range<u64>| {
+                chunk.range.start <= of.start && of.end <= chunk.range.end
             };
             for range in &written {
-                assert!(pieces.iter().any(|piece| holds(piece, range)));
+                assert!(chunks.iter().any(|chunk| holds(chunk, range)));
             }
             written.dedup();
-            for piece in &pieces {
-                let held = written.iter().filter(|range| holds(piece, range)).count() as u64;
-                assert_eq!(held * PAGE, piece.bytes);
-                assert!(piece.bytes <= PIECE_BYTES);
+            for chunk in &chunks {
+                let held = written.iter().filter(|range| holds(chunk, range)).count() as u64;
+                assert_eq!(held * PAGE, chunk.bytes);
+                assert!(chunk.bytes <= CHUNK_BYTES);
             }
         }
     }
 
     #[test]
-    fn only_much_is_sent_early() {
+    fn an_early_flush_starts_at_its_threshold() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let write_back = WriteBack::open(&path).unwrap();
-        for n in 1..WAITING_MAX / PAGE {
+        for n in 1..EARLY_FLUSH_BYTES / PAGE {
             write_back.wrote(2 * n * PAGE, PAGE as usize);
         }
         write_back.start_write_back();
-        assert_eq!(write_back.waiting(), WAITING_MAX - PAGE);
+        assert_eq!(write_back.dirty_bytes(), EARLY_FLUSH_BYTES - PAGE);
         write_back.wrote(0, PAGE as usize);
         write_back.start_write_back();
-        assert_eq!(write_back.waiting(), 0);
+        assert_eq!(write_back.dirty_bytes(), 0);
     }
 
     #[test]
-    fn the_disk_writes_long_pages_while_the_engine_goes_on() {
-        const LONG: u64 = 64 << 10;
+    fn large_extents_are_flushed_asynchronously() {
+        const LARGE: u64 = 64 << 10;
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let write_back = WriteBack::open(&path).unwrap();
-        let begun = || write_back.begun.lock().clone();
-        // The length of a page, the number of pages, and the first page that the disk is still writing afterwards.
+        let in_flight = || write_back.in_flight.lock().clone();
+        // The length of a page, the number of pages, and the first page that the disk is still
+        // writing afterwards.
         for (bytes, count, first) in [
-            (LONG, 10, None),
-            (LONG, 20, Some(1)),
+            (LARGE, 10, None),
+            (LARGE, 20, Some(1)),
             (PAGE, 400, None),
-            (LONG, 200, Some(129)),
-            (LONG, 300, Some(257)),
+            (LARGE, 200, Some(129)),
+            (LARGE, 300, Some(257)),
         ] {
             for n in (1..=count).rev() {
-                write_back.wrote(2 * n * LONG, bytes as usize);
+                write_back.wrote(2 * n * LARGE, bytes as usize);
             }
             write_back.start_write_back();
-            let expected = first.map_or(0..0, |first| 2 * first * LONG..(2 * count + 1) * LONG);
-            assert_eq!(begun(), expected, "{count} pages");
-            assert_eq!(write_back.waiting() == 0, first.is_some(), "{count} pages");
-            write_back.send();
-            assert_eq!((begun(), write_back.waiting()), (0..0, 0));
+            let expected = first.map_or(0..0, |first| 2 * first * LARGE..(2 * count + 1) * LARGE);
+            assert_eq!(in_flight(), expected, "{count} pages");
+            assert_eq!(write_back.dirty_bytes() == 0, first.is_some(), "{count} pages");
+            write_back.flush();
+            assert_eq!((in_flight(), write_back.dirty_bytes()), (0..0, 0));
         }
     }
 
     #[test]
-    fn much_is_sent_while_the_work_goes_on() {
+    fn a_background_flush_starts_at_its_threshold() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
         let write_back = WriteBack::open(&path).unwrap();
         let write = |bytes| {
-            write_back.send_meanwhile(|written| {
+            write_back.with_background_flush(|written| {
                 write_back.wrote(0, bytes);
                 written();
             });
-            write_back.waiting()
+            write_back.dirty_bytes()
         };
-        assert_eq!(write(MEANWHILE_BYTES as usize - 1), MEANWHILE_BYTES - 1);
+        assert_eq!(write(BACKGROUND_FLUSH_BYTES as usize - 1), BACKGROUND_FLUSH_BYTES - 1);
         assert_eq!(write(1), 0);
     }
 
@@ -461,17 +479,17 @@ mod tests {
             write_back.wrote(n * PAGE, PAGE as usize);
         }
         assert_eq!(*write_back.written.lock(), [page(7).start..page(8).end, page(300), page(2)]);
-        write_back.send();
+        write_back.flush();
         assert!(write_back.written.lock().is_empty());
         let mut read = [0; PAGE as usize];
         file.read_exact_at(&mut read, 300 * PAGE).unwrap();
         assert_eq!(read, [44; PAGE as usize]);
 
-        write_back.hurry();
+        write_back.start_bulk_load();
         file.write_all_at(&[9; PAGE as usize], 300 * PAGE).unwrap();
-        write_back.wrote(300 * PAGE, HURRY_BYTES as usize);
+        write_back.wrote(300 * PAGE, BULK_LOAD_FLUSH_BYTES as usize);
         assert!(write_back.written.lock().is_empty());
-        write_back.send();
+        write_back.flush();
         file.read_exact_at(&mut read, 300 * PAGE).unwrap();
         assert_eq!(read, [9; PAGE as usize]);
     }

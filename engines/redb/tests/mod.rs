@@ -367,7 +367,8 @@ fn buffered_commits_leave_little_for_the_next_sync() {
         }
         engine.commit(&batch, Durability::Buffered).unwrap();
         let store = engine.store();
-        for waiting in [store.disk().write_back.waiting(), store.values().file.write_back.waiting()]
+        for waiting in
+            [store.disk().write_back.dirty_bytes(), store.values().file.write_back.dirty_bytes()]
         {
             assert!(waiting < 16 << 20, "{waiting} bytes after {n} commits");
         }
