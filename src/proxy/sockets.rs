@@ -1,16 +1,14 @@
 //! Listening sockets, and settings of connections.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use nix::errno::Errno;
 pub(crate) use quorate_flags::address::split;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
+pub(crate) use quorate_net::tcp_listener::resolve;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Connections that wait to be accepted.
-const BACKLOG: i32 = 4096;
 /// How often a silent connection is probed, so that a machine that has vanished is noticed.
 const PROBE: Duration = Duration::from_secs(15);
 /// The longest time that the machine of a member may leave data unconfirmed. A silent connection is probed as long.
@@ -18,51 +16,9 @@ const VANISHED: Duration = Duration::from_secs(150);
 /// Pause after a connection could not be accepted, mostly because too many files are open.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The addresses of a host to listen on, in the order in which they are tried. As in Go, a name is listened on by its
-/// IPv4 address, and an empty host, `0.0.0.0` and `::` stand for all addresses of the machine.
-pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-    let host = if host.is_empty() { "::" } else { host };
-    let mut found = quorate_net::dns::lookup(host, port).await?;
-    found.sort_by_key(SocketAddr::is_ipv6);
-    if found.iter().any(|address| address.ip().is_unspecified()) {
-        found = vec![
-            (Ipv6Addr::UNSPECIFIED, port).into(),
-            // For machines without IPv6.
-            (Ipv4Addr::UNSPECIFIED, port).into(),
-        ];
-    }
-    Ok(found)
-}
-
-/// Listens on the first address that this machine has. An address in use ends the search: clients would not look for the
-/// proxy elsewhere.
+/// Listens on the first of `addresses` that this machine has.
 pub(crate) fn listen(addresses: &[SocketAddr]) -> io::Result<TcpListener> {
-    let mut failed = io::ErrorKind::AddrNotAvailable.into();
-    for address in addresses {
-        match bind(*address) {
-            Err(error) if is_elsewhere(&error) => failed = error,
-            bound => return bound,
-        }
-    }
-    Err(failed)
-}
-
-fn is_elsewhere(error: &io::Error) -> bool {
-    let errno = error.raw_os_error().map(Errno::from_raw);
-    matches!(errno, Some(Errno::EADDRNOTAVAIL | Errno::EAFNOSUPPORT))
-}
-
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    socket.set_reuse_address(true)?;
-    if address.ip() == Ipv6Addr::UNSPECIFIED {
-        // It takes IPv4 too.
-        socket.set_only_v6(false)?;
-    }
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    TcpListener::from_std(quorate_net::tcp_listener::bind(addresses, false)?)
 }
 
 /// The next connection, for a thread of its own. Waits out failures: they pass when others end their connections.
@@ -111,7 +67,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_has_vanished_is_noticed_while_data_is_under_way() {
-        let listener = listen(&[(Ipv4Addr::LOCALHOST, 0).into()]).unwrap();
+        let listener = listen(&[(std::net::Ipv4Addr::LOCALHOST, 0).into()]).unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         prepare_dialled(&dialled);
         let limit = |stream: &TcpStream| SockRef::from(stream).tcp_user_timeout().unwrap();

@@ -1,16 +1,14 @@
 //! Sockets that are bound before anything is served on them.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
+use quorate_net::tcp_listener;
+
 use super::Options;
 use crate::config::{Scheme, Url};
-
-/// Connections waiting to be accepted.
-const BACKLOG: i32 = 4096;
 
 /// A socket that is bound, but accepts no connections yet.
 pub enum BoundSocket {
@@ -66,7 +64,11 @@ pub enum BindError {
 pub fn bind(url: &Url, options: &Options) -> Result<BoundSocket, BindError> {
     let failed = |source| BindError::Io { url: url.to_string(), source };
     match url.scheme() {
-        Scheme::Http | Scheme::Https => bind_tcp(url, options).map(BoundSocket::Tcp),
+        Scheme::Http | Scheme::Https => {
+            let addresses =
+                tcp_listener::resolve_blocking(url.host_name(), url.port()).map_err(failed)?;
+            tcp_listener::bind(&addresses, options.reuse_port).map(BoundSocket::Tcp).map_err(failed)
+        }
         Scheme::Unix | Scheme::Unixs => {
             let path = url.socket_path().expect("a unix URL has a path");
             remove_stale(&path).map_err(failed)?;
@@ -75,70 +77,6 @@ pub fn bind(url: &Url, options: &Options) -> Result<BoundSocket, BindError> {
             Ok(BoundSocket::Unix(listener, path))
         }
     }
-}
-
-fn bind_tcp(url: &Url, options: &Options) -> Result<std::net::TcpListener, BindError> {
-    let failed = |source| BindError::Io { url: url.to_string(), source };
-    let (host, port) = address(url);
-    let found = quorate_net::dns::lookup_blocking(host, port).map_err(failed)?;
-    let mut last = io::Error::other("the name has no address");
-    for address in by_preference(found) {
-        match listen_on(address, options) {
-            Ok(listener) => return Ok(listener),
-            Err(error) if is_elsewhere(&error) => last = error,
-            // An address in use ends the search: clients would not find this member on another address.
-            Err(error) => return Err(failed(error)),
-        }
-    }
-    Err(failed(last))
-}
-
-/// The addresses of a name in the order in which they are tried. IPv4 comes first, as in Go, because most clients
-/// expect `localhost` there. The unspecified address of a family stands for all addresses of both families.
-fn by_preference(mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    if let Some(all) = found.iter().find(|address| address.ip().is_unspecified()) {
-        let port = all.port();
-        return vec![
-            (Ipv6Addr::UNSPECIFIED, port).into(),
-            // For machines without IPv6.
-            (Ipv4Addr::UNSPECIFIED, port).into(),
-        ];
-    }
-    found.sort_by_key(SocketAddr::is_ipv6);
-    found
-}
-
-fn listen_on(address: SocketAddr, options: &Options) -> io::Result<std::net::TcpListener> {
-    use socket2::{Domain, Protocol, Socket, Type};
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // As in Go, this frees a port in TIME_WAIT. A port with a listener stays taken.
-    socket.set_reuse_address(true)?;
-    if options.reuse_port {
-        socket.set_reuse_port(true)?;
-    }
-    if address.is_ipv6() {
-        // The system's default varies.
-        socket.set_only_v6(!address.ip().is_unspecified())?;
-    }
-    socket.set_nonblocking(true)?;
-    socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
-}
-
-/// Whether the machine has no such address.
-fn is_elsewhere(error: &io::Error) -> bool {
-    use nix::errno::Errno;
-    matches!(
-        error.raw_os_error().map(Errno::from_raw),
-        Some(Errno::EADDRNOTAVAIL | Errno::EAFNOSUPPORT)
-    )
-}
-
-/// Host and port to bind; without a host, every address.
-fn address(url: &Url) -> (&str, u16) {
-    let host = if url.host_name().is_empty() { "::" } else { url.host_name() };
-    (host, url.port())
 }
 
 /// Removes a unix socket on which no process listens.
@@ -167,27 +105,5 @@ fn has_listener(path: &Path) -> io::Result<bool> {
             error.kind(),
             format!("the socket exists, and may be in use: remove it if it is not ({error})"),
         )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_is_listened_on_by_its_ipv4_address() {
-        let order = |found: &[&str]| -> Vec<String> {
-            let found = found.iter().map(|address| address.parse().unwrap()).collect();
-            by_preference(found).iter().map(ToString::to_string).collect()
-        };
-        assert_eq!(order(&["[::1]:0", "127.0.0.1:0"]), ["127.0.0.1:0", "[::1]:0"]);
-        assert_eq!(order(&["[::1]:2"]), ["[::1]:2"]);
-        assert_eq!(
-            order(&["10.0.0.2:1", "[fd00::1]:1", "10.0.0.1:1"])[..2],
-            ["10.0.0.2:1", "10.0.0.1:1"]
-        );
-        for all in ["0.0.0.0:1", "[::]:1"] {
-            assert_eq!(order(&[all]), ["[::]:1", "0.0.0.0:1"]);
-        }
     }
 }
