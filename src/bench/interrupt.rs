@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use tokio::signal::unix::{SignalKind, signal};
+use quorate_signals::StopSignals;
 
 /// Set once the process has been asked to end.
 #[derive(Clone, Debug)]
@@ -22,19 +22,14 @@ impl Interrupt {
         }
         let flag = Arc::new(AtomicBool::new(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (mut interrupts, mut terminations) = {
+        let mut signals = {
             let _inside = runtime.enter();
-            (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?)
+            StopSignals::install()?
         };
         let set = flag.clone();
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    _ = interrupts.recv() => {}
-                    _ = terminations.recv() => {}
-                }
-                set.store(true, Ordering::Relaxed);
-            });
+            runtime.block_on(signals.next());
+            set.store(true, Ordering::Relaxed);
         })?;
         Ok(WATCHED.get_or_init(|| Interrupt(flag)).clone())
     }

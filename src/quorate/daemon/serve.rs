@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
-use nix::sys::signal::Signal;
-use tokio::signal::unix::{self, SignalKind, signal};
+use quorate_signals::StopSignals;
 use tokio::sync::{mpsc, oneshot};
 
 use super::election_ticks::advance_ticks;
@@ -93,7 +92,7 @@ impl Daemon {
             };
         }
         // Until here a signal simply ends the process.
-        let mut signals = match Signals::handle() {
+        let mut signals = match StopSignals::install() {
             Ok(signals) => signals,
             Err(error) => {
                 crate::fatal!(%error, "cannot handle signals");
@@ -122,7 +121,8 @@ impl Daemon {
             // Requests that wait for raft would get no answer.
             ExitReason::Removed => self.actors.raft.do_send(DropWaiters),
             ExitReason::Signal(signal) => {
-                tracing::info!(signal = %signal_name(signal), "received signal; shutting down");
+                let name = quorate_signals::name(signal);
+                tracing::info!(signal = %name, "received signal; shutting down");
             }
         }
         let (exit, restart) = (self.shared.exit.clone(), self.process.restart.clone());
@@ -180,7 +180,7 @@ impl Daemon {
     }
 
     /// Executes this program again if the member has failed because of damage. Returns if the process is to end instead.
-    async fn restart_if_damaged(&mut self, signals: Option<Signals>) -> ExitReason {
+    async fn restart_if_damaged(&mut self, signals: Option<StopSignals>) -> ExitReason {
         if !self.shared.exit.is_damaged() {
             tokio::time::sleep(LATE_FINDING).await;
         }
@@ -273,34 +273,4 @@ impl Daemon {
 fn listener_ended(error: &std::io::Error) -> ExitReason {
     crate::fatal!(error = %with_causes(error), "listener failed");
     ExitReason::Failed
-}
-
-/// The signals that stop a member in order.
-struct Signals {
-    interrupts: unix::Signal,
-    terminations: unix::Signal,
-}
-
-impl Signals {
-    /// From now on they no longer end the process by themselves.
-    fn handle() -> std::io::Result<Self> {
-        Ok(Signals {
-            interrupts: signal(SignalKind::interrupt())?,
-            terminations: signal(SignalKind::terminate())?,
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.interrupts.recv() => Signal::SIGINT,
-            _ = self.terminations.recv() => Signal::SIGTERM,
-        }
-    }
-}
-
-fn signal_name(signal: Signal) -> &'static str {
-    match signal {
-        Signal::SIGINT => "interrupt",
-        _ => "terminated",
-    }
 }

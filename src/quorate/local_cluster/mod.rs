@@ -15,6 +15,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
+use quorate_signals::StopSignals;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
@@ -197,8 +198,7 @@ fn refuse(text: &str, code: u8) -> ExitCode {
 
 /// Starts the members and waits for their end. Answers true if a signal has ended them and no member was killed.
 async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
-    let mut interrupts = signal(SignalKind::interrupt()).map_err(LocalError::Signals)?;
-    let mut terminations = signal(SignalKind::terminate()).map_err(LocalError::Signals)?;
+    let mut signals = StopSignals::install().map_err(LocalError::Signals)?;
     let mut restarts = signal(SignalKind::user_defined1()).map_err(LocalError::Signals)?;
     layout.claim()?;
     let _lock = layout.lock()?;
@@ -223,11 +223,10 @@ async fn run_cluster(layout: &Layout) -> Result<bool, LocalError> {
                 restart(&mut processes, &start);
                 continue;
             }
-            _ = interrupts.recv() => "interrupt",
-            _ = terminations.recv() => "terminated",
+            signal = signals.next() => quorate_signals::name(signal),
         };
         tell(&format!("local-cluster | {signal}: stopping the members\n"));
-        return Ok(stop(&mut processes, &mut ended, &mut interrupts).await);
+        return Ok(stop(&mut processes, &mut ended, &mut signals).await);
     }
     tell("local-cluster | every member has ended\n");
     Ok(false)
@@ -258,7 +257,7 @@ fn restart(processes: &mut [Process], start: &dyn Fn(usize) -> Result<Process, L
 async fn stop(
     processes: &mut [Process],
     ended: &mut mpsc::UnboundedReceiver<usize>,
-    interrupts: &mut tokio::signal::unix::Signal,
+    signals: &mut StopSignals,
 ) -> bool {
     for process in processes.iter() {
         process.signal(Signal::SIGTERM);
@@ -272,7 +271,7 @@ async fn stop(
                 continue;
             }
             () = &mut patience, if clean => {}
-            _ = interrupts.recv() => {}
+            () = signals.next_interrupt() => {}
         }
         clean = false;
         for process in processes.iter().filter(|process| process.running) {

@@ -15,7 +15,7 @@ use quorate_client::{CallError, ClientError, Stream, methods, spawn};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::{Event, event::EventType};
-use tokio::signal::unix::{SignalKind, signal};
+use quorate_signals::StopSignals;
 use tokio::sync::mpsc;
 use tokio::time::{interval, sleep, timeout};
 
@@ -85,13 +85,11 @@ fn seconds(ttl: i64) -> Duration {
 impl SessionTask {
     /// Runs from now on. When the process is told to end, the proxy first gives up its keys, so that nobody waits for it.
     pub(crate) fn start(mut self, upstreams: Upstreams) -> io::Result<()> {
-        let mut interrupts = signal(SignalKind::interrupt())?;
-        let mut terminations = signal(SignalKind::terminate())?;
+        let mut signals = StopSignals::install()?;
         spawn(async move {
             tokio::select! {
                 never = self.sessions(&upstreams) => match never {},
-                _ = interrupts.recv() => {}
-                _ = terminations.recv() => {}
+                _ = signals.next() => {}
             }
             let lease = self.leasing.table.lock().end_session();
             tracing::info!("the proxy was told to end");
