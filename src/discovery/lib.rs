@@ -7,19 +7,16 @@
 //! | [`srv`] | in SRV records of a DNS domain (`--discovery-srv`) |
 //!
 //! With the first two, the members of a new cluster write their names and URLs into a registry and wait until there are
-//! enough. [`roster`] decides what the content of a registry means. docs/etcd/discovery.md describes the protocols.
+//! enough. [`Registry`] runs these steps, and [`roster`] interprets the records.
+//! docs/etcd/discovery.md describes the protocols.
 
 mod error;
+mod registry;
 mod retry;
 pub mod roster;
 pub mod srv;
 pub mod v2;
 pub mod v3;
 
-use std::pin::Pin;
-
 pub use error::DiscoveryError;
-
-/// What a registry will answer. It is boxed, so that the search is compiled here and not again in the crate that awaits
-/// it.
-pub type DiscoveryFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, DiscoveryError>> + 'a>>;
+pub use registry::{Location, Registry};

@@ -13,7 +13,6 @@ use quorate_proto::etcdserverpb::{
     WatchResponse,
 };
 
-use super::DiscoveryFuture;
 use super::error::DiscoveryError;
 use super::retry::Retry;
 use super::roster::{self, Registration, Roster, RosterStatus};
@@ -37,7 +36,7 @@ pub struct Settings {
 }
 
 /// The keys of a token, below which the members of a new cluster register.
-pub struct Registry {
+pub(crate) struct Registry {
     client: Client,
     dir: String,
     endpoints: String,
@@ -50,11 +49,7 @@ impl Registry {
     ///
     /// # Errors
     /// `Endpoint`, `Tls`; `V3` if the login is refused.
-    pub fn open(settings: Settings) -> DiscoveryFuture<'static, Self> {
-        Box::pin(Registry::connect(settings))
-    }
-
-    async fn connect(settings: Settings) -> Result<Self, DiscoveryError> {
+    pub(crate) async fn connect(settings: Settings) -> Result<Self, DiscoveryError> {
         let Settings { token, endpoints, mut options, login, max_request_bytes, max_recv_bytes } =
             settings;
         let list = endpoints.join(",");
@@ -76,33 +71,12 @@ impl Registry {
         Ok(Registry { client, dir, endpoints: list, max_request_bytes, max_recv_bytes })
     }
 
-    /// As [`v2::Registry::join`](super::v2::Registry::join).
-    ///
-    /// # Errors
-    /// As there.
-    pub fn join<'a>(&'a self, id: &'a str, urls: &'a str) -> DiscoveryFuture<'a, String> {
-        Box::pin(self.register_and_wait(id, urls))
-    }
-
-    async fn register_and_wait(&self, id: &str, urls: &str) -> Result<String, DiscoveryError> {
-        let mut retry = Retry::default();
-        let (roster, _) = self.read(&mut retry).await?;
-        if let RosterStatus::Full(cluster) = roster.status(Some(id)) {
-            return Err(DiscoveryError::Full { cluster });
-        }
-        self.register(id, urls, &mut retry).await?;
-        self.wait(Some(id), &mut retry).await
-    }
-
-    /// As [`v2::Registry::cluster`](super::v2::Registry::cluster).
-    ///
-    /// # Errors
-    /// As there.
-    pub fn cluster(&self) -> DiscoveryFuture<'_, String> {
-        Box::pin(async { self.wait(None, &mut Retry::default()).await })
-    }
-
-    async fn wait(&self, own: Option<&str>, retry: &mut Retry) -> Result<String, DiscoveryError> {
+    /// Watches the registry until it has enough members, and returns them.
+    pub(crate) async fn wait(
+        &self,
+        own: Option<&str>,
+        retry: &mut Retry,
+    ) -> Result<String, DiscoveryError> {
         loop {
             let (mut roster, revision) = self.read(retry).await?;
             if let Some(done) = outcome(&roster, own) {
@@ -171,7 +145,7 @@ impl Registry {
     }
 
     /// The members that have registered, and the revision at which they were listed.
-    async fn read(&self, retry: &mut Retry) -> Result<(Roster, i64), DiscoveryError> {
+    pub(crate) async fn read(&self, retry: &mut Retry) -> Result<(Roster, i64), DiscoveryError> {
         loop {
             match self.try_read().await {
                 Err(error) if !is_final(&error) => {
@@ -240,7 +214,7 @@ impl Registry {
     }
 
     /// Writes the own record. A second write changes nothing.
-    async fn register(
+    pub(crate) async fn register(
         &self,
         id: &str,
         urls: &str,

@@ -6,13 +6,12 @@ use http::Uri;
 use quorate_client::Endpoint;
 use quorate_client::v2::{Client, Error, KeyError, Keys, Node, Options, Response};
 
-use super::DiscoveryFuture;
 use super::error::DiscoveryError;
 use super::retry::Retry;
 use super::roster::{self, Registration, Roster, RosterStatus};
 
 /// A directory in which the members of a new cluster register.
-pub struct Registry {
+pub(crate) struct Registry {
     keys: Keys,
     /// Without a login.
     url: String,
@@ -26,7 +25,7 @@ impl Registry {
     ///
     /// # Errors
     /// `BadUrl`, `Proxy`, `Tls`.
-    pub fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryError> {
+    pub(crate) fn new(url: &str, proxy: &str) -> Result<Self, DiscoveryError> {
         let bad = || DiscoveryError::BadUrl { url: url.to_owned() };
         let uri: Uri = url.parse().map_err(|_| bad())?;
         let endpoint = Endpoint::of_url(&uri).map_err(|_| bad())?;
@@ -43,35 +42,12 @@ impl Registry {
         Ok(Registry { keys, url: url.to_owned(), dir })
     }
 
-    /// Registers the member `id` with its `urls` (`name=url,...`), and waits until there are enough members. Answers all of
-    /// them, as `--initial-cluster` has them.
-    ///
-    /// # Errors
-    /// [`DiscoveryError`]. A registry that cannot be reached is no error: the call tries again for ever.
-    pub fn join<'a>(&'a self, id: &'a str, urls: &'a str) -> DiscoveryFuture<'a, String> {
-        Box::pin(self.register_and_wait(id, urls))
-    }
-
-    async fn register_and_wait(&self, id: &str, urls: &str) -> Result<String, DiscoveryError> {
-        let mut retry = Retry::default();
-        // A member that comes too late leaves no record.
-        let (roster, _) = self.read(&mut retry).await?;
-        if let RosterStatus::Full(cluster) = roster.status(Some(id)) {
-            return Err(DiscoveryError::Full { cluster });
-        }
-        self.register(id, urls, &mut retry).await?;
-        self.wait(Some(id), &mut retry).await
-    }
-
-    /// Waits until there are enough members, and answers them.
-    ///
-    /// # Errors
-    /// As [`Registry::join`], but `Full`.
-    pub fn cluster(&self) -> DiscoveryFuture<'_, String> {
-        Box::pin(async { self.wait(None, &mut Retry::default()).await })
-    }
-
-    async fn wait(&self, own: Option<&str>, retry: &mut Retry) -> Result<String, DiscoveryError> {
+    /// Watches the registry until it has enough members, and returns them.
+    pub(crate) async fn wait(
+        &self,
+        own: Option<&str>,
+        retry: &mut Retry,
+    ) -> Result<String, DiscoveryError> {
         loop {
             let (mut roster, index) = self.read(retry).await?;
             let mut watch = self.keys.watch(&self.dir, true, index);
@@ -114,7 +90,7 @@ impl Registry {
     }
 
     /// The members that have registered, and the index at which they were listed.
-    async fn read(&self, retry: &mut Retry) -> Result<(Roster, u64), DiscoveryError> {
+    pub(crate) async fn read(&self, retry: &mut Retry) -> Result<(Roster, u64), DiscoveryError> {
         loop {
             match self.try_read().await {
                 Err(DiscoveryError::V2(error @ Error::Unavailable(_))) => {
@@ -170,7 +146,7 @@ impl Registry {
     }
 
     /// Creates the own record, unless an earlier start or an attempt whose answer was lost has created it.
-    async fn register(
+    pub(crate) async fn register(
         &self,
         id: &str,
         urls: &str,

@@ -3,7 +3,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use super::*;
+use crate::{DiscoveryError, Location, Registry};
 
 /// A registry that gives its answers one after the other, and keeps the first lines of the requests.
 async fn registry(answers: Vec<(u16, String)>) -> (Registry, Arc<Mutex<Vec<String>>>) {
@@ -25,7 +25,7 @@ async fn registry(answers: Vec<(u16, String)>) -> (Registry, Arc<Mutex<Vec<Strin
             stream.write_all(answer.as_bytes()).await.unwrap();
         }
     });
-    (Registry::new(&url, "").unwrap(), asked)
+    (Registry::open(Location::V2 { url, proxy: String::new() }).await.unwrap(), asked)
 }
 
 fn size(value: &str) -> (u16, String) {
@@ -142,7 +142,7 @@ async fn a_registry_that_makes_no_sense_is_refused() {
         join(vec![size("2"), list(&[("a", 5)]), created("b", 6), size("2"), twice]).await;
     assert!(joined.unwrap_err().starts_with("discovery: found duplicate name"));
     for url in ["", "host:1/t", "http://host:1", "http://host:1/", "ftp://host/t"] {
-        let error = Registry::new(url, "").err().unwrap();
+        let error = super::Registry::new(url, "").err().unwrap();
         assert!(matches!(error, DiscoveryError::BadUrl { .. }), "{url}: {error}");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use http::HeaderValue;
 use quorate_client::{KeepAlive, Options, Security};
 use quorate_discovery::srv::{self, AdvertisedUrl, Domain};
-use quorate_discovery::{DiscoveryError, v2, v3};
+use quorate_discovery::{DiscoveryError, Location, Registry, v3};
 
 use super::BootstrapError;
 use crate::config::validate::{initial_text, parse_initial};
@@ -81,17 +81,11 @@ pub async fn registered(
     id: MemberId,
 ) -> Result<Option<BTreeMap<String, Vec<Url>>>, BootstrapError> {
     let (id, own) = (id.to_string(), initial_text(&config.cluster.initial));
-    let discovery = &config.discovery;
-    let joined = if !discovery.url.is_empty() {
-        let registry = v2::Registry::new(&discovery.url, &discovery.proxy)?;
-        registry.join(&id, &own).await?
-    } else if !discovery.endpoints.is_empty() {
+    let Some(location) = registry_location(&config.discovery) else { return Ok(None) };
+    if matches!(location, Location::V3(_)) {
         tracing::info!("Bootstrapping cluster using v3 discovery.");
-        v3::Registry::open(settings(discovery)).await?.join(&id, &own).await?
-    } else {
-        return Ok(None);
-    };
-    let members = read(joined)?;
+    }
+    let members = read(Registry::open(location).await?.join(&id, &own).await?)?;
     let urls: BTreeSet<&Url> = members.values().flatten().collect();
     if urls.len() < members.values().map(Vec::len).sum::<usize>() {
         return Err(BootstrapError::DiscoveredTwice(initial_text(&members)));
@@ -113,10 +107,8 @@ fn read(cluster: String) -> Result<BTreeMap<String, Vec<Url>>, DiscoveryError> {
 /// `Srv`, `Discovery`.
 pub async fn peers(config: &Config) -> Result<Vec<Url>, BootstrapError> {
     let discovery = &config.discovery;
-    let members = if !discovery.url.is_empty() {
-        read(v2::Registry::new(&discovery.url, &discovery.proxy)?.cluster().await?)?
-    } else if !discovery.endpoints.is_empty() {
-        read(v3::Registry::open(settings(discovery)).await?.cluster().await?)?
+    let members = if let Some(location) = registry_location(discovery) {
+        read(Registry::open(location).await?.cluster().await?)?
     } else if !discovery.srv.is_empty() {
         in_dns(config).await?
     } else {
@@ -131,6 +123,14 @@ pub async fn peers(config: &Config) -> Result<Vec<Url>, BootstrapError> {
 /// `BadCluster`.
 pub fn full(cluster: &str) -> Result<Vec<Url>, DiscoveryError> {
     Ok(read(cluster.to_owned())?.into_values().flatten().collect())
+}
+
+/// Returns the registry that the configuration names, if any.
+fn registry_location(discovery: &Discovery) -> Option<Location> {
+    if !discovery.url.is_empty() {
+        return Some(Location::V2 { url: discovery.url.clone(), proxy: discovery.proxy.clone() });
+    }
+    (!discovery.endpoints.is_empty()).then(|| Location::V3(Box::new(settings(discovery))))
 }
 
 fn settings(discovery: &Discovery) -> v3::Settings {
