@@ -27,10 +27,10 @@ mod rate_limit;
 mod report;
 mod servers;
 mod session;
+mod slim;
 mod steal;
 mod tally;
 mod watch;
-mod wire;
 mod workload;
 
 use std::ffi::OsString;
@@ -368,12 +368,6 @@ impl Drop for Bar {
     fn drop(&mut self) {
         self.bar.finish_and_clear();
     }
-}
-
-/// Parsers for tests/fuzz.
-#[doc(hidden)]
-pub mod fuzzing {
-    pub use crate::wire::{WatchReply, lease_reply, locked_key, range_found, txn_succeeded};
 }
 
 #[cfg(test)]

@@ -9,8 +9,7 @@ use serde::{Serialize, Serializer};
 
 use super::access::Access;
 use super::session::{Budget, Compact, LoadProfile, MaintenancePlan};
-use super::wire::RangeShape;
-use super::workload::{Keys, Reads, STAMP, WatchLayout, Work};
+use super::workload::{Keys, RangeShape, Reads, STAMP, WatchLayout, Work};
 
 /// The workloads of one server, or of two side by side.
 #[derive(Subcommand, Serialize, Debug, Clone)]

@@ -7,12 +7,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use hdrhistogram::Histogram;
+use quorate_client::frame::decoded;
 use quorate_client::{CallError, Channel, Malformed, Stream, methods};
 use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxHashMap;
 
+use super::slim;
 use super::tally::Tally;
-use super::wire::WatchReply;
 use super::workload::Load;
 
 /// The kind of [`super::workload::Work::kinds`] under which events are recorded.
@@ -101,7 +102,7 @@ impl WatchStream {
         self.stream.send_message(&request)?;
         loop {
             let message = self.stream.next().await?;
-            let reply = WatchReply::parse(&message)?;
+            let reply: slim::WatchResponse = decoded(message)?;
             if reply.canceled {
                 return Err(Malformed("a watcher was refused or canceled").into());
             }
@@ -128,7 +129,7 @@ impl WatchStream {
                 Ok(message) => message,
                 Err(error) => return error,
             };
-            match self.receive(&message, &load, &mut tally.borrow_mut()) {
+            match self.receive(message, &load, &mut tally.borrow_mut()) {
                 Ok(0) => {}
                 Ok(events) if delivery.add(events) => reached(),
                 Ok(_) => {}
@@ -140,14 +141,14 @@ impl WatchStream {
     /// Counts the run's own events in a response.
     fn receive(
         &mut self,
-        message: &[u8],
+        message: Bytes,
         load: &Load,
         tally: &mut Tally,
     ) -> Result<u64, Malformed> {
         let now = Instant::now();
-        let reply = WatchReply::parse(message)?;
+        let reply: slim::WatchResponse = decoded(message)?;
         if reply.canceled {
-            let reason = String::from_utf8_lossy(reply.cancel_reason);
+            let reason = reply.cancel_reason;
             let text = match reply.compact_revision {
                 0 => format!("watcher canceled: {reason}"),
                 revision => format!("watcher canceled: compacted at revision {revision} {reason}"),
@@ -158,21 +159,20 @@ impl WatchStream {
         }
         let mut watcher = self.watchers.get_mut(&reply.watch_id);
         let mut own = 0;
-        for event in reply.events() {
-            let event = event?;
-            let Some(start) = load.stamp(event.value).filter(|_| !event.deleted) else {
+        for slim::Event { deleted, kv } in reply.events {
+            let Some(start) = load.stamp(&kv.value).filter(|_| !deleted) else {
                 continue; // written by somebody else
             };
             let Some(watcher) = &mut watcher else {
                 tally.error("event for no watcher".into(), now);
                 continue;
             };
-            if event.key != watcher.key {
+            if kv.key != watcher.key {
                 tally.error("event of a key that its watcher does not watch".into(), now);
-            } else if event.mod_revision <= watcher.last_revision {
+            } else if kv.mod_revision <= watcher.last_revision {
                 tally.error("event repeated or out of order".into(), now);
             } else {
-                watcher.last_revision = event.mod_revision;
+                watcher.last_revision = kv.mod_revision;
                 tally.record(EVENT, start, now);
                 own += 1;
             }

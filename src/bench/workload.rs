@@ -8,12 +8,13 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use fastrand::Rng;
-use quorate_client::frame::frame;
+use prost::Message;
+use quorate_client::frame::{decoded, frame};
 use quorate_client::{CallError, Channel, Stream, methods};
-use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{etcdserverpb as pb, v3lockpb};
 
 use super::rate_limit::Ticket;
-use super::wire::{self, RangeShape};
+use super::slim;
 
 /// Time to live of leases, in seconds: longer than a pause between two slices. A run that was killed leaves its leases
 /// for this time.
@@ -120,6 +121,31 @@ pub enum Reads {
     Neighbours(u64),
 }
 
+/// The fields of a range request, except for its keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RangeShape {
+    /// Most keys in a reply; 0 for no limit.
+    pub limit: u64,
+    pub serializable: bool,
+    pub keys_only: bool,
+    pub count_only: bool,
+}
+
+impl RangeShape {
+    /// With an empty `end`, the request asks for `key` alone.
+    fn request(&self, key: &[u8], end: &[u8]) -> pb::RangeRequest {
+        pb::RangeRequest {
+            key: Bytes::copy_from_slice(key),
+            range_end: Bytes::copy_from_slice(end),
+            limit: self.limit as i64,
+            serializable: self.serializable,
+            keys_only: self.keys_only,
+            count_only: self.count_only,
+            ..Default::default()
+        }
+    }
+}
+
 /// The assignment of watchers: watcher w watches key `w % keys` on stream `w % streams`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchLayout {
@@ -181,7 +207,7 @@ pub struct Load {
     pub keys: Keys,
     pub value_size: usize,
     /// Random bytes, `value_size` and some more.
-    pool: Arc<[u8]>,
+    pool: Bytes,
     pub seed: u64,
     /// Watched values begin with this number, which tells them from the values of other runs.
     pub mark: u64,
@@ -195,9 +221,9 @@ impl Load {
         Load { work, keys, value_size, pool, seed, mark, epoch: Instant::now() }
     }
 
-    fn value(&self, random: &mut Rng) -> &[u8] {
+    fn value(&self, random: &mut Rng) -> Bytes {
         let at = random.usize(..POOL_EXTRA);
-        &self.pool[at..at + self.value_size]
+        self.pool.slice(at..at + self.value_size)
     }
 
     /// All values that the load can write.
@@ -334,7 +360,7 @@ impl Client {
     pub async fn populate(&mut self, number: u64) -> Result<(), WorkError> {
         self.load.keys.write(number, &mut self.key);
         let value = self.load.value(&mut self.random);
-        let frame = framed(&self.scratch, |buf| wire::put(buf, &self.key, value));
+        let frame = framed(&self.scratch, put_request(&self.key, value));
         self.channel.unary(methods::PUT, frame).await?;
         Ok(())
     }
@@ -352,8 +378,7 @@ impl Client {
                 0
             }
             Work::Range { reads: Reads::Same { key, end }, shape } => {
-                let frame = framed(&self.scratch, |buf| wire::range(buf, key, end, shape));
-                self.range(frame).await?;
+                self.range(shape.request(key, end)).await?;
                 0
             }
             Work::Range { reads: Reads::Neighbours(count), shape } => {
@@ -409,16 +434,10 @@ impl Client {
         self.events = watching.watchers_of(index);
         self.load.keys.write(index, &mut self.key);
         let since = ticket.start.saturating_duration_since(self.load.epoch).as_nanos() as u64;
-        let mut stamp = [0; STAMP];
-        stamp[..8].copy_from_slice(&self.load.mark.to_le_bytes());
-        stamp[8..].copy_from_slice(&since.to_le_bytes());
-        let value = self.load.value(&mut self.random);
-        let frame = framed(&self.scratch, |buf| {
-            wire::put(buf, &self.key, value);
-            // The value is the message's last field.
-            let at = buf.len() - value.len();
-            buf[at..at + STAMP].copy_from_slice(&stamp);
-        });
+        let mut value = self.load.value(&mut self.random).to_vec();
+        value[..8].copy_from_slice(&self.load.mark.to_le_bytes());
+        value[8..STAMP].copy_from_slice(&since.to_le_bytes());
+        let frame = framed(&self.scratch, put_request(&self.key, value.into()));
         self.channel.unary(methods::PUT, frame).await?;
         Ok(())
     }
@@ -434,34 +453,36 @@ impl Client {
             // The least key behind the last one.
             _ => [&keys.key(first + count - 1)[..], &[0]].concat(),
         };
-        let frame = framed(&self.scratch, |buf| wire::range(buf, &self.key, &end, shape));
-        self.range(frame).await
+        self.range(shape.request(&self.key, &end)).await
     }
 
-    async fn range(&mut self, frame: Bytes) -> Result<(), WorkError> {
-        let reply = self.channel.unary(methods::RANGE, frame).await?;
-        match wire::range_found(&reply).map_err(CallError::from)? {
-            true => Ok(()),
-            false => Err(WorkError::NotFound),
-        }
+    async fn range(&mut self, request: pb::RangeRequest) -> Result<(), WorkError> {
+        let reply: slim::RangeResponse = self.call(methods::RANGE, request).await?;
+        if reply.has_keys() { Ok(()) } else { Err(WorkError::NotFound) }
     }
 
     async fn txn(&mut self, number: u64, ops: u64) -> Result<(), WorkError> {
         let keys = &self.load.keys;
         // Neighbours, because a transaction may write a key only once.
         let first = keys.pick(number.wrapping_mul(ops), &mut self.random);
-        let frame = framed(&self.scratch, |buf| {
-            for op in 0..ops {
-                let index = (u128::from(first) + u128::from(op)) % u128::from(keys.space);
-                keys.write(index as u64, &mut self.key);
-                wire::txn_put(buf, &self.key, self.load.value(&mut self.random));
-            }
-        });
-        let reply = self.channel.unary(methods::TXN, frame).await?;
-        match wire::txn_succeeded(&reply).map_err(CallError::from)? {
-            true => Ok(()),
-            false => Err(WorkError::NotSucceeded),
-        }
+        let put = |op| {
+            let index = (u128::from(first) + u128::from(op)) % u128::from(keys.space);
+            keys.write(index as u64, &mut self.key);
+            let put = put_request(&self.key, self.load.value(&mut self.random));
+            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+        };
+        let request = pb::TxnRequest { success: (0..ops).map(put).collect(), ..Default::default() };
+        let reply: slim::TxnResponse = self.call(methods::TXN, request).await?;
+        if reply.succeeded { Ok(()) } else { Err(WorkError::NotSucceeded) }
+    }
+
+    /// Makes a unary call, and decodes the response as `S`, which may leave out fields of `R`.
+    async fn call<Q: Message, R, S: Message + Default>(
+        &mut self,
+        method: methods::Method<Q, R>,
+        request: Q,
+    ) -> Result<S, CallError> {
+        Ok(decoded(self.channel.unary(method, framed(&self.scratch, request)).await?)?)
     }
 
     /// The lease of [`Client::prepare`].
@@ -471,7 +492,7 @@ impl Client {
 
     async fn keep_alive(&mut self, stream_each: bool) -> Result<(), WorkError> {
         let lease = self.lease();
-        let frame = framed(&self.scratch, |buf| wire::keep_alive(buf, lease));
+        let frame = framed(&self.scratch, pb::LeaseKeepAliveRequest { id: lease });
         let reply = if stream_each {
             // A stream with a single request is sent like a plain call.
             self.channel.unary(methods::LEASE_KEEP_ALIVE, frame).await?
@@ -483,8 +504,8 @@ impl Client {
             stream.send(frame)?;
             stream.next().await?
         };
-        let (answered, ttl) = wire::lease_reply(&reply).map_err(CallError::from)?;
-        match (answered == lease, ttl > 0) {
+        let reply: pb::LeaseKeepAliveResponse = decoded(reply).map_err(CallError::from)?;
+        match (reply.id == lease, reply.ttl > 0) {
             (true, true) => Ok(()),
             (true, false) => Err(WorkError::LeaseGone),
             (false, _) => Err(WorkError::OtherLease),
@@ -492,36 +513,38 @@ impl Client {
     }
 
     async fn grant(&mut self) -> Result<(), WorkError> {
-        let frame = framed(&self.scratch, |buf| wire::grant(buf, LEASE_TTL_S));
-        let reply = self.channel.unary(methods::LEASE_GRANT, frame).await?;
-        let (lease, _) = wire::lease_reply(&reply).map_err(CallError::from)?;
-        self.leases.push(lease);
+        let request = pb::LeaseGrantRequest { ttl: LEASE_TTL_S, id: 0 };
+        let reply: pb::LeaseGrantResponse = self.call(methods::LEASE_GRANT, request).await?;
+        self.leases.push(reply.id);
         Ok(())
     }
 
     /// Takes the client's lock, or gives it back. Answers the kind of the call.
     async fn lock_or_unlock(&mut self) -> Result<usize, WorkError> {
         if let Some(key) = self.locked.take() {
-            let frame = framed(&self.scratch, |buf| wire::unlock(buf, &key));
+            let frame = framed(&self.scratch, v3lockpb::UnlockRequest { key });
             self.channel.unary(methods::UNLOCK, frame).await?;
             return Ok(1);
         }
         let lease = self.lease();
-        let frame = framed(&self.scratch, |buf| wire::lock(buf, &self.key, lease));
-        let reply = self.channel.unary(methods::LOCK, frame).await?;
-        let key = wire::locked_key(&reply).map_err(CallError::from)?;
-        self.locked = Some(reply.slice_ref(key));
+        let request = v3lockpb::LockRequest { name: Bytes::copy_from_slice(&self.key), lease };
+        let reply: v3lockpb::LockResponse = self.call(methods::LOCK, request).await?;
+        self.locked = Some(reply.key);
         Ok(0)
     }
 }
 
-/// A frame that `write` fills, cut from the thread's buffer.
-fn framed(scratch: &RefCell<BytesMut>, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+fn put_request(key: &[u8], value: Bytes) -> pb::PutRequest {
+    pb::PutRequest { key: Bytes::copy_from_slice(key), value, ..Default::default() }
+}
+
+/// Encodes `request` as a gRPC frame in the thread's buffer.
+fn framed(scratch: &RefCell<BytesMut>, request: impl Message) -> Bytes {
     let mut buf = scratch.borrow_mut();
     if buf.capacity() < SCRATCH / 64 {
         buf.reserve(SCRATCH);
     }
-    frame(&mut buf, write);
+    frame(&mut buf, |buf| request.encode_raw(buf));
     buf.split().freeze()
 }
 

@@ -31,7 +31,8 @@ pub fn encoded(request: &impl Message) -> Bytes {
     buf.freeze()
 }
 
-pub(super) fn decoded<R: Message + Default>(message: Bytes) -> Result<R, Malformed> {
+/// Decodes a message whose frame header has been removed.
+pub fn decoded<R: Message + Default>(message: Bytes) -> Result<R, Malformed> {
     R::decode(message).map_err(|_| Malformed("not the message expected"))
 }
 

@@ -7,8 +7,7 @@ use quorate_client::Options;
 use crate::options::Plan;
 use crate::report::model::{Cache, Group};
 use crate::session::{Budget, LoadProfile};
-use crate::wire::RangeShape;
-use crate::workload::{Keys, Reads, STAMP, WatchLayout, Work};
+use crate::workload::{Keys, RangeShape, Reads, STAMP, WatchLayout, Work};
 
 /// Bytes of a key: the number of the key in hexadecimal digits.
 const KEY_BYTES: usize = 16;

@@ -10,7 +10,6 @@ use futures_util::{StreamExt, stream};
 use prost::Message;
 use quorate::api::grpc::deadline;
 use quorate::api::grpc::request_stream::RequestStream;
-use quorate::bench::fuzzing as bench;
 use quorate::proxy::grpc::fuzzing::Response;
 use quorate_client::frame;
 use quorate_proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -53,21 +52,12 @@ pub fn grpc_timeout(data: &[u8]) {
     assert!(timeout < Some(Duration::from_secs(100_000_000 * 3600)));
 }
 
-/// A member's response. The gRPC proxy and `quorate bench` read what prost reads.
+/// A member's response. The gRPC proxy reads what prost reads.
 pub fn grpc_response(data: &[u8]) {
     bounded(data, 256, || {
         if let Ok(read) = Response::read(&Bytes::copy_from_slice(data)) {
             assert!(read.events.from(read.events.last).each().all(|event| event.is_ok()));
         }
-        if let Ok(read) = bench::WatchReply::parse(data) {
-            assert!(read.events().map_while(Result::ok).count() <= data.len());
-        }
-        let _ = (
-            bench::lease_reply(data),
-            bench::locked_key(data),
-            bench::range_found(data),
-            bench::txn_succeeded(data),
-        );
     });
 
     // Encoded anew, without the repeated and unknown fields that no member sends.
@@ -89,10 +79,5 @@ pub fn grpc_response(data: &[u8]) {
         .each()
         .flatten()
         .map(|event| (read.events.bytes[event.key].to_vec(), event.revision));
-    assert_eq!(Vec::from_iter(events), expected);
-
-    let read = bench::WatchReply::parse(&encoded).expect("prost has written it");
-    assert_eq!((read.watch_id, read.created, read.canceled, read.compact_revision), head);
-    let events = read.events().flatten().map(|event| (event.key.to_vec(), event.mod_revision));
     assert_eq!(Vec::from_iter(events), expected);
 }
