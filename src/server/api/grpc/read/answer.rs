@@ -11,7 +11,8 @@ use prost::Message;
 use quorate_proto::json::Json;
 use tonic::Status;
 
-use super::bulk::{BulkRead, Rows, memory_of};
+use super::bulk::BulkRead;
+use super::cursor::{Rows, memory_of};
 use super::layout::{Layout, QueryResponse, put_json};
 use crate::admission::metered_body::PREFIX;
 use crate::api::grpc::Responses;
@@ -53,8 +54,8 @@ impl Encoding {
             gzip.write(&message.encode_to_vec());
             return Ok(gzip.finish());
         }
-        let room = if self.is_json() { 128 + 2 * length } else { PREFIX + length };
-        let mut out = Vec::with_capacity(room);
+        let capacity = if self.is_json() { 128 + 2 * length } else { PREFIX + length };
+        let mut out = Vec::with_capacity(capacity);
         match self.is_json() {
             true => put_json(message, &mut out)?,
             false => put_framed(message, length, &mut out),
@@ -144,14 +145,14 @@ impl<R: Message> Answer<R> {
     where
         R: QueryResponse,
     {
-        let (summary, cost) = (read.scan.summary.clone(), read.scan.cost);
-        if let Some(rows) = read.take_kept(whole_max) {
+        let (summary, cost) = (read.cursor.scan.summary.clone(), read.cursor.scan.cost);
+        if let Some(rows) = read.take_buffered(whole_max) {
             return Ok(Answer::new(R::of(&summary, rows), cost, Some(read.into_memory())));
         }
         let layout = R::protobuf_layout(&summary);
-        let length = layout.overhead() + read.scan.row_bytes();
+        let length = layout.overhead() + read.cursor.scan.row_bytes();
         check_length(length)?;
-        read.scan.rewind();
+        read.cursor.scan.rewind();
         let message = R::of(&summary, Vec::new());
         let rows = PendingRows { read, summary, layout, response: R::of };
         Ok(Answer { message, length, cost, bulk: Some(Bulk::Rows(Box::new(rows))) })

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::json::{self, Json};
 use tonic::Status;
 
-use super::bulk::Rows;
+use super::cursor::Rows;
 use crate::core::header::header;
 use crate::core::mvcc::query::QuerySummary;
 use crate::core::mvcc::range::RangeSummary;

@@ -20,7 +20,9 @@
 
 mod answer;
 mod bulk;
+mod cursor;
 mod layout;
+mod size_pass;
 #[cfg(test)]
 mod tests;
 
@@ -32,13 +34,13 @@ use tonic::Status;
 
 pub(super) use self::answer::Gzip;
 pub use self::answer::{Answer, Encoded, Encoding};
-use self::bulk::{BulkRead, KEPT_MAX};
 use self::layout::QueryResponse;
 pub(super) use self::layout::put_json;
+use self::size_pass::BUFFER_MAX;
 use super::RequestContext;
 use crate::access::Access;
 use crate::admission::flow_of;
-use crate::admission::memory_budget::Account;
+use crate::admission::memory_budget::{Account, Charge};
 use crate::auth::identity::{Credentials, Principal};
 use crate::core::admission::{Cost, Flow, Lane};
 use crate::core::auth::access::AccessRequest;
@@ -61,7 +63,20 @@ pub(super) struct Reader<'c> {
 enum Attempt {
     Complete(QueryScan, Vec<KeyValueBytes>),
     NeedsEngine,
-    TooLong,
+    TooLarge,
+}
+
+/// What a reader thread returns for a small read.
+#[expect(clippy::large_enum_variant, reason = "a box would cost every get an allocation")]
+enum EngineRead {
+    Done {
+        attempt: Result<Attempt, Status>,
+        took: Duration,
+        /// Counts the rows against the connection until they reach the transport thread.
+        _charge: Option<Charge>,
+    },
+    /// The connection had no capacity for this many bytes, so the rows were dropped.
+    ConnectionFull { bytes: usize },
 }
 
 fn permission_for(query: &Query) -> AccessRequest<'_> {
@@ -124,16 +139,16 @@ impl<'c> Reader<'c> {
         query: &Query,
         whole_max: usize,
     ) -> Result<Answer<R>, Status> {
-        let read = BulkRead::begin(self, query)?.size_pass(KEPT_MAX).await?;
-        self.took += read.took;
+        let read = size_pass::run(self, query, BUFFER_MAX).await?;
+        self.took += read.cursor.took;
         Answer::of_bulk(read, whole_max)
     }
 
     /// The memory of the rows that `query` returns.
     pub async fn measure(&mut self, query: &Query) -> Result<usize, Status> {
         match self.read_small(query).await? {
-            Attempt::Complete(_, rows) => Ok(bulk::memory_of(&rows)),
-            _ => Ok(BulkRead::begin(self, query)?.size_pass(0).await?.rows_bytes),
+            Attempt::Complete(_, rows) => Ok(cursor::memory_of(&rows)),
+            _ => Ok(size_pass::run(self, query, 0).await?.sizes.rows),
         }
     }
 
@@ -163,18 +178,18 @@ impl<'c> Reader<'c> {
                     (&attempt, account, &charge)
                 {
                     if !account.has_capacity() {
-                        return Err(scan.row_bytes());
+                        return EngineRead::ConnectionFull { bytes: scan.row_bytes() };
                     }
                     charge = Some(account.hold(scan.row_bytes()));
                 }
-                Ok((attempt, reader.took, charge))
+                EngineRead::Done { attempt, took: reader.took, _charge: charge }
             };
             match self.access.member.scheduler().read(Lane::Small, self.flow(), read).await {
-                Ok((attempt, took, _charge)) => {
+                EngineRead::Done { attempt, took, .. } => {
                     self.took = took;
                     return attempt;
                 }
-                Err(bytes) => {
+                EngineRead::ConnectionFull { bytes } => {
                     wait_for_capacity(self.account).await;
                     charge = self.account.map(|account| account.hold(bytes));
                 }
@@ -190,7 +205,7 @@ impl<'c> Reader<'c> {
             let mut rows = Vec::new();
             match scan.step(query, &now.store, &values.in_mode(mode), Cost::SMALL, &mut rows) {
                 Ok(true) => Ok(Attempt::Complete(scan, rows)),
-                Ok(false) => Ok(Attempt::TooLong),
+                Ok(false) => Ok(Attempt::TooLarge),
                 Err(ReadError::NotInMemory) => Ok(Attempt::NeedsEngine),
                 Err(error) => Err(error),
             }

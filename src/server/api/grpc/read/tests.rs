@@ -83,10 +83,10 @@ fn whole_pool(access: &Access) -> Reservation {
 async fn encoded<R: QueryResponse>(
     access: &Arc<Access>,
     query: &Query,
-    kept_max: usize,
+    buffer_max: usize,
     encoding: Encoding,
 ) -> Encoded {
-    let read = BulkRead::begin(&reader(access), query).unwrap().size_pass(kept_max).await.unwrap();
+    let read = size_pass::run(&reader(access), query, buffer_max).await.unwrap();
     let answer = Answer::<R>::of_bulk(read, 0).unwrap();
     answer.encode(encoding, access.member.scheduler(), OTHER).await.unwrap()
 }
@@ -99,8 +99,8 @@ async fn assert_encodings_agree<R: QueryResponse>(access: &Arc<Access>, query: Q
     let (expected, mut json) = (R::of(&scan.summary, rows), Vec::new());
     layout::put_json(&expected, &mut json).unwrap();
     for encoding in [Encoding::Grpc, Encoding::GrpcGzip, Encoding::Json, Encoding::JsonWhole] {
-        for kept_max in [0, KEPT_MAX] {
-            let mut bytes = match encoded::<R>(access, &query, kept_max, encoding).await {
+        for buffer_max in [0, BUFFER_MAX] {
+            let mut bytes = match encoded::<R>(access, &query, buffer_max, encoding).await {
                 Encoded::Small(bytes) | Encoded::Reserved(bytes) => bytes.to_vec(),
                 Encoded::Pieces(pieces) => pieces.map_ok(Vec::from).try_concat().await.unwrap(),
             };
