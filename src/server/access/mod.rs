@@ -131,7 +131,7 @@ impl Access {
     ///
     /// # Errors
     /// As the client gets them: a fault in the request comes before a missing permission, see [`Authorize::check`].
-    pub async fn let_in<Q: Authorize>(
+    pub async fn let_in<Q: Authorize + ?Sized>(
         &self,
         credentials: Credentials<&str>,
         request: &Q,
@@ -144,7 +144,7 @@ impl Access {
         Err(refusal)
     }
 
-    async fn judge<Q: Authorize>(
+    async fn judge<Q: Authorize + ?Sized>(
         &self,
         credentials: Credentials<&str>,
         request: &Q,

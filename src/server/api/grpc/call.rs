@@ -1,7 +1,7 @@
 //! The steps that all calls share around their service's method: accounting, admission, access, the deadline, the audit
 //! record, and a log line if the call was slow or denied.
 //!
-//! Every v3 call starts in [`admit_call`], whether it is unary or a stream, and whether it came as gRPC, JSON or WebSocket.
+//! Every v3 call starts in [`begin_call`], whether it is unary or a stream, and whether it came as gRPC, JSON or WebSocket.
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -9,18 +9,17 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures_util::future::BoxFuture;
 use http::HeaderName;
 use prost::Message;
 use quorate_proto::etcdserverpb::PutResponse;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::audit::Auditor;
+use super::audit::{Auditor, CallRecord};
 use super::deadline::{self, within};
 use super::read::Answer;
 use super::{slow_log, traced};
-use crate::access::{Access, Authorize, AuthorizeAt};
+use crate::access::{Access, Authorize};
 use crate::admission::memory_budget::Account;
 use crate::admission::{first_key, flow_of, labels_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
@@ -95,7 +94,7 @@ pub struct InternalCall;
 ///
 /// `origin` has the caller's credentials and connection, and nothing has been read or proposed yet. So a policy for all
 /// calls belongs here. The inner calls of locks and elections pass too, marked as [`InternalCall`].
-fn admit_call(
+fn begin_call(
     member: &Member,
     method: Method,
     origin: RequestContext<'_>,
@@ -108,12 +107,14 @@ fn admit_call(
     };
     let trace = traced::begin(member.tracer(), &mut call, origin);
     let is_stream = method.parts().2 != CallType::Unary;
-    let admitted = match member.is_damaged() {
-        false => admit(member, metadata, on_learner, is_stream, call.is_counted()),
-        true if extensions.get::<InternalCall>().is_some() => Err(status::damaged()),
-        true => Err(status::damaged_before(method)),
+    let accepted = if !member.is_damaged() {
+        check_can_serve(member, metadata, on_learner, is_stream, call.is_counted())
+    } else if extensions.get::<InternalCall>().is_some() {
+        Err(status::damaged())
+    } else {
+        Err(status::damaged_before(method))
     };
-    (call, trace, admitted)
+    (call, trace, accepted)
 }
 
 /// The address that a request came from; `None` for a unix socket.
@@ -123,7 +124,7 @@ pub fn remote(extensions: &Extensions) -> Option<SocketAddr> {
 
 /// Refuses a call that this member cannot serve now: its deadline has expired, or the member stops, is a learner, or
 /// knows no leader though the call requires a leader.
-fn admit(
+fn check_can_serve(
     member: &Member,
     metadata: &MetadataMap,
     on_learner: bool,
@@ -195,75 +196,24 @@ trait AnyRequest: AnyMessage + Authorize {}
 
 impl<Q: AnyMessage + Authorize> AnyRequest for Q {}
 
-/// A message whose type only its service knows.
-struct BoxedMessage<M: ?Sized>(Box<M>);
-
-impl<M: AnyMessage + ?Sized> AnyMessage for BoxedMessage<M> {
-    fn length(&self) -> usize {
-        self.0.length()
-    }
-
-    fn message(&self) -> &dyn Any {
-        self.0.message()
-    }
-}
-
-impl Authorize for BoxedMessage<dyn AnyRequest> {
-    fn checked_at(&self) -> AuthorizeAt<'_> {
-        self.0.checked_at()
-    }
-
-    fn check(&self, ops_max: usize) -> Result<(), Status> {
-        self.0.check(ops_max)
-    }
-}
-
-fn unboxed<M: 'static>(message: Box<dyn Any>) -> M {
-    *message.downcast().expect("a message keeps its type")
-}
-
-/// The method of a service, for boxed messages.
-type Handler<'c> =
-    Box<dyn FnOnce(BoxedMessage<dyn AnyRequest>, Principal) -> HandlerFuture<'c> + Send + 'c>;
-type HandlerFuture<'c> = BoxFuture<'c, Result<BoxedMessage<dyn AnyMessage>, Status>>;
-
-/// Runs a unary call of tonic, as [`run_unary`] does. These calls are rare. So their messages are boxed, and the
-/// steps are compiled once for all of them.
-pub fn unary<'c, Q: Message + Authorize + 'static, R: Message + 'static, F>(
-    access: &'c Access,
+/// Adapts [`run_unary`] to tonic's request and response types.
+pub async fn unary<Q: Message + Authorize + 'static, R: Message + 'static, F>(
+    access: &Access,
     method: Method,
     on_learner: fn(&Q) -> bool,
     request: Request<Q>,
-    run: impl FnOnce(Q, Principal) -> F + Send + 'c,
-) -> impl Future<Output = Result<Response<R>, Status>> + Send + 'c
+    run: impl FnOnce(Q, Principal) -> F,
+) -> Result<Response<R>, Status>
 where
-    F: Future<Output = Result<R, Status>> + Send + 'c,
+    F: Future<Output = Result<R, Status>>,
 {
-    let run: Handler<'c> = Box::new(|request, principal| {
-        let running = run(unboxed(request.0), principal);
-        Box::pin(async { Ok(BoxedMessage(Box::new(running.await?) as Box<dyn AnyMessage>)) })
-    });
-    let on_learner = on_learner(request.get_ref());
-    let request = request.map(|request| BoxedMessage(Box::new(request) as Box<dyn AnyRequest>));
-    let running = unary_boxed(access, method, on_learner, request, run);
-    async { Ok(running.await?.map(|reply| unboxed(reply.0))) }
+    let (metadata, extensions, body) = request.into_parts();
+    let origin = RequestContext { metadata: &metadata, extensions: &extensions };
+    run_unary(access, method, on_learner, origin, body, run).await.map(response)
 }
 
-fn unary_boxed<'c>(
-    access: &'c Access,
-    method: Method,
-    on_learner: bool,
-    request: Request<BoxedMessage<dyn AnyRequest>>,
-    run: Handler<'c>,
-) -> BoxFuture<'c, Result<Response<BoxedMessage<dyn AnyMessage>>, Status>> {
-    Box::pin(async move {
-        let (metadata, extensions, body) = request.into_parts();
-        let origin = RequestContext { metadata: &metadata, extensions: &extensions };
-        run_unary(access, method, |_| on_learner, origin, body, run).await.map(response)
-    })
-}
-
-/// Runs a unary call. `on_learner` says whether a learner serves the request; `run` is the service's method.
+/// Runs a unary call. `run` is the method's handler, and `on_learner` says whether a learner may
+/// serve the request.
 pub async fn run_unary<Q: AnyMessage + Authorize, R: AnyMessage, F>(
     access: &Access,
     method: Method,
@@ -275,83 +225,142 @@ pub async fn run_unary<Q: AnyMessage + Authorize, R: AnyMessage, F>(
 where
     F: Future<Output = Result<R, Status>>,
 {
-    let member = &access.member;
-    let RequestContext { metadata, extensions } = origin;
-    let started = Instant::now();
-    let (call, trace, mut admitted) = admit_call(member, method, origin, on_learner(&body));
-    let (asked, request_bytes) = (slow_log::Excerpt::of(body.message()), body.length());
-    call.received(request_bytes);
-    let mut used = UsageGuard {
-        member,
-        labels: labels_of(origin.account(), first_key(body.message())),
-        usage: Usage::request(request_bytes),
+    let mut call = UnaryCall::begin(access, method, on_learner(&body), origin, &body)?;
+    let trace = call.trace.clone();
+    let result = {
+        // Pinned here, because each wrapper that took this large future by value would copy it.
+        let running = pin!(async {
+            let principal = call.authorize(&body).await?;
+            run(body, principal).await
+        });
+        spans::within(trace.as_ref(), within(deadline::timeout(origin.metadata), running)).await
     };
-    let credentials = origin.credentials();
-    let mut audited = Auditor::of(access, origin).map(|auditor| {
-        let mut record =
-            auditor.begin(access, method, credentials, body.message(), &body.checked_at());
-        if admitted.is_ok() {
-            admitted = record.admit();
-        }
-        record
-    });
-    let result = match admitted {
-        Ok(()) => {
-            // Pinned in its place: every function that takes it by value would copy the state of the whole call.
-            let running = pin!(async {
-                let principal = access.let_in(credentials, &body).await?;
-                used.labels = used.labels.with_user(principal.user());
-                if let Some(record) = &mut audited {
-                    record.run(access, &principal);
-                }
-                if let Some(trace) = &trace {
-                    trace.ask(traced::request(method, body.message()));
-                }
-                run(body, principal).await
-            });
-            spans::within(trace.as_ref(), within(deadline::timeout(metadata), running)).await
-        }
-        Err(status) => Err(status),
-    };
-    if let Some(mut record) = audited {
-        match &result {
-            Ok(reply) => record.succeed(access, reply.message()),
-            Err(status) => record.fail(status),
-        }
-    }
-    let took = started.elapsed();
-    if took > member.limits().warning_unary && !method.waits() {
-        let reply = result.as_ref().ok();
-        let call = slow_log::Call {
-            method,
-            took,
-            remote: remote(extensions),
-            asked: &asked,
-            request_bytes,
-            code: result.as_ref().map_or_else(Status::code, |_| Code::Ok),
-            reply: reply.map(AnyMessage::message),
-            reply_bytes: reply.map_or(0, AnyMessage::length),
-        };
-        call.warn();
-    }
     match result {
         Ok(reply) => {
-            let bytes = reply.length();
-            call.sent(bytes);
-            used.usage += Usage::more(reply.cost());
-            call.finish(Code::Ok);
-            let account =
-                origin.account().filter(|_| bytes >= REPLY_HELD_MIN && !reply.is_reserved());
-            Ok((reply, account.map(|account| metered_body::ResponseCharge::new(account, bytes))))
+            let charge = call.succeed(&reply);
+            Ok((reply, charge))
         }
-        Err(status) => {
-            let content = || asked.content();
-            access.log_if_denied(&status, credentials, method, content, remote(extensions));
-            if let Some(trace) = trace {
-                trace.failed(status.message());
-            }
-            call.finish(status.code());
-            Err(status)
+        Err(status) => Err(call.fail(status)),
+    }
+}
+
+/// The bookkeeping of a unary call. Dropping it records the call as cancelled.
+///
+/// It is not generic over the messages, so that it is compiled once and not for each method.
+struct UnaryCall<'c> {
+    access: &'c Access,
+    origin: RequestContext<'c>,
+    credentials: Credentials<&'c str>,
+    started: Instant,
+    excerpt: slow_log::Excerpt,
+    request_bytes: usize,
+    audit: Option<Box<CallRecord>>,
+    used: UsageGuard<'c>,
+    trace: Option<Arc<Trace>>,
+    metrics: GrpcCall,
+}
+
+impl<'c> UnaryCall<'c> {
+    /// Starts the bookkeeping. If the member refuses the call, records that and returns the error.
+    fn begin(
+        access: &'c Access,
+        method: Method,
+        on_learner: bool,
+        origin: RequestContext<'c>,
+        request: &dyn AnyRequest,
+    ) -> Result<Self, Status> {
+        let member = &access.member;
+        let started = Instant::now();
+        let (metrics, trace, accepted) = begin_call(member, method, origin, on_learner);
+        let message = request.message();
+        let request_bytes = request.length();
+        metrics.received(request_bytes);
+        let credentials = origin.credentials();
+        let mut audit = Auditor::of(access, origin).map(|auditor| {
+            auditor.begin(access, method, credentials, message, &request.checked_at())
+        });
+        let accepted =
+            accepted.and_then(|()| audit.as_mut().map_or(Ok(()), |record| record.admit()));
+        let labels = labels_of(origin.account(), first_key(message));
+        let call = UnaryCall {
+            access,
+            origin,
+            credentials,
+            started,
+            excerpt: slow_log::Excerpt::of(message),
+            request_bytes,
+            audit,
+            used: UsageGuard { member, labels, usage: Usage::request(request_bytes) },
+            trace,
+            metrics,
+        };
+        match accepted {
+            Ok(()) => Ok(call),
+            Err(status) => Err(call.fail(status)),
+        }
+    }
+
+    /// Identifies the caller, and checks the permissions that can be checked before the handler.
+    async fn authorize(&mut self, request: &dyn AnyRequest) -> Result<Principal, Status> {
+        let principal = self.access.let_in(self.credentials, request).await?;
+        self.used.labels = self.used.labels.with_user(principal.user());
+        if let Some(record) = &mut self.audit {
+            record.run(self.access, &principal);
+        }
+        if let Some(trace) = &self.trace {
+            trace.ask(traced::request(self.metrics.method(), request.message()));
+        }
+        Ok(principal)
+    }
+
+    /// Records a success. Returns the charge to the connection, if the response needs one.
+    fn succeed(mut self, reply: &dyn AnyMessage) -> Option<metered_body::ResponseCharge> {
+        if let Some(mut record) = self.audit.take() {
+            record.succeed(self.access, reply.message());
+        }
+        self.log_if_slow(Code::Ok, Some(reply));
+        let bytes = reply.length();
+        self.metrics.sent(bytes);
+        self.used.usage += Usage::more(reply.cost());
+        self.metrics.finish(Code::Ok);
+        if bytes < REPLY_HELD_MIN || reply.is_reserved() {
+            return None;
+        }
+        Some(metered_body::ResponseCharge::new(self.origin.account()?, bytes))
+    }
+
+    /// Records a failure, and returns `status` unchanged.
+    fn fail(mut self, status: Status) -> Status {
+        if let Some(mut record) = self.audit.take() {
+            record.fail(&status);
+        }
+        self.log_if_slow(status.code(), None);
+        let method = self.metrics.method();
+        let content = || self.excerpt.content();
+        let remote = remote(self.origin.extensions);
+        self.access.log_if_denied(&status, self.credentials, method, content, remote);
+        if let Some(trace) = self.trace {
+            trace.failed(status.message());
+        }
+        self.metrics.finish(status.code());
+        status
+    }
+
+    fn log_if_slow(&self, code: Code, reply: Option<&dyn AnyMessage>) {
+        let method = self.metrics.method();
+        let took = self.started.elapsed();
+        if took > self.access.member.limits().warning_unary && !method.waits() {
+            let call = slow_log::Call {
+                method,
+                took,
+                remote: remote(self.origin.extensions),
+                asked: &self.excerpt,
+                request_bytes: self.request_bytes,
+                code,
+                reply: reply.map(AnyMessage::message),
+                reply_bytes: reply.map_or(0, AnyMessage::length),
+            };
+            call.warn();
         }
     }
 }
@@ -365,12 +374,12 @@ pub async fn open_stream<Q: Authorize + 'static>(
     on_learner: bool,
 ) -> Result<(GrpcCall, Principal), Status> {
     let (origin, body) = (RequestContext::of(request), request.get_ref());
-    let (mut call, trace, admitted) = admit_call(&access.member, method, origin, on_learner);
+    let (mut call, trace, accepted) = begin_call(&access.member, method, origin, on_learner);
     let credentials = origin.credentials();
     let mut audited = Auditor::of(access, origin)
         .map(|auditor| auditor.begin(access, method, credentials, body, &body.checked_at()));
     let letting_in = async {
-        admitted?;
+        accepted?;
         audited.as_mut().map_or(Ok(()), |record| record.admit())?;
         access.let_in(credentials, body).await
     };
@@ -408,8 +417,8 @@ pub fn open_session(
     origin: RequestContext<'_>,
     on_learner: bool,
 ) -> Result<Session, Status> {
-    let (call, trace, admitted) = admit_call(&access.member, method, origin, on_learner);
-    match admitted {
+    let (call, trace, accepted) = begin_call(&access.member, method, origin, on_learner);
+    match accepted {
         Ok(()) => Ok((call, origin.credentials().to_owned(), trace)),
         Err(status) => {
             call.finish(status.code());
@@ -472,15 +481,15 @@ pub(super) mod tests {
             let voter = member(false).member;
             let text = |result: Result<(), Status>| result.unwrap_err().message().to_string();
             let plain = MetadataMap::new();
-            assert!(admit(&voter, &plain, false, false, true).is_ok());
-            let refused = admit(&voter, &with_leader(), false, false, true);
+            assert!(check_can_serve(&voter, &plain, false, false, true).is_ok());
+            let refused = check_can_serve(&voter, &with_leader(), false, false, true);
             assert_eq!(text(refused), status::no_leader().message());
             voter.shared().set_leader(MemberId(2));
-            assert!(admit(&voter, &with_leader(), false, true, true).is_ok());
+            assert!(check_can_serve(&voter, &with_leader(), false, true, true).is_ok());
             let learner = member(true).member;
-            let refused = admit(&learner, &plain, false, false, true);
+            let refused = check_can_serve(&learner, &plain, false, false, true);
             assert_eq!(text(refused), status::not_supported_for_learner().message());
-            assert!(admit(&learner, &plain, true, false, true).is_ok());
+            assert!(check_can_serve(&learner, &plain, true, false, true).is_ok());
         });
     }
 }

@@ -109,7 +109,7 @@ impl Kv {
         member.check_quota(&command).await?;
         checked?;
         let cost = write_cost(&command, &member.published().store);
-        let _admitted = self.admit(origin, origin.flow(&principal), cost).await?;
+        let _admitted = self.reserve_write(origin, origin.flow(&principal), cost).await?;
         Ok(complete(member, member.propose_reusing(&principal, command, memory).await?))
     }
 
@@ -144,7 +144,7 @@ impl Kv {
     }
 
     /// Waits until raft has room for a write, and its connection for the reply, which may have a previous value.
-    async fn admit(
+    async fn reserve_write(
         &self,
         origin: RequestContext<'_>,
         flow: Flow,
@@ -183,7 +183,7 @@ impl Kv {
             };
         }
         let reserved = reserve_whole(&self.0, origin, flow, bytes).await;
-        let _admitted = self.admit(origin, flow, cost).await?;
+        let _admitted = self.reserve_write(origin, flow, cost).await?;
         let reply = propose(&self.0, &principal, command).await?;
         Ok(Answer::new(reply, Cost { bytes: 0, ..cost }, reserved))
     }

@@ -1,10 +1,10 @@
 //! The entry point of every request: gRPC, JSON, WebSocket handshakes, the v2 API and the pages.
 //!
 //! hyper hands each request of each port to [`Dispatcher::dispatch`], and nothing else leads from a socket to a service.
-//! So a policy for all requests belongs there. A policy by v3 method and caller belongs in `admit_call` of `grpc/call.rs`.
+//! So a policy for all requests belongs there. A policy by v3 method and caller belongs in `begin_call` of `grpc/call.rs`.
 //!
 //! `dispatch` knows the path, the headers, and the client's address and certificate; the body is
-//! still unread. `admit_call` knows the method and the credentials, which `Access::principal` turns
+//! still unread. `begin_call` knows the method and the credentials, which `Access::principal` turns
 //! into a user. It also sees the inner calls of locks and elections, marked as `InternalCall`. A
 //! stream passes both once, when it opens.
 //!
