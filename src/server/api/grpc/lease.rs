@@ -7,7 +7,6 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesOrdered, Stream, StreamExt};
-use hyper::body::Body;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,6 +22,7 @@ use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
+use super::unary::GrpcBody;
 use crate::access::{self, Access};
 use crate::admission::labels_of;
 use crate::api::poll_if_woken::PollIfWoken;
@@ -293,14 +293,15 @@ impl Lease {
     ///
     /// # Errors
     /// If this member takes no keep-alives now.
-    pub fn keep_alive_http(
+    pub fn serve_keep_alive(
         &self,
         request: http::Request<RequestBuffer>,
         length_max: usize,
-    ) -> Result<http::Response<impl Body<Data = Bytes, Error = Status> + use<>>, Status> {
+    ) -> Result<http::Response<GrpcBody>, Status> {
         let requests = |body| RequestStream::<_, pb::LeaseKeepAliveRequest>::new(body, length_max);
         let request = request.map(requests);
-        self.keep_alives(Request::from_http(request)).map(StreamingBody::response)
+        let responses = self.keep_alives(Request::from_http(request))?;
+        Ok(StreamingBody::response(responses).map(GrpcBody::stream))
     }
 }
 

@@ -207,7 +207,7 @@ fn streamed(
             None => (Ok(Frame::trailers(trailers(&Status::ok("")))), None),
         })
     });
-    reserved(response(GrpcBody::Stream(Box::pin(StreamBody::new(frames.fuse())))))
+    reserved(response(GrpcBody::stream(StreamBody::new(frames.fuse()))))
 }
 
 /// Ends a read in the middle of its message, where clients would ignore trailers. They retry after `REFUSED_STREAM`.
@@ -256,6 +256,12 @@ pub enum GrpcBody {
     Stream(Pin<Box<dyn Body<Data = Bytes, Error = Status>>>),
     /// Made by tonic.
     Tonic(tonic::body::Body),
+}
+
+impl GrpcBody {
+    pub(super) fn stream(body: impl Body<Data = Bytes, Error = Status> + 'static) -> Self {
+        GrpcBody::Stream(Box::pin(body))
+    }
 }
 
 impl Body for GrpcBody {

@@ -20,13 +20,13 @@ use tonic::{Request, Response, Status, Streaming};
 use super::audit::{self, Auditor};
 use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
-use super::read::{Gzip, put_json};
+use super::read::{Encoding, Gzip, put_json};
 use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
 use super::traced;
-use super::unary;
+use super::unary::{self, GrpcBody};
 use crate::access::Access;
 use crate::actors::spawn::task;
 use crate::actors::watch::{Encoded, Outbox};
@@ -324,39 +324,27 @@ impl Watch {
         Ok(Box::pin(self.deliver(request, 0)?.and_then(line)))
     }
 
-    /// Answers a call with gzip.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
-    pub fn call_gzip(
+    /// Serves a gRPC call of `Watch`, with or without gzip.
+    pub fn serve_watch(
         &self,
         request: http::Request<RequestBuffer>,
+        encoding: Encoding,
         length_max: usize,
-    ) -> Result<http::Response<StreamingBody<Responses<Compressed>>>, Status> {
-        let decoder = tonic_prost::ProstDecoder::<pb::WatchRequest>::default();
-        let gzip = Some(CompressionEncoding::Gzip);
-        let request =
-            request.map(|body| Streaming::new_request(decoder, body, gzip, Some(length_max)));
-        let messages: Responses<Compressed> =
-            Box::pin(self.deliver(Request::from_http(request), 0)?.map_ok(Compressed));
-        let mut response = StreamingBody::response(messages);
-        response.headers_mut().insert(&unary::ENCODING, http::HeaderValue::from_static("gzip"));
-        response.extensions_mut().insert(Reserved);
-        Ok(response)
-    }
-
-    /// Answers a call whose messages are not compressed.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
-    pub fn call_http(
-        &self,
-        request: http::Request<RequestBuffer>,
-        length_max: usize,
-    ) -> Result<http::Response<StreamingBody<MeteredStream<ResponseStream>>>, Status> {
-        let request = request.map(|body| RequestStream::new(body, length_max));
-        let mut response =
-            StreamingBody::response(self.deliver(Request::from_http(request), TOGETHER)?);
+    ) -> Result<http::Response<GrpcBody>, Status> {
+        let request = Request::from_http(request);
+        let mut response = if encoding == Encoding::GrpcGzip {
+            let decoder = tonic_prost::ProstDecoder::<pb::WatchRequest>::default();
+            let gzip = Some(CompressionEncoding::Gzip);
+            let request =
+                request.map(|body| Streaming::new_request(decoder, body, gzip, Some(length_max)));
+            let messages = self.deliver(request, 0)?.map_ok(Compressed);
+            let mut response = StreamingBody::response(messages).map(GrpcBody::stream);
+            response.headers_mut().insert(&unary::ENCODING, http::HeaderValue::from_static("gzip"));
+            response
+        } else {
+            let request = request.map(|body| RequestStream::new(body, length_max));
+            StreamingBody::response(self.deliver(request, TOGETHER)?).map(GrpcBody::stream)
+        };
         response.extensions_mut().insert(Reserved);
         Ok(response)
     }

@@ -10,7 +10,6 @@ use tower::Service as _;
 
 use crate::admission::metered_body;
 use crate::api::grpc;
-use crate::api::grpc::read::Encoding;
 use crate::api::grpc::request_message::receive;
 use crate::api::grpc::unary::{GrpcBody, UnaryServices, encoding_of, is_plain};
 use crate::api::grpc::{RequestBuffer, RequestContext, deadline};
@@ -99,18 +98,14 @@ impl Services {
     ) -> Result<Response<GrpcBody>, Status> {
         *request.extensions_mut() = connection.clone();
         let grpc::TonicRoutes { watch, lease, receive_max, .. } = &self.all;
-        let encoding = encoding_of(request.headers());
-        Ok(if method == Method::Watch && encoding == Some(Encoding::GrpcGzip) {
-            watch.call_gzip(request, *receive_max)?.map(|feed| GrpcBody::Stream(Box::pin(feed)))
-        } else if method == Method::Watch && encoding.is_some() {
-            watch.call_http(request, *receive_max)?.map(|feed| GrpcBody::Stream(Box::pin(feed)))
-        } else if !is_plain(request.headers()) {
-            self.call_tonic(method, request.map(Body::new)).await
-        } else {
-            lease
-                .keep_alive_http(request, *receive_max)?
-                .map(|feed| GrpcBody::Stream(Box::pin(feed)))
-        })
+        match (method, encoding_of(request.headers())) {
+            (Method::Watch, Some(encoding)) => watch.serve_watch(request, encoding, *receive_max),
+            (Method::LeaseKeepAlive, _) if is_plain(request.headers()) => {
+                lease.serve_keep_alive(request, *receive_max)
+            }
+            // tonic decompresses keep-alives, and rejects unknown encodings.
+            _ => Ok(self.call_tonic(method, request.map(Body::new)).await),
+        }
     }
 
     async fn call_tonic(&self, method: Method, request: Request<Body>) -> Response<GrpcBody> {
