@@ -15,7 +15,6 @@ use crate::core::admission::top::{Name, Row};
 use crate::member::Member;
 use crate::metrics::Method;
 
-/// The service.
 #[derive(Clone)]
 pub struct Admin(pub Arc<Access>);
 
@@ -51,7 +50,8 @@ impl pb::admin_server::Admin for Admin {
         let account = RequestContext::of(&request).account().cloned();
         let run = move |request: pb::TopRequest, principal: Principal| async move {
             let (member, flow) = (self.0.member.clone(), flow_of(&principal, account.as_deref()));
-            // Operators ask just when the bulk lane is overloaded.
+            // Use the small lane, because operators need this call most when the bulk lane is
+            // overloaded.
             let merge = move || top(&member, request.limit);
             Ok(self.0.member.scheduler().read(Lane::Small, flow, merge).await)
         };

@@ -1,7 +1,7 @@
-//! Responses of the methods whose requests go through the log.
+//! Builds the responses of requests that go through the raft log.
 //!
-//! The state machine makes a response alike on all members, so its header names only the revision. Here the response
-//! gets this member's own header about the same revision.
+//! The state machine produces the same response on every member, so its header has only the
+//! revision. This module adds the cluster ID, this member's ID and the raft term.
 
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
@@ -13,9 +13,9 @@ use crate::core::apply::Reply;
 use crate::core::command::Command;
 use crate::member::Member;
 
-/// A response that the state machine makes.
+/// A response type that the state machine produces.
 pub trait FromReply: Sized {
-    /// `None` if `reply` belongs to another kind of command.
+    /// Returns `None` if `reply` belongs to another kind of command.
     fn from_reply(reply: Reply) -> Option<Self>;
 
     fn header(&mut self) -> &mut Option<pb::ResponseHeader>;
@@ -51,7 +51,7 @@ applied! {
     AuthUserListResponse: Reply::UserList(response) => response;
     AuthRoleGetResponse: Reply::RoleGet(response) => response;
     AuthRoleListResponse: Reply::RoleList(response) => response;
-    // The other responses hold nothing but a header.
+    // The remaining responses contain only a header.
     AuthEnableResponse: Reply::Done => Self::default();
     AuthDisableResponse: Reply::Done => Self::default();
     AuthUserAddResponse: Reply::Done => Self::default();
@@ -65,10 +65,9 @@ applied! {
     AuthRoleRevokePermissionResponse: Reply::Done => Self::default();
 }
 
-/// The response to a command that was applied, with this member's header.
+/// Returns the response to an applied command, with this member's header.
 ///
-/// # Panics
-/// If `R` is the response to another kind of command.
+/// Panics if `R` is the response type of another kind of command.
 pub fn complete<R: FromReply>(member: &Member, answer: AppliedReply) -> R {
     let mut response = R::from_reply(answer.reply).expect("a command is answered in kind");
     let revision = match response.header() {
@@ -79,7 +78,7 @@ pub fn complete<R: FromReply>(member: &Member, answer: AppliedReply) -> R {
     response
 }
 
-/// Proposes the command of a client; answers its response.
+/// Proposes a client's command, and returns its response once it has been applied.
 pub fn propose<R: FromReply>(
     access: &Access,
     principal: &Principal,

@@ -15,7 +15,6 @@ use crate::core::validate;
 use crate::metrics::Method;
 use crate::status;
 
-/// The service.
 #[derive(Clone)]
 pub struct Auth(pub Arc<Access>);
 
@@ -30,7 +29,7 @@ impl Auth {
     }
 }
 
-/// A method whose request goes through the log as it is.
+/// Implements a method that proposes its request to raft unchanged.
 macro_rules! proposed {
     ($self:ident, $request:ident, $method:ident, $command:ident) => {{
         let run =
@@ -173,10 +172,11 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
         let run = |grant, principal| async move {
-            // Another member may just have answered an earlier grant, or the revocation.
+            // The check below needs up-to-date roles, and another member may just have acknowledged
+            // a grant or a revocation.
             self.0.member.read_index().await?;
             if self.0.member.published().auth.grant_leaves_wider(&grant) {
-                // Only root may learn what a role holds.
+                // This error reveals the role's permissions, which only root may see.
                 self.0.permit(&principal, AccessRequest::RoleGrantPermission)?;
                 return Err(status::revoke_first());
             }

@@ -1,7 +1,8 @@
-//! The steps that all calls share around their service's method: accounting, admission, access, the deadline, the audit
-//! record, and a log line if the call was slow or denied.
+//! The steps that every call runs around its handler: metrics, availability checks, authorization,
+//! the deadline, the audit record, and a log line if the call was slow or denied.
 //!
-//! Every v3 call starts in [`begin_call`], whether it is unary or a stream, and whether it came as gRPC, JSON or WebSocket.
+//! Every v3 call starts in [`begin_call`], whether it is unary or streaming, and whether it arrived
+//! as gRPC, JSON or WebSocket.
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -30,46 +31,46 @@ use crate::metrics::{CallType, GrpcCall, Method};
 use crate::spans::{self, Trace};
 use crate::status;
 
-/// Bytes of a response that are on its connection's account before they are encoded.
+/// A response of at least this many bytes is charged to its connection even before it is encoded.
 const REPLY_HELD_MIN: usize = 16 << 10;
 
 static VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-/// What a call comes with besides its message.
+/// The headers of a call, and information about its connection.
 #[derive(Clone, Copy)]
 pub struct RequestContext<'c> {
     pub metadata: &'c MetadataMap,
-    /// What the listener knows about the connection.
+    /// Set by the listener: the connection's memory account and the client's certificate.
     pub extensions: &'c Extensions,
 }
 
 impl<'c> RequestContext<'c> {
-    /// What a request of tonic comes with.
     pub fn of<T>(request: &'c Request<T>) -> Self {
         RequestContext { metadata: request.metadata(), extensions: request.extensions() }
     }
 
-    /// The credentials that the call shows.
+    /// Returns the token and the client certificate of the call.
     pub fn credentials(self) -> Credentials<&'c str> {
         Credentials::of(self.metadata, self.extensions)
     }
 
-    /// The flow that the call's work is queued under.
+    /// Returns the user and connection under which the call waits in fair queues.
     pub fn flow(self, principal: &Principal) -> Flow {
         flow_of(principal, self.account().map(Arc::as_ref))
     }
 
-    /// The account of the connection, if it has one.
+    /// Returns the connection's memory account, if it has one.
     pub fn account(self) -> Option<&'c Arc<Account>> {
         self.extensions.get()
     }
 }
 
-/// The response to a call. The charge for a long response has to be kept until the response is sent.
+/// A response and, if it is large, its charge to the connection's memory account. Keep the charge
+/// until the response has been sent.
 pub type ChargedResponse<R> = (R, Option<metered_body::ResponseCharge>);
 
-/// A response as tonic sends it.
+/// Converts a response for tonic. The charge travels in the response's extensions.
 pub fn response<R>((reply, charge): ChargedResponse<R>) -> Response<R> {
     let mut response = Response::new(reply);
     if let Some(charge) = charge {
@@ -78,22 +79,24 @@ pub fn response<R>((reply, charge): ChargedResponse<R>) -> Response<R> {
     response
 }
 
-/// As [`response`], with all rows of a long reply.
+/// Like [`response`], but first loads all rows of a large response into the message.
 pub async fn whole_response<R: Message>(
     (answer, charge): ChargedResponse<Answer<R>>,
 ) -> Result<Response<R>, Status> {
     Ok(response((answer.into_whole().await?.0, charge)))
 }
 
-/// Marks the extensions of a request that a service of this member makes as a step of a client's call. The client's
-/// call has already passed the steps that concern the connection: counting, the deadline, `hasleader`.
+/// A request extension that marks a call which the member makes to itself, such as the `Txn` inside
+/// a `Lock`. Metrics, the deadline and `hasleader` apply only to the client's outer call.
 #[derive(Clone, Copy)]
 pub struct InternalCall;
 
-/// The entry point of every v3 call: starts its metrics and its trace, and decides whether the member takes it.
+/// The entry point of every v3 call. Starts its metrics and trace, and decides whether the member
+/// accepts it.
 ///
-/// `origin` has the caller's credentials and connection, and nothing has been read or proposed yet. So a policy for all
-/// calls belongs here. The inner calls of locks and elections pass too, marked as [`InternalCall`].
+/// A policy for all calls belongs here: `origin` has the caller's credentials and connection, and
+/// nothing has been read or proposed yet. The inner calls of locks and elections also pass through
+/// here, marked as [`InternalCall`].
 fn begin_call(
     member: &Member,
     method: Method,
@@ -117,13 +120,13 @@ fn begin_call(
     (call, trace, accepted)
 }
 
-/// The address that a request came from; `None` for a unix socket.
+/// Returns the client's address, or `None` for a unix socket.
 pub fn remote(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<Arc<Account>>()?.remote()
 }
 
-/// Refuses a call that this member cannot serve now: its deadline has expired, or the member stops, is a learner, or
-/// knows no leader though the call requires a leader.
+/// Rejects a call if its deadline has expired, or if this member is stopping, is a learner that may
+/// not serve it, or has no leader although the call requires one.
 fn check_can_serve(
     member: &Member,
     metadata: &MetadataMap,
@@ -133,7 +136,7 @@ fn check_can_serve(
 ) -> Result<(), Status> {
     let version = match metadata.as_ref().get(&VERSION) {
         None => None,
-        // Any UTF-8 is valid here, while the metadata's own conversion takes only visible ASCII.
+        // Any UTF-8 is valid here, but tonic's `to_str` accepts only visible ASCII.
         Some(value) => match std::str::from_utf8(value.as_bytes()) {
             Ok(text) => Some(text),
             Err(_) => return Err(status::invalid_client_api_version()),
@@ -157,25 +160,26 @@ fn check_can_serve(
     Ok(())
 }
 
-/// Whether the call asks to fail if no leader is known.
+/// Whether the client asked for the call to fail while the member has no leader.
 pub fn requires_leader(metadata: &MetadataMap) -> bool {
     metadata.as_ref().get(&HAS_LEADER).is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// A request or a response, as the steps of a call see it.
+/// What metrics, logging and auditing need from a request or response of any type.
 pub trait AnyMessage: Any + Send + Sync {
-    /// The length of the message.
+    /// Returns the encoded length in bytes.
     fn length(&self) -> usize;
 
-    /// The message, for the steps that know some types.
+    /// Returns the protobuf message, so that logs and traces can downcast it to read its keys.
     fn message(&self) -> &dyn Any;
 
-    /// Of a reply: the keys that were visited for it, and the bytes that were read or are sent.
+    /// For a response, returns the number of keys visited and of bytes read or sent.
     fn cost(&self) -> Cost {
         Cost { keys: self.message().is::<PutResponse>().into(), bytes: self.length() as u64 }
     }
 
-    /// Of a reply: whether the pool of replies accounts for it, and not its connection.
+    /// Whether a response already has a reservation in the shared memory pool. Then it is not also
+    /// charged to its connection.
     fn is_reserved(&self) -> bool {
         false
     }
@@ -365,8 +369,8 @@ impl<'c> UnaryCall<'c> {
     }
 }
 
-/// Begins a call whose client sends a single request and gets a stream. The accounting ends with the stream. Returns
-/// the caller.
+/// Begins a server-streaming call. Returns the authenticated caller, and the call's metrics guard,
+/// which has to live as long as the stream.
 pub async fn open_stream<Q: Authorize + 'static>(
     access: &Access,
     method: Method,
@@ -406,11 +410,12 @@ pub async fn open_stream<Q: Authorize + 'static>(
     }
 }
 
-/// A call whose client sends many requests, the credentials with which each of them has to be let in, and the call's trace,
-/// if it has one.
+/// An open bidirectional stream: its metrics guard, the credentials for authorizing each request,
+/// and its trace, if any.
 pub type Session = (GrpcCall, Credentials<String>, Option<Arc<Trace>>);
 
-/// Begins a call whose client sends many requests. Each of them has to pass [`super::audit::let_in`].
+/// Begins a bidirectional stream. This checks no permission, so the handler must authorize each
+/// request with [`super::audit::let_in`].
 pub fn open_session(
     access: &Access,
     method: Method,
@@ -454,7 +459,7 @@ pub(super) mod tests {
         metadata
     }
 
-    /// The put's log entry takes this memory, or the next request.
+    /// The request buffer must be free for reuse by the put's raft entry or by the next request.
     #[test]
     fn no_step_keeps_the_memory_of_a_long_put() {
         actix::System::new().block_on(async {

@@ -14,7 +14,6 @@ use crate::core::types::MemberId;
 use crate::member::peer_urls;
 use crate::metrics::Method;
 
-/// The service.
 #[derive(Clone)]
 pub struct Cluster(pub Arc<Access>);
 
@@ -36,18 +35,18 @@ impl Cluster {
     ) -> Result<pb::MemberListResponse, Status> {
         if request.linearizable {
             self.0.member.read_index().await?;
-            // The entries that this waited for may have removed the user.
+            // Check again, because entries applied during the wait may have removed the user.
             self.0.permit(&principal, AccessRequest::MemberList)?;
         }
         Ok(pb::MemberListResponse { header: self.header(), members: self.members() })
     }
 
-    /// Cluster replies carry no revision.
+    /// The responses of this service have no revision in their header.
     fn header(&self) -> Option<pb::ResponseHeader> {
         self.0.member.header(0)
     }
 
-    /// The members as of now, by ID.
+    /// Returns the current members, sorted by ID.
     fn members(&self) -> Vec<pb::Member> {
         self.0.member.published().members.members().map(shown).collect()
     }
@@ -123,7 +122,7 @@ impl pb::cluster_server::Cluster for Cluster {
         &self,
         request: Request<pb::MemberPromoteRequest>,
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
-        // If another member leads, it checks the caller's token again.
+        // A follower forwards the request with the token, so that the leader can check it again.
         let credentials = Credentials::of(request.metadata(), request.extensions());
         let token = credentials.token().map(str::to_string);
         let run = async |r, _| self.clone().promote(r, token.as_deref()).await;

@@ -1,4 +1,4 @@
-//! The deadline of a client (`grpc-timeout`), at which the client gives its call up and the server does too.
+//! The client's deadline (`grpc-timeout`). When it passes, both sides abandon the call.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -14,10 +14,10 @@ use tonic::metadata::MetadataMap;
 use crate::status;
 
 static HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
-/// A shorter timeout has expired by the time its header is decoded.
+/// A timeout below this has already expired by the time its header is decoded.
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 
-/// The answer to a call whose deadline cannot be read. `None` for all other calls.
+/// Returns an error response if the `grpc-timeout` header cannot be parsed.
 pub fn malformed(headers: &HeaderMap) -> Option<http::Response<tonic::body::Body>> {
     let error = parse(headers.get(&HEADER)?.as_bytes()).err()?;
     let mut response = Status::internal(format!("malformed grpc-timeout: {error}")).into_http();
@@ -25,9 +25,9 @@ pub fn malformed(headers: &HeaderMap) -> Option<http::Response<tonic::body::Body
     Some(response)
 }
 
-/// How long the client waits; `None` without a deadline.
+/// Returns how long the client is willing to wait, or `None` if it set no deadline.
 pub fn timeout(metadata: &MetadataMap) -> Option<Duration> {
-    // [`malformed`] has refused calls with a malformed header.
+    // Parse errors can be ignored, because `malformed` has already rejected such calls.
     parse(metadata.as_ref().get(&HEADER)?.as_bytes()).ok()
 }
 
@@ -36,16 +36,14 @@ pub fn has_expired(metadata: &MetadataMap) -> bool {
     timeout(metadata).is_some_and(|timeout| timeout < TIMEOUT_MIN)
 }
 
-/// Waits for the request message of a call until its deadline, and leaves the remaining time in `metadata`.
-///
-/// # Errors
-/// `DeadlineExceeded`; the errors of `message`.
+/// Waits for the request message, or fails with `DeadlineExceeded`. Subtracts the time waited from
+/// the timeout in `metadata`.
 pub async fn await_message<T>(
     metadata: &mut MetadataMap,
     message: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
     let mut message = pin!(message);
-    // Most messages come with their headers, and need neither clock nor timer.
+    // Most messages arrive together with their headers, so avoid the cost of a timer for them.
     if let Some(received) = poll_immediate(message.as_mut()).await {
         return received;
     }
@@ -56,10 +54,7 @@ pub async fn await_message<T>(
     Ok(message)
 }
 
-/// Runs a call until its deadline.
-///
-/// # Errors
-/// `DeadlineExceeded`; the errors of `work`.
+/// Runs `work`, and cancels it with `DeadlineExceeded` after `timeout`.
 pub async fn within<T>(
     timeout: Option<Duration>,
     work: impl Future<Output = Result<T, Status>>,
@@ -77,7 +72,7 @@ pub async fn within<T>(
 pub struct Deadline(Option<Pin<Box<Sleep>>>);
 
 impl Deadline {
-    /// A deadline that runs from now on.
+    /// Starts the timer now.
     pub fn of(metadata: &MetadataMap) -> Self {
         Deadline(timeout(metadata).map(|timeout| Box::pin(tokio::time::sleep(timeout))))
     }
@@ -89,7 +84,7 @@ impl Deadline {
             Some(sleep) => match sleep.as_mut().poll(cx) {
                 Poll::Pending => false,
                 Poll::Ready(()) => {
-                    // A timer must not be polled after its end.
+                    // Drop the timer, so that it is not polled again after it has fired.
                     self.0 = None;
                     true
                 }

@@ -1,4 +1,5 @@
-//! `v3electionpb.Election`: the contender at the head of a name's queue leads. It proclaims the value of its key.
+//! `v3electionpb.Election`: candidates queue under a name, and the first in the queue is the
+//! leader. The value of its key is what it announces to observers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +21,6 @@ use crate::access::Access;
 use crate::metrics::Method;
 use crate::status;
 
-/// The service.
 #[derive(Clone)]
 pub struct Election(pub Arc<Access>);
 
@@ -42,7 +42,7 @@ async fn campaign(
     if entry.found.is_some_and(|found| found != value) && !contender.proclaim(value).await? {
         return Err(not_leader());
     }
-    // A contender whose lease ended while it waited has lost. etcd would answer that it leads.
+    // A candidate whose lease ended while it waited has lost. (etcd would report it as the leader.)
     if let WaitOutcome::Lost = contender.turn().await? {
         return Err(not_leader());
     }
@@ -81,25 +81,24 @@ async fn leader(
     Ok(election::LeaderResponse { header: reply.header, kv: Some(kv) })
 }
 
-/// The state of an observer.
 enum ObserverState {
-    /// The observer has to look for the leader, at a revision or in the newest state.
+    /// The leader has to be looked up, at the given revision or else at the latest.
     Look(Option<i64>),
-    /// There is no leader. The next key in the queue will be the leader's.
+    /// There is no leader. The queue is watched, and the next key to appear becomes the leader.
     Vacant(Changes),
     /// There is a leader, whose key is watched.
     Led(Changes),
 }
 
-/// An observer of an election. It follows the history from leader to leader, so it misses no value and no leader. After a
-/// compaction it goes on with the current leader.
+/// Serves `Observe`. It follows the revisions from one leader to the next, so it misses no leader
+/// and no value. If they have been compacted, it skips to the current leader.
 struct Observer {
     caller: Caller,
     queue: Queue,
     at: ObserverState,
-    /// Responses that are sent before anything else happens.
+    /// Responses that are waiting to be sent.
     tell: VecDeque<election::LeaderResponse>,
-    /// Key and revision of the last response, so that a second look does not repeat it.
+    /// The key and revision of the last response, so that a new lookup does not send it again.
     told: (Bytes, i64),
     ended: bool,
 }
@@ -133,7 +132,8 @@ impl Observer {
     async fn look(&mut self, at: Option<i64>) -> Result<ObserverState, Status> {
         let mut request = self.queue.head();
         if let Some(at) = at {
-            // This member has applied that revision, since a watch has reported it.
+            // A serializable read is enough: a local watch reported this revision, so this member
+            // has applied it.
             request.revision = at;
             request.serializable = true;
         }
@@ -163,7 +163,7 @@ impl Observer {
         let raw = response.events.into_iter().next().and_then(|event| event.kv);
         let raw = raw.unwrap_or_default();
         let kv = parse(&raw)?;
-        // The header of the response may have a later revision than the first event.
+        // Use the event's revision, because the watch response's header may have a later one.
         let header = self.caller.header(kv.mod_revision);
         self.tell.push_back(election::LeaderResponse { header, kv: Some(raw) });
         self.told = (kv.key.clone(), kv.mod_revision);
@@ -242,7 +242,7 @@ impl election_server::Election for Election {
             let next = observer.next().await;
             if let Err(status) = &next {
                 observer.ended = true;
-                // As in etcd, the stream then ends as if there were no further leader.
+                // As in etcd, any error except a shutdown ends the stream with `OK`.
                 if status.message() != status::stopped().message() {
                     tracing::debug!(
                         error = status.message(),

@@ -1,4 +1,4 @@
-//! `grpc.health.v1.Health`: the server as a whole, under the empty name.
+//! `grpc.health.v1.Health`. It knows only the empty service name, which means the whole server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use super::response_stream::{MeteredStream, Responses};
 use crate::access::Access;
 use crate::metrics::Method;
 
-/// The service. `stops_on_defrag` is the feature gate StopGRPCServiceOnDefrag.
+/// `stops_on_defrag` is the value of the feature gate `StopGRPCServiceOnDefrag`.
 #[derive(Clone)]
 pub struct Health {
     pub access: Arc<Access>,
     pub stops_on_defrag: bool,
 }
 
-/// How often a health watch looks for a change.
+/// How often `Health.Watch` checks whether the status has changed.
 const WATCH_POLL: Duration = Duration::from_millis(100);
 
 impl Health {
@@ -86,7 +86,8 @@ impl pb::health_server::Health for Health {
                 }
                 tokio::select! {
                     () = health.access.member.stopped() => return None,
-                    // Only a gated defragmentation ever changes the state.
+                    // Without the feature gate the status never changes, so there is no need to
+                    // poll.
                     () = tokio::time::sleep(WATCH_POLL), if health.stops_on_defrag && !unknown => {}
                 }
             }

@@ -33,12 +33,11 @@ use crate::metrics::{Method, RequestKind};
 use crate::scheduler::Reservation;
 use crate::{spans, status};
 
-/// The service.
 #[derive(Clone)]
 pub struct Kv(pub Arc<Access>);
 
 impl Kv {
-    /// Counts a read of a range, and logs it if it was slow.
+    /// Records the metrics of a range read, and logs it if it was slow.
     pub(super) fn record_range(
         &self,
         query: &Query,
@@ -71,7 +70,7 @@ impl Kv {
         }
     }
 
-    /// Looks for faults in a request. As in etcd, this comes after the check of the quota.
+    /// Validates a request. To match etcd, report a quota error before an error from this check.
     pub(super) fn check<Q: Authorize>(&self, request: &Q) -> Result<(), Status> {
         request.check(self.0.member.limits().txn_ops_max)
     }
@@ -143,7 +142,8 @@ impl Kv {
         self.write(command, principal, origin).await
     }
 
-    /// Waits until raft has room for a write, and its connection for the reply, which may have a previous value.
+    /// Reserves memory for a proposal, and waits until the connection has capacity for the
+    /// response, which may contain a previous value.
     async fn reserve_write(
         &self,
         origin: RequestContext<'_>,
@@ -155,13 +155,15 @@ impl Kv {
             let Some(account) = origin.account().filter(|account| !account.has_capacity()) else {
                 return Ok(admitted);
             };
-            // A client that does not read must not keep the room of other writers.
+            // Release the reservation while waiting. Otherwise a client that does not read its
+            // responses would block other writers.
             drop(admitted);
             account.wait_for_capacity().await;
         }
     }
 
-    /// Proposes a write whose reply may be long. The applier cannot wait for memory, so that is reserved here.
+    /// Proposes a write whose response may be large. The applier cannot wait for memory, so the
+    /// response is measured and its memory reserved before the proposal.
     async fn write<R: FromReply + Message>(
         &self,
         command: Command,
@@ -178,7 +180,8 @@ impl Kv {
             bytes = match Box::pin(Reader::new(&self.0, &principal, origin).measure(&query)).await {
                 Ok(bytes) => bytes,
                 Err(status) if status.code() == Code::ResourceExhausted => RESPONSE_MAX,
-                // Only the applier decides whether a write is refused.
+                // Ignore the error: this read is only an estimate, and the applier decides whether
+                // the write fails.
                 Err(_) => 0,
             };
         }
@@ -214,21 +217,18 @@ impl Kv {
         let result = member.propose(&principal, Command::Compaction(request)).await;
         let compacted = matches!(result, Err(RequestError::Apply(ApplyError::Compacted { .. })));
         if physical && (result.is_ok() || compacted) {
-            // A request for a revision that is compacted already waits for all compactions under way, then it is
-            // refused.
+            // If the revision is already compacted, wait for all running compactions before
+            // returning that error.
             member.compacted(if compacted { i64::MAX } else { at }).await?;
         }
         Ok(complete(member, result?))
     }
 }
 
-/// The calls that come most often. `unary.rs` calls them without the service's trait, which would put each call into
-/// memory of its own.
+/// The entry points of the most frequent calls. `unary.rs` calls them directly, because tonic's
+/// service trait would allocate a boxed future for each call.
 impl Kv {
-    /// Answers a call of `Range`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `Range`.
     pub async fn serve_range(
         &self,
         origin: RequestContext<'_>,
@@ -239,10 +239,8 @@ impl Kv {
         run_unary(&self.0, Method::Range, local, origin, request, run).await
     }
 
-    /// Answers a call of `Put`. A long request has come in `memory`, which its log entry takes; for others it is empty.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `Put`. For a large request, `memory` is the buffer that it arrived in, which the raft
+    /// entry reuses to avoid a copy. Otherwise `memory` is empty.
     pub async fn serve_put(
         &self,
         origin: RequestContext<'_>,
@@ -253,10 +251,7 @@ impl Kv {
         run_unary(&self.0, Method::Put, |_| false, origin, request, run).await
     }
 
-    /// Answers a call of `DeleteRange`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `DeleteRange`.
     pub async fn serve_delete(
         &self,
         origin: RequestContext<'_>,
@@ -266,10 +261,7 @@ impl Kv {
         run_unary(&self.0, Method::DeleteRange, |_| false, origin, request, run).await
     }
 
-    /// Answers a call of `Txn`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `Txn`.
     pub async fn serve_txn(
         &self,
         origin: RequestContext<'_>,

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Lease`. docs/etcd/api.md, "Leases", has the answers of each call.
+//! `etcdserverpb.Lease`. The section "Leases" of docs/etcd/api.md specifies each call.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,15 +36,15 @@ use crate::metrics::{Method, ReceivedCounter};
 use crate::spans::{KeyValue, Trace};
 use crate::status;
 
-/// The service.
 #[derive(Clone)]
 pub struct Lease(pub Arc<Access>);
 
-/// Renewals of a stream that run at the same time. A client renews all its leases over the same stream, and each
-/// renewal may take a round trip to the leader.
+/// The maximum number of concurrent renewals on one stream. They overlap because a client renews
+/// all its leases over one stream, and each renewal may need a round trip to the leader.
 const RENEWALS_IN_FLIGHT: usize = 64;
 
-/// The memory of a lease in a list of leases, and of a key in a list of its keys beside the key's bytes.
+/// The estimated memory of one list item in a response: a lease, or an attached key without its
+/// bytes.
 const LISTED_BYTES: usize = 32;
 
 impl Lease {
@@ -136,7 +136,7 @@ impl Lease {
             if let Some(left) = left.as_ref().filter(|_| request.keys) {
                 self.check_told(&principal, before, &left.keys)?;
             }
-            // An unknown lease is no error.
+            // An unknown lease is not an error. It is reported with a TTL of -1.
             let unknown = || pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
             let (left, header) = (left.unwrap_or_else(unknown), self.0.member.current_header());
             Ok(Answer::new(pb::LeaseTimeToLiveResponse { header, ..left }, cost, reserved))
@@ -147,8 +147,9 @@ impl Lease {
         }
     }
 
-    /// Checks the permission for the keys in a reply: the leader may know of more keys than this member did at ingress,
-    /// and users and roles may have changed since.
+    /// Checks that the caller may read the keys in a response. The check at the start of the call
+    /// is not enough: the leader may know more attached keys than this member did, and users and
+    /// roles may have changed since the auth revision `before`.
     fn check_told(&self, principal: &Principal, before: u64, keys: &[Bytes]) -> Result<(), Status> {
         let now = self.0.member.published();
         if !now.auth.enabled() {
@@ -179,24 +180,24 @@ impl Lease {
 
 type Renewal = BoxFuture<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
 
-/// The client of a stream of keep-alives.
+/// The identity of a keep-alive stream's client, for authorizing and auditing each renewal.
 struct Sender {
     credentials: Credentials<String>,
     auditor: Option<Auditor>,
 }
 
-/// The answers to a stream of keep-alives.
+/// Turns a stream of keep-alive requests into a stream of responses.
 struct KeepAlives<S> {
     lease: Lease,
     sender: Arc<Sender>,
     labels: Labels,
     trace: Option<Arc<Trace>>,
     requests: S,
-    /// Renewals under way, answered in the order of their requests.
+    /// The renewals in progress. Their responses are sent in request order.
     renewals: FuturesOrdered<Renewal>,
     received: ReceivedCounter,
     end: PollIfWoken<BoxFuture<'static, Status>>,
-    /// The client sends no more.
+    /// Whether the client has closed its sending side.
     closed: bool,
     ended: bool,
 }
@@ -211,10 +212,11 @@ where
     ) -> Poll<Option<Result<pb::LeaseKeepAliveResponse, Status>>> {
         loop {
             if self.closed && self.renewals.is_empty() {
-                // A client that has closed its side ends the stream well, after pending replies.
+                // The client has finished sending and has all its responses, so end with `OK`.
                 return Poll::Ready(None);
             }
-            // This comes first, or a client that always has another request would never see the end.
+            // Check for shutdown or loss of the leader first. Otherwise a client that always has
+            // another request ready would keep the stream open for ever.
             if let Poll::Ready(status) = Pin::new(&mut self.end).poll(cx) {
                 return Poll::Ready(Some(Err(status)));
             }
@@ -279,7 +281,7 @@ impl Lease {
             labels: labels_of(origin.account(), b""),
             trace,
             received: call.receiver(),
-            // Without this, each keep-alive would look for the end.
+            // Poll `end` only when it has been woken, instead of once for every keep-alive.
             end: PollIfWoken::new(end),
             requests,
             renewals: FuturesOrdered::new(),
@@ -289,10 +291,7 @@ impl Lease {
         Ok(MeteredStream::new(replies, deadline, call))
     }
 
-    /// Answers a call of `LeaseKeepAlive` whose messages are not compressed.
-    ///
-    /// # Errors
-    /// If this member takes no keep-alives now.
+    /// Serves an uncompressed `LeaseKeepAlive` stream without tonic.
     pub fn serve_keep_alive(
         &self,
         request: http::Request<RequestBuffer>,
@@ -305,12 +304,9 @@ impl Lease {
     }
 }
 
-/// The calls that `unary.rs` answers.
+/// The entry points for the fast path in `unary.rs`.
 impl Lease {
-    /// Answers a call of `LeaseGrant`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `LeaseGrant`.
     pub async fn serve_grant(
         &self,
         origin: RequestContext<'_>,
@@ -320,10 +316,7 @@ impl Lease {
         run_unary(&self.0, Method::LeaseGrant, |_| false, origin, request, run).await
     }
 
-    /// Answers a call of `LeaseRevoke`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `LeaseRevoke`.
     pub async fn serve_revoke(
         &self,
         origin: RequestContext<'_>,
@@ -333,10 +326,7 @@ impl Lease {
         run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
     }
 
-    /// Answers a call of `LeaseTimeToLive`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `LeaseTimeToLive`.
     pub async fn serve_time_to_live(
         &self,
         origin: RequestContext<'_>,
@@ -346,10 +336,7 @@ impl Lease {
         run_unary(&self.0, Method::LeaseTimeToLive, |_| false, origin, request, run).await
     }
 
-    /// Answers a call of `LeaseLeases`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `LeaseLeases`.
     pub async fn serve_leases(
         &self,
         origin: RequestContext<'_>,

@@ -1,7 +1,8 @@
-//! `v3lockpb.Lock`: the contender at the head of a name's queue holds its lock.
+//! `v3lockpb.Lock`: clients queue under a name, and the first in the queue holds the lock.
 //!
-//! The client owns the lock as long as the key in the reply exists, and its transactions can depend on that key. The create
-//! revision of the key grows from holder to holder, so it can fence off a late holder.
+//! A client holds the lock as long as the key in its response exists, so it can make transactions
+//! conditional on that key. Each holder's key has a higher create revision than the previous one,
+//! which makes the revision a fencing token.
 
 use std::sync::Arc;
 
@@ -16,7 +17,6 @@ use super::concurrency::{Caller, Queue, WaitOutcome, told};
 use crate::access::Access;
 use crate::metrics::Method;
 
-/// The service.
 #[derive(Clone)]
 pub struct Lock(pub Arc<Access>);
 
@@ -38,12 +38,9 @@ async fn unlock(caller: Caller, request: UnlockRequest) -> Result<UnlockResponse
     Ok(UnlockResponse { header: reply.header })
 }
 
-/// The calls that `unary.rs` answers.
+/// The entry points for the fast path in `unary.rs`.
 impl Lock {
-    /// Answers a call of `Lock`. If this is dropped, the place in the queue is given up.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `Lock`. Dropping the future removes the client from the lock's queue.
     pub async fn serve_lock(
         &self,
         origin: RequestContext<'_>,
@@ -54,10 +51,7 @@ impl Lock {
         run_unary(&self.0, Method::Lock, |_| false, origin, request, run).await
     }
 
-    /// Answers a call of `Unlock`.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Serves `Unlock`.
     pub async fn serve_unlock(
         &self,
         origin: RequestContext<'_>,

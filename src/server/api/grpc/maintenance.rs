@@ -1,4 +1,4 @@
-//! `etcdserverpb.Maintenance`. docs/etcd/api.md, "Maintenance", has the answers of each call.
+//! `etcdserverpb.Maintenance`. The section "Maintenance" of docs/etcd/api.md specifies each call.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,22 +33,21 @@ use crate::member::Member;
 use crate::metrics::{InFlight, Method};
 use crate::status;
 
-/// The service.
 #[derive(Clone)]
 pub struct Maintenance {
     access: Arc<Access>,
     snapshots: Arc<Snapshots>,
 }
 
-/// Chunks of a snapshot that are read ahead of the client.
+/// Read at most this many chunks of a snapshot ahead of the client.
 const CHUNKS_AHEAD: usize = 8;
 
-/// So long before the client's deadline the call answers that leadership did not move. At the deadline itself, the client
-/// would only learn that time is up.
+/// `MoveLeader` gives up this long before the client's deadline, so that the client gets the
+/// specific error and not a generic timeout.
 const WORD_BEFORE: Duration = Duration::from_millis(2);
 
 impl Maintenance {
-    /// The service behind `access`. Snapshots are gathered in `snap_dir`, on the disk of the data.
+    /// `snap_dir` is a directory on the data disk for the temporary files of snapshots.
     pub fn new(access: Arc<Access>, snap_dir: PathBuf) -> Self {
         Maintenance { access, snapshots: Snapshots::new(snap_dir) }
     }
@@ -76,7 +75,7 @@ impl Maintenance {
         }
         errors.extend(now.alarms.list(None).into_iter().map(|alarm| {
             let kind = alarm.alarm().as_str_name();
-            // The text of a message, in which nothing stands for 0.
+            // This is protobuf's text format, which omits fields that are 0.
             match alarm.member_id {
                 0 => format!("alarm:{kind}"),
                 id => format!("memberID:{id} alarm:{kind}"),
@@ -170,7 +169,7 @@ impl Maintenance {
         Ok(pb::MoveLeaderResponse::default())
     }
 
-    /// The release in `version`, if the cluster can be downgraded to it now.
+    /// Parses `version`, and checks that the cluster can be downgraded to it now.
     async fn downgrade_target(&self, version: &str) -> Result<Version, Status> {
         let member = &self.access.member;
         let target = downgrade::target(version).map_err(status::of)?;
@@ -205,7 +204,7 @@ impl Maintenance {
                 member.read_index().await?;
                 let is_under_way = member.published().members.downgrade.is_some();
                 if !is_under_way {
-                    // As in etcd, only the log tells it.
+                    // As in etcd, the error is only logged, and the call succeeds.
                     let error = "etcdserver: no inflight downgrade job";
                     tracing::warn!(error, "failed to cancel downgrade");
                 }
@@ -293,7 +292,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         task(async move {
             let _wanted = wanted;
             if let Err(status) = sending.await {
-                // This fails if the client is gone.
+                // Sending fails only if the client has disconnected.
                 drop(sender.send(Err(status)).await);
             }
         });

@@ -1,9 +1,19 @@
-//! The gRPC services, a file for each.
+//! The gRPC services, one file or folder each, and the code that they share:
 //!
-//! `call.rs` has the steps that all calls share, `response_stream.rs` the same for streams of responses, `applied_response.rs` the
-//! responses that the state machine makes. `unary.rs` answers the most frequent calls without tonic's streams.
-//! `request_stream.rs` and `response_body.rs` do the same for watches and keep-alives. `tonic_routes.rs` has all other calls.
-//! `request_buffer.rs` reads the requests of streams ahead, and `read/` schedules reads and encodes their replies.
+//! - `call.rs` wraps every handler with metrics, authorization, the deadline and auditing.
+//! - `unary.rs` is the fast path for frequent unary calls, which bypasses tonic.
+//!   `request_stream.rs` and `response_body.rs` do the same for watches and keep-alives.
+//! - `tonic_routes.rs` serves all other calls through tonic.
+//! - `request_buffer.rs` reads ahead on request streams, and `response_stream.rs` counts and ends
+//!   response streams.
+//! - `applied_response.rs` completes the responses of writes, and `read/` runs reads.
+//!
+//! These terms come from admission control (docs/admission.md):
+//!
+//! - A *flow* is a user and a connection. Queues serve flows fairly.
+//! - A *lane* is a queue for reader threads or writes. Small and bulk work have separate lanes.
+//! - A *charge* counts bytes against the memory *account* of one connection.
+//! - A *reservation* takes bytes from a memory pool that all clients share.
 
 pub mod admin;
 mod applied_response;

@@ -23,7 +23,8 @@ use crate::core::mvcc::range::Cutoff;
 use crate::metrics::Method;
 use crate::status;
 
-/// A range whose answer is to come in chunks.
+/// The request of `RangeStream`. It has its own type because it is validated more strictly than
+/// that of `Range`.
 pub(super) struct ChunkedRange(pub(super) pb::RangeRequest);
 
 impl Authorize for ChunkedRange {
@@ -51,12 +52,12 @@ impl Authorize for ChunkedRange {
     }
 }
 
-/// Keys in the first chunk of a range stream.
+/// The key limit of the first chunk. Later limits adapt to the size of the values.
 const FIRST_CHUNK_KEYS: i64 = 10;
-/// A chunk ends after so many bytes, whatever its limit on keys is.
+/// A chunk ends after this many bytes, even if it has not reached its key limit.
 const CHUNK_BYTES: usize = 512 << 10;
 
-/// A whole message with its reservation.
+/// One complete response message, with its memory reservation.
 pub(super) type Chunk = Answer<pb::RangeStreamResponse>;
 
 impl StreamItem for Chunk {
@@ -73,7 +74,8 @@ impl StreamItem for Chunk {
     }
 }
 
-/// Checks the request, and waits until this member may answer it. A chunk is read when the stream is asked for it.
+/// Validates the request and, unless it is serializable, waits for the read index. Each chunk is
+/// read only when the returned stream is polled for it.
 pub(super) async fn open(
     kv: &Kv,
     request: Request<pb::RangeRequest>,
@@ -117,7 +119,7 @@ pub(super) async fn open(
     Ok(Box::pin(MeteredStream::new(chunks, deadline, call)))
 }
 
-/// A range that is sent in chunks. All chunks show the same revision.
+/// The progress of a range stream. All chunks are read at the same revision.
 struct Chunks {
     kv: Kv,
     principal: Principal,
@@ -125,11 +127,11 @@ struct Chunks {
     metadata: MetadataMap,
     extensions: Extensions,
     request: pb::RangeRequest,
-    /// The number of keys that are still wanted. `None` for all keys.
+    /// How many more keys the request's limit allows, or `None` without a limit.
     left: Option<i64>,
     chunk_keys: i64,
     sent: i64,
-    /// The header of the last chunk. It is about the state that the first chunk was read from.
+    /// The response header from reading the first chunk. It is sent with the last chunk.
     header: Option<pb::ResponseHeader>,
     done: bool,
 }
@@ -155,8 +157,9 @@ impl Chunks {
         if !request.count_only {
             request.limit = self.left.map_or(self.chunk_keys, |left| left.min(self.chunk_keys));
         }
-        // Only the last chunk needs a count. A chunk that the limit cannot end is the last only if it has seen every key,
-        // and then it knows the count.
+        // Only the last chunk reports the total count. So count the keys beyond a chunk only if the
+        // request's limit may make it the last. Any other last chunk has reached the end of the
+        // range, and knows the count anyway.
         let counts_rest = self.left.is_some_and(|left| left <= self.chunk_keys);
         let cutoff = Cutoff { bytes: CHUNK_BYTES, counts_rest };
         let answer = self.read(Query::Range(request, cutoff)).await?;
@@ -201,7 +204,7 @@ impl Chunks {
     }
 }
 
-/// The smallest key above `key`.
+/// Returns the smallest key greater than `key`.
 fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
@@ -210,7 +213,8 @@ fn successor(key: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    /// A refused caller gets the error of the request's check before the error of its credentials.
+    /// The checks belong to the request type, so that even an unauthorized caller gets the
+    /// validation error first.
     #[test]
     fn the_request_itself_says_whether_it_can_be_answered_in_chunks() {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };

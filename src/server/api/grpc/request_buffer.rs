@@ -1,8 +1,9 @@
-//! Reads the request body of a stream ahead of its service.
+//! Reads the request body of a stream ahead of its handler.
 //!
-//! h2 ends a connection that has too many short DATA frames unread, long before flow control would stop the client. But a
-//! client sends a frame for each lease that it renews and each watcher that it cancels, also while the service waits for
-//! a leader or for the client to read. So a task moves the frames into a buffer, where only their bytes count.
+//! h2 closes a connection that has too many small unread DATA frames, long before flow control
+//! would stop the client. But clients send one frame for each lease renewal and each watch
+//! cancellation, even while the handler waits for a leader or for the client to read. So a task
+//! drains the frames into a buffer that is limited only by bytes.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -21,7 +22,7 @@ use crate::admission::memory_budget::{Account, Charge};
 use crate::admission::metered_body;
 use crate::admission::request_charge::STREAM_WINDOW;
 
-/// Bytes that are read ahead on a stream: some 70,000 lease renewals.
+/// Read at most this many bytes ahead on a stream, which is about 70,000 lease renewals.
 const BUFFER_MAX: usize = 1 << 20;
 
 /// A request body that is read ahead. Buffered bytes are charged to the connection.
@@ -33,10 +34,10 @@ pub struct RequestBuffer {
 struct Buffer {
     bytes: BytesMut,
     charge: Charge,
-    /// Nothing follows `bytes` but `error`.
+    /// Whether the body has ended. After `bytes`, the handler then gets `error`, if there is one.
     has_ended: bool,
     error: Option<Status>,
-    /// The service while `bytes` is empty, or the reader while it is full.
+    /// Wakes the handler if it waits for bytes, or the reading task if it waits for space.
     waiting: Option<Waker>,
 }
 
@@ -48,7 +49,7 @@ impl Buffer {
         }
     }
 
-    /// Ready at the end of the body.
+    /// Moves frames from `body` into the buffer. Returns `Ready` when the body has ended.
     fn poll_fill(
         &mut self,
         body: &mut metered_body::MeteredRequest,
@@ -59,13 +60,13 @@ impl Buffer {
             if self.bytes.len() >= BUFFER_MAX
                 || !(self.bytes.is_empty() || account.may_read_ahead())
             {
-                // The client goes on until its window is full.
+                // The client can still send a full flow-control window, so charge that too.
                 self.charge.set(self.bytes.len() + STREAM_WINDOW);
                 self.waiting = Some(cx.waker().clone());
                 return Poll::Pending;
             }
             match ready!(Pin::new(&mut *body).poll_frame(cx)) {
-                // The trailers of a request say nothing.
+                // Trailers are ignored, because gRPC gives them no meaning in a request.
                 Some(Ok(frame)) => {
                     self.bytes.extend_from_slice(&frame.into_data().unwrap_or_default())
                 }
@@ -78,7 +79,7 @@ impl Buffer {
 }
 
 impl RequestBuffer {
-    /// Starts to read `body` on this thread.
+    /// Spawns a task on this thread that reads `body`.
     pub fn new(mut body: metered_body::MeteredRequest) -> Self {
         let account = body.account().clone();
         let buffer = Arc::new(Mutex::new(Buffer {
@@ -109,7 +110,7 @@ impl Body for RequestBuffer {
                 buffer.waiting = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            // A silent stream keeps no memory.
+            // Hand over the whole allocation, so that an idle stream holds no memory.
             1..=PART_MAX => std::mem::take(&mut buffer.bytes),
             _ => buffer.bytes.split_to(PART_MAX),
         };

@@ -1,4 +1,4 @@
-//! Reads the message of a call that has a single request.
+//! Reads the request message of a unary or server-streaming call.
 
 use std::error::Error;
 
@@ -10,11 +10,9 @@ use tonic::Status;
 use crate::admission::metered_body::PREFIX;
 use crate::core::command::ROOM;
 
-/// The only message of a request, with its prefix. As in etcd, this does not wait for the end of the stream. Unless
-/// `is_plain`, the message may be compressed.
-///
-/// # Errors
-/// tonic's, in its words.
+/// Returns the first message of `body`, including its gRPC prefix. As in etcd, this does not wait
+/// for the body to end. A compressed message is an error if `is_plain` is set. Errors have the same
+/// codes and texts as tonic's.
 pub async fn receive<B>(mut body: B, is_plain: bool, length_max: usize) -> Result<Bytes, Status>
 where
     B: Body<Data = Bytes> + Unpin,
@@ -37,7 +35,8 @@ where
             let Some(part) = next(&mut body).await? else {
                 return Err(Status::internal("Unexpected EOF decoding stream."));
             };
-            // Memory for the whole message, and for the log entry that a put becomes there.
+            // Allocate the whole message at once, with spare capacity for turning a put into its
+            // raft entry in place.
             parts.reserve(end - parts.len() + ROOM);
             parts.extend_from_slice(&part);
             end = end_of(&parts)?;
@@ -48,7 +47,7 @@ where
     Ok(message)
 }
 
-/// The next bytes of a body. `None` at its end.
+/// Returns the next non-empty chunk of `body`, or `None` at its end.
 pub(super) async fn next<B>(body: &mut B) -> Result<Option<Bytes>, Status>
 where
     B: Body<Data = Bytes> + Unpin,
@@ -56,7 +55,7 @@ where
 {
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::from_error(error.into()))?;
-        // The trailers of a request say nothing.
+        // Trailers are ignored, because gRPC gives them no meaning in a request.
         if let Ok(data) = frame.into_data()
             && !data.is_empty()
         {
@@ -66,7 +65,8 @@ where
     Ok(None)
 }
 
-/// The length of the message that `bytes` begin with. `None` if its prefix is not complete.
+/// Returns the message length from the gRPC prefix at the start of `bytes`, or `None` if the prefix
+/// is incomplete. Rejects compressed and oversized messages.
 pub(super) fn length_of(bytes: &[u8], length_max: usize) -> Result<Option<usize>, Status> {
     let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX>() else { return Ok(None) };
     match compressed {

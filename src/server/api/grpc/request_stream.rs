@@ -1,7 +1,7 @@
-//! The requests of a stream, read from the body of its call.
+//! Decodes the requests of a streaming call from its HTTP body.
 //!
-//! tonic keeps a buffer of 8 KiB for each stream, even for a silent one. Here a stream has memory only for bytes
-//! that it has not read yet.
+//! tonic keeps an 8 KiB buffer for each stream, even an idle one. This decoder holds memory only
+//! while it has undecoded bytes.
 
 use std::error::Error;
 use std::marker::PhantomData;
@@ -17,22 +17,21 @@ use tonic::{Code, Status};
 use super::request_message::length_of;
 use crate::admission::metered_body::PREFIX;
 
-/// The longest part in which a body comes: the payload of an HTTP/2 frame.
+/// The largest chunk in which a body arrives, which is the payload of one HTTP/2 frame.
 pub(super) const PART_MAX: usize = 16 << 10;
 
-/// The requests in a body whose messages are not compressed. Its errors are those of tonic. After an error it
-/// must not be polled again.
+/// A stream of the uncompressed requests in a body, with the same errors as tonic's decoder. Do not
+/// poll it again after an error.
 pub struct RequestStream<B, Q> {
     body: B,
-    /// The length of the longest request.
+    /// The maximum size of a request in bytes.
     length_max: usize,
-    /// Bytes that have come and are not read yet.
+    /// Bytes that have been received but not decoded yet.
     come: BytesMut,
     kind: PhantomData<fn() -> Q>,
 }
 
 impl<B, Q> RequestStream<B, Q> {
-    /// Reads `body`. No request may be longer than `length_max`.
     pub fn new(body: B, length_max: usize) -> Self {
         RequestStream { body, length_max, come: BytesMut::new(), kind: PhantomData }
     }
@@ -54,7 +53,8 @@ where
             {
                 let request = Q::decode(message);
                 come.advance(PREFIX + length);
-                // The memory of a long request goes with it. What has come behind it is less than a part.
+                // Free the buffer when it is empty or has grown for a large request. Copying the
+                // remainder is cheap, because it is less than one frame.
                 if come.is_empty() || length > PART_MAX {
                     *come = BytesMut::from(&come[..]);
                 }
@@ -64,12 +64,12 @@ where
             match ready!(Pin::new(&mut *body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) => come.extend_from_slice(&data),
-                    // The trailers of a request say nothing.
+                    // Trailers end the body. gRPC gives them no meaning in a request.
                     Err(_) => return Poll::Ready(None),
                 },
                 Some(Err(error)) => {
                     let status = Status::from_error(error.into());
-                    // A client that has given up sends nothing more.
+                    // Treat a cancellation by the client as the normal end of its requests.
                     let has_left = status.code() == Code::Cancelled;
                     return Poll::Ready((!has_left).then_some(Err(status)));
                 }
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::api::grpc::unary::put_framed;
 
-    /// The lengths of the values in a body that comes in these parts.
+    /// Decodes the puts in a body that arrives as `parts`, and returns the lengths of their values.
     async fn read(parts: &[&[u8]]) -> Result<Vec<usize>, Status> {
         let frame = |part: &&[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let parts = parts.iter().map(frame);
@@ -125,7 +125,7 @@ mod tests {
         let put = PutRequest { value: vec![7; 100_000].into(), ..<_>::default() };
         let mut bytes = Vec::new();
         put_framed(&put, put.encoded_len(), &mut bytes);
-        // The next one has begun.
+        // The first byte of the next request.
         bytes.push(0);
         let part = |part: &[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let parts: Vec<_> = bytes.chunks(PART_MAX).map(part).collect();

@@ -1,7 +1,8 @@
-//! A stream of responses as the body of its call.
+//! Encodes a stream of responses as an HTTP body.
 //!
-//! tonic keeps a buffer for each stream, even for a silent one. It grows with each batch of responses, which
-//! copies them. Here all streams of a thread share a buffer, and hyper gets each batch in memory of its own.
+//! tonic keeps a buffer for each stream, even an idle one, and copies responses whenever that
+//! buffer grows. Here all streams of a thread encode into one shared buffer, and hyper gets each
+//! batch in an allocation of its own.
 
 use std::cell::RefCell;
 use std::pin::Pin;
@@ -18,29 +19,30 @@ use super::unary;
 use crate::admission::metered_body::PREFIX;
 use crate::status;
 
-/// Bytes of responses after which hyper gets them.
+/// Hand a batch to hyper once it has this many bytes.
 const BATCH: usize = 32 << 10;
-/// A batch above this size has a long response. It leaves the shared buffer without a copy, and takes the memory along.
+/// A batch above this size contains a large response. It takes over the shared buffer's allocation,
+/// which avoids a copy and keeps that buffer small.
 const COPIED_MAX: usize = 2 * BATCH;
-/// A response of so many bytes, or several that are made together, are a batch of their own if no others wait before
-/// them. Their length is known, so they need no copy.
+/// A stream item of at least this many bytes skips the shared buffer if that is empty. Its length
+/// is known, so it can be encoded directly into its own allocation.
 const ALONE_MIN: usize = 4 << 10;
 
 thread_local! {
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
 
-/// The responses of a call, and its trailers.
+/// An HTTP body that sends a stream of responses, followed by the gRPC trailers.
 pub struct StreamingBody<S> {
     /// `None` once the stream has ended.
     responses: Option<S>,
-    /// The rest of a long response.
+    /// The chunks of a large response that have not been sent yet.
     chunks: std::vec::IntoIter<Bytes>,
     trailers: Option<HeaderMap>,
 }
 
 impl<S> StreamingBody<S> {
-    /// A response with this stream.
+    /// Builds an HTTP response whose body sends `responses`.
     pub fn response(responses: S) -> http::Response<Self> {
         unary::response(StreamingBody {
             responses: Some(responses),
@@ -55,7 +57,8 @@ where
     S: Stream<Item = Result<T, Status>> + Unpin,
     T: StreamItem,
 {
-    /// A batch of the responses that are there, which may be empty. At the end of the stream, this makes the trailers.
+    /// Encodes the responses that are ready into one batch, which may be empty. Sets `trailers`
+    /// when the stream ends.
     fn coalesce(&mut self, cx: &mut Context<'_>, buffered: &mut Vec<u8>) -> Bytes {
         while let Some(responses) = &mut self.responses
             && self.chunks.as_slice().is_empty()
@@ -141,7 +144,7 @@ mod tests {
         let end = Err(Status::not_found("gone"));
         let responses = lengths.iter().map(|length| Ok(response(*length))).chain([end]);
         let responses = stream::iter(responses.collect::<Vec<_>>());
-        // The last ones come later.
+        // The first response is not ready at the first poll.
         let late = stream::once(async {
             tokio::task::yield_now().await;
             Ok(response(7))
@@ -170,7 +173,7 @@ mod tests {
         assert!(body.is_end_stream() && body.frame().await.is_none());
     }
 
-    /// An answer to a request that is too long is such an error.
+    /// For example, the error for an oversized request has to be translated.
     #[tokio::test]
     async fn errors_of_the_library_end_a_stream_in_etcds_words() {
         let text = "Error, decoded message length too large: found 9 bytes, the limit is: 7 bytes";

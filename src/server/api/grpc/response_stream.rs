@@ -1,5 +1,5 @@
-//! Streams of responses: counts them, and ends them early when the member stops, or when a client that requires a leader
-//! has none for too long.
+//! Wrappers for response streams. They record metrics, and end a stream early when the member
+//! stops, or when the client requires a leader and there has been none for too long.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,21 +20,22 @@ use crate::member::Member;
 use crate::metrics::{GrpcCall, Method, Metrics};
 use crate::status;
 
-/// A response stream as tonic wants it.
+/// The boxed stream type that tonic's service traits expect.
 pub type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// What a stream has for its client at a time: a message, or several that are made together.
+/// An item of a response stream: one message, or several that are encoded together.
 pub trait StreamItem {
-    /// The number of messages.
+    /// Returns the number of messages.
     fn count(&self) -> usize;
 
-    /// The length of all messages, without their prefixes.
+    /// Returns the total encoded length of the messages, without their gRPC prefixes.
     fn length(&self) -> usize;
 
-    /// Appends each message with its prefix.
+    /// Appends each message with its gRPC prefix.
     fn put_framed(&self, out: &mut Vec<u8>);
 
-    /// The same bytes, if they are long and need no copy.
+    /// For a large item, returns the bytes that `put_framed` would write, as chunks that can be
+    /// sent without a copy.
     fn chunks(&self) -> Option<Vec<Bytes>> {
         None
     }
@@ -54,11 +55,10 @@ impl<T: Message> StreamItem for T {
     }
 }
 
-/// Election timeouts in a row without a leader after which a stream with `hasleader` ends.
+/// A stream with the `hasleader` header ends after this many election timeouts without a leader.
 const NO_LEADER_TIMEOUTS: u32 = 3;
 
-/// Ends when the member stops, or when a stream that requires a leader has gone without a leader for too long. As
-/// long as there is a leader, no timer runs.
+/// Like [`leaderless`], but also resolves when the member stops.
 pub fn stopped_or_leaderless(
     member: &Arc<Member>,
     metadata: &MetadataMap,
@@ -66,8 +66,8 @@ pub fn stopped_or_leaderless(
     stopped_or(member, leaderless(member, metadata))
 }
 
-/// As [`stopped_or_leaderless`], for a stream of changes. A member whose disk does not answer learns of no changes, so
-/// that counts as a time without a leader.
+/// Like [`stopped_or_leaderless`], for streams that report changes. A member whose disk hangs (it
+/// is *fenced*) applies no changes, so that also counts as having no leader.
 pub fn stopped_or_unchanging(
     member: &Arc<Member>,
     metadata: &MetadataMap,
@@ -76,7 +76,8 @@ pub fn stopped_or_unchanging(
     stopped_or(member, without_leader(member, metadata, without))
 }
 
-/// Ends when a stream that requires a leader has gone without a leader for too long.
+/// Resolves to an error if the call requires a leader and there has been none for too long. No
+/// timer runs while there is a leader.
 pub fn leaderless(
     member: &Arc<Member>,
     metadata: &MetadataMap,
@@ -98,7 +99,7 @@ fn stopped_or<E: Future<Output = Status> + Send>(
     }
 }
 
-/// `without` tells a state in which the stream has no leader.
+/// `without` decides whether the member's current state counts as having no leader.
 fn without_leader(
     member: &Arc<Member>,
     metadata: &MetadataMap,
@@ -121,7 +122,7 @@ fn without_leader(
     }
 }
 
-/// A stream that ends early, with the status of `end`.
+/// A stream that fails with the status from `end` as soon as that future resolves.
 pub struct AbortableStream<S> {
     inner: S,
     end: BoxFuture<'static, Status>,
@@ -149,7 +150,7 @@ impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for AbortableStream<
     }
 }
 
-/// A response stream that counts its responses. The call ends with the last response, or at the client's deadline.
+/// A response stream that records the call's metrics, and fails at the client's deadline.
 pub struct MeteredStream<S> {
     /// `None` once the deadline has passed.
     inner: Option<S>,
@@ -168,7 +169,7 @@ impl<T: StreamItem, S: Stream<Item = Result<T, Status>> + Unpin> Stream for Mete
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        // After the deadline the client has given up: nothing more is sent.
+        // The client gives up at its deadline, so send no responses after it.
         let passed = self.deadline.has_passed(cx);
         let next = match &mut self.inner {
             Some(_) if passed => {
@@ -222,7 +223,7 @@ mod tests {
                 shared.set_leader(MemberId(0));
                 tokio::task::yield_now().await;
                 shared.set_leader(MemberId(3));
-                // Longer than a stream without a leader lives.
+                // Wait longer than the stream would survive without a leader.
                 tokio::time::sleep(2 * NO_LEADER_TIMEOUTS * election).await;
             };
             tokio::select! {
@@ -243,7 +244,8 @@ mod tests {
         });
     }
 
-    /// Leases can still be kept alive over such a member, and watchers would hear nothing.
+    /// A member whose disk hangs can still forward keep-alives, but its watchers would get no
+    /// events.
     #[test]
     fn only_streams_of_changes_leave_a_fenced_member() {
         actix::System::new().block_on(async {

@@ -1,4 +1,4 @@
-//! Log lines about unary calls that took too long.
+//! Logs unary calls that took too long.
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -13,24 +13,25 @@ use crate::core::request_summary::RequestSummary;
 use crate::logging::rfc3339_nanos;
 use crate::metrics::Method;
 
-/// A call does not keep the memory of a value of this length or more until its end.
+/// If a put's value has at least this many bytes, its excerpt must not keep the request buffer
+/// alive.
 pub(super) const LARGE_VALUE: usize = 4 << 10;
 
-/// The part of a request that a log line shows. Every call keeps it until its end, so it allocates nothing beside a
-/// short request.
+/// The part of a request that a log line shows. Every call holds one until it ends, so creating it
+/// for a small request allocates nothing.
 pub enum Excerpt {
     Range(pb::RangeRequest),
-    /// Without its value.
+    /// The request without its value, and the value's length.
     Put(pb::PutRequest, usize),
     DeleteRange(pb::DeleteRangeRequest),
-    /// The numbers of its compares and of the operations of both branches.
+    /// The numbers of compares, success operations and failure operations.
     Txn(usize, usize, usize),
     Other,
 }
 
 impl Excerpt {
-    /// Keeps the keys of a request, which share its memory. The key of a large value is copied: the memory has to be
-    /// free for the put's log entry, or for the next request.
+    /// The excerpt's keys normally point into the request buffer. The key of a large put is copied
+    /// instead, so that the raft entry or the next request can reuse that buffer.
     pub fn of(request: &dyn Any) -> Self {
         if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
             let key = if put.value.len() >= LARGE_VALUE {
@@ -51,11 +52,11 @@ impl Excerpt {
         }
     }
 
-    /// The request as text, without values.
+    /// Formats the request without its values.
     pub fn content(&self) -> String {
         match self {
             Excerpt::Range(range) => RequestSummary(range).to_string(),
-            // The kept request has no value, so its size is put in here.
+            // The excerpt has an empty value, so substitute the original size.
             Excerpt::Put(put, size) => RequestSummary(put).to_string().replacen(
                 "value_size:0",
                 &format!("value_size:{size}"),
@@ -69,7 +70,7 @@ impl Excerpt {
         }
     }
 
-    /// Operations in the request; as in etcd, -1 for calls without a count.
+    /// Returns the log field `request count`. As in etcd, it is -1 for methods that have no count.
     fn count(&self, reply: Option<&dyn Any>) -> i64 {
         match self {
             Excerpt::Put(..) => 1,
@@ -88,7 +89,7 @@ impl Excerpt {
     }
 }
 
-/// Keys in the reply; -1 for calls without a count.
+/// Returns the number of keys found or deleted, or -1 for methods that have no count.
 fn reply_count(asked: &Excerpt, reply: Option<&dyn Any>) -> i64 {
     let Some(reply) = reply else { return if matches!(asked, Excerpt::Other) { -1 } else { 0 } };
     if let Some(range) = reply.downcast_ref::<pb::RangeResponse>() {
@@ -102,7 +103,7 @@ fn reply_count(asked: &Excerpt, reply: Option<&dyn Any>) -> i64 {
     }
 }
 
-/// A call that has ended.
+/// The details of a finished call for its log line.
 pub struct Call<'c> {
     pub method: Method,
     pub took: Duration,
@@ -115,7 +116,7 @@ pub struct Call<'c> {
 }
 
 impl Call<'_> {
-    /// Logs the call.
+    /// Logs the call as a warning.
     pub fn warn(&self) {
         let (service, name, _) = self.method.parts();
         let started = SystemTime::now().checked_sub(self.took).unwrap_or(SystemTime::UNIX_EPOCH);

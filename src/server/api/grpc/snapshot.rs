@@ -23,42 +23,42 @@ use crate::status;
 use crate::storage::outgoing::Database;
 use crate::storage::sha::FastSha;
 
-/// Most bytes of a snapshot in a message.
+/// The maximum number of snapshot bytes in one message.
 const CHUNK: usize = 32 * 1024;
 
-/// Snapshots that are gathered or sent at once: each takes a thread, and a copy on disk or a second thread.
+/// The maximum number of snapshots in progress. Each needs a thread, plus either a temporary file
+/// or a second thread.
 const SNAPSHOTS_MAX: usize = 8;
-/// Snapshots that a connection may ask for at once.
+/// The maximum number of running or waiting snapshots for one connection.
 const SNAPSHOTS_OF_CONNECTION_MAX: usize = 2;
-/// A client that has read nothing of its snapshot for this long loses its place if another client waits.
+/// If a client reads nothing for this long while another waits for a slot, its snapshot is aborted.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
-/// The pause between two tries to get a place.
+/// How often a waiting snapshot checks for a free slot.
 const SNAPSHOT_POLL: Duration = Duration::from_millis(100);
 
-/// A snapshot under way.
+/// A snapshot in progress.
 struct Transfer {
-    /// When the snapshot's client last took a part of it. `None` while the snapshot is gathered.
+    /// When the client last accepted a chunk, or `None` while the snapshot is being prepared.
     moved: Mutex<Option<Instant>>,
     ended: AtomicBool,
     ending: Notify,
 }
 
-/// The snapshots under way, and those that wait for a place.
+/// Limits the number of concurrent snapshots, in total and for each connection.
 pub struct Snapshots {
-    /// The directory where a snapshot is gathered before it is sent, on the disk of the data.
+    /// The directory for temporary snapshot files, on the data disk.
     dir: PathBuf,
     sending: Mutex<Vec<Arc<Transfer>>>,
-    /// The number of snapshots that each connection has asked for and not yet read to the end.
+    /// The number of running or waiting snapshots, by connection ID.
     wanted: Mutex<FxHashMap<u64, usize>>,
 }
 
 impl Snapshots {
-    /// Snapshots are gathered in `dir`.
     pub fn new(dir: PathBuf) -> Arc<Self> {
         Arc::new(Snapshots { dir, sending: Mutex::default(), wanted: Mutex::default() })
     }
 
-    /// Counts a snapshot of a connection. `None` if the connection has asked for enough snapshots.
+    /// Counts a snapshot against its connection's limit. Returns `None` if the limit is reached.
     pub fn want(self: &Arc<Self>, connection: u64) -> Option<ConnectionSlot> {
         let mut wanted = self.wanted.lock();
         let count = wanted.entry(connection).or_default();
@@ -69,7 +69,7 @@ impl Snapshots {
         Some(ConnectionSlot { all: self.clone(), connection })
     }
 
-    /// Waits for a place. A client that does not read its snapshot has to give its place up.
+    /// Waits for a free slot, and aborts snapshots whose clients have stalled to get one.
     async fn enter(self: &Arc<Self>) -> Slot {
         loop {
             if let Some(slot) = self.try_enter() {
@@ -106,10 +106,7 @@ impl Snapshots {
         None
     }
 
-    /// Gathers a snapshot of `member` and sends it chunk by chunk.
-    ///
-    /// # Errors
-    /// As the client gets them.
+    /// Creates a snapshot of `member`, and sends it chunk by chunk.
     pub async fn send(
         self: Arc<Self>,
         member: Arc<Member>,
@@ -117,7 +114,7 @@ impl Snapshots {
     ) -> Result<(), Status> {
         let slot = tokio::select! {
             slot = self.enter() => slot,
-            // The client is gone.
+            // The client has disconnected.
             () = chunks.closed() => return Ok(()),
         };
         member.checkpoint().await?;
@@ -134,7 +131,7 @@ impl Snapshots {
             }
             tracing::info!("total-bytes" = size, size, "sending database snapshot to client");
             let version = version.unwrap_or_default();
-            // From now on the client has to read.
+            // Start the stall timer only now, because the client had nothing to read before.
             *slot.sending.moved.lock() = Some(Instant::now());
             if !send_chunks(db, version, &chunks, &slot.sending).map_err(io)? {
                 return match slot.sending.ended.load(Ordering::Acquire) {
@@ -155,7 +152,7 @@ impl Snapshots {
     }
 }
 
-/// The place of a snapshot among the snapshots of its connection.
+/// Counts against [`SNAPSHOTS_OF_CONNECTION_MAX`] until it is dropped.
 pub struct ConnectionSlot {
     all: Arc<Snapshots>,
     connection: u64,
@@ -173,7 +170,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// The place of a snapshot among the snapshots under way.
+/// Counts against [`SNAPSHOTS_MAX`] until it is dropped.
 struct Slot {
     all: Arc<Snapshots>,
     sending: Arc<Transfer>,
@@ -185,7 +182,7 @@ impl Drop for Slot {
     }
 }
 
-/// Returns everything that the engine holds as a bbolt file.
+/// Exports the engine's whole content in bbolt's file format.
 async fn gather(
     member: Arc<Member>,
     dir: PathBuf,
@@ -208,7 +205,8 @@ async fn gather(
     }
 }
 
-/// Sends `db`, then its SHA-256 in a message of its own. Returns false if the client is gone or has to give its place up.
+/// Sends `db`, then its SHA-256 in a separate message. Returns false if the client has
+/// disconnected, or if the transfer was aborted because it stalled.
 fn send_chunks(
     mut db: Database,
     version: String,

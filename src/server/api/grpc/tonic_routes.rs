@@ -1,7 +1,7 @@
-//! All services, and the calls that tonic reads and answers for them.
+//! Holds all gRPC services, and routes the calls that go through tonic.
 //!
-//! tonic handles every message as bytes, and only the step around a service's method knows its type. With the
-//! generated servers, tonic's code would be compiled once for each method.
+//! tonic sees the messages as raw bytes, and only a thin adapter around each handler knows their
+//! types. tonic's generated servers would compile its generic code again for each method.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
 use crate::metrics::Method;
 
-/// The services of a member. Clones share their limits.
+/// The services of a member. Clones share the state that enforces limits.
 #[derive(Clone)]
 pub struct TonicRoutes {
     pub access: Arc<Access>,
@@ -50,15 +50,14 @@ pub struct TonicRoutes {
     pub health: health::Health,
     pub admin: admin::Admin,
     pub inspect: inspect::Inspect,
-    /// The length of the longest request.
+    /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
 
-/// A call of a service's method.
+/// The future that a handler returns.
 type HandlerFuture<'s, R> = BoxFuture<'s, Result<Response<R>, Status>>;
 
 impl TonicRoutes {
-    /// All services behind `access`.
     pub fn new(
         access: &Arc<Access>,
         maintenance: maintenance::Maintenance,
@@ -82,7 +81,7 @@ impl TonicRoutes {
         }
     }
 
-    /// Answers a call through tonic.
+    /// Serves a call through tonic.
     pub async fn call(&self, method: Method, request: http::Request<Body>) -> http::Response<Body> {
         match method {
             Method::Watch => self.converse(request, |all, call| all.watch.watch(call)).await,
@@ -97,7 +96,7 @@ impl TonicRoutes {
         }
     }
 
-    /// Answers a call whose client sends many requests.
+    /// Serves a bidirectional stream.
     async fn converse<Q: Message + Default + 'static, R: Message + 'static>(
         &self,
         request: http::Request<Body>,
@@ -107,20 +106,21 @@ impl TonicRoutes {
         grpc.streaming(service_fn(|call| method(self, call)), request).await
     }
 
-    /// tonic, with the limits and the compression of this call.
+    /// Configures tonic with the size limits and the compression for this call.
     fn grpc<C: Codec>(&self, codec: C, request: &http::Request<Body>) -> Grpc<C> {
         let grpc = Grpc::new(codec)
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(self.receive_max)
             .max_encoding_message_size(RESPONSE_MAX);
-        // As in etcd, a compressed request gets a compressed response, whatever else the client accepts.
+        // As in etcd, the response is compressed only if the request was, regardless of
+        // `grpc-accept-encoding`.
         match request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip") {
             true => grpc.send_compressed(CompressionEncoding::Gzip),
             false => grpc,
         }
     }
 
-    /// Reads the only request of a call, and hands it to its service.
+    /// Decodes the request of a unary or server-streaming call, and calls its handler.
     fn begin(
         &self,
         method: Method,
@@ -214,7 +214,7 @@ fn encoded(reply: &impl Message) -> Bytes {
     bytes.freeze()
 }
 
-/// A call with a single reply. On the wire, it is a stream of one.
+/// Encodes the response of a unary call as a stream of one message, which is the same on the wire.
 fn single<R: Message + 'static>(
     running: HandlerFuture<'_, R>,
 ) -> HandlerFuture<'_, Responses<Bytes>> {
@@ -224,7 +224,7 @@ fn single<R: Message + 'static>(
     Box::pin(async { Ok(running.await?.map(|reply| only(encoded(&reply)))) })
 }
 
-/// A call with a stream of replies.
+/// Encodes each response of a server-streaming call.
 fn many<R: Message + 'static>(
     running: HandlerFuture<'_, Responses<R>>,
 ) -> HandlerFuture<'_, Responses<Bytes>> {
@@ -232,7 +232,7 @@ fn many<R: Message + 'static>(
     Box::pin(async move { Ok(running.await?.map(each)) })
 }
 
-/// A request message with its prefix, as it would have come without compression.
+/// Decompresses a request. Both the input and the result include the gRPC message prefix.
 pub(super) async fn decompressed(message: Bytes, length_max: usize) -> Result<Bytes, Status> {
     let (body, gzip) = (Full::new(message), Some(CompressionEncoding::Gzip));
     let mut messages = Streaming::new_request(BytesCodec, body, gzip, Some(length_max));
@@ -243,7 +243,7 @@ pub(super) async fn decompressed(message: Bytes, length_max: usize) -> Result<By
     Ok(message.into())
 }
 
-/// Passes messages as bytes.
+/// A tonic codec that passes messages through as raw bytes.
 struct BytesCodec;
 
 impl Codec for BytesCodec {

@@ -1,4 +1,5 @@
-//! The trace of a call: begins it with the caller's headers, and names the request as etcd does.
+//! Distributed tracing of calls. Continues the trace in the caller's headers, and uses etcd's span
+//! names and attributes.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -12,13 +13,13 @@ use crate::core::validate::is_read_only;
 use crate::metrics::{GrpcCall, Method};
 use crate::spans::{KeyValue, Request, Trace, Tracer};
 
-/// Begins the trace of `call`, unless it is not to be traced. It ends with the call.
+/// Starts a trace that ends together with `call`. Returns `None` if the call is not traced.
 pub fn begin(
     tracer: Option<&Tracer>,
     call: &mut GrpcCall,
     origin: RequestContext<'_>,
 ) -> Option<Arc<Trace>> {
-    // The steps of another call belong to that one's trace.
+    // An internal call belongs to the trace of its outer call, and gets none of its own.
     let tracer = tracer.filter(|_| call.is_counted())?;
     let trace = tracer.begin(origin.metadata.as_ref())?;
     let (service, name, _) = call.method().parts();
@@ -29,7 +30,7 @@ pub fn begin(
     Some(trace)
 }
 
-/// The request of a call to `method`; `None` where etcd has no span for it.
+/// Returns the span name and attributes for a request, or `None` if etcd has no span for it.
 pub fn request(method: Method, request: &dyn Any) -> Option<Request> {
     let (name, attributes) = if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
         ("put", vec![lossy("key", &put.key)])
@@ -65,7 +66,7 @@ pub fn request(method: Method, request: &dyn Any) -> Option<Request> {
     Some(Request { name, attributes })
 }
 
-/// An attribute with a key of the store. Bytes that are not UTF-8 are replaced.
+/// Builds a span attribute from a key, replacing bytes that are not valid UTF-8.
 fn lossy(name: &'static str, key: &[u8]) -> KeyValue {
     KeyValue::new(name, String::from_utf8_lossy(key).into_owned())
 }
@@ -104,7 +105,7 @@ fn of_txn(txn: &pb::TxnRequest) -> Vec<KeyValue> {
     ]
 }
 
-/// What a new watcher asks for.
+/// Returns the span attributes for the creation of a watcher.
 pub fn of_watch(create: &pb::WatchCreateRequest) -> Vec<KeyValue> {
     vec![
         lossy("key", &create.key),
@@ -116,7 +117,7 @@ pub fn of_watch(create: &pb::WatchCreateRequest) -> Vec<KeyValue> {
     ]
 }
 
-/// The name of a gRPC status in OpenTelemetry's conventions.
+/// Returns the name of a gRPC status code in OpenTelemetry's conventions.
 fn status_name(code: Code) -> &'static str {
     match code {
         Code::Ok => "OK",
@@ -139,8 +140,8 @@ fn status_name(code: Code) -> &'static str {
     }
 }
 
-/// Whether the server, and not its client, is to blame for a status. The conventions call only that an error of the server's
-/// span.
+/// Whether `code` indicates a server error rather than a client error. In OpenTelemetry's
+/// conventions, only these mark a server span as failed.
 fn is_fault(code: Code) -> bool {
     matches!(
         code,

@@ -1,12 +1,11 @@
-//! Answers frequent calls, and calls whose replies may be long, without the streams of tonic.
+//! The fast path, which bypasses tonic for frequent calls and for calls with large responses.
 //!
-//! tonic reads every request as a stream of messages, and sends every response as another stream. A unary call has a
-//! single message on each side, which mostly travels in one piece. Here the request is read from this piece, without a
-//! copy, and the response is encoded into its own memory.
+//! tonic treats every request and response as a stream. But a unary call has one message in each
+//! direction, which usually fits into one frame. This module decodes the request from that frame
+//! without a copy, and encodes the response into a buffer of its own.
 //!
-//! All calls that [`UnaryServices::handles`] does not name go through tonic.
-//!
-//! This fast path saves CPU time only. Its calls pass hyper and the same checks as all others.
+//! [`UnaryServices::handles`] lists the methods. The fast path only saves CPU time: its calls go
+//! through hyper and the same checks as all others.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -33,11 +32,11 @@ use crate::admission::metered_body::{self, PREFIX};
 use crate::auth::identity::Principal;
 use crate::metrics::Method;
 
-/// The length of the longest response, as for all other calls.
+/// The maximum size of any response in bytes.
 pub(super) const RESPONSE_MAX: usize = i32::MAX as usize;
 
-/// A longer message comes in several frames, which are gathered in memory of its own. The log entry of a put takes this
-/// memory.
+/// A message above this size spans several HTTP/2 frames, so it is assembled in a buffer of its
+/// own. A put reuses that buffer for its raft entry.
 const LONG: usize = 16 << 10;
 
 pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
@@ -49,16 +48,17 @@ pub struct UnaryServices {
     pub kv: Kv,
     pub lease: Lease,
     pub lock: Lock,
-    /// The length of the longest request.
+    /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
 
-/// Whether the messages of a call with these headers are not compressed.
+/// Whether the call has no `grpc-encoding` header, so that its messages are uncompressed.
 pub fn is_plain(headers: &HeaderMap) -> bool {
     !headers.contains_key(&ENCODING)
 }
 
-/// The encoding of the replies to a call with these headers; `None` if its compression is unknown.
+/// Returns the encoding for a call's responses, or `None` if the request uses an unsupported
+/// compression.
 pub fn encoding_of(headers: &HeaderMap) -> Option<Encoding> {
     match headers.get(&ENCODING).map(HeaderValue::as_bytes) {
         None | Some(b"identity") => Some(Encoding::Grpc),
@@ -68,7 +68,7 @@ pub fn encoding_of(headers: &HeaderMap) -> Option<Encoding> {
 }
 
 impl UnaryServices {
-    /// The encoding of the reply, if [`UnaryServices::call`] answers a call of this method with these headers.
+    /// Returns the response encoding if the fast path serves this call, or `None` if tonic has to.
     pub fn handles(method: Method, headers: &HeaderMap) -> Option<Encoding> {
         let is_handled = matches!(
             method,
@@ -87,13 +87,9 @@ impl UnaryServices {
         encoding_of(headers).filter(|_| is_handled)
     }
 
-    /// Answers a call with this message, which has its prefix.
+    /// Serves a call. `message` is the request, including its gRPC message prefix.
     ///
-    /// # Errors
-    /// The status that the client gets.
-    ///
-    /// # Panics
-    /// Unless [`UnaryServices::handles`] names the method.
+    /// Panics unless [`UnaryServices::handles`] has accepted the method.
     pub async fn call(
         &self,
         method: Method,
@@ -102,11 +98,12 @@ impl UnaryServices {
         encoding: Encoding,
     ) -> Result<http::Response<GrpcBody>, Status> {
         let UnaryServices { kv, lease, lock, receive_max } = self;
-        // Rare steps are boxed, because all calls have as much room as the largest of them needs.
+        // Rare branches are boxed, so that they do not enlarge the future of every call.
         if encoding == Encoding::GrpcGzip {
             message = Box::pin(decompressed(message, *receive_max)).await?;
         }
-        // Refuses a compressed message of a call without compression.
+        // Rejects a message that is flagged as compressed although the call declares no
+        // compression.
         length_of(&message, *receive_max)?;
         let is_long_put = method == Method::Put && message.len() > LONG;
         let memory = if is_long_put { message.clone() } else { Bytes::new() };
@@ -194,7 +191,8 @@ fn reserved<B>(mut response: http::Response<B>) -> http::Response<B> {
     response
 }
 
-/// A response of reserved pieces. `failed` makes its end after an error.
+/// Builds a response from pieces that hold their own memory reservations. If a piece fails,
+/// `failed` decides how the body ends.
 fn streamed(
     pieces: Responses<Bytes>,
     failed: fn(Status) -> Result<Frame<Bytes>, Status>,
@@ -210,30 +208,31 @@ fn streamed(
     reserved(response(GrpcBody::stream(StreamBody::new(frames.fuse()))))
 }
 
-/// Ends a read in the middle of its message, where clients would ignore trailers. They retry after `REFUSED_STREAM`.
+/// Aborts a partly sent message by resetting its HTTP/2 stream. Clients would ignore trailers in
+/// the middle of a message, but they retry after `REFUSED_STREAM`.
 fn reset(mut status: Status) -> Result<Frame<Bytes>, Status> {
     status.set_source(Arc::new(h2::Error::from(h2::Reason::REFUSED_STREAM)));
     Err(status)
 }
 
-/// The request in a message without its prefix.
+/// Decodes a request whose gRPC message prefix has been removed.
 pub(super) fn decoded<Q: Message + Default>(message: Bytes) -> Result<Q, Status> {
     Q::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Appends a response's message with its prefix. `length` is the encoded length.
+/// Appends `message` with its gRPC prefix. `length` must be its encoded length.
 pub(super) fn put_framed(message: &impl Message, length: usize, out: &mut impl BufMut) {
     put_prefix(length, out);
     message.encode_raw(out);
 }
 
-/// Appends the prefix of a message that is not compressed.
+/// Appends the gRPC prefix of an uncompressed message: a zero flag byte, then the length.
 pub(super) fn put_prefix(length: usize, out: &mut impl BufMut) {
     out.put_u8(0);
     out.put_u32(length as u32);
 }
 
-/// The head of a response that is not compressed, with its body.
+/// Wraps `body` in an HTTP response with gRPC's content type.
 pub(super) fn response<B>(body: B) -> http::Response<B> {
     let mut response = http::Response::new(body);
     let grpc = HeaderValue::from_static("application/grpc");
@@ -241,20 +240,20 @@ pub(super) fn response<B>(body: B) -> http::Response<B> {
     response
 }
 
-/// The end of a response.
+/// Returns the trailers that end a response with `status`.
 pub(super) fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::with_capacity(2);
-    // Every text fits: what no header may have is escaped.
+    // This cannot fail, because tonic escapes the characters that a header may not contain.
     status.add_header(&mut trailers).ok();
     trailers
 }
 
-/// The body of a response of a gRPC service.
+/// The HTTP body of a gRPC response.
 pub enum GrpcBody {
     Unary(Reply),
-    /// The responses of a stream.
+    /// A stream of responses, or one large response in pieces.
     Stream(Pin<Box<dyn Body<Data = Bytes, Error = Status>>>),
-    /// Made by tonic.
+    /// The body of a call that tonic serves.
     Tonic(tonic::body::Body),
 }
 
@@ -296,14 +295,14 @@ impl Body for GrpcBody {
     }
 }
 
-/// The message of a response, and the trailers of a success.
+/// The body of a successful unary call: one message, then trailers with the status `OK`.
 pub struct Reply {
     message: Option<Bytes>,
     has_ended: bool,
 }
 
 impl Reply {
-    /// A response with this message. The charge for it travels in its extensions.
+    /// Builds the HTTP response. The memory charge travels in its extensions.
     fn response(
         message: Bytes,
         charge: Option<metered_body::ResponseCharge>,
@@ -349,7 +348,7 @@ mod tests {
     use crate::api::grpc::request_message::{next, receive};
     use crate::core::command::ROOM;
 
-    /// Answers a call whose body comes in these parts with the request itself.
+    /// Decodes a put whose body arrives as `parts`, and returns it encoded again.
     async fn answer(parts: &[&[u8]], length_max: usize) -> Result<Bytes, Status> {
         let parts = parts.iter().map(|part| Ok(Frame::data(Bytes::copy_from_slice(part))));
         let body = StreamBody::new(stream::iter(parts.collect::<Vec<Result<_, std::io::Error>>>()));

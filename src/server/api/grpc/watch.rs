@@ -1,4 +1,5 @@
-//! `etcdserverpb.Watch`: a stream's requests to the hub, the hub's responses to the stream.
+//! `etcdserverpb.Watch`: forwards a stream's requests to the watch hub, and the hub's responses to
+//! the client.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -40,28 +41,29 @@ use crate::member::{Member, WatchStream};
 use crate::metrics::{Method, Metrics};
 use crate::scheduler::Scheduler;
 
-/// The service.
 #[derive(Clone)]
 pub struct Watch(pub Arc<Access>);
 
-/// Bytes of messages that are made at once, if watchers share a response.
+/// When several watchers of a stream get the same events, encode their messages in batches of this
+/// many bytes.
 const TOGETHER: usize = 16 << 10;
 
-/// The messages of a response, one for each of its watchers.
+/// A response from the hub, which becomes one message for each watcher that it addresses.
 pub struct Messages {
     response: watch::Response,
-    /// Kept, because each watcher's ID counts for it.
+    /// The total encoded length. It is cached, because computing it visits each watcher's ID.
     length: usize,
     memory: Arc<Encoded>,
 }
 
 impl Messages {
-    /// Whether this is too much for a transport thread to copy. It is a single message then.
+    /// Whether this is a single message that is too large to copy on a transport thread.
     fn is_long(&self) -> bool {
         self.length as u64 > Cost::SMALL.bytes && self.response.watchers() == 1
     }
 
-    /// The first message as a line of the JSON gateway. A long one takes a bulk turn for each chunk of events.
+    /// Encodes the first message as a line for the JSON gateway. A large message is encoded on the
+    /// bulk lane, one chunk of events at a time.
     async fn into_line(self, scheduler: Arc<Scheduler>, flow: Flow) -> Result<Bytes, Status> {
         let mut line = Vec::with_capacity(144 + 2 * self.length);
         line.extend_from_slice(b"{\"result\":");
@@ -70,7 +72,8 @@ impl Messages {
             line.extend_from_slice(b"}\n");
             return Ok(line.into());
         }
-        // The events are the last field, and at least the header comes before them.
+        // Encode the message without events, then replace its closing brace with the list of
+        // events. The comma is valid, because the header always precedes it.
         put_json(&self.response.head, &mut line)?;
         line.pop();
         line.extend_from_slice(b",\"events\":[");
@@ -94,7 +97,8 @@ impl Messages {
     }
 }
 
-/// A single message of a call with gzip. A long one stays uncompressed, which gRPC allows, and so needs no copy.
+/// One message on a stream that uses gzip. A large message is sent uncompressed, which gRPC allows,
+/// to avoid copying it.
 pub struct Compressed(Messages);
 
 impl StreamItem for Compressed {
@@ -118,7 +122,7 @@ impl StreamItem for Compressed {
     }
 }
 
-/// A chunk of events that keeps their memory accounted for until it is sent.
+/// Encoded events, which keep their memory reservation until they have been sent.
 struct Chunk {
     bytes: Bytes,
     _memory: Arc<Encoded>,
@@ -156,8 +160,8 @@ impl StreamItem for Messages {
     }
 }
 
-/// A response that is on its way into the connection. The connection asks for the next response when it has taken this
-/// one, which shows how slowly the client reads.
+/// Times how long a response takes to send. The connection polls for the next response only after
+/// it has accepted this one, so the time shows how slowly the client reads.
 struct InFlightResponse {
     since: Instant,
     kind: ResponseKind,
@@ -166,10 +170,10 @@ struct InFlightResponse {
 enum ResponseKind {
     Events {
         watchers: usize,
-        /// The events of each watcher.
+        /// The number of events that each watcher gets.
         events: usize,
     },
-    /// The answer to a request, or the end of a watcher.
+    /// Reports that a watcher was created or cancelled.
     Control,
     Progress,
 }
@@ -198,26 +202,26 @@ impl InFlightResponse {
     }
 }
 
-/// The responses of the hub on their way to the connection. The hub forgets the stream when this is dropped.
+/// The hub's responses for one client stream. Dropping it unregisters the stream from the hub.
 pub struct ResponseStream {
     member: Arc<Member>,
     stream: WatchStream,
     responses: Outbox,
-    /// Known once the first watcher is let in.
+    /// The labels for usage statistics. They are set when the first watcher is authorized.
     labels: Arc<OnceLock<Labels>>,
     end: BoxFuture<'static, Status>,
-    /// What is left of a response that watchers share.
+    /// A response for several watchers, of which some have not had their message yet.
     rest: Option<(watch::Response, Arc<Encoded>)>,
-    /// Bytes of messages that are made at once; 0: each message by itself.
+    /// The size of a batch of such messages in bytes. With 0, each item is a single message.
     together: usize,
     leaving: Option<InFlightResponse>,
-    /// Reads the client's requests.
+    /// The task that reads the client's requests.
     reader: AbortHandle,
     ended: bool,
 }
 
 impl ResponseStream {
-    /// The hub's next response, with this member's header.
+    /// Polls the hub for the next response, and fills in this member's header.
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -246,7 +250,8 @@ impl Stream for ResponseStream {
         if self.ended {
             return Poll::Ready(None);
         }
-        // Mostly the next response follows at once. Then one look at the clock serves both.
+        // The next response is usually ready, so one clock reading ends this measurement and starts
+        // the next.
         let now = self.leaving.take().map(|leaving| {
             let now = Instant::now();
             leaving.taken(now, self.member.metrics());
@@ -277,23 +282,21 @@ impl Stream for ResponseStream {
 
 impl Drop for ResponseStream {
     fn drop(&mut self) {
-        // The client's side of the stream stays open as long as the reader runs.
+        // The task owns the request body, and would otherwise keep the client's side of the stream
+        // open.
         self.reader.abort();
         self.stream.close();
     }
 }
 
-/// The text of a refusal in a response, as in etcd. Clients compare it.
+/// Formats an error as a `cancel_reason`. The text must be etcd's, because clients compare it.
 fn in_words(status: &Status) -> String {
-    // The codes have the same names in Go and here.
+    // tonic's `Debug` names for these codes match Go's.
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 impl Watch {
-    /// Opens a stream for the requests of another service of this member, which reads the responses.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
+    /// Opens a watch stream with decoded responses, for callers inside this member such as locks.
     pub fn open<S>(&self, request: Request<S>) -> Result<Responses<pb::WatchResponse>, Status>
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
@@ -310,10 +313,7 @@ impl Watch {
         })))
     }
 
-    /// Opens a stream for the JSON gateway, with a line for each response.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
+    /// Opens a watch stream for the JSON gateway, which yields one line for each response.
     pub fn open_json(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
@@ -379,12 +379,13 @@ impl Watch {
         let labels = Arc::new(OnceLock::new());
         let stream_labels = labels.clone();
         let reader = task(async move {
-            // A client that closes its side goes on receiving; a client that is gone drops `ResponseStream`.
+            // The end of the requests does not close the watch, because a half-closed client still
+            // receives events. A disconnect drops `ResponseStream`, which closes it.
             while let Some(request) = requests.next().await {
                 let request = match request {
                     Ok(request) => request,
                     Err(status) => {
-                        // Nobody listens any more if the client is gone.
+                        // Sending fails only if the client has already disconnected.
                         unreadable.send(status).ok();
                         return;
                     }
@@ -421,11 +422,13 @@ impl Watch {
                             access.log_if_denied(status, credentials, Method::Watch, key, remote);
                         })
                     }
-                    // The client that opened the stream may cancel its watchers.
+                    // Other requests concern only this stream's own watchers, so they need no
+                    // permission.
                     _ => Ok(()),
                 };
                 let permission = permission.map_err(|status| CancelReason(in_words(&status)));
-                // This waits for room: a client that reads no responses gets no more of them by asking.
+                // Backpressure: this waits while the stream's outbox is full, so a client that does
+                // not read cannot pile up responses by sending requests.
                 if !asking.ask(request, permission, flow).await {
                     return;
                 }
@@ -484,7 +487,7 @@ mod tests {
             let end = tokio::time::timeout(Duration::from_secs(20), broken.next()).await;
             let end = end.expect("it ends").expect("a status").unwrap_err();
             assert_eq!(end.message(), "no request");
-            // A client that has closed its side goes on receiving.
+            // A client that has only closed its sending side keeps its stream.
             assert!(closed.next().now_or_never().is_none());
         });
     }

@@ -1,4 +1,4 @@
-//! A place in a queue, and the lease that it depends on.
+//! A client's key in the queue of a lock or an election, and the lease that it is attached to.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -10,27 +10,30 @@ use super::local_client::Caller;
 use super::queue::{Queue, created_at, first_of, get, kvs_of, op, parse, revision};
 use crate::status;
 
-/// A lease to contend with. The client learns of a lease that was granted for its call only from the answer. So if there
-/// is no answer, the lease is revoked, and the key with it. (etcd deletes only the key, and lets the lease run out.)
+/// The lease of a contender's key.
+///
+/// If the member granted the lease for this call, the client learns its ID only from the response.
+/// So if the call fails, the lease is revoked, which also deletes the key. (etcd deletes only the
+/// key, and lets the lease expire.)
 pub struct Lease {
     caller: Caller,
     pub id: i64,
-    /// The lease is revoked when this is dropped.
+    /// Whether dropping this value revokes the lease.
     abandoned: bool,
 }
 
 impl Lease {
-    /// A lease that the client brought.
+    /// Wraps a lease that the client supplied. It is never revoked here.
     pub fn of_client(caller: Caller, id: i64) -> Self {
         Lease { caller, id, abandoned: false }
     }
 
-    /// A lease that was granted for the client's call.
+    /// Wraps a lease that was granted for this call. It is revoked unless the call succeeds.
     pub fn granted(caller: Caller, id: i64) -> Self {
         Lease { caller, id, abandoned: true }
     }
 
-    /// The client learns of the lease, and owns it from now on.
+    /// Hands the lease over to the client, so that it is not revoked.
     pub fn keep(mut self) {
         self.abandoned = false;
     }
@@ -53,40 +56,42 @@ impl Drop for Lease {
     }
 }
 
-/// The key before a contender's own.
+/// The key directly ahead of a contender in the queue.
 enum Predecessor {
-    /// There is no such key: the contender is at the head.
+    /// The contender is first in the queue.
     Nobody,
-    /// The key, and a revision at which it was the last before the contender's own.
+    /// The key, and a revision at which it was directly ahead.
     Key(Bytes, i64),
     Unknown,
 }
 
-/// A place that was taken in a queue.
+/// The result of joining a queue.
 pub struct Entry {
     pub contender: Contender,
-    /// The header of the transaction that took the place.
+    /// The response header of the transaction that joined the queue.
     pub header: Option<pb::ResponseHeader>,
-    /// The value that the key had already. `None` if the call created the key.
+    /// The key's value if it already existed, or `None` if this call created it.
     pub found: Option<Bytes>,
 }
 
-/// The result of waiting.
+/// The result of waiting in a queue.
 pub enum WaitOutcome {
-    /// At the head, as a read with this header saw it; `None` if the contender entered at the head.
+    /// The contender is first. The header is from the read that showed this, or `None` if the
+    /// contender was first when it joined.
     Head(Option<pb::ResponseHeader>),
-    /// The contender's key is gone: its lease has ended, or a client deleted the key.
+    /// The contender's key is gone, because its lease has ended or a client has deleted it.
     Lost,
 }
 
-/// A place in a queue. If it is dropped before [`Contender::keep`], its key is deleted.
+/// A client's position in a queue. Dropping it without [`Contender::keep`] deletes its key.
 ///
-/// The key stays if another call with this lease created it and was at the head already: that call may have answered that
-/// its client holds the lock. Only the key with the create revision of this contender is deleted, and not a later key of
-/// the same lease.
+/// The key stays if an earlier call with the same lease created it and it was already first,
+/// because that call may have told its client that it holds the lock. The delete also compares the
+/// create revision, so it never removes a newer key of the same lease.
 ///
-/// Two calls with the same lease that run at the same time on two members share a key, as with etcd. A client that has to
-/// be certain takes another lease for each call, or makes its transactions depend on the key.
+/// As in etcd, concurrent calls with the same lease share one key, even on different members. To be
+/// safe, a client should use a separate lease for each call, or make its transactions conditional
+/// on the key.
 pub struct Contender {
     caller: Caller,
     queue: Queue,
@@ -94,15 +99,12 @@ pub struct Contender {
     pub created: i64,
     lease: Lease,
     ahead: Predecessor,
-    /// The key is deleted when this is dropped.
+    /// Whether dropping this value deletes the key.
     abandoned: bool,
 }
 
 impl Contender {
-    /// Takes a place in `queue`, or the place that this lease has there already.
-    ///
-    /// # Errors
-    /// The errors of `KV.Txn`.
+    /// Joins `queue`. If the lease already has a key there, takes over that position.
     pub async fn enter(
         caller: Caller,
         queue: Queue,
@@ -115,7 +117,7 @@ impl Contender {
         let reply = caller
             .txn(pb::TxnRequest {
                 compare: vec![created_at(&key, 0)],
-                // The last key of all is the new key. The key before it is the key to wait for.
+                // Read the two newest keys: the one just created, and the predecessor to wait for.
                 success: vec![
                     op(Op::RequestPut(put)),
                     op(Op::RequestRange(keys(queue.by_creation(SortOrder::Descend, 2)))),
@@ -156,15 +158,13 @@ impl Contender {
         Ok(Entry { contender, header: reply.header, found })
     }
 
-    /// The lease's id.
+    /// Returns the lease's ID.
     pub fn lease(&self) -> i64 {
         self.lease.id
     }
 
-    /// Waits to be at the head of the queue.
-    ///
-    /// # Errors
-    /// The errors of reading and watching, except for passing errors.
+    /// Waits until this contender is first in the queue or has lost its key. Reads are retried
+    /// after transient errors.
     pub async fn turn(&mut self) -> Result<WaitOutcome, Status> {
         loop {
             match std::mem::replace(&mut self.ahead, Predecessor::Unknown) {
@@ -172,7 +172,8 @@ impl Contender {
                 Predecessor::Key(key, seen) => self.caller.deletion(key, seen).await?,
                 Predecessor::Unknown => {}
             }
-            // A single transaction reads both keys, so that they are of the same revision.
+            // Read the predecessor and our own key in one transaction, to see both at the same
+            // revision.
             let look = pb::TxnRequest {
                 success: vec![
                     op(Op::RequestRange(self.queue.before(self.created))),
@@ -182,7 +183,8 @@ impl Contender {
             };
             let reply = self.caller.persist(|| self.caller.txn(look.clone())).await?;
             let own = first_of(reply.responses.get(1))?;
-            // A key of the same name with a later create revision is another place in the queue.
+            // A different create revision means that the key was deleted and created again, so our
+            // position is lost.
             if own.is_none_or(|own| own.create_revision != self.created) {
                 self.abandoned = false;
                 return Ok(WaitOutcome::Lost);
@@ -194,16 +196,14 @@ impl Contender {
         }
     }
 
-    /// Puts another value under the own key. Answers false if the key is gone.
-    ///
-    /// # Errors
-    /// The errors of `KV.Txn`.
+    /// Replaces the value of this contender's key. Returns false if the key is gone.
     pub async fn proclaim(&self, value: Bytes) -> Result<bool, Status> {
         let put = self.caller.proclaim(&self.key, self.created, self.lease.id, value).await?;
         Ok(put.is_some())
     }
 
-    /// The client learns of the key, and owns it from now on. Answers the key.
+    /// Hands the key and its lease over to the client, so that they are not cleaned up. Returns the
+    /// key.
     pub fn keep(mut self) -> Bytes {
         self.abandoned = false;
         self.lease.abandoned = false;
@@ -213,7 +213,7 @@ impl Contender {
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        // Revoking the lease deletes the key too.
+        // An abandoned lease is about to be revoked, which deletes the key anyway.
         if !self.abandoned || self.lease.abandoned {
             return;
         }

@@ -1,4 +1,4 @@
-//! Calls to this member's own services, as a client would make them.
+//! Calls this member's KV, lease and watch services on behalf of a lock or election client.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,15 +22,16 @@ use crate::actors::spawn::task;
 use crate::api::grpc::{InternalCall, RequestContext, Responses, kv, lease, watch};
 use crate::status;
 
-/// The life in seconds of a lease that was granted for a caller without a lease. The lease is not renewed.
+/// The TTL in seconds of the lease that is granted when the client supplies none. The member does
+/// not renew it.
 const SESSION_TTL: i64 = 60;
-/// The pause before a read is tried again that found no leader, or too many requests.
+/// The delay before a read is retried after a transient error, such as no leader or overload.
 const READ_AGAIN: Duration = Duration::from_millis(25);
-/// The same pause for calls in the background.
+/// The delay before a failed background cleanup is retried.
 const WITHDRAW_AGAIN: Duration = Duration::from_millis(100);
 
-/// An error as the client of a lock or an election gets it. As in etcd, the error of another service keeps only its
-/// text: its code is lost on the way.
+/// Converts the error of an inner call for the client of a lock or an election. As in etcd, it
+/// keeps its text, but its code becomes `Unknown`.
 pub fn told(status: Status) -> Status {
     if status.message().starts_with("etcdserver: ") {
         Status::unknown(status.message())
@@ -39,19 +40,19 @@ pub fn told(status: Status) -> Status {
     }
 }
 
-/// Whether a call that was refused with `status` may succeed a moment later.
+/// Whether a call that failed with `status` may succeed if it is retried.
 fn passes(status: &Status) -> bool {
     let of = |other: Status| status.message() == other.message();
     match status.code() {
         Code::Unavailable => !of(status::stopped()),
-        // This member found no leader in time.
+        // Inner calls have no client deadline, so this means that no leader was found in time.
         Code::DeadlineExceeded => true,
         Code::Unknown => of(status::too_many_requests()) || of(status::proposal_dropped()),
         _ => false,
     }
 }
 
-/// The client of a lock or an election. It makes the calls to other services that the client's call consists of.
+/// Makes the inner calls of a lock or an election, with the credentials of the client's call.
 #[derive(Clone)]
 pub struct Caller {
     access: Arc<Access>,
@@ -59,11 +60,10 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The caller of a call that comes with `origin`.
     pub fn of(access: &Arc<Access>, origin: RequestContext<'_>) -> Caller {
         let mut metadata = origin.metadata.clone();
-        // The deadline and `hasleader` concern the client's call as a whole, and not the work that is left after its
-        // end.
+        // The deadline and `hasleader` apply to the outer call. They must not abort the cleanup
+        // that runs after it has ended.
         metadata.remove("grpc-timeout");
         metadata.remove("hasleader");
         let mut extensions = origin.extensions.clone();
@@ -71,7 +71,7 @@ impl Caller {
         Caller { access: access.clone(), identity: Arc::new((metadata, extensions)) }
     }
 
-    /// The header of a response about `revision`.
+    /// Returns this member's response header for `revision`.
     pub fn header(&self, revision: i64) -> Option<pb::ResponseHeader> {
         self.access.member.header(revision)
     }
@@ -81,13 +81,13 @@ impl Caller {
         Request::from_parts(metadata.clone(), extensions.clone(), body)
     }
 
-    /// What the steps that need no request of their own come with.
+    /// Borrows the client's headers, for inner calls that need no owned `Request`.
     fn origin(&self) -> RequestContext<'_> {
         let (metadata, extensions) = &*self.identity;
         RequestContext { metadata, extensions }
     }
 
-    /// `KV.Txn`.
+    /// Calls `KV.Txn`.
     pub fn txn(&self, body: pb::TxnRequest) -> BoxFuture<'_, Result<pb::TxnResponse, Status>> {
         Box::pin(async move {
             let kv = kv::Kv(self.access.clone());
@@ -96,16 +96,13 @@ impl Caller {
         })
     }
 
-    /// `KV.Range`.
-    ///
-    /// # Errors
-    /// As there.
+    /// Calls `KV.Range`.
     pub async fn range(&self, body: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let kv = kv::Kv(self.access.clone());
         pb::kv_server::Kv::range(&kv, self.step(body)).await.map(Response::into_inner)
     }
 
-    /// `KV.DeleteRange`.
+    /// Calls `KV.DeleteRange`.
     pub fn delete(
         &self,
         body: pb::DeleteRangeRequest,
@@ -123,11 +120,8 @@ impl Caller {
         pb::lease_server::Lease::lease_revoke(&lease, body).await.map(|_| ())
     }
 
-    /// Repeats a read until it is answered or refused for good: a change of the leader must not end a call that waits for
-    /// its turn. Only its client limits how long it waits.
-    ///
-    /// # Errors
-    /// The refusal.
+    /// Retries `read` until it succeeds or fails permanently, so that a leader change does not fail
+    /// a call that waits in a queue. Only the client limits how long this takes.
     pub async fn persist<T, F>(&self, mut read: impl FnMut() -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
@@ -151,18 +145,12 @@ impl Caller {
         Ok(Changes(responses))
     }
 
-    /// Watches a key from `start` on.
-    ///
-    /// # Errors
-    /// If this member takes no watches.
+    /// Watches a key from revision `start`.
     pub fn watch_key(&self, key: Bytes, start: i64) -> Result<Changes, Status> {
         self.watch(pb::WatchCreateRequest { key, start_revision: start, ..Default::default() })
     }
 
-    /// Watches for puts in a queue from `start` on.
-    ///
-    /// # Errors
-    /// If this member takes no watches.
+    /// Watches for puts in a queue from revision `start`.
     pub fn watch_arrivals(&self, queue: &Queue, start: i64) -> Result<Changes, Status> {
         self.watch(pb::WatchCreateRequest {
             key: queue.prefix.clone(),
@@ -173,7 +161,8 @@ impl Caller {
         })
     }
 
-    /// Waits until a key that existed at revision `seen` is deleted, or until a compaction has removed that history.
+    /// Waits until a key that existed at revision `seen` is deleted, or until a compaction has
+    /// removed that history.
     pub async fn deletion(&self, key: Bytes, seen: i64) -> Result<(), Status> {
         let mut changes = self.watch(pb::WatchCreateRequest {
             key,
@@ -184,10 +173,7 @@ impl Caller {
         changes.next().await.map(|_| ())
     }
 
-    /// The lease to contend with: `id`, or a new lease if `id` is 0.
-    ///
-    /// # Errors
-    /// The errors of `Lease.LeaseGrant`.
+    /// Returns the client's lease `id`, or grants a new lease if `id` is 0.
     pub async fn lease(&self, id: i64) -> Result<Lease, Status> {
         if id != 0 {
             return Ok(Lease::of_client(self.clone(), id));
@@ -198,10 +184,7 @@ impl Caller {
         Ok(Lease::granted(self.clone(), granted.into_inner().id))
     }
 
-    /// Takes a place in a queue, or returns the place that this lease has there already.
-    ///
-    /// # Errors
-    /// The errors of the calls behind it.
+    /// Joins a queue, or returns the position that this lease already has in it.
     pub async fn enter(&self, queue: Queue, lease: i64, value: Bytes) -> Result<Entry, Status> {
         let caller = self.clone();
         let entering = async move {
@@ -211,10 +194,8 @@ impl Caller {
         PendingEnqueue(Some(Box::pin(entering))).await
     }
 
-    /// Puts a new value under a contender's key, created at `created`. `None` if the key is gone.
-    ///
-    /// # Errors
-    /// The errors of `KV.Txn`.
+    /// Replaces the value of `key` if its create revision is still `created`. Returns the response
+    /// header, or `None` if that key is gone.
     pub async fn proclaim(
         &self,
         key: &Bytes,
@@ -233,10 +214,7 @@ impl Caller {
         Ok(reply.succeeded.then_some(reply.header))
     }
 
-    /// Deletes a contender's key, if it still is the key that was created at `created`.
-    ///
-    /// # Errors
-    /// The errors of `KV.Txn`.
+    /// Deletes `key` if its create revision is still `created`.
     pub async fn resign(
         &self,
         key: &Bytes,
@@ -253,9 +231,9 @@ impl Caller {
         Ok(reply.header)
     }
 
-    /// Repeats `undo` in the background until it is done or refused for good, however long the cluster is without a
-    /// leader: a key that stayed would hold up all keys behind it for as long as its lease is renewed. `what` is the log
-    /// line for a refusal.
+    /// Retries `undo` in the background until it succeeds or fails permanently, in which case
+    /// `what` is logged. There is no time limit, even without a leader, because a leftover key
+    /// blocks its queue for as long as its lease is renewed.
     pub fn in_background<F>(
         &self,
         what: &'static str,
@@ -264,7 +242,7 @@ impl Caller {
     ) where
         F: Future<Output = Result<(), Status>>,
     {
-        // This member refuses requests from now on. The key ends with its lease.
+        // A stopping member rejects all requests. The key will be deleted when its lease ends.
         if self.access.member.is_stopping() {
             return;
         }
@@ -284,8 +262,9 @@ impl Caller {
     }
 }
 
-/// The way into a queue. If the client leaves meanwhile, this goes on in the background, because only its end shows what has
-/// to be undone. A task from the start would cost each lock two more turns of the thread's loop.
+/// A future that joins a queue, and finishes in the background if the client cancels. It has to
+/// finish, because only its result shows which key and lease to clean up. Spawning a task from the
+/// start would cost every lock two more iterations of the event loop.
 struct PendingEnqueue(Option<BoxFuture<'static, Result<Entry, Status>>>);
 
 impl Future for PendingEnqueue {
@@ -311,10 +290,8 @@ impl Drop for PendingEnqueue {
 pub struct Changes(Responses<pb::WatchResponse>);
 
 impl Changes {
-    /// The next events. `None` if a compaction has removed them, which ends the watch.
-    ///
-    /// # Errors
-    /// If the watch is refused, or the member stops.
+    /// Returns the next events, or `None` if they have been compacted, which ends the watch. Fails
+    /// if the watch is rejected or the member stops.
     pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
         loop {
             let response = self.0.next().await.unwrap_or_else(|| Err(status::stopped()))?;

@@ -1,4 +1,4 @@
-//! The queue of keys below a name, which locks and elections share.
+//! The queue of keys that both locks and elections are built on.
 //!
 //! ```text
 //! name/1f  create revision 10   at the head: holds the lock, leads
@@ -6,17 +6,16 @@
 //! name/07  create revision 15   waits until name/2a is deleted
 //! ```
 //!
-//! Each contender has a key of its own, which is named by its lease and ends with it. The create revisions of the keys
-//! are their order. A contender that waits watches the key just before its own, so the end of a contender wakes only
-//! the next. When that key is gone, the contender looks at the queue again, since it may have to wait for another key.
-//! It is at the head only if the same read that finds no key before its own still finds its own. So a lease that ran
-//! out meanwhile is noticed.
+//! Each waiting client (a *contender*) has one key, which is named after its lease and attached to
+//! it. Keys are ordered by create revision. A contender watches only the key directly ahead, so a
+//! deletion wakes just one waiter. It then reads the queue again, because other keys may still be
+//! ahead. It wins only if a single read finds its own key and none ahead, so it notices if its
+//! lease has expired meanwhile.
 //!
-//! `queue.rs` makes the requests, `local_client.rs` sends them to this member's own services with the credentials of the
-//! client's call. So permissions, quotas and limits are those of these services. `contender.rs` is a place in a queue.
+//! `queue.rs` builds the requests. `local_client.rs` sends them to this member's own services with
+//! the client's credentials, so the usual permissions, quotas and limits apply.
 //!
-//! A call may end before it is answered: its client has left, its deadline has passed, or it failed. Then its key is
-//! deleted in the background: see `contender.rs`.
+//! If a call is cancelled, times out or fails, `contender.rs` deletes its key in the background.
 
 mod contender;
 mod local_client;

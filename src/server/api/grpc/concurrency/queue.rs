@@ -1,4 +1,4 @@
-//! A queue of keys below a name, and the requests about it.
+//! Names the keys of a lock's or an election's queue, and builds the KV requests that read it.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -9,28 +9,27 @@ use quorate_proto::etcdserverpb::response_op::Response as OpReply;
 use quorate_proto::{KeyValue, KeyValueBytes};
 use tonic::Status;
 
-/// The keys below a name.
+/// The range of keys with the prefix `NAME/`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Queue {
     pub prefix: Bytes,
-    /// The first key behind the keys with the prefix.
+    /// The exclusive end of the range.
     pub end: Bytes,
 }
 
 impl Queue {
-    /// The queue of a name.
     pub fn of(name: &[u8]) -> Queue {
-        // The byte after the slash is the zero.
+        // '0' is the byte after '/', so `NAME0` is the first key without the prefix.
         Queue { prefix: [name, b"/"].concat().into(), end: [name, b"0"].concat().into() }
     }
 
-    /// The key of the contender with this lease.
+    /// Returns the key of the contender with this lease.
     pub fn key(&self, lease: i64) -> Bytes {
         let sign = if lease < 0 { "-" } else { "" };
         [&self.prefix[..], format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
     }
 
-    /// The first keys in the order of their creation, or against it.
+    /// Builds a request for the `limit` oldest or newest keys, depending on `order`.
     pub fn by_creation(&self, order: SortOrder, limit: i64) -> pb::RangeRequest {
         pb::RangeRequest {
             key: self.prefix.clone(),
@@ -42,12 +41,12 @@ impl Queue {
         }
     }
 
-    /// The head of the queue.
+    /// Builds a request for the oldest key, which is first in the queue.
     pub fn head(&self) -> pb::RangeRequest {
         self.by_creation(SortOrder::Ascend, 1)
     }
 
-    /// The last key that was created before `revision`.
+    /// Builds a request for the newest key that was created before `revision`.
     pub fn before(&self, revision: i64) -> pb::RangeRequest {
         pb::RangeRequest {
             max_create_revision: revision - 1,
@@ -61,12 +60,12 @@ pub fn get(key: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// A request as an operation of a transaction.
+/// Wraps a request as an operation of a transaction.
 pub fn op(request: Op) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// The condition that a key was created at `revision`; 0 stands for a key that does not exist.
+/// Builds the condition that `key` was created at `revision`. With 0, the key must not exist.
 pub fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: CompareResult::Equal as i32,
@@ -77,20 +76,17 @@ pub fn created_at(key: &Bytes, revision: i64) -> pb::Compare {
     }
 }
 
-/// Reads a key and its value from a reply of this member.
-///
-/// # Errors
-/// `Internal` if the bytes are damaged.
+/// Decodes a key-value pair from a response. Fails with `Internal` if the bytes are corrupt.
 pub fn parse(raw: &KeyValueBytes) -> Result<KeyValue, Status> {
     raw.parse().map_err(|error| Status::internal(error.to_string()))
 }
 
-/// The first key of a range in a transaction's reply.
+/// Returns the first key-value pair of a range in a transaction's response.
 pub fn first_of(reply: Option<&pb::ResponseOp>) -> Result<Option<KeyValue>, Status> {
     kvs_of(reply).first().map(parse).transpose()
 }
 
-/// The pairs of a range in a transaction's reply.
+/// Returns all key-value pairs of a range in a transaction's response.
 pub fn kvs_of(reply: Option<&pb::ResponseOp>) -> &[KeyValueBytes] {
     match reply.and_then(|reply| reply.response.as_ref()) {
         Some(OpReply::ResponseRange(range)) => &range.kvs,

@@ -1,7 +1,8 @@
 //! `quoratepb.Inspect`: lists, sizes, searches and the versions of a key.
 //!
-//! A call answers a page, and reads it in slices on the bulk lane. Each slice checks the permission anew. Nothing is
-//! held between calls, so a client that stops asking costs nothing, and one that cancels ends the work at the next slice.
+//! Each call returns one page, which it reads in slices on the bulk lane. Each slice checks the
+//! permission again. The server keeps no state between calls, so a client that stops paging costs
+//! nothing. A cancelled call stops after its current slice.
 
 mod scan;
 
@@ -28,14 +29,13 @@ use crate::core::mvcc::ReadMode;
 use crate::metrics::Method;
 use crate::status;
 
-/// A call reads no further slice after this time, so that it stays far below the timeouts of clients.
+/// After this time a call returns what it has read so far, to stay well within client timeouts.
 const CALL_TIME: Duration = Duration::from_millis(50);
 
-/// The service.
 #[derive(Clone)]
 pub struct Inspect(pub Arc<Access>);
 
-/// What a reader thread has to know about a call.
+/// An owned copy of a call's context, which can move to a reader thread.
 struct Caller {
     access: Arc<Access>,
     credentials: Credentials<String>,
@@ -54,7 +54,7 @@ impl Caller {
         Arc::new(Caller { access: access.clone(), credentials, account })
     }
 
-    /// Runs `scan` over `span` until its page is complete or the time is over.
+    /// Runs `scan` over `span` until its page is complete or [`CALL_TIME`] has passed.
     async fn run<S: Scan>(
         self: Arc<Self>,
         principal: Principal,
@@ -103,7 +103,7 @@ impl Caller {
     async fn scope(&self, span: &Span) -> Result<pb::ScopeResponse, Status> {
         let Caller { access, credentials, .. } = self;
         access.member.read_index().await?;
-        // Users may have changed during the wait.
+        // Authenticate again, because users may have changed during the wait.
         let principal = access.principal(credentials.borrowed()).await?;
         let now = access.member.published();
         let caller = principal.at(&now.auth);
@@ -117,7 +117,8 @@ impl Caller {
             Ok(spans.map(|span| (&span).into()).collect())
         };
         let readable = permitted(Operation::Read)?;
-        // The client would stop at an empty list, and the audit log would have no line about the refusal.
+        // Fail instead of returning an empty list. The client would stop there, and the audit log
+        // would show no denial.
         if readable.is_empty() {
             return Err(status::permission_denied());
         }
@@ -200,7 +201,8 @@ mod tests {
     use crate::core::mvcc::{ReadError, Snapshot, ValueReader};
     use crate::member::tests::{asked_reads, silent};
 
-    /// A scan without an end. It reports each slice, and stays in it until `release` is closed.
+    /// A scan that never completes. It reports the start of each slice, then blocks until `release`
+    /// is closed.
     struct Endless {
         begun: UnboundedSender<()>,
         release: mpsc::Receiver<()>,

@@ -1,4 +1,4 @@
-//! Feeds pages from the store, a slice at a time.
+//! Fills the pages of `Inspect` responses from the store, one slice at a time.
 
 use std::ops::Bound::Included;
 
@@ -13,7 +13,8 @@ use crate::core::mvcc::query::ROW_OVERHEAD;
 use crate::core::mvcc::{ReadError, Snapshot, ValueReader};
 
 pub(super) trait Scan: Send + 'static {
-    /// Reads at revision `at` until `cost` is that of a slice. A step that fails can be repeated on a newer snapshot.
+    /// Reads at revision `at`, and adds to `cost` until it reaches [`Cost::SLICE`]. A failed step
+    /// can be retried on a newer snapshot.
     fn step(
         &mut self,
         store: &Snapshot,
@@ -33,12 +34,12 @@ fn keys_left(cost: Cost) -> usize {
     Cost::SLICE.keys.saturating_sub(cost.keys) as usize
 }
 
-/// Gives the keys of a span to a page.
+/// Adds the keys of a range to a page.
 pub(super) struct KeyScan<P> {
     pub page: P,
-    /// The keys that the page has not seen.
+    /// The part of the range that has not been scanned yet.
     pub rest: Option<Span>,
-    /// Whether the page has refused a key.
+    /// Whether the scan stopped at a key because the page was full.
     is_full: bool,
 }
 
@@ -47,13 +48,14 @@ impl<P: Page> KeyScan<P> {
         KeyScan { page, rest: span.intersect(span), is_full: false }
     }
 
-    /// Goes on at `key`. `None` is behind all keys.
+    /// Moves the scan forward to `key`. `None` ends the scan.
     fn advance(&mut self, key: Option<Bytes>) {
         let rest = self.rest.take().zip(key);
         self.rest = rest.and_then(|(rest, key)| rest.intersect(&Span::starting(&key)));
     }
 
-    /// Visits keys up to the first directory, and answers its prefix.
+    /// Adds keys to the page until it reaches a directory that only needs counting, and returns
+    /// that directory's prefix.
     fn visit(
         &mut self,
         rest: &Span,
@@ -96,7 +98,8 @@ impl<P: Page> KeyScan<P> {
         ended
     }
 
-    /// Counts a directory in the index, which takes whole subtrees at once.
+    /// Counts the keys under `prefix`. The key index counts whole subtrees without visiting each
+    /// key.
     fn count(&mut self, prefix: &[u8], store: &Snapshot, at: i64, cost: &mut Cost) {
         let keys = self.rest.as_ref().and_then(|rest| rest.intersect(&Span::prefix(prefix)));
         let Some(Span { from, to }) = keys else { return };
@@ -129,7 +132,7 @@ impl<P: Page + Send + 'static> Scan for KeyScan<P> {
     }
 }
 
-/// Reads the changes of a key, the newest first. A page is a single slice.
+/// Reads the versions of a key, newest first. One slice fills the whole page.
 pub(super) struct VersionScan {
     key: Bytes,
     limit: usize,
@@ -152,7 +155,8 @@ impl Scan for VersionScan {
     ) -> Result<(), ReadError> {
         let (oldest, mut reply, mut bytes) =
             (store.compact_revision(), pb::VersionsResponse::default(), 0);
-        // Of the changes before the oldest revision, only the put that it still shows is certain to be there.
+        // Below the compaction revision, only the put that was current at that revision is
+        // guaranteed to be still stored.
         while at >= oldest
             && let Some((change, is_tombstone)) = store.last_change(&self.key, at)
             && !(is_tombstone && change.main < oldest)

@@ -1,4 +1,4 @@
-//! A reply that may be long, and its encoding. Only a small one is encoded on the transport thread.
+//! Encodes responses that may be large. Only small ones are encoded on the transport thread.
 
 use std::any::Any;
 use std::io::Write as _;
@@ -23,14 +23,15 @@ use crate::core::mvcc::query::QuerySummary;
 use crate::scheduler::{Reservation, Scheduler};
 use crate::status;
 
-/// gzip takes about as long for so many bytes as any other small request does.
+/// Compress at most this many bytes on the transport thread. That takes about as long as serving a
+/// small request.
 const INLINE_GZIP_MAX: usize = 4 << 10;
 
-/// The form in which a client gets a reply.
+/// The wire format of a response.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Encoding {
     Grpc,
-    /// Indivisible, because the compressed length comes first.
+    /// Cannot be sent in pieces, because the message begins with its compressed length.
     GrpcGzip,
     Json,
     /// JSON in a single piece, for a WebSocket.
@@ -42,7 +43,7 @@ impl Encoding {
         matches!(self, Encoding::Json | Encoding::JsonWhole)
     }
 
-    /// Encoded rows take at most so many times their memory.
+    /// Returns the maximum ratio of the rows' encoded size to their size in memory.
     fn expansion(self) -> usize {
         if self.is_json() { 2 } else { 1 }
     }
@@ -71,7 +72,7 @@ fn check_length(length: usize) -> Result<(), Status> {
     }
 }
 
-/// A compressed gRPC message.
+/// Builds a gzip-compressed gRPC message, including its prefix.
 pub struct Gzip(GzEncoder<Vec<u8>>);
 
 impl Gzip {
@@ -91,13 +92,14 @@ impl Gzip {
     }
 }
 
-/// The bytes of a reply.
+/// An encoded response, and how its memory is accounted for.
 pub enum Encoded {
-    /// To be charged to its connection.
+    /// Not accounted for yet. The caller has to charge it to the connection.
     Small(Bytes),
-    /// The pool of replies accounts for it.
+    /// Holds a reservation in the shared response pool until the bytes are dropped.
     Reserved(Bytes),
-    /// Reserved pieces, each made when it is asked for. After an error, the reply is incomplete.
+    /// Each piece is reserved and encoded when the stream is polled. An error leaves the response
+    /// truncated.
     Pieces(Responses<Bytes>),
 }
 
@@ -106,9 +108,9 @@ fn attached(mut memory: Reservation, bytes: Bytes) -> Bytes {
     memory.attach(bytes)
 }
 
-/// A reply that is not encoded yet.
+/// A response that is not encoded yet, and whose rows may still have to be read.
 pub struct Answer<R> {
-    /// It lacks its rows if `bulk` has them.
+    /// Has no rows if `bulk` is [`Bulk::Rows`].
     message: R,
     length: usize,
     cost: Cost,
@@ -120,7 +122,7 @@ enum Bulk<R> {
     Rows(Box<PendingRows<R>>),
 }
 
-/// The rows of a reply after its size pass.
+/// Rows that the size pass has measured, but that are not part of the message yet.
 struct PendingRows<R> {
     read: Box<BulkRead>,
     summary: QuerySummary,
@@ -135,7 +137,7 @@ impl<R: Message> From<R> for Answer<R> {
 }
 
 impl<R: Message> Answer<R> {
-    /// A whole message. `reserved` covers it and its encoding.
+    /// Wraps a complete message. `reserved` must cover both the message and its encoded copy.
     pub fn new(message: R, cost: Cost, reserved: Option<(Reservation, Flow)>) -> Self {
         let bulk = reserved.map(|(memory, flow)| Bulk::Reserved(memory, flow));
         Answer { length: message.encoded_len(), message, cost, bulk }
@@ -158,12 +160,12 @@ impl<R: Message> Answer<R> {
         Ok(Answer { message, length, cost, bulk: Some(Bulk::Rows(Box::new(rows))) })
     }
 
-    /// The message, which may lack its rows.
+    /// Returns the message. For a large read, it has the header and the counts but no rows.
     pub fn outline(&self) -> &R {
         &self.message
     }
 
-    /// The number of rows that [`Answer::outline`] lacks.
+    /// Returns the number of rows that are missing from [`Answer::outline`].
     pub fn pending_rows(&self) -> usize {
         match &self.bulk {
             Some(Bulk::Rows(rows)) => rows.summary.ranges.iter().map(|range| range.rows).sum(),
@@ -171,10 +173,8 @@ impl<R: Message> Answer<R> {
         }
     }
 
-    /// The whole message, and its reservation.
-    ///
-    /// # Errors
-    /// If its rows can no longer be read.
+    /// Returns the message with all its rows, and its reservation. Fails if the rows can no longer
+    /// be read, for example after a compaction.
     pub async fn into_whole(self) -> Result<(R, Option<(Reservation, Flow)>), Status> {
         match self.bulk {
             None => Ok((self.message, None)),
@@ -193,10 +193,10 @@ impl<R: Message> Answer<R> {
 }
 
 impl<R: Message + Json + 'static> Answer<R> {
-    /// Encodes the reply, or begins to. `flow` is that of the connection.
+    /// Encodes the response, or returns a stream that encodes it piece by piece. `flow` identifies
+    /// the connection, in case the work has to queue for a reader thread.
     ///
-    /// # Errors
-    /// If it is too long, or its rows can no longer be read.
+    /// Fails if the response exceeds gRPC's size limit, or if its rows can no longer be read.
     pub async fn encode(
         self,
         encoding: Encoding,
@@ -230,7 +230,7 @@ impl<R: Message + Json + 'static> Answer<R> {
     }
 }
 
-/// `length` is that of the protobuf message.
+/// Encodes the response of a large read. `length` is its total size as protobuf.
 async fn encode_rows(
     read: Box<BulkRead>,
     layout: Layout,
@@ -245,7 +245,8 @@ async fn encode_rows(
         }
         Encoding::Json => Encoded::Pieces(pieces(read, layout, head, expansion)),
         Encoding::GrpcGzip => {
-            // The compressor is made late, so that a reply which waits for memory holds none.
+            // Create the compressor with the first rows, so that a response holds no buffers while
+            // it waits for its reservation.
             let add = |(layout, gzip): &mut (Layout, Option<Gzip>), rows: Rows| {
                 let mut piece = Vec::with_capacity(memory_of(&rows));
                 layout.write(rows, &mut piece)?;
@@ -263,7 +264,7 @@ async fn encode_rows(
     })
 }
 
-/// The first piece begins with `head`.
+/// Returns a stream that encodes one slice of rows at a time. `head` precedes the first slice.
 fn pieces(
     read: Box<BulkRead>,
     layout: Layout,
@@ -272,7 +273,8 @@ fn pieces(
 ) -> Responses<Bytes> {
     Box::pin(stream::try_unfold(Some((read.park(), layout, head)), move |state| async move {
         let Some((parked, mut layout, mut head)) = state else { return Ok(None) };
-        // The client learns no reason in the middle of a message.
+        // Log the error here, because the client cannot be told the reason in the middle of a
+        // message.
         let log =
             |status: &Status| tracing::warn!(error = status.message(), "aborted a long reply");
         let mut read = parked.await.inspect_err(log)?;

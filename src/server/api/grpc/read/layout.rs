@@ -1,4 +1,5 @@
-//! The bytes around the rows of a response, so that it can be written a few rows at a time.
+//! Pre-encodes everything in a response except its rows, so that the rows can be filled in a few at
+//! a time.
 
 use std::collections::VecDeque;
 
@@ -14,12 +15,13 @@ use crate::core::header::header;
 use crate::core::mvcc::query::QuerySummary;
 use crate::core::mvcc::range::RangeSummary;
 
-/// The numbers of `RangeResponse.kvs`, `TxnResponse.responses` and `ResponseOp.response_range`.
+/// The protobuf field numbers of `RangeResponse.kvs`, `TxnResponse.responses` and
+/// `ResponseOp.response_range`.
 const KVS: u32 = 2;
 const RESPONSES: u32 = 3;
 const RESPONSE_RANGE: u32 = 1;
 
-/// The response to a query.
+/// The response to a range or to a read-only transaction.
 pub trait QueryResponse: Message + Json + 'static {
     fn of(summary: &QuerySummary, rows: Rows) -> Self;
 
@@ -71,20 +73,21 @@ pub fn put_json(message: &impl Json, out: &mut Vec<u8>) -> Result<(), Status> {
     })
 }
 
-/// What is left to write of a response that has rows.
+/// The parts of a response that have not been written yet, without the rows.
 #[derive(Default)]
 pub struct Layout {
     is_json: bool,
-    /// For each further range that has rows: the bytes before them, and their number.
+    /// For each remaining non-empty range, the bytes that precede its rows and the number of rows.
     ranges: VecDeque<(Vec<u8>, usize)>,
-    /// The bytes behind the last row.
+    /// The bytes that follow the last row.
     tail: Vec<u8>,
     /// Rows left in the current range.
     rows_left: usize,
 }
 
 impl Layout {
-    /// Encodes the response with one empty row for each list of rows, and cuts the text there.
+    /// Builds the JSON layout: encodes the response with one placeholder row (`{}`) in each
+    /// non-empty range, and splits the text at the placeholders.
     pub fn json<R: Json>(
         summary: &QuerySummary,
         response: fn(&QuerySummary, Rows) -> R,
@@ -111,12 +114,13 @@ impl Layout {
         without_rows(None, range).encode_raw(&mut self.tail);
     }
 
-    /// The length of all that is left beside rows.
+    /// Returns the number of bytes left to write, not counting rows.
     pub fn overhead(&self) -> usize {
         self.ranges.iter().map(|(before, _)| before.len()).sum::<usize>() + self.tail.len()
     }
 
-    /// Appends the next rows, and all that stands around them.
+    /// Appends `rows` to `out`, with the pre-encoded bytes that belong before, between and after
+    /// them.
     pub fn write(&mut self, rows: Rows, out: &mut Vec<u8>) -> Result<(), Status> {
         for row in rows {
             if self.rows_left == 0 {

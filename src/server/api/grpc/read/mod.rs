@@ -1,22 +1,24 @@
-//! Runs a client's read where its cost allows: on the transport thread, on a thread for small reads, or in bulk slices.
-//!
-//! `bulk.rs` reads in slices, `answer.rs` encodes replies, and `layout.rs` has the bytes around the rows of a long one.
+//! Runs a client's read. Depending on its cost, it runs on the transport thread, on a reader thread
+//! for small reads, or in slices on the bulk lane.
 //!
 //! # The path of a read
 //!
-//! 1. `Kv::range` (`grpc/kv.rs`) checks the request. A serializable read goes on with step 4.
-//! 2. So does a read on a sole voter that has applied all commits. Otherwise `Member::read_index`
-//!    adds the read to the `Requests` of this loop turn.
-//! 3. All waiting reads share a read-index round (`actors/raft/read_index.rs`). The raft actor
-//!    answers when the applier has published that index.
+//! 1. `Kv::range` (`grpc/kv.rs`) validates the request. A serializable read skips to step 4.
+//! 2. So does a read on a sole voter that has applied all committed entries. Otherwise
+//!    `Member::read_index` adds the read to the transport thread's next `Requests` message to raft.
+//! 3. All waiting reads share one read-index round (`actors/raft/read_index.rs`). The raft actor
+//!    replies once the applier has published that index.
 //! 4. The transport thread loads the published MVCC snapshot, and checks the permission against it.
-//! 5. The index gives the key's revision. The value is in the overlay or in the value cache.
-//!    Otherwise a reader thread repeats steps 4 and 5, with an engine view that it opens *after* it
-//!    has taken the snapshot.
+//! 5. The key index gives the key's revision. If the value is neither in the overlay nor in the
+//!    value cache, a reader thread repeats steps 4 and 5. It opens its engine view *after* it has
+//!    loaded the snapshot.
 //!
-//! If a compaction has removed the value in between, the read starts again from the newest
-//! snapshot. A small read from memory waits for no mailbox and no lock. A read above `Cost::SMALL`
-//! goes on in slices.
+//! If a compaction removes the value in between, the read restarts from the newest snapshot. A
+//! small read from memory waits for no mailbox and no lock.
+//!
+//! A read that exceeds `Cost::SMALL` starts again in slices (`cursor.rs`). `size_pass.rs` measures
+//! the response, `bulk.rs` delivers its rows, and `answer.rs` encodes them with the help of
+//! `layout.rs`.
 
 mod answer;
 mod bulk;
@@ -48,17 +50,17 @@ use crate::core::mvcc::query::{Query, QueryScan};
 use crate::core::mvcc::{ReadError, ReadMode};
 use crate::scheduler::Reservation;
 
-/// Reads in the name of a caller.
+/// Runs reads with the permissions and the memory account of one caller.
 pub(super) struct Reader<'c> {
     pub access: &'c Arc<Access>,
     pub principal: &'c Principal,
     pub credentials: Credentials<&'c str>,
     pub account: Option<&'c Arc<Account>>,
-    /// The time of its reads, without their waits.
+    /// The total time spent reading, without the time spent in queues.
     pub took: Duration,
 }
 
-/// The result of a read within [`Cost::SMALL`].
+/// The result of trying a read within the limit [`Cost::SMALL`].
 #[expect(clippy::large_enum_variant, reason = "a box would cost every get an allocation")]
 enum Attempt {
     Complete(QueryScan, Vec<KeyValueBytes>),
@@ -86,14 +88,17 @@ fn permission_for(query: &Query) -> AccessRequest<'_> {
     }
 }
 
-/// Waits until a connection has room for a small reply. The reply has to be charged before the next await.
+/// Waits until the connection has capacity for a small response. This reserves nothing, so the
+/// caller must charge the response before its next await.
 async fn wait_for_capacity(account: Option<&Arc<Account>>) {
     if let Some(account) = account {
         account.wait_for_capacity().await;
     }
 }
 
-/// Reserves the memory for an indivisible reply of about `bytes`, and for its encoding. A small one only passes the gate.
+/// Reserves memory for a response of about `bytes` that cannot be sent in pieces, and for its
+/// encoded copy. A small response needs no reservation, and only waits for capacity on its
+/// connection.
 pub(super) async fn reserve_whole(
     access: &Access,
     origin: RequestContext<'_>,
@@ -121,19 +126,19 @@ impl<'c> Reader<'c> {
         flow_of(self.principal, self.account.map(Arc::as_ref))
     }
 
-    /// Checks the permission for `query`, and answers it.
+    /// Checks the permission for `query`, and runs it.
     pub async fn read<R: QueryResponse>(&mut self, query: &Query) -> Result<Answer<R>, Status> {
         match self.read_small(query).await? {
             Attempt::Complete(scan, rows) => {
                 Ok(Answer::new(R::of(&scan.summary, rows), scan.cost, None))
             }
-            // Boxed, because all calls have as much room as the largest of them needs.
+            // Boxed, so that this rare branch does not enlarge the future of every call.
             _ => Box::pin(self.read_bulk(query, Cost::SMALL.bytes as usize)).await,
         }
     }
 
-    /// As [`Reader::read`], in the bulk lane whatever it costs. Kept rows up to `whole_max` bytes become a whole
-    /// message at once.
+    /// Like [`Reader::read`], but always on the bulk lane. If the size pass has buffered the rows
+    /// and they need at most `whole_max` bytes, the result is a complete message.
     pub async fn read_bulk<R: QueryResponse>(
         &mut self,
         query: &Query,
@@ -144,7 +149,7 @@ impl<'c> Reader<'c> {
         Answer::of_bulk(read, whole_max)
     }
 
-    /// The memory of the rows that `query` returns.
+    /// Returns how many bytes of memory the rows of `query` need.
     pub async fn measure(&mut self, query: &Query) -> Result<usize, Status> {
         match self.read_small(query).await? {
             Attempt::Complete(_, rows) => Ok(cursor::memory_of(&rows)),
@@ -161,8 +166,11 @@ impl<'c> Reader<'c> {
         Box::pin(self.read_from_engine(query)).await
     }
 
-    /// Many reads pass the gate together before the first has a result. So a result that finds no room is dropped, and
-    /// is read again once its bytes are charged.
+    /// Runs a small read on a reader thread.
+    ///
+    /// Many reads of one connection can pass the capacity check before the first of them has a
+    /// result. So the reader thread checks again, and drops the result if the connection is full.
+    /// The read then waits for capacity, charges the size in advance, and runs once more.
     async fn read_from_engine(&mut self, query: &Query) -> Result<Attempt, Status> {
         let mut charge = None;
         loop {

@@ -28,7 +28,8 @@ const KEYS: u64 = 3000;
 const OTHER: Flow = Flow { user: 1, connection: 1 };
 static NOBODY: Principal = Principal::NOBODY;
 
-/// A member with keys from `0000` on, whose values are only in its engine.
+/// Returns a member with the keys `0000`, `0001` and so on, whose values have to be read from the
+/// engine.
 fn member() -> Arc<Access> {
     let members = Membership::new(ClusterId(1), MemberId(1), 1);
     let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
