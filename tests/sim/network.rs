@@ -515,7 +515,8 @@ fn deliver(flight: Flight, from: Option<&Port>, target: Option<&Port>) -> Delive
         _ => Delivered::Otherwise,
     };
     let target = target.filter(|_| matches!(admitted, Delivered::Otherwise));
-    let target = target.filter(|port| port.witness.admit(MemberId(sender), claim, report).is_ok());
+    let target =
+        target.filter(|port| port.witness.check_sender(MemberId(sender), claim, report).is_ok());
     let mut ok = target.is_some();
     if let Some(port) = target {
         if let Some(database) = database {

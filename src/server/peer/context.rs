@@ -193,14 +193,14 @@ impl PeerContext {
         }
     }
 
-    /// See [`Witness::admit`].
-    pub(super) fn admit(
+    /// See [`Witness::check_sender`].
+    pub(super) fn check_sender(
         &self,
         from: MemberId,
         claim: Claim,
         report: Option<Report>,
     ) -> Result<(), Distrust> {
-        self.witness.as_ref().map_or(Ok(()), |witness| witness.admit(from, claim, report))
+        self.witness.as_ref().map_or(Ok(()), |witness| witness.check_sender(from, claim, report))
     }
 
     /// See [`Witness::check_restore`].

@@ -57,8 +57,8 @@ use crate::member::Member;
 
 /// Answers every path of the peer port; others with 404.
 pub fn router(access: Arc<Access>, peer_handler: Arc<PeerHandler>) -> Router {
-    let admit = middleware::from_fn_with_state(access.member.clone(), v2_api_support::admit);
-    questions(access).merge(raft_routes::router(peer_handler).route_layer(admit))
+    let needs_v2 = middleware::from_fn_with_state(access.member.clone(), v2_api_support::require);
+    questions(access).merge(raft_routes::router(peer_handler).route_layer(needs_v2))
 }
 
 /// The paths that are not raft's.

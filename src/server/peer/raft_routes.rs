@@ -136,7 +136,7 @@ fn learn(peer_handler: &PeerHandler, headers: &HeaderMap) {
 
 /// Checks a POST to raft; answers the ID that the sender gives itself. Any other text is left out, because the answer
 /// becomes a label of metrics.
-fn admit_post(
+fn check_post(
     peer_handler: &PeerHandler,
     request: &Request<Body>,
 ) -> Result<String, Box<Response>> {
@@ -157,7 +157,7 @@ fn admit_post(
     let admitted = match from {
         // A removed member gets the refusal that stops it, later.
         Some(from) if net.is_removed(from) => check_removed(net, from, claim),
-        Some(from) => net.admit(from, claim, witnessed),
+        Some(from) => net.check_sender(from, claim, witnessed),
         None => Ok(()),
     };
     if let Err(distrust) = admitted {
@@ -210,7 +210,7 @@ pub fn refuse_message(net: &PeerContext, sender: &str, from: u64, to: u64) -> Op
 
 async fn message(State(peer_handler): State<Arc<PeerHandler>>, request: Request<Body>) -> Response {
     let net = &peer_handler.net;
-    let remote = match admit_post(&peer_handler, &request) {
+    let remote = match check_post(&peer_handler, &request) {
         Ok(remote) => remote,
         Err(response) => return *response,
     };
@@ -250,7 +250,7 @@ async fn snapshot(
     request: Request<Body>,
 ) -> Response {
     let net = &peer_handler.net;
-    let remote = match admit_post(&peer_handler, &request) {
+    let remote = match check_post(&peer_handler, &request) {
         Ok(remote) => remote,
         Err(response) => return *response,
     };

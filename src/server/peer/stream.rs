@@ -343,7 +343,7 @@ impl Reader {
                 if !head.chunked {
                     return Err(StreamError::NotStream("it is not chunked"));
                 }
-                self.net.admit(self.remote, head.claim, head.witnessed)?;
+                self.net.check_sender(self.remote, head.claim, head.witnessed)?;
                 Ok(OpenStream { stream, buffer })
             }
             410 => Err(StreamError::Removed { url: url.to_string() }),

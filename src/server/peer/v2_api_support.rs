@@ -8,7 +8,7 @@
 //! - Even after an agreement, a member that does not apply them gets no message with such an entry, and no snapshot
 //!   with keys. A stream belongs to the process that has dialled it. Before a POST, the sender asks the process at the
 //!   other end of the same connection ([`check`]).
-//! - While there are keys, such a member is refused when it connects ([`admit`]), so that its own log tells the operator.
+//! - While there are keys, such a member is refused when it connects ([`require`]), so that its own log tells the operator.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,7 +83,7 @@ pub async fn page(State(member): State<Arc<Member>>, method: Method) -> Response
 }
 
 /// Refuses raft requests from a member that does not apply the v2 API, if this cluster has keys of this API.
-pub async fn admit(State(member): State<Arc<Member>>, request: Request, next: Next) -> Response {
+pub async fn require(State(member): State<Arc<Member>>, request: Request, next: Next) -> Response {
     if applies(request.headers()) || !member.published().v2.tree().is_used() {
         return next.run(request).await;
     }

@@ -32,7 +32,7 @@ use crate::spans::{self, Trace};
 use crate::status;
 
 /// A response of at least this many bytes is charged to its connection even before it is encoded.
-const REPLY_HELD_MIN: usize = 16 << 10;
+const EARLY_CHARGE_MIN: usize = 16 << 10;
 
 static VERSION: HeaderName = HeaderName::from_static("client-api-version");
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
@@ -327,7 +327,7 @@ impl<'c> UnaryCall<'c> {
         self.metrics.sent(bytes);
         self.used.usage += Usage::more(reply.cost());
         self.metrics.finish(Code::Ok);
-        if bytes < REPLY_HELD_MIN || reply.is_reserved() {
+        if bytes < EARLY_CHARGE_MIN || reply.is_reserved() {
             return None;
         }
         Some(metered_body::ResponseCharge::new(self.origin.account()?, bytes))

@@ -97,16 +97,16 @@ struct Observer {
     queue: Queue,
     at: ObserverState,
     /// Responses that are waiting to be sent.
-    tell: VecDeque<election::LeaderResponse>,
+    pending: VecDeque<election::LeaderResponse>,
     /// The key and revision of the last response, so that a new lookup does not send it again.
-    told: (Bytes, i64),
+    last_sent: (Bytes, i64),
     ended: bool,
 }
 
 impl Observer {
     async fn next(&mut self) -> Result<election::LeaderResponse, Status> {
         loop {
-            if let Some(response) = self.tell.pop_front() {
+            if let Some(response) = self.pending.pop_front() {
                 return Ok(response);
             }
             self.at = match &mut self.at {
@@ -137,7 +137,7 @@ impl Observer {
             request.revision = at;
             request.serializable = true;
         }
-        let reply = self.caller.persist(|| self.caller.range(request.clone())).await;
+        let reply = self.caller.retry(|| self.caller.range(request.clone())).await;
         let reply = match reply {
             Err(status) if at.is_some() && status.message() == status::compacted().message() => {
                 return Ok(ObserverState::Look(None));
@@ -151,10 +151,10 @@ impl Observer {
         let kv = parse(&raw)?;
         let this = (kv.key, kv.mod_revision);
         let key = this.0.clone();
-        if this != self.told {
-            self.told = this;
+        if this != self.last_sent {
+            self.last_sent = this;
             let response = election::LeaderResponse { header: reply.header, kv: Some(raw) };
-            self.tell.push_back(response);
+            self.pending.push_back(response);
         }
         self.caller.watch_key(key, seen + 1).map(ObserverState::Led)
     }
@@ -165,8 +165,8 @@ impl Observer {
         let kv = parse(&raw)?;
         // Use the event's revision, because the watch response's header may have a later one.
         let header = self.caller.header(kv.mod_revision);
-        self.tell.push_back(election::LeaderResponse { header, kv: Some(raw) });
-        self.told = (kv.key.clone(), kv.mod_revision);
+        self.pending.push_back(election::LeaderResponse { header, kv: Some(raw) });
+        self.last_sent = (kv.key.clone(), kv.mod_revision);
         self.caller.watch_key(kv.key, kv.mod_revision + 1).map(ObserverState::Led)
     }
 
@@ -178,9 +178,9 @@ impl Observer {
             if gone {
                 return Ok(Some(ObserverState::Look(Some(kv.mod_revision))));
             }
-            self.told = (kv.key, kv.mod_revision);
+            self.last_sent = (kv.key, kv.mod_revision);
             let response = election::LeaderResponse { header: response.header, kv: Some(raw) };
-            self.tell.push_back(response);
+            self.pending.push_back(response);
         }
         Ok(None)
     }
@@ -231,8 +231,8 @@ impl election_server::Election for Election {
             caller,
             queue: Queue::of(&request.name),
             at: ObserverState::Look(None),
-            tell: VecDeque::new(),
-            told: (Bytes::new(), 0),
+            pending: VecDeque::new(),
+            last_sent: (Bytes::new(), 0),
             ended: false,
         };
         let leaders = stream::unfold(observer, |mut observer| async move {

@@ -73,9 +73,10 @@ impl Lease {
         let member = &self.0.member;
         let keys = member.now().leases.get(LeaseId(request.id)).map_or(0, |it| it.key_count());
         let cost = Cost { keys: keys as u64, bytes: 0 };
-        let _admitted = match member.limits().priority_revoke {
-            true => None,
-            false => Some(member.admit_write(origin.flow(&principal), cost).await?),
+        let _admitted = if member.limits().priority_revoke {
+            None
+        } else {
+            Some(member.admit_write(origin.flow(&principal), cost).await?)
         };
         propose(&self.0, &principal, Command::LeaseRevoke(request)).await
     }
@@ -134,7 +135,7 @@ impl Lease {
         let cost = Cost { keys: left.as_ref().map_or(0, |left| left.keys.len() as u64), bytes: 0 };
         let answer = move || {
             if let Some(left) = left.as_ref().filter(|_| request.keys) {
-                self.check_told(&principal, before, &left.keys)?;
+                self.check_returned_keys(&principal, before, &left.keys)?;
             }
             // An unknown lease is not an error. It is reported with a TTL of -1.
             let unknown = || pb::LeaseTimeToLiveResponse { id, ttl: -1, ..Default::default() };
@@ -150,7 +151,12 @@ impl Lease {
     /// Checks that the caller may read the keys in a response. The check at the start of the call
     /// is not enough: the leader may know more attached keys than this member did, and users and
     /// roles may have changed since the auth revision `before`.
-    fn check_told(&self, principal: &Principal, before: u64, keys: &[Bytes]) -> Result<(), Status> {
+    fn check_returned_keys(
+        &self,
+        principal: &Principal,
+        before: u64,
+        keys: &[Bytes],
+    ) -> Result<(), Status> {
         let now = self.0.member.published();
         if !now.auth.enabled() {
             return Ok(());

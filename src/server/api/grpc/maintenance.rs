@@ -44,7 +44,7 @@ const CHUNKS_AHEAD: usize = 8;
 
 /// `MoveLeader` gives up this long before the client's deadline, so that the client gets the
 /// specific error and not a generic timeout.
-const WORD_BEFORE: Duration = Duration::from_millis(2);
+const DEADLINE_MARGIN: Duration = Duration::from_millis(2);
 
 impl Maintenance {
     /// `snap_dir` is a directory on the data disk for the temporary files of snapshots.
@@ -157,7 +157,7 @@ impl Maintenance {
         }
         let deadline = async {
             match timeout {
-                Some(timeout) => tokio::time::sleep(timeout.saturating_sub(WORD_BEFORE)).await,
+                Some(timeout) => tokio::time::sleep(timeout.saturating_sub(DEADLINE_MARGIN)).await,
                 None => std::future::pending().await,
             }
         };

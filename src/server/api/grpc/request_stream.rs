@@ -27,13 +27,13 @@ pub struct RequestStream<B, Q> {
     /// The maximum size of a request in bytes.
     length_max: usize,
     /// Bytes that have been received but not decoded yet.
-    come: BytesMut,
+    buffer: BytesMut,
     kind: PhantomData<fn() -> Q>,
 }
 
 impl<B, Q> RequestStream<B, Q> {
     pub fn new(body: B, length_max: usize) -> Self {
-        RequestStream { body, length_max, come: BytesMut::new(), kind: PhantomData }
+        RequestStream { body, length_max, buffer: BytesMut::new(), kind: PhantomData }
     }
 }
 
@@ -46,24 +46,24 @@ where
     type Item = Result<Q, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let RequestStream { body, length_max, come, .. } = &mut *self;
+        let RequestStream { body, length_max, buffer, .. } = &mut *self;
         loop {
-            if let Some(length) = length_of(come, *length_max)?
-                && let Some(message) = come.get(PREFIX..PREFIX + length)
+            if let Some(length) = length_of(buffer, *length_max)?
+                && let Some(message) = buffer.get(PREFIX..PREFIX + length)
             {
                 let request = Q::decode(message);
-                come.advance(PREFIX + length);
+                buffer.advance(PREFIX + length);
                 // Free the buffer when it is empty or has grown for a large request. Copying the
                 // remainder is cheap, because it is less than one frame.
-                if come.is_empty() || length > PART_MAX {
-                    *come = BytesMut::from(&come[..]);
+                if buffer.is_empty() || length > PART_MAX {
+                    *buffer = BytesMut::from(&buffer[..]);
                 }
                 let request = request.map_err(|error| Status::internal(error.to_string()));
                 return Poll::Ready(Some(request));
             }
             match ready!(Pin::new(&mut *body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => come.extend_from_slice(&data),
+                    Ok(data) => buffer.extend_from_slice(&data),
                     // Trailers end the body. gRPC gives them no meaning in a request.
                     Err(_) => return Poll::Ready(None),
                 },
@@ -73,7 +73,7 @@ where
                     let has_left = status.code() == Code::Cancelled;
                     return Poll::Ready((!has_left).then_some(Err(status)));
                 }
-                None if come.is_empty() => return Poll::Ready(None),
+                None if buffer.is_empty() => return Poll::Ready(None),
                 None => {
                     let status = Status::internal("Unexpected EOF decoding stream.");
                     return Poll::Ready(Some(Err(status)));
@@ -132,7 +132,7 @@ mod tests {
         let body = StreamBody::new(stream::iter(parts));
         let mut requests = RequestStream::<_, PutRequest>::new(body, 1 << 20);
         assert_eq!(requests.next().await.unwrap().unwrap(), put);
-        assert!(requests.come.len() == 1 && requests.come.capacity() < 100);
+        assert!(requests.buffer.len() == 1 && requests.buffer.capacity() < 100);
     }
 
     #[tokio::test]

@@ -39,7 +39,7 @@ const SNAPSHOT_POLL: Duration = Duration::from_millis(100);
 /// A snapshot in progress.
 struct Transfer {
     /// When the client last accepted a chunk, or `None` while the snapshot is being prepared.
-    moved: Mutex<Option<Instant>>,
+    last_progress: Mutex<Option<Instant>>,
     ended: AtomicBool,
     ending: Notify,
 }
@@ -83,7 +83,7 @@ impl Snapshots {
         let mut all = self.sending.lock();
         if all.len() < SNAPSHOTS_MAX {
             let sending = Arc::new(Transfer {
-                moved: Mutex::new(None),
+                last_progress: Mutex::new(None),
                 ended: AtomicBool::new(false),
                 ending: Notify::new(),
             });
@@ -91,7 +91,7 @@ impl Snapshots {
             return Some(Slot { all: self.clone(), sending });
         }
         for sending in all.iter() {
-            let stalled = sending.moved.lock().map(|moved| moved.elapsed());
+            let stalled = sending.last_progress.lock().map(|last_progress| last_progress.elapsed());
             if let Some(stalled) = stalled.filter(|stalled| *stalled >= SNAPSHOT_STALL)
                 && !sending.ended.swap(true, Ordering::AcqRel)
             {
@@ -132,11 +132,12 @@ impl Snapshots {
             tracing::info!("total-bytes" = size, size, "sending database snapshot to client");
             let version = version.unwrap_or_default();
             // Start the stall timer only now, because the client had nothing to read before.
-            *slot.sending.moved.lock() = Some(Instant::now());
+            *slot.sending.last_progress.lock() = Some(Instant::now());
             if !send_chunks(db, version, &chunks, &slot.sending).map_err(io)? {
-                return match slot.sending.ended.load(Ordering::Acquire) {
-                    true => Err(status::budget_exceeded()),
-                    false => Ok(()),
+                return if slot.sending.ended.load(Ordering::Acquire) {
+                    Err(status::budget_exceeded())
+                } else {
+                    Ok(())
                 };
             }
             let took = started.elapsed();
@@ -227,7 +228,7 @@ fn send_chunks(
                 }
             }),
         };
-        *sending.moved.lock() = Some(Instant::now());
+        *sending.last_progress.lock() = Some(Instant::now());
         sent
     };
     let mut sha = FastSha::default();

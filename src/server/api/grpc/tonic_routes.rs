@@ -84,9 +84,9 @@ impl TonicRoutes {
     /// Serves a call through tonic.
     pub async fn call(&self, method: Method, request: http::Request<Body>) -> http::Response<Body> {
         match method {
-            Method::Watch => self.converse(request, |all, call| all.watch.watch(call)).await,
+            Method::Watch => self.call_bidi(request, |all, call| all.watch.watch(call)).await,
             Method::LeaseKeepAlive => {
-                self.converse(request, |all, call| all.lease.lease_keep_alive(call)).await
+                self.call_bidi(request, |all, call| all.lease.lease_keep_alive(call)).await
             }
             _ => {
                 let service = service_fn(|call| async move { self.begin(method, call)?.await });
@@ -97,7 +97,7 @@ impl TonicRoutes {
     }
 
     /// Serves a bidirectional stream.
-    async fn converse<Q: Message + Default + 'static, R: Message + 'static>(
+    async fn call_bidi<Q: Message + Default + 'static, R: Message + 'static>(
         &self,
         request: http::Request<Body>,
         method: fn(&TonicRoutes, Request<Streaming<Q>>) -> HandlerFuture<'_, Responses<R>>,
@@ -114,9 +114,10 @@ impl TonicRoutes {
             .max_encoding_message_size(RESPONSE_MAX);
         // As in etcd, the response is compressed only if the request was, regardless of
         // `grpc-accept-encoding`.
-        match request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip") {
-            true => grpc.send_compressed(CompressionEncoding::Gzip),
-            false => grpc,
+        if request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip") {
+            grpc.send_compressed(CompressionEncoding::Gzip)
+        } else {
+            grpc
         }
     }
 

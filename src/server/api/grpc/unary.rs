@@ -37,7 +37,7 @@ pub(super) const RESPONSE_MAX: usize = i32::MAX as usize;
 
 /// A message above this size spans several HTTP/2 frames, so it is assembled in a buffer of its
 /// own. A put reuses that buffer for its raft entry.
-const LONG: usize = 16 << 10;
+const LARGE: usize = 16 << 10;
 
 pub(super) static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 static STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -105,8 +105,8 @@ impl UnaryServices {
         // Rejects a message that is flagged as compressed although the call declares no
         // compression.
         length_of(&message, *receive_max)?;
-        let is_long_put = method == Method::Put && message.len() > LONG;
-        let memory = if is_long_put { message.clone() } else { Bytes::new() };
+        let is_large_put = method == Method::Put && message.len() > LARGE;
+        let memory = if is_large_put { message.clone() } else { Bytes::new() };
         message.advance(PREFIX);
         macro_rules! respond {
             ($serving:expr) => {{
@@ -416,7 +416,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_put_is_received_with_room_for_its_log_entry() {
-        let value = vec![7; 4 * LONG].into();
+        let value = vec![7; 4 * LARGE].into();
         let sent = framed(&quorate_proto::etcdserverpb::PutRequest { value, ..<_>::default() });
         let frame = |part| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let body = http_body_util::StreamBody::new(futures_util::stream::iter(

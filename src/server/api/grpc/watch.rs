@@ -46,7 +46,7 @@ pub struct Watch(pub Arc<Access>);
 
 /// When several watchers of a stream get the same events, encode their messages in batches of this
 /// many bytes.
-const TOGETHER: usize = 16 << 10;
+const BATCH_BYTES: usize = 16 << 10;
 
 /// A response from the hub, which becomes one message for each watcher that it addresses.
 pub struct Messages {
@@ -58,7 +58,7 @@ pub struct Messages {
 
 impl Messages {
     /// Whether this is a single message that is too large to copy on a transport thread.
-    fn is_long(&self) -> bool {
+    fn is_large(&self) -> bool {
         self.length as u64 > Cost::SMALL.bytes && self.response.watchers() == 1
     }
 
@@ -67,7 +67,7 @@ impl Messages {
     async fn into_line(self, scheduler: Arc<Scheduler>, flow: Flow) -> Result<Bytes, Status> {
         let mut line = Vec::with_capacity(144 + 2 * self.length);
         line.extend_from_slice(b"{\"result\":");
-        if !self.is_long() || self.response.events.count() == 0 {
+        if !self.is_large() || self.response.events.count() == 0 {
             put_json(&self.response.message(), &mut line)?;
             line.extend_from_slice(b"}\n");
             return Ok(line.into());
@@ -148,7 +148,7 @@ impl StreamItem for Messages {
     }
 
     fn chunks(&self) -> Option<Vec<Bytes>> {
-        self.is_long().then(|| {
+        self.is_large().then(|| {
             let mut head = Vec::new();
             unary::put_prefix(self.length, &mut head);
             self.response.head.encode_raw(&mut head);
@@ -213,8 +213,8 @@ pub struct ResponseStream {
     /// A response for several watchers, of which some have not had their message yet.
     rest: Option<(watch::Response, Arc<Encoded>)>,
     /// The size of a batch of such messages in bytes. With 0, each item is a single message.
-    together: usize,
-    leaving: Option<InFlightResponse>,
+    batch_bytes: usize,
+    in_flight: Option<InFlightResponse>,
     /// The task that reads the client's requests.
     reader: AbortHandle,
     ended: bool,
@@ -252,9 +252,9 @@ impl Stream for ResponseStream {
         }
         // The next response is usually ready, so one clock reading ends this measurement and starts
         // the next.
-        let now = self.leaving.take().map(|leaving| {
+        let now = self.in_flight.take().map(|in_flight| {
             let now = Instant::now();
-            leaving.taken(now, self.member.metrics());
+            in_flight.taken(now, self.member.metrics());
             now
         });
         let next = match self.rest.take() {
@@ -263,9 +263,9 @@ impl Stream for ResponseStream {
         };
         match next {
             Poll::Ready(Some((response, memory))) => {
-                let (response, rest) = response.split(self.together);
+                let (response, rest) = response.split(self.batch_bytes);
                 self.rest = rest.map(|rest| (rest, memory.clone()));
-                self.leaving =
+                self.in_flight =
                     Some(InFlightResponse::new(&response, now.unwrap_or_else(Instant::now)));
                 failpoint!("beforeSendWatchResponse");
                 Poll::Ready(Some(Ok(Messages { length: response.encoded_len(), response, memory })))
@@ -290,7 +290,7 @@ impl Drop for ResponseStream {
 }
 
 /// Formats an error as a `cancel_reason`. The text must be etcd's, because clients compare it.
-fn in_words(status: &Status) -> String {
+fn cancel_reason(status: &Status) -> String {
     // tonic's `Debug` names for these codes match Go's.
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
@@ -304,11 +304,12 @@ impl Watch {
         let flow = flow_of_user(None, RequestContext::of(&request).account().map(Arc::as_ref));
         let scheduler = self.0.member.scheduler().clone();
         Ok(Box::pin(self.deliver(request, 0)?.and_then(move |messages| {
-            let is_long = messages.is_long();
+            let is_large = messages.is_large();
             let decode = move || Ok(messages.response.message());
-            match is_long {
-                true => Either::Left(scheduler.read(Lane::Bulk, flow, decode)),
-                false => Either::Right(std::future::ready(decode())),
+            if is_large {
+                Either::Left(scheduler.read(Lane::Bulk, flow, decode))
+            } else {
+                Either::Right(std::future::ready(decode()))
             }
         })))
     }
@@ -343,7 +344,7 @@ impl Watch {
             response
         } else {
             let request = request.map(|body| RequestStream::new(body, length_max));
-            StreamingBody::response(self.deliver(request, TOGETHER)?).map(GrpcBody::stream)
+            StreamingBody::response(self.deliver(request, BATCH_BYTES)?).map(GrpcBody::stream)
         };
         response.extensions_mut().insert(Reserved);
         Ok(response)
@@ -352,7 +353,7 @@ impl Watch {
     fn deliver<S>(
         &self,
         request: Request<S>,
-        together: usize,
+        batch_bytes: usize,
     ) -> Result<MeteredStream<ResponseStream>, Status>
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
@@ -426,7 +427,7 @@ impl Watch {
                     // permission.
                     _ => Ok(()),
                 };
-                let permission = permission.map_err(|status| CancelReason(in_words(&status)));
+                let permission = permission.map_err(|status| CancelReason(cancel_reason(&status)));
                 // Backpressure: this waits while the stream's outbox is full, so a client that does
                 // not read cannot pile up responses by sending requests.
                 if !asking.ask(request, permission, flow).await {
@@ -442,8 +443,8 @@ impl Watch {
             labels,
             end,
             rest: None,
-            together,
-            leaving: None,
+            batch_bytes,
+            in_flight: None,
             reader: reader.abort_handle(),
             ended: false,
         };
@@ -531,7 +532,7 @@ mod tests {
     fn watchers_that_share_a_response_get_a_message_each() {
         actix::System::new().block_on(async {
             let silent = silent(Duration::from_secs(60));
-            for (together, counts) in [(0, vec![1; 4]), (TOGETHER, vec![4])] {
+            for (batch_bytes, counts) in [(0, vec![1; 4]), (BATCH_BYTES, vec![4])] {
                 let mut rig = Rig::new(Default::default());
                 let mut responses = rig.open(1);
                 for watch_id in 1..=4 {
@@ -550,8 +551,8 @@ mod tests {
                     labels: Arc::default(),
                     end: Box::pin(std::future::pending()),
                     rest: None,
-                    together,
-                    leaving: None,
+                    batch_bytes,
+                    in_flight: None,
                     reader: actix::spawn(std::future::pending::<()>()).abort_handle(),
                     ended: false,
                 };

@@ -82,10 +82,13 @@ pub fn bind(url: &Url, options: &Options) -> Result<BoundSocket, BindError> {
 /// Removes a unix socket on which no process listens.
 pub(super) fn remove_stale(path: &Path) -> io::Result<()> {
     match std::fs::symlink_metadata(path) {
-        Ok(found) if found.file_type().is_socket() => match has_listener(path)? {
-            true => Err(nix::errno::Errno::EADDRINUSE.into()),
-            false => std::fs::remove_file(path),
-        },
+        Ok(found) if found.file_type().is_socket() => {
+            if has_listener(path)? {
+                Err(nix::errno::Errno::EADDRINUSE.into())
+            } else {
+                std::fs::remove_file(path)
+            }
+        }
         Ok(_) => Err(io::Error::other("the path exists and is no socket")),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),

@@ -79,9 +79,10 @@ impl Dispatcher {
         let Some(call) = account.call().filter(|_| has_room) else {
             return self.refuse(
                 version,
-                match for_grpc {
-                    true => status::budget_exceeded().into_http(),
-                    false => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+                if for_grpc {
+                    status::budget_exceeded().into_http()
+                } else {
+                    StatusCode::SERVICE_UNAVAILABLE.into_response()
                 },
             );
         };

@@ -101,7 +101,7 @@ impl Witness {
     }
 
     /// Lets raft take messages from `from`, which has kept `report` of this member. Reports a rollback as damage.
-    pub fn admit(
+    pub fn check_sender(
         &self,
         from: MemberId,
         claim: Claim,

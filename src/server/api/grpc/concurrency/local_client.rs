@@ -26,9 +26,9 @@ use crate::status;
 /// not renew it.
 const SESSION_TTL: i64 = 60;
 /// The delay before a read is retried after a transient error, such as no leader or overload.
-const READ_AGAIN: Duration = Duration::from_millis(25);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// The delay before a failed background cleanup is retried.
-const WITHDRAW_AGAIN: Duration = Duration::from_millis(100);
+const CLEANUP_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Converts the error of an inner call for the client of a lock or an election. As in etcd, it
 /// keeps its text, but its code becomes `Unknown`.
@@ -41,7 +41,7 @@ pub fn told(status: Status) -> Status {
 }
 
 /// Whether a call that failed with `status` may succeed if it is retried.
-fn passes(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     let of = |other: Status| status.message() == other.message();
     match status.code() {
         Code::Unavailable => !of(status::stopped()),
@@ -122,18 +122,18 @@ impl Caller {
 
     /// Retries `read` until it succeeds or fails permanently, so that a leader change does not fail
     /// a call that waits in a queue. Only the client limits how long this takes.
-    pub async fn persist<T, F>(&self, mut read: impl FnMut() -> F) -> Result<T, Status>
+    pub async fn retry<T, F>(&self, mut read: impl FnMut() -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
         loop {
             match read().await {
-                Err(status) if passes(&status) => {}
+                Err(status) if is_transient(&status) => {}
                 answer => return answer,
             }
             tokio::select! {
                 () = self.access.member.stopped() => return Err(status::stopped()),
-                () = tokio::time::sleep(READ_AGAIN) => {}
+                () = tokio::time::sleep(READ_RETRY_DELAY) => {}
             }
         }
     }
@@ -249,13 +249,13 @@ impl Caller {
         let caller = self.clone();
         task(async move {
             while let Err(status) = undo(caller.clone()).await {
-                if !passes(&status) {
+                if !is_transient(&status) {
                     let key = key.escape_ascii();
                     return tracing::warn!(%key, error = status.message(), "{what}");
                 }
                 tokio::select! {
                     () = caller.access.member.stopped() => return,
-                    () = tokio::time::sleep(WITHDRAW_AGAIN) => {}
+                    () = tokio::time::sleep(CLEANUP_RETRY_DELAY) => {}
                 }
             }
         });
@@ -392,7 +392,7 @@ mod tests {
             status::too_many_requests(),
             status::proposal_dropped(),
         ] {
-            assert!(passes(&status), "{status:?}");
+            assert!(is_transient(&status), "{status:?}");
         }
         for status in [
             status::stopped(),
@@ -402,7 +402,7 @@ mod tests {
             status::empty_key(),
             status::unknown_method(),
         ] {
-            assert!(!passes(&status), "{status:?}");
+            assert!(!is_transient(&status), "{status:?}");
         }
     }
 }

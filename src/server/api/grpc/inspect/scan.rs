@@ -165,9 +165,10 @@ impl Scan for VersionScan {
                 reply.next = at;
                 break;
             }
-            let version = match is_tombstone {
-                true => tombstone_event(&self.key, change.main),
-                false => store.value(values, change)?,
+            let version = if is_tombstone {
+                tombstone_event(&self.key, change.main)
+            } else {
+                store.value(values, change)?
             };
             bytes += ROW_OVERHEAD + version.0.len();
             reply.versions.push(version);

@@ -57,9 +57,10 @@ impl Encoding {
         }
         let capacity = if self.is_json() { 128 + 2 * length } else { PREFIX + length };
         let mut out = Vec::with_capacity(capacity);
-        match self.is_json() {
-            true => put_json(message, &mut out)?,
-            false => put_framed(message, length, &mut out),
+        if self.is_json() {
+            put_json(message, &mut out)?
+        } else {
+            put_framed(message, length, &mut out)
         }
         Ok(out.into())
     }

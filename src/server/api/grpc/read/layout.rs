@@ -131,10 +131,7 @@ impl Layout {
                 out.push(b',');
             }
             self.rows_left -= 1;
-            match self.is_json {
-                true => put_json(&row, out)?,
-                false => message::encode(KVS, &row, out),
-            }
+            if self.is_json { put_json(&row, out)? } else { message::encode(KVS, &row, out) }
         }
         if self.rows_left == 0 && self.ranges.is_empty() {
             out.append(&mut self.tail);
