@@ -4,6 +4,7 @@
 //! file: `REWRITE_GENERATED=1 cargo test -p quorate-proto-generator`.
 
 mod json;
+mod methods;
 
 use std::error::Error;
 use std::fs;
@@ -27,13 +28,14 @@ const FILES: [&str; 13] = [
     "admin.proto",
 ];
 
-/// Generates code from the .proto files into `out`: a file of types for each package, the JSON mapping, and the
-/// descriptors.
+/// Generates code from the .proto files into `out`: a file of types for each package, the JSON
+/// mapping, the table of methods, and the descriptors.
 ///
 /// # Errors
 /// If a .proto file is wrong, or a file cannot be written.
 pub fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn Error>> {
-    let descriptors = protox::compile(FILES, [proto])?;
+    let mut descriptors = protox::compile(FILES, [proto])?;
+    fs::write(out.join("methods.rs"), methods::generate(&mut descriptors)?)?;
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     fs::write(out.join("json.rs"), json::generate(&descriptors))?;
     tonic_prost_build::configure()

@@ -10,6 +10,9 @@
 mod connect;
 pub mod json;
 mod key_value;
+// For Quorate's own crates. Its enums will gain variants, so they are not stable.
+#[doc(hidden)]
+pub mod methods;
 
 pub use key_value::{KeyValue, KeyValueBytes};
 

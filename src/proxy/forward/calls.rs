@@ -10,7 +10,7 @@ use rustc_hash::FxHashMap;
 
 use super::proxy::{BODY_MAX, Inner};
 use super::read_only::{self, Verdict};
-use crate::grpc::{ROUTES, unknown};
+use crate::grpc::route;
 use crate::web::RequestBody;
 use crate::web::body::{Body, ForwardedBody};
 use crate::web::server::Origin;
@@ -38,7 +38,7 @@ impl Inner {
     ) -> Result<Response<Body>, Status> {
         let (parts, body) = request.into_parts();
         let (headers, path) = (&parts.headers, parts.uri.path());
-        let &(route, way) = ROUTES.get(path).ok_or_else(|| unknown(path))?;
+        let (route, way) = route(path)?;
         if self.is_readonly && read_only::grpc(path) == Verdict::Refuse {
             return Err(refused(path));
         }

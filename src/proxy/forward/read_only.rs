@@ -2,9 +2,10 @@
 //! made again after a member may have executed them.
 
 use http::Method;
-use quorate_client::{frame, methods};
+use quorate_client::frame;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{AlarmRequest, TxnRequest, alarm_request::AlarmAction};
+use quorate_proto::methods::Method as Rpc;
 
 /// Whether a request may pass.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,82 +23,30 @@ pub(super) enum Content {
     Alarm,
 }
 
-/// The gRPC methods that read. To log in is allowed, because users have to.
-fn is_read(path: &str) -> bool {
-    [
-        methods::RANGE.path(),
-        methods::RANGE_STREAM.path(),
-        methods::WATCH.path(),
-        methods::LEASE_TIME_TO_LIVE.path(),
-        methods::LEASE_LEASES.path(),
-        methods::MEMBER_LIST.path(),
-        methods::STATUS.path(),
-        methods::HASH.path(),
-        methods::HASH_KV.path(),
-        methods::SNAPSHOT.path(),
-        methods::AUTH_STATUS.path(),
-        methods::AUTHENTICATE.path(),
-        methods::USER_GET.path(),
-        methods::USER_LIST.path(),
-        methods::ROLE_GET.path(),
-        methods::ROLE_LIST.path(),
-        methods::LEADER.path(),
-        methods::OBSERVE.path(),
-        methods::HEALTH_CHECK.path(),
-        methods::HEALTH_LIST.path(),
-        methods::HEALTH_WATCH.path(),
-        methods::TOP.path(),
-        methods::SCOPE.path(),
-        methods::LIST.path(),
-        methods::SIZES.path(),
-        methods::VERSIONS.path(),
-    ]
-    .contains(&path)
-}
-
-/// Paths of the JSON gateway that read, behind `/v3/`.
-const JSON_READS: &[&str] = &[
-    "kv/range",
-    "watch",
-    "lease/timetolive",
-    "kv/lease/timetolive",
-    "lease/leases",
-    "kv/lease/leases",
-    "cluster/member/list",
-    "maintenance/status",
-    "maintenance/hash",
-    "maintenance/hashkv",
-    "maintenance/snapshot",
-    "auth/status",
-    "auth/authenticate",
-    "auth/user/get",
-    "auth/user/list",
-    "auth/role/get",
-    "auth/role/list",
-    "election/leader",
-    "election/observe",
-];
-
-pub(super) fn grpc(path: &str) -> Verdict {
-    match path {
-        path if is_read(path) => Verdict::Pass,
-        path if path == methods::TXN.path() => Verdict::Look(Content::Txn),
-        path if path == methods::ALARM.path() => Verdict::Look(Content::Alarm),
+fn verdict(method: Option<Rpc>) -> Verdict {
+    match method {
+        Some(method) if method.is_read_only() => Verdict::Pass,
+        // Users have to log in before they can read.
+        Some(Rpc::Authenticate) => Verdict::Pass,
+        Some(Rpc::Txn) => Verdict::Look(Content::Txn),
+        Some(Rpc::Alarm) => Verdict::Look(Content::Alarm),
         _ => Verdict::Refuse,
     }
+}
+
+fn json_method(path: &str) -> Option<Rpc> {
+    ["/v3/", "/v3beta/"].iter().find_map(|prefix| Rpc::from_json_path(path.strip_prefix(prefix)?))
+}
+
+pub(super) fn grpc(path: &str) -> Verdict {
+    verdict(Rpc::from_path(path))
 }
 
 pub(super) fn http(method: &Method, path: &str) -> Verdict {
     if method == Method::GET {
         return Verdict::Pass;
     }
-    let json = ["/v3/", "/v3beta/"].iter().find_map(|prefix| path.strip_prefix(prefix));
-    match json.filter(|_| method == Method::POST) {
-        Some("kv/txn") => Verdict::Look(Content::Txn),
-        Some("maintenance/alarm") => Verdict::Look(Content::Alarm),
-        Some(path) if JSON_READS.contains(&path) => Verdict::Pass,
-        _ => Verdict::Refuse,
-    }
+    verdict(json_method(path).filter(|_| method == Method::POST))
 }
 
 /// Whether a gRPC call changes nothing. `request` is its frame.
@@ -153,9 +102,8 @@ fn txn_reads(txn: &TxnRequest) -> bool {
 
 /// Whether a member answers only when another client has done something. Then its silence says nothing about it.
 pub(super) fn waits_for_clients(path: &str) -> bool {
-    let calls = [methods::LOCK.path(), methods::CAMPAIGN.path()];
-    let json = ["/lock/lock", "/election/campaign", "/election/observe"];
-    calls.contains(&path) || json.iter().any(|end| path.ends_with(end))
+    Rpc::from_path(path).is_some_and(Rpc::waits)
+        || json_method(path).is_some_and(|method| method.waits() || method == Rpc::Observe)
 }
 
 #[cfg(test)]

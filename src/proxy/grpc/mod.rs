@@ -56,7 +56,7 @@ use crate::web::upload::Upload;
 use crate::web::{ENCODING, is_grpc, reply, request_frame};
 
 pub use options::{Options, OptionsError};
-pub(crate) use routes::{ROUTES, unknown};
+pub(crate) use routes::route;
 
 /// Longest wait for a connection to a member.
 const DIAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
@@ -298,7 +298,7 @@ impl Inner {
     ) -> Result<Response<Body>, Status> {
         let (mut parts, body) = request.into_parts();
         let (headers, path) = (&parts.headers, parts.uri.path());
-        let &(route, handler) = ROUTES.get(path).ok_or_else(|| unknown(path))?;
+        let (route, handler) = route(path)?;
         match handler {
             Handler::Watch => return Ok(self.watches.watch(headers, body, upstreams)),
             Handler::KeepAlive => return Ok(self.renewals.keep_alive(headers, body, upstreams)),

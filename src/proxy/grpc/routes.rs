@@ -1,9 +1,7 @@
 //! The methods that the proxies serve.
 
-use std::sync::LazyLock;
-
-use quorate_client::{Route, methods};
-use rustc_hash::FxHashMap;
+use quorate_client::Route;
+use quorate_proto::methods::{Method, Service};
 
 use crate::web::status::{Status, code};
 
@@ -41,109 +39,73 @@ impl Handler {
     }
 }
 
-/// All methods, by path.
-pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
-    LazyLock::new(|| {
-        let passed: [Route; 32] = [
-            methods::LEASE_GRANT.into(),
-            methods::LEASE_LEASES.into(),
-            methods::MEMBER_ADD.into(),
-            methods::MEMBER_REMOVE.into(),
-            methods::MEMBER_UPDATE.into(),
-            methods::MEMBER_PROMOTE.into(),
-            methods::ALARM.into(),
-            methods::STATUS.into(),
-            methods::DEFRAGMENT.into(),
-            methods::HASH.into(),
-            methods::HASH_KV.into(),
-            methods::MOVE_LEADER.into(),
-            methods::DOWNGRADE.into(),
-            methods::AUTH_DISABLE.into(),
-            methods::AUTH_STATUS.into(),
-            methods::AUTHENTICATE.into(),
-            methods::USER_ADD.into(),
-            methods::USER_GET.into(),
-            methods::USER_LIST.into(),
-            methods::USER_GRANT_ROLE.into(),
-            methods::ROLE_ADD.into(),
-            methods::ROLE_GET.into(),
-            methods::ROLE_LIST.into(),
-            methods::LOCK.into(),
-            methods::UNLOCK.into(),
-            methods::CAMPAIGN.into(),
-            methods::PROCLAIM.into(),
-            methods::LEADER.into(),
-            methods::RESIGN.into(),
-            methods::HEALTH_CHECK.into(),
-            methods::HEALTH_LIST.into(),
-            methods::TOP.into(),
-        ];
-        let others: [(Route, Handler); 25] = [
-            (methods::SNAPSHOT.into(), Handler::PassStream),
-            (methods::OBSERVE.into(), Handler::PassStream),
-            (methods::HEALTH_WATCH.into(), Handler::PassStream),
-            (methods::RANGE.into(), Handler::Range),
-            (methods::RANGE_STREAM.into(), Handler::RangeStream),
-            (methods::PUT.into(), Handler::Put),
-            (methods::DELETE_RANGE.into(), Handler::Delete),
-            (methods::TXN.into(), Handler::Txn),
-            (methods::COMPACT.into(), Handler::Compact),
-            (methods::AUTH_ENABLE.into(), Handler::Restrict),
-            (methods::USER_DELETE.into(), Handler::Restrict),
-            (methods::USER_CHANGE_PASSWORD.into(), Handler::Restrict),
-            (methods::USER_REVOKE_ROLE.into(), Handler::Restrict),
-            (methods::ROLE_DELETE.into(), Handler::Restrict),
-            // A grant replaces the permission for the same range, so reading can end with it.
-            (methods::ROLE_GRANT_PERMISSION.into(), Handler::Restrict),
-            (methods::ROLE_REVOKE_PERMISSION.into(), Handler::Restrict),
-            (methods::LEASE_REVOKE.into(), Handler::Revoke),
-            (methods::LEASE_TIME_TO_LIVE.into(), Handler::TimeToLive),
-            (methods::LEASE_KEEP_ALIVE.into(), Handler::KeepAlive),
-            (methods::MEMBER_LIST.into(), Handler::Members),
-            (methods::WATCH.into(), Handler::Watch),
-            (methods::SCOPE.into(), Handler::Inspect),
-            (methods::LIST.into(), Handler::Inspect),
-            (methods::SIZES.into(), Handler::Inspect),
-            (methods::VERSIONS.into(), Handler::Inspect),
-        ];
-        let passed = passed.into_iter().map(|route| (route, Handler::Pass));
-        passed.chain(others).map(|(route, handler)| (route.path, (route, handler))).collect()
-    });
+/// Returns how to forward and handle a call, or gRPC's error for an unknown path.
+pub(crate) fn route(path: &str) -> Result<(Route, Handler), Status> {
+    let method = Method::from_path(path).ok_or_else(|| unknown(path))?;
+    Ok((Route { path: method.path(), repeatable: method.is_idempotent() }, handler(method)))
+}
 
-/// What a server of gRPC says about a path that it does not know.
-pub(crate) fn unknown(path: &str) -> Status {
+fn handler(method: Method) -> Handler {
+    match method {
+        Method::Range => Handler::Range,
+        Method::RangeStream => Handler::RangeStream,
+        Method::Put => Handler::Put,
+        Method::DeleteRange => Handler::Delete,
+        Method::Txn => Handler::Txn,
+        Method::Compact => Handler::Compact,
+        Method::AuthEnable
+        | Method::UserDelete
+        | Method::UserChangePassword
+        | Method::UserRevokeRole
+        | Method::RoleDelete
+        | Method::RoleRevokePermission => Handler::Restrict,
+        // A grant replaces the permission for the same range, so it can take read access away.
+        Method::RoleGrantPermission => Handler::Restrict,
+        Method::LeaseRevoke => Handler::Revoke,
+        Method::LeaseTimeToLive => Handler::TimeToLive,
+        Method::LeaseKeepAlive => Handler::KeepAlive,
+        Method::MemberList => Handler::Members,
+        Method::Watch => Handler::Watch,
+        _ if is_namespaced(method.service()) => Handler::Inspect,
+        _ if method.is_stream() => Handler::PassStream,
+        _ => Handler::Pass,
+    }
+}
+
+/// Whether a namespace must refuse the methods of `service` that have no handler of their own.
+/// The match is exhaustive, so that a new service cannot bypass namespaces by default.
+fn is_namespaced(service: Service) -> bool {
+    match service {
+        Service::Kv | Service::Watch | Service::Inspect => true,
+        Service::Admin
+        | Service::Auth
+        | Service::Cluster
+        | Service::Election
+        | Service::Health
+        | Service::Lease
+        | Service::Lock
+        | Service::Maintenance => false,
+    }
+}
+
+fn unknown(path: &str) -> Status {
     let (service, method) = path.trim_start_matches('/').rsplit_once('/').unwrap_or((path, ""));
-    let knows_service = ROUTES.keys().any(|known| known[1..].starts_with(&format!("{service}/")));
-    let text = match knows_service {
-        true => format!("unknown method {method} for service {service}"),
-        false => format!("unknown service {service}"),
+    let text = if Method::ALL.iter().any(|known| known.service().name() == service) {
+        format!("unknown method {method} for service {service}")
+    } else {
+        format!("unknown service {service}")
     };
     Status::new(code::UNIMPLEMENTED, text)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use prost::Message;
-    use prost_types::FileDescriptorSet;
-
     use super::*;
 
     #[test]
-    fn all_methods_of_all_services_are_served() {
-        let files = FileDescriptorSet::decode(quorate_proto::DESCRIPTORS).unwrap();
-        let mut wanted = BTreeMap::new();
-        for file in &files.file {
-            for service in &file.service {
-                for method in &service.method {
-                    let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());
-                    wanted.insert(path, method.client_streaming() || method.server_streaming());
-                }
-            }
+    fn every_method_has_a_handler_of_its_call_type() {
+        for &method in Method::ALL {
+            assert_eq!(handler(method).is_stream(), method.is_stream(), "{method:?}");
         }
-        let served =
-            ROUTES.iter().map(|(path, (_, handler))| ((*path).to_owned(), handler.is_stream()));
-        assert_eq!(served.collect::<BTreeMap<_, _>>(), wanted);
     }
 }

@@ -1,163 +1,21 @@
-//! Counts gRPC calls. The table of all methods is here: a method that is missing in it is unknown to clients.
+//! Counts gRPC calls.
 
 use std::ops::Deref;
 use std::sync::OnceLock;
 use std::time::Instant;
 
 use metrics::{Counter, Histogram};
+use quorate_proto::methods::Service;
 use tonic::Code;
 
 pub use quorate_proto::CODES;
+pub use quorate_proto::methods::{CallType, Method};
 
 use super::Metrics;
 
-/// The type of a method's calls: which side sends a stream.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CallType {
-    Unary,
-    ClientStream,
-    ServerStream,
-    Bidi,
-}
-
-impl CallType {
-    /// The label `grpc_type`.
-    pub const fn label(self) -> &'static str {
-        match self {
-            CallType::Unary => "unary",
-            CallType::ClientStream => "client_stream",
-            CallType::ServerStream => "server_stream",
-            CallType::Bidi => "bidi_stream",
-        }
-    }
-}
-
-macro_rules! methods {
-    ($($service:literal { $($method:ident = $name:literal $stream:ident,)* })*) => {
-        /// A method of a service on the client port.
-        #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-        pub enum Method {
-            $($($method,)*)*
-        }
-
-        impl Method {
-            /// Every method, in the order of declaration.
-            pub const ALL: &[Method] = &[$($(Method::$method,)*)*];
-
-            /// The method that requests with this path call, `/package.Service/Method`.
-            pub fn from_path(path: &str) -> Option<Method> {
-                match path {
-                    $($(concat!("/", $service, "/", $name) => Some(Method::$method),)*)*
-                    _ => None,
-                }
-            }
-
-            /// The service with its package, the method's name, and the type of its calls.
-            pub const fn parts(self) -> (&'static str, &'static str, CallType) {
-                match self {
-                    $($(Method::$method => ($service, $name, CallType::$stream),)*)*
-                }
-            }
-        }
-    };
-}
-
-methods! {
-    "etcdserverpb.KV" {
-        Range = "Range" Unary,
-        RangeStream = "RangeStream" ServerStream,
-        Put = "Put" Unary,
-        DeleteRange = "DeleteRange" Unary,
-        Txn = "Txn" Unary,
-        Compact = "Compact" Unary,
-    }
-    "etcdserverpb.Watch" {
-        Watch = "Watch" Bidi,
-    }
-    "etcdserverpb.Lease" {
-        LeaseGrant = "LeaseGrant" Unary,
-        LeaseRevoke = "LeaseRevoke" Unary,
-        LeaseKeepAlive = "LeaseKeepAlive" Bidi,
-        LeaseTimeToLive = "LeaseTimeToLive" Unary,
-        LeaseLeases = "LeaseLeases" Unary,
-    }
-    "etcdserverpb.Cluster" {
-        MemberAdd = "MemberAdd" Unary,
-        MemberRemove = "MemberRemove" Unary,
-        MemberUpdate = "MemberUpdate" Unary,
-        MemberList = "MemberList" Unary,
-        MemberPromote = "MemberPromote" Unary,
-    }
-    "etcdserverpb.Maintenance" {
-        Alarm = "Alarm" Unary,
-        Status = "Status" Unary,
-        Defragment = "Defragment" Unary,
-        Hash = "Hash" Unary,
-        HashKv = "HashKV" Unary,
-        Snapshot = "Snapshot" ServerStream,
-        MoveLeader = "MoveLeader" Unary,
-        Downgrade = "Downgrade" Unary,
-    }
-    "etcdserverpb.Auth" {
-        AuthEnable = "AuthEnable" Unary,
-        AuthDisable = "AuthDisable" Unary,
-        AuthStatus = "AuthStatus" Unary,
-        Authenticate = "Authenticate" Unary,
-        UserAdd = "UserAdd" Unary,
-        UserGet = "UserGet" Unary,
-        UserList = "UserList" Unary,
-        UserDelete = "UserDelete" Unary,
-        UserChangePassword = "UserChangePassword" Unary,
-        UserGrantRole = "UserGrantRole" Unary,
-        UserRevokeRole = "UserRevokeRole" Unary,
-        RoleAdd = "RoleAdd" Unary,
-        RoleGet = "RoleGet" Unary,
-        RoleList = "RoleList" Unary,
-        RoleDelete = "RoleDelete" Unary,
-        RoleGrantPermission = "RoleGrantPermission" Unary,
-        RoleRevokePermission = "RoleRevokePermission" Unary,
-    }
-    "grpc.health.v1.Health" {
-        HealthCheck = "Check" Unary,
-        HealthList = "List" Unary,
-        HealthWatch = "Watch" ServerStream,
-    }
-    "v3lockpb.Lock" {
-        Lock = "Lock" Unary,
-        Unlock = "Unlock" Unary,
-    }
-    "v3electionpb.Election" {
-        Campaign = "Campaign" Unary,
-        Proclaim = "Proclaim" Unary,
-        Leader = "Leader" Unary,
-        Observe = "Observe" ServerStream,
-        Resign = "Resign" Unary,
-    }
-    "quoratepb.Admin" {
-        Top = "Top" Unary,
-    }
-    "quoratepb.Inspect" {
-        Scope = "Scope" Unary,
-        List = "List" Unary,
-        Sizes = "Sizes" Unary,
-        Versions = "Versions" Unary,
-    }
-}
-
-impl Method {
-    /// Whether the method's series are there from the start. Those of locks, elections and `quoratepb` appear with
-    /// their first call.
-    pub fn shown_at_start(self) -> bool {
-        !matches!(
-            self.parts().0,
-            "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Admin" | "quoratepb.Inspect"
-        )
-    }
-
-    /// Whether a call may wait for other clients. Then a long call is not a slow call.
-    pub fn waits(self) -> bool {
-        matches!(self, Method::Lock | Method::Campaign)
-    }
+/// Whether a method's series exist from the start. The others appear with their first call.
+fn is_shown_at_start(method: Method) -> bool {
+    method.service().name().starts_with("etcdserverpb.") || method.service() == Service::Health
 }
 
 struct MethodMetrics {
@@ -187,7 +45,7 @@ impl Default for Table {
 impl Metrics {
     /// Times every gRPC call from now on: the setting `metrics=extensive`. Called once at start.
     pub fn time_grpc_calls(&self) {
-        for method in Method::ALL.iter().filter(|m| m.shown_at_start()) {
+        for method in Method::ALL.iter().filter(|m| is_shown_at_start(**m)) {
             self.method_seconds(*method);
         }
         self.grpc.timed.get_or_init(|| ());
@@ -195,7 +53,7 @@ impl Metrics {
 
     /// Makes the series of all methods that are shown from the start.
     pub(super) fn touch_grpc(&self) {
-        for method in Method::ALL.iter().filter(|m| m.shown_at_start()) {
+        for method in Method::ALL.iter().filter(|m| is_shown_at_start(**m)) {
             self.method(*method);
         }
     }
@@ -365,19 +223,6 @@ mod tests {
         let line =
             page.lines().find(|l| l.strip_prefix(series).is_some_and(|r| r.starts_with(' ')))?;
         line.rsplit_once(' ')?.1.parse().ok()
-    }
-
-    #[test]
-    fn a_path_names_its_method_and_no_other() {
-        for method in Method::ALL {
-            let (service, name, _) = method.parts();
-            assert_eq!(Method::from_path(&format!("/{service}/{name}")), Some(*method));
-        }
-        for path in
-            ["", "/", "/etcdserverpb.KV/range", "etcdserverpb.KV/Range", "/etcdserverpb.KV/"]
-        {
-            assert_eq!(Method::from_path(path), None, "{path}");
-        }
     }
 
     #[test]

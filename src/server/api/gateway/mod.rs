@@ -22,14 +22,14 @@ use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
 use http::header::LOCATION;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, StatusCode};
 use prost::Message;
 use quorate_proto::json::Json;
+use quorate_proto::methods::Method;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Status, Streaming};
 
 use self::body::{DisconnectSignal, FramedBody, JsonValues};
-use self::routes::Route;
 use crate::admission::memory_budget::Account;
 use crate::api::grpc;
 use crate::api::grpc::read::Encoding;
@@ -57,10 +57,10 @@ impl Gateway {
     async fn handle(&self, request: Request) -> Response {
         let (head, body) = request.into_parts();
         let path = head.uri.path().strip_prefix("/v3/");
-        let Some(route) = path.and_then(Route::of) else {
+        let Some(method) = path.and_then(Method::from_json_path) else {
             return reply::refused(&Status::not_found("Not Found"));
         };
-        if head.method != Method::POST {
+        if head.method != http::Method::POST {
             return reply::refused(&Status::unimplemented("Method Not Allowed"));
         }
         match metadata::of(&head.headers) {
@@ -68,7 +68,8 @@ impl Gateway {
                 let account = head.extensions.get::<Arc<Account>>();
                 let receive_max = self.services.receive_max;
                 let mut body = JsonValues::new(body, receive_max, account.cloned());
-                if matches!(route, Route::Lock | Route::Campaign | Route::Observe)
+                if method.waits()
+                    || method == Method::Observe
                     || head.extensions.get::<websocket::Admitted>().is_some()
                 {
                     body.never_reserve();
@@ -81,7 +82,7 @@ impl Gateway {
                 }
                 let encoding = head.extensions.get().copied().unwrap_or(Encoding::Json);
                 let call = Call { metadata, extensions, body, receive_max, encoding };
-                route.run(&self.services, call).await
+                routes::run(method, &self.services, call).await
             }
             Err(status) => reply::refused(&status),
         }

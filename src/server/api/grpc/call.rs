@@ -27,7 +27,7 @@ use crate::auth::identity::{Credentials, Principal};
 use crate::core::admission::top::Usage;
 use crate::core::admission::{Cost, Flow};
 use crate::member::{Member, UsageGuard};
-use crate::metrics::{CallType, GrpcCall, Method};
+use crate::metrics::{GrpcCall, Method};
 use crate::spans::{self, Trace};
 use crate::status;
 
@@ -109,7 +109,7 @@ fn begin_call(
         Some(InternalCall) => GrpcCall::step(method, member.metrics()),
     };
     let trace = traced::begin(member.tracer(), &mut call, origin);
-    let is_stream = method.parts().2 != CallType::Unary;
+    let is_stream = method.is_stream();
     let accepted = if !member.is_damaged() {
         check_can_serve(member, metadata, on_learner, is_stream, call.is_counted())
     } else if extensions.get::<InternalCall>().is_some() {

@@ -11,17 +11,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use http_body_util::Full;
 use prost::Message;
-use quorate_proto::etcdserverpb::auth_server::Auth;
-use quorate_proto::etcdserverpb::cluster_server::Cluster;
-use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::lease_server::Lease;
-use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::etcdserverpb::watch_server::Watch;
-use quorate_proto::health::health_server::Health;
-use quorate_proto::quoratepb::admin_server::Admin;
-use quorate_proto::quoratepb::inspect_server::Inspect;
-use quorate_proto::v3electionpb::election_server::Election;
-use quorate_proto::v3lockpb::lock_server::Lock;
 use tonic::body::Body;
 use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::Grpc;
@@ -127,80 +118,25 @@ impl TonicRoutes {
         method: Method,
         call: Request<Bytes>,
     ) -> Result<HandlerFuture<'_, Responses<Bytes>>, Status> {
-        macro_rules! methods {
-            ($($method:ident => $replies:ident $service:ident $function:path;)*) => {
+        macro_rules! invoke {
+            (Unary $call:expr) => {
+                Ok(single($call))
+            };
+            (ServerStream $call:expr) => {
+                Ok(many($call))
+            };
+            (Bidi $call:expr) => {
+                Err(Status::unimplemented(format!("{} has no handler", method.path())))
+            };
+        }
+        macro_rules! dispatch {
+            ($($method:ident $kind:ident $service:ident $handler:path, $name:ident $types:tt;)*) => {
                 match method {
-                    $(Method::$method => Ok($replies($function(&self.$service, read(call)?))),)*
-                    Method::Watch | Method::LeaseKeepAlive => unreachable!("it has many requests"),
+                    $(Method::$method => invoke!($kind $handler(&self.$service, read(call)?)),)*
                 }
             };
         }
-        methods! {
-            Range => single kv Kv::range;
-            RangeStream => many kv Kv::range_stream;
-            Put => single kv Kv::put;
-            DeleteRange => single kv Kv::delete_range;
-            Txn => single kv Kv::txn;
-            Compact => single kv Kv::compact;
-
-            LeaseGrant => single lease Lease::lease_grant;
-            LeaseRevoke => single lease Lease::lease_revoke;
-            LeaseTimeToLive => single lease Lease::lease_time_to_live;
-            LeaseLeases => single lease Lease::lease_leases;
-
-            MemberAdd => single cluster Cluster::member_add;
-            MemberRemove => single cluster Cluster::member_remove;
-            MemberUpdate => single cluster Cluster::member_update;
-            MemberList => single cluster Cluster::member_list;
-            MemberPromote => single cluster Cluster::member_promote;
-
-            Alarm => single maintenance Maintenance::alarm;
-            Status => single maintenance Maintenance::status;
-            Defragment => single maintenance Maintenance::defragment;
-            Hash => single maintenance Maintenance::hash;
-            HashKv => single maintenance Maintenance::hash_kv;
-            Snapshot => many maintenance Maintenance::snapshot;
-            MoveLeader => single maintenance Maintenance::move_leader;
-            Downgrade => single maintenance Maintenance::downgrade;
-
-            AuthEnable => single auth Auth::auth_enable;
-            AuthDisable => single auth Auth::auth_disable;
-            AuthStatus => single auth Auth::auth_status;
-            Authenticate => single auth Auth::authenticate;
-            UserAdd => single auth Auth::user_add;
-            UserGet => single auth Auth::user_get;
-            UserList => single auth Auth::user_list;
-            UserDelete => single auth Auth::user_delete;
-            UserChangePassword => single auth Auth::user_change_password;
-            UserGrantRole => single auth Auth::user_grant_role;
-            UserRevokeRole => single auth Auth::user_revoke_role;
-            RoleAdd => single auth Auth::role_add;
-            RoleGet => single auth Auth::role_get;
-            RoleList => single auth Auth::role_list;
-            RoleDelete => single auth Auth::role_delete;
-            RoleGrantPermission => single auth Auth::role_grant_permission;
-            RoleRevokePermission => single auth Auth::role_revoke_permission;
-
-            HealthCheck => single health Health::check;
-            HealthList => single health Health::list;
-            HealthWatch => many health Health::watch;
-
-            Lock => single lock Lock::lock;
-            Unlock => single lock Lock::unlock;
-
-            Campaign => single election Election::campaign;
-            Proclaim => single election Election::proclaim;
-            Leader => single election Election::leader;
-            Observe => many election Election::observe;
-            Resign => single election Election::resign;
-
-            Top => single admin Admin::top;
-
-            Scope => single inspect Inspect::scope;
-            List => single inspect Inspect::list;
-            Sizes => single inspect Inspect::sizes;
-            Versions => single inspect Inspect::versions;
-        }
+        quorate_proto::with_methods!(dispatch)
     }
 }
 
