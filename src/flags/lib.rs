@@ -6,4 +6,5 @@
 pub mod address;
 pub mod command;
 pub mod duration;
+pub mod time;
 pub mod value;

@@ -194,7 +194,7 @@ impl Backup {
         })?;
         let others = candidates(&spans, moment).into_iter().filter(|span| span.id != chosen.id);
         // A wrong clock must not make a lost cluster look newer than its restore.
-        let is_ahead = |span: &Span| span.last.time > self.opened.saturating_add(options::AHEAD_MS);
+        let is_ahead = |span: &Span| span.last.time > self.opened.saturating_add(time::AHEAD_MS);
         if moment == Moment::Newest
             && is_ahead(chosen)
             && others.clone().any(|other| !is_ahead(other))

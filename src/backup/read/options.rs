@@ -17,8 +17,6 @@ use crate::keys::PrivateKey;
 use crate::store::Location;
 use crate::time;
 
-/// A time may lie so far ahead of this machine's clock. A later one has probably the wrong zone.
-pub(super) const AHEAD_MS: i64 = 60_000;
 /// Stands for "now", which means the newest state: all that a store has was written by now, whatever its times say.
 const NOW: UnixMs = UnixMs::MAX;
 
@@ -109,12 +107,7 @@ impl MomentArgs {
     /// # Errors
     /// What is wrong with it.
     pub fn past_time(text: &str) -> Result<UnixMs, String> {
-        let (time, now) = (time::parse(text)?, time::now());
-        if time > now + AHEAD_MS {
-            let (time, now) = (time::local(time), time::local(now));
-            return Err(format!("{time} is in the future, as it is {now}: check the time zone"));
-        }
-        Ok(time)
+        time::parse_past(text)
     }
 
     fn past_time_or_now(text: &str) -> Result<UnixMs, String> {

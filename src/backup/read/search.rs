@@ -8,12 +8,11 @@ use quorate_core::backup::times::{Meaning, Search, scope};
 use quorate_core::backup::upkeep::Inventory;
 use quorate_storage::offline::job::Job;
 
-use super::options::AHEAD_MS;
 use super::{Backup, Listed};
 use crate::catalog::{self, if_sound};
 use crate::error::BackupError;
 use crate::payload::{Entries, Entry};
-use crate::time::{self, Shown};
+use crate::time::{self, AHEAD_MS, Shown};
 
 impl Backup {
     /// For a time, the entry up to which a replay must not heed times. Other moments stay as they are.
