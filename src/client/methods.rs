@@ -107,6 +107,7 @@ methods! {
     LIST: quoratepb::ListRequest => quoratepb::ListResponse, reading("/quoratepb.Inspect/List");
     SIZES: quoratepb::SizesRequest => quoratepb::SizesResponse, reading("/quoratepb.Inspect/Sizes");
     VERSIONS: quoratepb::VersionsRequest => quoratepb::VersionsResponse, reading("/quoratepb.Inspect/Versions");
+    REVISION_TIMES: quoratepb::RevisionTimesRequest => quoratepb::RevisionTimesResponse, reading("/quoratepb.Times/RevisionTimes");
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ pub mod raft;
 pub mod reconfig;
 pub mod repair;
 pub mod request_summary;
+pub mod revision_times;
 pub mod scrub;
 pub mod snap;
 pub mod storage_version;

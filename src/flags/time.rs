@@ -225,6 +225,11 @@ pub fn local(time: UnixMs) -> String {
     formatted(time, TimeZone::system(), "%F %T%.3f %:z")
 }
 
+/// As [`local`], rounded down to a second.
+pub fn local_seconds(time: UnixMs) -> String {
+    formatted(time, TimeZone::system(), "%F %T %:z")
+}
+
 /// A time in UTC, for programs.
 pub fn rfc3339(time: UnixMs) -> String {
     formatted(time, TimeZone::UTC, "%FT%T%.3fZ")

@@ -20,6 +20,7 @@ mod replay;
 mod revert;
 mod scope;
 pub mod span;
+pub mod times;
 mod types;
 mod usage;
 

@@ -28,6 +28,7 @@ pub mod snap_fallback;
 pub mod spool;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;
+pub mod times_file;
 pub mod wal;
 pub mod witness_file;
 

@@ -3,6 +3,7 @@
 mod commands;
 mod model;
 mod revert;
+mod revision_times;
 mod users;
 
 use std::process::{Command, Output};

@@ -51,6 +51,7 @@ fn is_read(path: &str) -> bool {
         methods::LIST.path(),
         methods::SIZES.path(),
         methods::VERSIONS.path(),
+        methods::REVISION_TIMES.path(),
     ]
     .contains(&path)
 }

@@ -44,7 +44,7 @@ impl Handler {
 /// All methods, by path.
 pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
     LazyLock::new(|| {
-        let passed: [Route; 32] = [
+        let passed: [Route; 33] = [
             methods::LEASE_GRANT.into(),
             methods::LEASE_LEASES.into(),
             methods::MEMBER_ADD.into(),
@@ -77,6 +77,7 @@ pub(crate) static ROUTES: LazyLock<FxHashMap<&'static str, (Route, Handler)>> =
             methods::HEALTH_CHECK.into(),
             methods::HEALTH_LIST.into(),
             methods::TOP.into(),
+            methods::REVISION_TIMES.into(),
         ];
         let others: [(Route, Handler); 25] = [
             (methods::SNAPSHOT.into(), Handler::PassStream),

@@ -101,6 +101,7 @@ impl Daemon {
             }
         };
         self.witness.start(self.checks.dialer.clone()).await;
+        self.member.sample_times().await;
         self.accept(|_| true);
         if let Some(standby) = self.process.standby.take() {
             standby.end().await;
@@ -228,6 +229,7 @@ impl Daemon {
             self.member.cancel_defragmentation();
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        self.member.save_times().await;
         self.member.hand_over().await;
         if let Some(backup) = &self.backup
             && tokio::time::timeout(LAST_SEGMENT, backup.send(ShipRest)).await.is_err()

@@ -105,6 +105,8 @@ permissions! {
     quoratepb::ListRequest => |_| AuthorizeAt::Read;
     quoratepb::SizesRequest => |_| AuthorizeAt::Read;
     quoratepb::VersionsRequest => |_| AuthorizeAt::Read;
+    // Like a status, it shows revisions and no keys.
+    quoratepb::RevisionTimesRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
     pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
     pb::AuthDisableRequest => |_| AuthorizeAt::Apply;
     pb::AuthStatusRequest => |_| AuthorizeAt::Token;

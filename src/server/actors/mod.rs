@@ -81,6 +81,7 @@ pub mod snapshotter;
 pub mod spawn;
 #[cfg(test)]
 pub(crate) mod test_support;
+pub mod timekeeper;
 pub mod v2_watchers;
 pub mod value_cache;
 pub mod wal_writer;

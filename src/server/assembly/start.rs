@@ -20,6 +20,7 @@ use crate::actors::scrubber::{self, Scrubber};
 use crate::actors::shared::Shared;
 use crate::actors::snapshotter::{self, Snapshotter};
 use crate::actors::spawn::{Mailbox, Thread, Threads};
+use crate::actors::timekeeper::Timekeeper;
 use crate::actors::wal_writer::{self, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::auth::token::Tokens;
@@ -102,6 +103,7 @@ pub fn start(
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
+    let timekeeper = Timekeeper::load(config, disk.clone(), &node, shared.clone(), to.raft.clone());
     let build =
         ActorFactory { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
@@ -125,6 +127,7 @@ pub fn start(
     let cold = threads.thread("cold");
     mailboxes.leases.start_in(&*cold, build.leases());
     mailboxes.compactor.start_in(&*cold, build.compactor(unfinished));
+    mailboxes.timekeeper.start_in(&*cold, timekeeper);
     if let Some(interval) = config.scrub_interval() {
         Mailbox::new(1).start_in(&*cold, build.scrubber(interval, disk.clone(), snapshots.clone()));
     }
@@ -143,6 +146,7 @@ struct Mailboxes {
     watch: Mailbox<WatchHub>,
     compactor: Mailbox<Compactor>,
     snapshotter: Mailbox<Snapshotter>,
+    timekeeper: Mailbox<Timekeeper>,
 }
 
 impl Mailboxes {
@@ -156,6 +160,7 @@ impl Mailboxes {
             watch: Mailbox::new(1024),
             compactor: Mailbox::new(64),
             snapshotter: Mailbox::new(16),
+            timekeeper: Mailbox::new(16),
         }
     }
 
@@ -169,6 +174,7 @@ impl Mailboxes {
             watch: self.watch.addr(),
             compactor: self.compactor.addr(),
             snapshotter: self.snapshotter.addr(),
+            timekeeper: self.timekeeper.addr(),
         }
     }
 }
@@ -183,6 +189,7 @@ struct Addresses {
     watch: Addr<WatchHub>,
     compactor: Addr<Compactor>,
     snapshotter: Addr<Snapshotter>,
+    timekeeper: Addr<Timekeeper>,
 }
 
 impl Addresses {
@@ -194,6 +201,7 @@ impl Addresses {
             leases: self.leases.clone(),
             watch: self.watch.clone(),
             compactor: self.compactor.clone(),
+            timekeeper: self.timekeeper.clone(),
         }
     }
 }

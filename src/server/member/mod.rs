@@ -15,6 +15,7 @@ mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 mod timeout_waiters;
+mod times;
 mod usage;
 mod v2;
 mod watch;
@@ -45,6 +46,7 @@ use crate::actors::monitor;
 use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};
 use crate::actors::request::RequestError;
 use crate::actors::shared::{PublishedState, Shared};
+use crate::actors::timekeeper::Timekeeper;
 use crate::actors::watch::WatchHub;
 use crate::core::downgrade::{self, DowngradeError};
 use crate::core::header;
@@ -89,6 +91,7 @@ pub struct Actors {
     pub leases: Addr<LeaseManager>,
     pub watch: Addr<WatchHub>,
     pub compactor: Addr<Compactor>,
+    pub timekeeper: Addr<Timekeeper>,
 }
 
 /// The parts that a member is connected to.

@@ -93,6 +93,7 @@ pub fn silent_beside(
             leases: leases.addr(),
             watch: mailboxes.1.addr(),
             compactor: mailboxes.2.addr(),
+            timekeeper: Mailbox::new(1).addr(),
         },
         exit: Exit::new().0,
         metrics: Box::leak(Box::new(Metrics::new())),

@@ -15,6 +15,7 @@ use quorate_proto::{raftpb, walpb};
 use super::{DamagedDir, Marks, exists, history, history_path, remove, sync_parent, write_durably};
 use crate::index_file::IndexFile;
 use crate::snap_dir::SnapError;
+use crate::times_file::TimesFile;
 use crate::wal::{self, InspectedWal, WalError, WalLog, WalOptions};
 use crate::{FileError, above, create_dir_durably};
 
@@ -78,6 +79,8 @@ impl DamagedDir {
         self.snapshots.release_dbs(index)?;
         self.snapshots.save(&copy.snapshot)?;
         self.keep_engine()?;
+        // The copy may have other changes under the same revisions.
+        TimesFile::new(self.disk.clone(), &self.data_dir).remove()?;
         match finding.kind {
             DamageKind::Wal => {
                 self.begin_wal(copy, &record, options)?;

@@ -123,3 +123,12 @@ fn no_snapshot_of_an_abandoned_log_passes_for_the_newest() {
     repair(&dir, DamageKind::Wal, 8, 2).unwrap();
     assert_eq!(dir.newest_snapshot().index(), 8);
 }
+
+#[test]
+fn a_copy_does_not_inherit_the_times_of_the_revisions_that_it_replaces() {
+    let (disk, dir) = member();
+    let times = Path::new("/data/member").join(crate::times_file::REVISION_TIMES);
+    crate::write_durably(&disk, &times, "marks").unwrap();
+    repair(&dir, DamageKind::Diverged, 20, 2).unwrap();
+    assert!(!dir_on(&disk.crash(0)).disk.exists(&times).unwrap());
+}

@@ -142,6 +142,9 @@ methods! {
         Sizes = "Sizes" Unary,
         Versions = "Versions" Unary,
     }
+    "quoratepb.Times" {
+        RevisionTimes = "RevisionTimes" Unary,
+    }
 }
 
 impl Method {
@@ -150,7 +153,11 @@ impl Method {
     pub fn shown_at_start(self) -> bool {
         !matches!(
             self.parts().0,
-            "v3lockpb.Lock" | "v3electionpb.Election" | "quoratepb.Admin" | "quoratepb.Inspect"
+            "v3lockpb.Lock"
+                | "v3electionpb.Election"
+                | "quoratepb.Admin"
+                | "quoratepb.Inspect"
+                | "quoratepb.Times"
         )
     }
 

@@ -194,6 +194,7 @@ mod tests {
         Method::List,
         Method::Sizes,
         Method::Versions,
+        Method::RevisionTimes,
     ];
 
     #[test]

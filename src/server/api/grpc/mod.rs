@@ -29,6 +29,7 @@ mod response_body;
 mod response_stream;
 mod slow_log;
 mod snapshot;
+pub mod times;
 mod tonic_routes;
 mod traced;
 pub mod unary;

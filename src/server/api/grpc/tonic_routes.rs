@@ -20,6 +20,7 @@ use quorate_proto::etcdserverpb::watch_server::Watch;
 use quorate_proto::health::health_server::Health;
 use quorate_proto::quoratepb::admin_server::Admin;
 use quorate_proto::quoratepb::inspect_server::Inspect;
+use quorate_proto::quoratepb::times_server::Times;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
 use tonic::body::Body;
@@ -30,7 +31,9 @@ use tower::service_fn;
 
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded, put_prefix};
-use super::{admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, watch};
+use super::{
+    admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, times, watch,
+};
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
 use crate::metrics::Method;
@@ -50,6 +53,7 @@ pub struct TonicRoutes {
     pub health: health::Health,
     pub admin: admin::Admin,
     pub inspect: inspect::Inspect,
+    pub times: times::Times,
     /// The length of the longest request.
     pub receive_max: usize,
 }
@@ -78,6 +82,7 @@ impl TonicRoutes {
             health: health::Health { access: access.clone(), stops_on_defrag },
             admin: admin::Admin(access.clone()),
             inspect: inspect::Inspect(access.clone()),
+            times: times::Times(access.clone()),
             receive_max,
         }
     }
@@ -199,6 +204,8 @@ impl TonicRoutes {
             List => single inspect Inspect::list;
             Sizes => single inspect Inspect::sizes;
             Versions => single inspect Inspect::versions;
+
+            RevisionTimes => single times Times::revision_times;
         }
     }
 }

@@ -71,7 +71,7 @@ fn class_of(method: Method, request: &dyn Any, place: &AuthorizeAt<'_>, of: &Sub
             Class::Routine
         }
         Method::Watch | Method::LeaseTimeToLive | Method::LeaseLeases => Class::Read,
-        Method::Leader | Method::Observe | Method::Scope => Class::Read,
+        Method::Leader | Method::Observe | Method::Scope | Method::RevisionTimes => Class::Read,
         // Clients and monitors ask for these all the time.
         Method::Status | Method::MemberList | Method::AuthStatus | Method::Top => Class::Read,
         Method::Alarm if request.downcast_ref().is_some_and(lists_alarms) => Class::Read,

@@ -1,0 +1,194 @@
+//! The timekeeper: records when this member applied which revision (`core::revision_times`).
+//!
+//! in:  `GetTimes`, `SampleTimes` and `SaveTimes` from member/times.rs
+//! out: `Requests` (read index) to actors/raft/mod.rs
+//!
+//! It samples the published state, so the write path does nothing for it. A follower cannot tell
+//! new entries from a catch-up, so a sample that finds new revisions waits for a read index. An
+//! idle member sends and writes nothing.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{Instant, sleep_until, timeout};
+
+use crate::actors::raft::{RaftActor, Requests};
+use crate::actors::shared::Shared;
+use crate::actors::spawn::{blocking, task};
+use crate::config::Config;
+use crate::core::backup::UnixMs;
+use crate::core::raft::Node;
+use crate::core::repair::witness::Position;
+use crate::core::revision_times::{
+    Identity, RevisionAt, RevisionTimes, SAMPLE_MS, Sample, Unknown,
+};
+use crate::storage::disk::SharedDisk;
+use crate::storage::times_file::TimesFile;
+
+/// The pause after a failed write.
+const WRITE_RETRY: Duration = Duration::from_secs(60);
+
+/// Asks for the times of revisions, and the revisions at times. The sender has a read index.
+#[derive(Message)]
+#[rtype(result = "FoundTimes")]
+pub struct GetTimes {
+    pub revisions: Vec<i64>,
+    pub times: Vec<UnixMs>,
+}
+
+/// The answers to [`GetTimes`], in its order.
+pub struct FoundTimes {
+    pub times: Vec<Result<UnixMs, Unknown>>,
+    pub revisions: Vec<Result<RevisionAt, Unknown>>,
+}
+
+/// Takes a sample now.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct SampleTimes;
+
+/// Writes the times of all applied revisions. It needs no quorum.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct SaveTimes;
+
+/// Owns the record and its file.
+pub struct Timekeeper(Rc<State>);
+
+struct State {
+    shared: Arc<Shared>,
+    raft: Addr<RaftActor>,
+    election_ms: u64,
+    request_timeout: Duration,
+    times: RefCell<RevisionTimes>,
+    file: TimesFile,
+    /// The earliest time for the next write. Locked during a write.
+    next_write: Mutex<Instant>,
+}
+
+impl Timekeeper {
+    /// Reads the record, and returns the function that builds the actor. `node` has not run yet.
+    pub fn load(
+        config: &Config,
+        disk: SharedDisk,
+        node: &Node,
+        shared: Arc<Shared>,
+        raft: Addr<RaftActor>,
+    ) -> impl FnOnce() -> Self + Send + use<> {
+        let index = node.last_index();
+        let log_end = Position { term: node.term_at(index).unwrap_or_default(), index };
+        let log_has = |entry: Position| {
+            log_end.reaches(entry)
+                && (entry.index < node.first_index()
+                    || node.term_at(entry.index) == Some(entry.term))
+        };
+        let (cluster, member, lineage) = (shared.cluster_id, shared.member_id, shared.lineage);
+        let file = TimesFile::new(disk, &config.member.data_dir);
+        let state = State {
+            shared,
+            raft,
+            election_ms: config.raft.election_ms,
+            request_timeout: config.raft.request_timeout(),
+            times: RefCell::new(file.load(Identity { cluster, member, lineage }, log_has)),
+            file,
+            next_write: Mutex::new(Instant::now()),
+        };
+        move || Timekeeper(Rc::new(state))
+    }
+}
+
+impl State {
+    fn now(&self) -> Sample {
+        let (uptime, time) = (self.shared.now(), self.shared.unix_ms());
+        let state = self.shared.published.load();
+        let applied = Position { term: state.term, index: state.applied };
+        Sample { uptime, time, revision: state.store.revision(), applied }
+    }
+
+    async fn run(self: Rc<Self>) {
+        loop {
+            let next = Instant::now() + Duration::from_millis(SAMPLE_MS);
+            self.clone().sample().await;
+            // A slow disk must not delay the samples.
+            if self.next_write.try_lock().is_ok() {
+                task(self.clone().save());
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    async fn sample(self: Rc<Self>) {
+        let before = self.now();
+        if self.shared.leader().is_none() || self.shared.is_fenced() {
+            // Raft's randomized timeout is up to twice the configured one.
+            return self.times.borrow_mut().note_cut_off(2 * self.election_ms);
+        }
+        let is_idle = self.shared.apply_lag() == 0 && self.times.borrow_mut().note_idle(before);
+        if !is_idle && (self.shared.is_current() || self.read_index().await) {
+            self.times.borrow_mut().confirm(before.uptime, self.now());
+        }
+    }
+
+    async fn read_index(&self) -> bool {
+        let (waiter, applied) = oneshot::channel();
+        self.raft.do_send(Requests { reads: vec![waiter], ..Requests::default() });
+        matches!(timeout(self.request_timeout, applied).await, Ok(Ok(Ok(()))))
+    }
+
+    async fn save(self: Rc<Self>) {
+        let mut next_write = self.next_write.lock().await;
+        if Instant::now() < *next_write || self.shared.exit.failed() {
+            return;
+        }
+        let Some(write) = self.times.borrow_mut().take_write() else { return };
+        let file = self.file.clone();
+        if let Ok(Err(error)) = blocking(move || file.write(&write)).await {
+            let hint = "the member tries again; a restart before that loses only these times";
+            tracing::warn!(%error, hint, "cannot save the times of revisions");
+            self.times.borrow_mut().rewrite();
+            *next_write = Instant::now() + WRITE_RETRY;
+        }
+    }
+}
+
+impl Actor for Timekeeper {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.spawn(self.0.clone().run().into_actor(self));
+    }
+}
+
+impl Handler<GetTimes> for Timekeeper {
+    type Result = MessageResult<GetTimes>;
+
+    fn handle(&mut self, asked: GetTimes, _: &mut Self::Context) -> Self::Result {
+        let mut times = self.0.times.borrow_mut();
+        let view = times.view(self.0.now());
+        MessageResult(FoundTimes {
+            times: asked.revisions.iter().map(|&revision| view.time_of(revision)).collect(),
+            revisions: asked.times.iter().map(|&time| view.revision_at(time)).collect(),
+        })
+    }
+}
+
+impl Handler<SampleTimes> for Timekeeper {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: SampleTimes, _: &mut Self::Context) -> Self::Result {
+        Box::pin(self.0.clone().sample())
+    }
+}
+
+impl Handler<SaveTimes> for Timekeeper {
+    type Result = ResponseFuture<()>;
+
+    fn handle(&mut self, _: SaveTimes, _: &mut Self::Context) -> Self::Result {
+        self.0.times.borrow_mut().note_applied(self.0.now());
+        Box::pin(self.0.clone().save())
+    }
+}
