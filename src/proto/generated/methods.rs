@@ -12,6 +12,7 @@ services! {
     Lock = "v3lockpb.Lock",
     Admin = "quoratepb.Admin",
     Inspect = "quoratepb.Inspect",
+    Times = "quoratepb.Times",
 }
 
 methods! {
@@ -72,6 +73,7 @@ methods! {
     List "/quoratepb.Inspect/List" [] Info { service: Service::Inspect, name: "List", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
     Sizes "/quoratepb.Inspect/Sizes" [] Info { service: Service::Inspect, name: "Sizes", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
     Versions "/quoratepb.Inspect/Versions" [] Info { service: Service::Inspect, name: "Versions", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
+    RevisionTimes "/quoratepb.Times/RevisionTimes" [] Info { service: Service::Times, name: "RevisionTimes", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
 }
 
 #[doc(hidden)]
@@ -136,6 +138,7 @@ macro_rules! with_methods {
             List Unary inspect $crate::quoratepb::inspect_server::Inspect::list, LIST($crate::quoratepb::ListRequest, $crate::quoratepb::ListResponse);
             Sizes Unary inspect $crate::quoratepb::inspect_server::Inspect::sizes, SIZES($crate::quoratepb::SizesRequest, $crate::quoratepb::SizesResponse);
             Versions Unary inspect $crate::quoratepb::inspect_server::Inspect::versions, VERSIONS($crate::quoratepb::VersionsRequest, $crate::quoratepb::VersionsResponse);
+            RevisionTimes Unary times $crate::quoratepb::times_server::Times::revision_times, REVISION_TIMES($crate::quoratepb::RevisionTimesRequest, $crate::quoratepb::RevisionTimesResponse);
         }
     };
 }

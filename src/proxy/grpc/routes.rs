@@ -84,7 +84,8 @@ fn is_namespaced(service: Service) -> bool {
         | Service::Health
         | Service::Lease
         | Service::Lock
-        | Service::Maintenance => false,
+        | Service::Maintenance
+        | Service::Times => false,
     }
 }
 

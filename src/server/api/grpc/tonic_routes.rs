@@ -21,7 +21,9 @@ use tower::service_fn;
 
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded, put_prefix};
-use super::{admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, watch};
+use super::{
+    admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, times, watch,
+};
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
 use crate::metrics::Method;
@@ -41,6 +43,7 @@ pub struct TonicRoutes {
     pub health: health::Health,
     pub admin: admin::Admin,
     pub inspect: inspect::Inspect,
+    pub times: times::Times,
     /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
@@ -68,6 +71,7 @@ impl TonicRoutes {
             health: health::Health { access: access.clone(), stops_on_defrag },
             admin: admin::Admin(access.clone()),
             inspect: inspect::Inspect(access.clone()),
+            times: times::Times(access.clone()),
             receive_max,
         }
     }
