@@ -280,9 +280,8 @@ impl<'c> UnaryCall<'c> {
         let request_bytes = request.length();
         metrics.received(request_bytes);
         let credentials = origin.credentials();
-        let mut audit = Auditor::of(access, origin).map(|auditor| {
-            auditor.begin(access, method, credentials, message, &request.checked_at())
-        });
+        let mut audit = Auditor::of(access, origin)
+            .map(|auditor| auditor.begin(access, method, credentials, message));
         let accepted =
             accepted.and_then(|()| audit.as_mut().map_or(Ok(()), |record| record.admit()));
         let labels = labels_of(origin.account(), first_key(message));
@@ -380,8 +379,8 @@ pub async fn open_stream<Q: Authorize + 'static>(
     let (origin, body) = (RequestContext::of(request), request.get_ref());
     let (mut call, trace, accepted) = begin_call(&access.member, method, origin, on_learner);
     let credentials = origin.credentials();
-    let mut audited = Auditor::of(access, origin)
-        .map(|auditor| auditor.begin(access, method, credentials, body, &body.checked_at()));
+    let mut audited =
+        Auditor::of(access, origin).map(|auditor| auditor.begin(access, method, credentials, body));
     let letting_in = async {
         accepted?;
         audited.as_mut().map_or(Ok(()), |record| record.admit())?;

@@ -11,7 +11,6 @@ use crate::access::Access;
 use crate::core::revision_times::{RevisionAt, Unknown};
 use crate::metrics::Method;
 
-/// The service.
 #[derive(Clone)]
 pub struct Times(pub Arc<Access>);
 

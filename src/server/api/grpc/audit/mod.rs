@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
 use super::call::{InternalCall, RequestContext};
-use crate::access::{Access, Authorize, AuthorizeAt};
+use crate::access::{Access, Authorize};
 use crate::admission::client_of;
 use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
 use crate::auth::identity::{Credentials, Principal};
@@ -36,17 +36,16 @@ impl Auditor {
         })
     }
 
-    /// Begins the record of a request. `request` and `place` are its message and its [`Authorize::checked_at`].
+    /// Begins the record of a request.
     pub fn begin(
         self,
         access: &Access,
         method: Method,
         credentials: Credentials<&str>,
         request: &dyn Any,
-        place: &AuthorizeAt<'_>,
     ) -> Box<CallRecord> {
         let subject = subject::of_request(access, request);
-        let class = match class_of(method, request, place, &subject) {
+        let class = match class_of(method, request, &subject) {
             // The line of the lock or the election says it all.
             Class::Read if self.is_internal => Class::Routine,
             class => class,
@@ -63,20 +62,16 @@ impl Auditor {
     }
 }
 
-fn class_of(method: Method, request: &dyn Any, place: &AuthorizeAt<'_>, of: &Subject) -> Class {
+fn class_of(method: Method, request: &dyn Any, of: &Subject) -> Class {
     let lists_alarms =
         |alarm: &pb::AlarmRequest| alarm.action == pb::alarm_request::AlarmAction::Get as i32;
     match method {
         Method::LeaseKeepAlive | Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
             Class::Routine
         }
-        Method::Watch | Method::LeaseTimeToLive | Method::LeaseLeases => Class::Read,
-        Method::Leader | Method::Observe | Method::Scope | Method::RevisionTimes => Class::Read,
-        // Clients and monitors ask for these all the time.
-        Method::Status | Method::MemberList | Method::AuthStatus | Method::Top => Class::Read,
         Method::Alarm if request.downcast_ref().is_some_and(lists_alarms) => Class::Read,
         Method::Txn if !of.changes_keys() => Class::Read,
-        _ if matches!(place, AuthorizeAt::Read) => Class::Read,
+        _ if method.is_read_only() && !method.is_sensitive() => Class::Read,
         _ => Class::Always,
     }
 }
@@ -154,8 +149,7 @@ pub async fn let_in<Q: Authorize + 'static>(
     request: &Q,
 ) -> Result<Principal, Status> {
     let Some(auditor) = auditor else { return access.let_in(credentials, request).await };
-    let mut record =
-        auditor.clone().begin(access, method, credentials, request, &request.checked_at());
+    let mut record = auditor.clone().begin(access, method, credentials, request);
     record.admit()?;
     // Boxed, because every keep-alive has as much room as this needs.
     let principal = Box::pin(access.let_in(credentials, request)).await;
