@@ -283,7 +283,7 @@ impl<'c> UnaryCall<'c> {
         let mut audit = Auditor::of(access, origin)
             .map(|auditor| auditor.begin(access, method, credentials, message));
         let accepted =
-            accepted.and_then(|()| audit.as_mut().map_or(Ok(()), |record| record.admit()));
+            accepted.and_then(|()| audit.as_mut().map_or(Ok(()), |record| record.check_writable()));
         let labels = labels_of(origin.account(), first_key(message));
         let call = UnaryCall {
             access,
@@ -383,7 +383,7 @@ pub async fn open_stream<Q: Authorize + 'static>(
         Auditor::of(access, origin).map(|auditor| auditor.begin(access, method, credentials, body));
     let letting_in = async {
         accepted?;
-        audited.as_mut().map_or(Ok(()), |record| record.admit())?;
+        audited.as_mut().map_or(Ok(()), |record| record.check_writable())?;
         access.let_in(credentials, body).await
     };
     match within(deadline::timeout(request.metadata()), letting_in).await {

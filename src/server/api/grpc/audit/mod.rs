@@ -82,7 +82,7 @@ pub struct CallRecord(Record);
 impl CallRecord {
     /// # Errors
     /// If the log is strict and cannot be written.
-    pub fn admit(&mut self) -> Result<(), Status> {
+    pub fn check_writable(&mut self) -> Result<(), Status> {
         if self.0.admit() { Ok(()) } else { Err(status::audit_log_stalled()) }
     }
 
@@ -140,7 +140,7 @@ impl CallRecord {
 /// As [`Access::let_in`], for one of the many requests of a stream, which is complete once it is let in.
 ///
 /// # Errors
-/// As there, and as [`CallRecord::admit`].
+/// As there, and as [`CallRecord::check_writable`].
 pub async fn let_in<Q: Authorize + 'static>(
     access: &Access,
     auditor: Option<&Auditor>,
@@ -150,7 +150,7 @@ pub async fn let_in<Q: Authorize + 'static>(
 ) -> Result<Principal, Status> {
     let Some(auditor) = auditor else { return access.let_in(credentials, request).await };
     let mut record = auditor.clone().begin(access, method, credentials, request);
-    record.admit()?;
+    record.check_writable()?;
     // Boxed, because every keep-alive has as much room as this needs.
     let principal = Box::pin(access.let_in(credentials, request)).await;
     let principal = principal.inspect_err(|status| record.fail(status))?;
