@@ -37,22 +37,22 @@ impl Default for Backup {
     }
 }
 
-impl Backup {
-    /// Reads the texts.
-    pub(super) fn validate(&mut self, extra: &mut Extra) -> Result<(), ConfigError> {
+impl Extra {
+    /// Parses and checks the backup's durations.
+    pub(super) fn validate_backup(&mut self) -> Result<(), ConfigError> {
         let refused = |flag, value: &str, what: &str| ConfigError::FlagValue {
             flag,
             value: value.to_owned(),
             what: what.to_owned(),
         };
-        let (interval, retention) = (&self.interval_text, &self.retention_text);
-        self.interval = with_days(interval)
+        let (interval, retention) = (&self.backup.interval_text, &self.backup.retention_text);
+        self.backup.interval = with_days(interval)
             .filter(|it| (Duration::from_millis(10)..=Duration::from_hours(1)).contains(it))
             .ok_or_else(|| {
                 refused("backup-interval", interval, "want 10ms to 1h, with its unit")
             })?;
-        let check = &extra.backup_check_interval_text;
-        extra.backup_check_interval = with_days(check)
+        let check = &self.backup_check_interval_text;
+        self.backup_check_interval = with_days(check)
             .filter(|it| (Duration::from_millis(100)..=Duration::from_hours(1)).contains(it))
             .ok_or_else(|| {
                 refused("backup-check-interval", check, "want 100ms to 1h, with its unit")
@@ -61,10 +61,10 @@ impl Backup {
             "want at least 1s, with its unit, such as 36h, 7d, 4w or 1y; or 0 to delete nothing";
         let kept = with_days(retention).filter(|it| it.is_zero() || it.as_secs() > 0);
         let kept = kept.ok_or_else(|| refused("backup-retention", retention, what))?;
-        self.retention = Some(kept).filter(|kept| !kept.is_zero());
+        self.backup.retention = Some(kept).filter(|kept| !kept.is_zero());
         // Release 0.3.0 has started with such a value, so it is no error.
-        if self.retention.take_if(|_| may_mean_months(retention)).is_some() {
-            extra.warnings.push(format!("--backup-retention {retention} may mean minutes or months, so nothing expires: give it in s, h, d, w or y, such as 180d"));
+        if self.backup.retention.take_if(|_| may_mean_months(retention)).is_some() {
+            self.warnings.push(format!("--backup-retention {retention} may mean minutes or months, so nothing expires: give it in s, h, d, w or y, such as 180d"));
         }
         Ok(())
     }
@@ -133,9 +133,8 @@ mod tests {
         for text in ["7", "", "d", "-1d", "1d1d", "7 days", "1d1w", "1mo"] {
             assert_eq!(with_days(text), None, "{text}");
         }
-        let mut backup = Backup::default();
         let mut extra = Extra::default();
-        backup.validate(&mut extra).unwrap();
-        assert_eq!((backup, extra), Default::default());
+        extra.validate_backup().unwrap();
+        assert_eq!(extra, Extra::default());
     }
 }

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use crate::Audit;
+use crate::backup::Backup;
+
 /// Settings that the released structs have no field for. Other programs cannot construct this
 /// struct, so it can grow without breaking them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,6 +25,26 @@ pub struct Extra {
     /// Log lines for which [`Notice`](crate::Notice) has no variant.
     #[doc(hidden)]
     pub warnings: Vec<String>,
+
+    // Other programs read the following through the methods of `Config`, which interpret them.
+    pub(crate) audit: Audit,
+    pub(crate) wal_direct_io: bool,
+    pub(crate) enable_console: bool,
+    /// Whether `enable-console` was set although other machines can reach the member.
+    pub(crate) console_beyond_loopback: bool,
+    pub(crate) auto_repair: bool,
+    #[doc(hidden)]
+    pub scrub_interval: Duration,
+    #[doc(hidden)]
+    pub compare_interval: Duration,
+    #[doc(hidden)]
+    pub auto_promote: bool,
+    #[doc(hidden)]
+    pub backup: Backup,
+    pub(crate) memory_budget_bytes: u64,
+    /// The memory of the cgroup or the machine. The daemon sets it.
+    #[doc(hidden)]
+    pub memory_limit: u64,
 }
 
 impl Default for Extra {
@@ -34,6 +57,17 @@ impl Default for Extra {
             backup_check_interval_text: "1h".to_owned(),
             backup_check_bytes: 4 << 30,
             warnings: Vec::new(),
+            audit: Audit::default(),
+            wal_direct_io: true,
+            enable_console: true,
+            console_beyond_loopback: false,
+            auto_repair: true,
+            scrub_interval: Duration::from_hours(24),
+            compare_interval: Duration::from_hours(1),
+            auto_promote: false,
+            backup: Backup::default(),
+            memory_budget_bytes: 0,
+            memory_limit: u64::MAX,
         }
     }
 }

@@ -99,12 +99,13 @@ impl Config {
     /// Whether the WAL is written with `O_DIRECT`, where the file system supports it. Never with `--unsafe-no-fsync`,
     /// because a direct write waits for the disk.
     pub fn wal_direct_io(&self) -> bool {
-        self.given.wal_direct_io && !self.storage.unsafe_no_fsync
+        self.extra().wal_direct_io && !self.storage.unsafe_no_fsync
     }
 
     /// Whether the client ports serve the web console. By default they do if no other machine can reach the member.
     pub fn console(&self) -> bool {
-        self.given.enable_console && (self.given.console_beyond_loopback || self.is_on_loopback())
+        self.extra().enable_console
+            && (self.extra().console_beyond_loopback || self.is_on_loopback())
     }
 
     /// Whether all listen URLs are loopback addresses or unix sockets.
@@ -119,42 +120,42 @@ impl Config {
 
     /// Whether damaged or lost data is replaced by a copy from a peer.
     pub fn auto_repair(&self) -> bool {
-        self.given.auto_repair
+        self.extra().auto_repair
     }
 
     /// The settings of the audit log; `None` without one.
     pub fn audit(&self) -> Option<&Audit> {
-        Some(&self.given.audit).filter(|audit| !audit.path.as_os_str().is_empty())
+        Some(&self.extra().audit).filter(|audit| !audit.path.as_os_str().is_empty())
     }
 
     /// The shares of the memory budget.
     #[doc(hidden)]
     pub fn memory_plan(&self) -> MemoryPlan {
-        match self.given.memory_budget_bytes {
-            0 => MemoryPlan::within(self.given.memory_limit),
+        match self.extra().memory_budget_bytes {
+            0 => MemoryPlan::within(self.extra().memory_limit),
             bytes => MemoryPlan::new(bytes as usize),
         }
     }
 
     /// The time between scrubs of this member's files; `None` for never.
     pub fn scrub_interval(&self) -> Option<Duration> {
-        Some(self.given.scrub_interval).filter(|interval| !interval.is_zero())
+        Some(self.extra().scrub_interval).filter(|interval| !interval.is_zero())
     }
 
     /// The time between comparisons of this member's state with its peers; `None` for never.
     pub fn compare_interval(&self) -> Option<Duration> {
-        Some(self.given.compare_interval).filter(|interval| !interval.is_zero())
+        Some(self.extra().compare_interval).filter(|interval| !interval.is_zero())
     }
 
     /// The settings of continuous backup; `None` if it is off.
     #[doc(hidden)]
     pub fn backup(&self) -> Option<&backup::Backup> {
-        Some(&self.given.backup).filter(|backup| !backup.to.is_empty())
+        Some(&self.extra().backup).filter(|backup| !backup.to.is_empty())
     }
 
     /// Whether this member, if it is a learner, asks for its promotion once it has caught up.
     pub fn auto_promote(&self) -> bool {
-        self.given.auto_promote
+        self.extra().auto_promote
     }
 }
 
@@ -527,10 +528,8 @@ pub struct Tracing {
     pub sampling_rate: i64,
 }
 
-/// Texts and numbers as they were given, where their meaning depends on other settings or where
-/// etcd judges them later than it reads them.
-///
-/// It also holds the settings that [`Config`] offers by a method. New ones go into [`Extra`].
+/// Raw input that [`validate`] converts into the typed fields of [`Config`], because its meaning
+/// depends on other settings, or because etcd reports its errors only after parsing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(hidden)]
 pub struct Given {
@@ -562,20 +561,9 @@ pub struct Given {
     pub v2_deprecation: String,
     /// Empty: the engine whose data lies in the data directory, or the default.
     pub engine: String,
-    pub audit: Audit,
-    pub wal_direct_io: bool,
-    pub enable_console: bool,
-    /// Whether `enable-console` was given although other machines can reach the member.
-    pub console_beyond_loopback: bool,
-    pub auto_repair: bool,
-    pub scrub_interval: Duration,
-    pub compare_interval: Duration,
-    pub auto_promote: bool,
-    pub backup: backup::Backup,
-    pub memory_budget_bytes: u64,
-    /// The memory of the cgroup or the machine. The daemon sets it.
-    pub memory_limit: u64,
-    pub extra: Extra,
+    /// Not raw input. It is here because a new field in [`Config`] would break struct literals in
+    /// other programs. Use [`Config::extra`].
+    extra: Extra,
 }
 
 /// Host and port that peers are served on unless set.

@@ -83,7 +83,7 @@ fn load_with(
         file::read(Path::new(&path), &mut config, sources)?;
         sources.notices.push(Notice::FileUsed { path: path.into() });
     }
-    config.given.console_beyond_loopback =
+    config.extra_mut().console_beyond_loopback =
         sources.set.contains("enable-console") && !config.is_on_loopback();
     sources.renamed.apply(&mut config, &mut sources.notices);
     for &(flag, text) in flags::DEPRECATED {

@@ -71,17 +71,17 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     if config.listen.transport_threads > super::TRANSPORT_THREADS_MAX {
         return Err(ConfigError::TransportThreads(config.listen.transport_threads));
     }
-    if (1..MemoryPlan::TOTAL_MIN as u64).contains(&config.given.memory_budget_bytes) {
+    if (1..MemoryPlan::TOTAL_MIN as u64).contains(&config.extra().memory_budget_bytes) {
         return Err(ConfigError::FlagValue {
             flag: "memory-budget-bytes",
-            value: config.given.memory_budget_bytes.to_string(),
+            value: config.extra().memory_budget_bytes.to_string(),
             what: format!(
                 "want at least {} bytes, or 0 to let the member choose",
                 MemoryPlan::TOTAL_MIN
             ),
         });
     }
-    config.given.backup.validate(&mut config.given.extra)?;
+    config.extra_mut().validate_backup()?;
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {
         return Err(ConfigError::NoAdvertise);
@@ -181,7 +181,7 @@ fn rotation(config: &Config) -> Result<Rotation, ConfigError> {
 
 /// A member must not run without the audit log that its operator counts on.
 fn audit(config: &Config) -> Result<(), ConfigError> {
-    let audit = &config.given.audit;
+    let audit = &config.extra().audit;
     let refuse = |flag, value: &str, what: &str| {
         Err(ConfigError::FlagValue { flag, value: value.to_owned(), what: what.to_owned() })
     };

@@ -107,7 +107,7 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
             world.count("member added");
             let mut heir = world.machines.borrow()[at].heir(&name, &members);
             // With authentication, a promotion needs the certificate of a peer, and pipes have none.
-            heir.config.given.auto_promote = !world.users.get() && random.bool();
+            heir.config.extra_mut().auto_promote = !world.users.get() && random.bool();
             world.machines.borrow_mut()[at] = heir;
             while world.process(at).is_none() {
                 world.start(at);

@@ -63,7 +63,7 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
         return ExitCode::FAILURE;
     }
     memory::use_small_pages();
-    config.given.memory_limit = available_memory::limit();
+    config.extra_mut().memory_limit = available_memory::limit();
     let ended = run_to_end(async {
         match proxy::is_wanted(&config) {
             Ok(false) => {}

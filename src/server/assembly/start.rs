@@ -323,7 +323,7 @@ impl ActorFactory<'_> {
     }
 
     fn tap(&self, machine: &StateMachine, log_tail: &[raftpb::Entry]) -> Arc<Tap> {
-        let bytes = match self.config.given.backup.backlog_bytes {
+        let bytes = match self.config.extra().backup.backlog_bytes {
             0 => self.config.memory_plan().total / 4,
             bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
         };

@@ -52,7 +52,7 @@ impl Bucket {
         let key = with.key.as_ref().map(|key| key.public.clone());
         let target = Target { requests, key, thresholds: with.thresholds };
         for machine in &mut *world.machines.borrow_mut() {
-            let given = &mut machine.config.given.backup;
+            let given = &mut machine.config.extra_mut().backup;
             given.to = "s3://simulated".to_owned();
             (given.interval, given.retention) = (with.interval, with.retention);
             given.backlog_bytes = with.backlog_bytes;

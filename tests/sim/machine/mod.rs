@@ -184,8 +184,8 @@ impl Machine {
         config.lease_checkpoint_interval = Duration::from_secs(1);
         config.checks.corrupt_check_time = Duration::from_secs(5);
         config.checks.compact_hash_check_time = Duration::from_secs(3);
-        config.given.compare_interval = Duration::from_secs(4);
-        config.given.scrub_interval = Duration::from_secs(5);
+        config.extra_mut().compare_interval = Duration::from_secs(4);
+        config.extra_mut().scrub_interval = Duration::from_secs(5);
         Machine {
             name: name.to_owned(),
             disk: MemDisk::new(),
@@ -214,8 +214,8 @@ impl Machine {
     pub fn heir(&self, name: &str, members: &[String]) -> Machine {
         let mut heir = Machine::new(name, members, true);
         heir.config.gates = self.config.gates;
-        heir.config.given.scrub_interval = self.config.given.scrub_interval;
-        heir.config.given.backup = self.config.given.backup.clone();
+        heir.config.extra_mut().scrub_interval = self.config.extra().scrub_interval;
+        heir.config.extra_mut().backup = self.config.extra().backup.clone();
         heir.backup = self.backup.clone();
         heir
     }
