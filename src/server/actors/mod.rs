@@ -74,6 +74,7 @@ pub mod snapshotter;
 pub mod spawn;
 #[cfg(test)]
 pub(crate) mod test_support;
+pub mod timekeeper;
 pub mod transport;
 pub mod v2_watchers;
 pub mod value_cache;

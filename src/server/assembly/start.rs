@@ -21,6 +21,7 @@ use crate::actors::scrubber::{self, Scrubber};
 use crate::actors::shared::Shared;
 use crate::actors::snapshotter::{self, Snapshotter};
 use crate::actors::spawn::{Mailbox, Thread, Threads};
+use crate::actors::timekeeper::Timekeeper;
 use crate::actors::transport::{self, Transports};
 use crate::actors::wal_writer::{self, WalWriter};
 use crate::actors::watch::WatchHub;
@@ -111,6 +112,7 @@ pub fn start(
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
+    let timekeeper = Timekeeper::load(config, disk.clone(), &node, shared.clone(), to.raft.clone());
     let build =
         ActorFactory { config, shared, exit, to, start, persistent, saved_index, index_changes };
 
@@ -135,6 +137,7 @@ pub fn start(
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");
     mailboxes.compactor.start_in(&*cold, build.compactor(unfinished));
+    mailboxes.timekeeper.start_in(&*cold, timekeeper);
     if let Some(interval) = config.scrub_interval() {
         Mailbox::new(1).start_in(&*cold, build.scrubber(interval, disk.clone(), snapshots.clone()));
     }
@@ -154,6 +157,7 @@ struct Mailboxes {
     compactor: Mailbox<Compactor>,
     snapshotter: Mailbox<Snapshotter>,
     monitor: Mailbox<Monitor>,
+    timekeeper: Mailbox<Timekeeper>,
 }
 
 impl Mailboxes {
@@ -168,6 +172,7 @@ impl Mailboxes {
             compactor: Mailbox::new(64),
             snapshotter: Mailbox::new(16),
             monitor: Mailbox::new(16),
+            timekeeper: Mailbox::new(16),
         }
     }
 
@@ -182,6 +187,7 @@ impl Mailboxes {
             compactor: self.compactor.addr(),
             snapshotter: self.snapshotter.addr(),
             monitor: self.monitor.addr(),
+            timekeeper: self.timekeeper.addr(),
         }
     }
 }
@@ -197,6 +203,7 @@ struct Addresses {
     compactor: Addr<Compactor>,
     snapshotter: Addr<Snapshotter>,
     monitor: Addr<Monitor>,
+    timekeeper: Addr<Timekeeper>,
 }
 
 impl Addresses {
@@ -209,6 +216,7 @@ impl Addresses {
             watch: self.watch.clone(),
             compactor: self.compactor.clone(),
             monitor: self.monitor.clone(),
+            timekeeper: self.timekeeper.clone(),
         }
     }
 }
@@ -337,7 +345,7 @@ impl ActorFactory<'_> {
     }
 
     fn tap(&self, machine: &StateMachine, log_tail: &[raftpb::Entry]) -> Arc<Tap> {
-        let bytes = match self.config.given.backup.backlog_bytes {
+        let bytes = match self.config.extra().backup.backlog_bytes {
             0 => self.config.memory_plan().total / 4,
             bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
         };

@@ -14,6 +14,7 @@ mod reconfig;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
+mod times;
 mod usage;
 mod v2;
 mod watch;
@@ -44,6 +45,7 @@ use crate::actors::monitor::{self, Monitor};
 use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};
 use crate::actors::request::RequestError;
 use crate::actors::shared::{PublishedState, Shared};
+use crate::actors::timekeeper::Timekeeper;
 use crate::actors::transport::Transports;
 use crate::actors::watch::WatchHub;
 use crate::core::downgrade::{self, DowngradeError};
@@ -90,6 +92,7 @@ pub struct Actors {
     pub watch: Addr<WatchHub>,
     pub compactor: Addr<Compactor>,
     pub monitor: Addr<Monitor>,
+    pub timekeeper: Addr<Timekeeper>,
 }
 
 pub struct Dependencies {

@@ -98,6 +98,7 @@ pub fn silent_beside(
             watch: mailboxes.1.addr(),
             compactor: mailboxes.2.addr(),
             monitor: Mailbox::new(1).addr(),
+            timekeeper: Mailbox::new(1).addr(),
         },
         exit: Exit::new().0,
         metrics,

@@ -1,7 +1,7 @@
-//! The requests of a stream, read from the body of its call.
+//! Decodes the requests of a streaming call from its HTTP body.
 //!
-//! tonic keeps a buffer of 8 KiB for each stream, even for a silent one. Here a stream has memory only for bytes
-//! that it has not read yet.
+//! tonic keeps an 8 KiB buffer for each stream, even an idle one. This decoder holds memory only
+//! while it has undecoded bytes.
 
 use std::error::Error;
 use std::marker::PhantomData;
@@ -17,24 +17,23 @@ use tonic::{Code, Status};
 use super::request_message::length_of;
 use crate::admission::metered_body::PREFIX;
 
-/// The longest part in which a body comes: the payload of an HTTP/2 frame.
+/// The largest chunk in which a body arrives, which is the payload of one HTTP/2 frame.
 pub(super) const PART_MAX: usize = 16 << 10;
 
-/// The requests in a body whose messages are not compressed. Its errors are those of tonic. After an error it
-/// must not be polled again.
+/// A stream of the uncompressed requests in a body, with the same errors as tonic's decoder. Do not
+/// poll it again after an error.
 pub struct RequestStream<B, Q> {
     body: B,
-    /// The length of the longest request.
+    /// The maximum size of a request in bytes.
     length_max: usize,
-    /// Bytes that have come and are not read yet.
-    come: BytesMut,
+    /// Bytes that have been received but not decoded yet.
+    buffer: BytesMut,
     kind: PhantomData<fn() -> Q>,
 }
 
 impl<B, Q> RequestStream<B, Q> {
-    /// Reads `body`. No request may be longer than `length_max`.
     pub fn new(body: B, length_max: usize) -> Self {
-        RequestStream { body, length_max, come: BytesMut::new(), kind: PhantomData }
+        RequestStream { body, length_max, buffer: BytesMut::new(), kind: PhantomData }
     }
 }
 
@@ -47,33 +46,34 @@ where
     type Item = Result<Q, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let RequestStream { body, length_max, come, .. } = &mut *self;
+        let RequestStream { body, length_max, buffer, .. } = &mut *self;
         loop {
-            if let Some(length) = length_of(come, *length_max)?
-                && let Some(message) = come.get(PREFIX..PREFIX + length)
+            if let Some(length) = length_of(buffer, *length_max)?
+                && let Some(message) = buffer.get(PREFIX..PREFIX + length)
             {
                 let request = Q::decode(message);
-                come.advance(PREFIX + length);
-                // The memory of a long request goes with it. What has come behind it is less than a part.
-                if come.is_empty() || length > PART_MAX {
-                    *come = BytesMut::from(&come[..]);
+                buffer.advance(PREFIX + length);
+                // Free the buffer when it is empty or has grown for a large request. Copying the
+                // remainder is cheap, because it is less than one frame.
+                if buffer.is_empty() || length > PART_MAX {
+                    *buffer = BytesMut::from(&buffer[..]);
                 }
                 let request = request.map_err(|error| Status::internal(error.to_string()));
                 return Poll::Ready(Some(request));
             }
             match ready!(Pin::new(&mut *body).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => come.extend_from_slice(&data),
-                    // The trailers of a request say nothing.
+                    Ok(data) => buffer.extend_from_slice(&data),
+                    // Trailers end the body. gRPC gives them no meaning in a request.
                     Err(_) => return Poll::Ready(None),
                 },
                 Some(Err(error)) => {
                     let status = Status::from_error(error.into());
-                    // A client that has given up sends nothing more.
+                    // Treat a cancellation by the client as the normal end of its requests.
                     let has_left = status.code() == Code::Cancelled;
                     return Poll::Ready((!has_left).then_some(Err(status)));
                 }
-                None if come.is_empty() => return Poll::Ready(None),
+                None if buffer.is_empty() => return Poll::Ready(None),
                 None => {
                     let status = Status::internal("Unexpected EOF decoding stream.");
                     return Poll::Ready(Some(Err(status)));
@@ -93,7 +93,7 @@ mod tests {
     use super::*;
     use crate::api::grpc::unary::put_framed;
 
-    /// The lengths of the values in a body that comes in these parts.
+    /// Decodes the puts in a body that arrives as `parts`, and returns the lengths of their values.
     async fn read(parts: &[&[u8]]) -> Result<Vec<usize>, Status> {
         let frame = |part: &&[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let parts = parts.iter().map(frame);
@@ -125,14 +125,14 @@ mod tests {
         let put = PutRequest { value: vec![7; 100_000].into(), ..<_>::default() };
         let mut bytes = Vec::new();
         put_framed(&put, put.encoded_len(), &mut bytes);
-        // The next one has begun.
+        // The first byte of the next request.
         bytes.push(0);
         let part = |part: &[u8]| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(part)));
         let parts: Vec<_> = bytes.chunks(PART_MAX).map(part).collect();
         let body = StreamBody::new(stream::iter(parts));
         let mut requests = RequestStream::<_, PutRequest>::new(body, 1 << 20);
         assert_eq!(requests.next().await.unwrap().unwrap(), put);
-        assert!(requests.come.len() == 1 && requests.come.capacity() < 100);
+        assert!(requests.buffer.len() == 1 && requests.buffer.capacity() < 100);
     }
 
     #[tokio::test]

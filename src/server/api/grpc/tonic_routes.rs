@@ -1,7 +1,7 @@
-//! All services, and the calls that tonic reads and answers for them.
+//! Holds all gRPC services, and routes the calls that go through tonic.
 //!
-//! tonic handles every message as bytes, and only the step around a service's method knows its type. With the
-//! generated servers, tonic's code would be compiled once for each method.
+//! tonic sees the messages as raw bytes, and only a thin adapter around each handler knows their
+//! types. tonic's generated servers would compile its generic code again for each method.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -11,17 +11,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use http_body_util::Full;
 use prost::Message;
-use quorate_proto::etcdserverpb::auth_server::Auth;
-use quorate_proto::etcdserverpb::cluster_server::Cluster;
-use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::lease_server::Lease;
-use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::etcdserverpb::watch_server::Watch;
-use quorate_proto::health::health_server::Health;
-use quorate_proto::quoratepb::admin_server::Admin;
-use quorate_proto::quoratepb::inspect_server::Inspect;
-use quorate_proto::v3electionpb::election_server::Election;
-use quorate_proto::v3lockpb::lock_server::Lock;
 use tonic::body::Body;
 use tonic::codec::{Codec, CompressionEncoding, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::server::Grpc;
@@ -30,12 +21,14 @@ use tower::service_fn;
 
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded, put_prefix};
-use super::{admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, watch};
+use super::{
+    admin, auth, cluster, election, health, inspect, kv, lease, lock, maintenance, times, watch,
+};
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
 use crate::metrics::Method;
 
-/// The services of a member. Clones share their limits.
+/// The services of a member. Clones share the state that enforces limits.
 #[derive(Clone)]
 pub struct TonicRoutes {
     pub access: Arc<Access>,
@@ -50,15 +43,15 @@ pub struct TonicRoutes {
     pub health: health::Health,
     pub admin: admin::Admin,
     pub inspect: inspect::Inspect,
-    /// The length of the longest request.
+    pub times: times::Times,
+    /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
 
-/// A call of a service's method.
+/// The future that a handler returns.
 type HandlerFuture<'s, R> = BoxFuture<'s, Result<Response<R>, Status>>;
 
 impl TonicRoutes {
-    /// All services behind `access`.
     pub fn new(
         access: &Arc<Access>,
         maintenance: maintenance::Maintenance,
@@ -78,16 +71,17 @@ impl TonicRoutes {
             health: health::Health { access: access.clone(), stops_on_defrag },
             admin: admin::Admin(access.clone()),
             inspect: inspect::Inspect(access.clone()),
+            times: times::Times(access.clone()),
             receive_max,
         }
     }
 
-    /// Answers a call through tonic.
+    /// Serves a call through tonic.
     pub async fn call(&self, method: Method, request: http::Request<Body>) -> http::Response<Body> {
         match method {
-            Method::Watch => self.converse(request, |all, call| all.watch.watch(call)).await,
+            Method::Watch => self.call_bidi(request, |all, call| all.watch.watch(call)).await,
             Method::LeaseKeepAlive => {
-                self.converse(request, |all, call| all.lease.lease_keep_alive(call)).await
+                self.call_bidi(request, |all, call| all.lease.lease_keep_alive(call)).await
             }
             _ => {
                 let service = service_fn(|call| async move { self.begin(method, call)?.await });
@@ -97,8 +91,8 @@ impl TonicRoutes {
         }
     }
 
-    /// Answers a call whose client sends many requests.
-    async fn converse<Q: Message + Default + 'static, R: Message + 'static>(
+    /// Serves a bidirectional stream.
+    async fn call_bidi<Q: Message + Default + 'static, R: Message + 'static>(
         &self,
         request: http::Request<Body>,
         method: fn(&TonicRoutes, Request<Streaming<Q>>) -> HandlerFuture<'_, Responses<R>>,
@@ -107,99 +101,46 @@ impl TonicRoutes {
         grpc.streaming(service_fn(|call| method(self, call)), request).await
     }
 
-    /// tonic, with the limits and the compression of this call.
+    /// Configures tonic with the size limits and the compression for this call.
     fn grpc<C: Codec>(&self, codec: C, request: &http::Request<Body>) -> Grpc<C> {
         let grpc = Grpc::new(codec)
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(self.receive_max)
             .max_encoding_message_size(RESPONSE_MAX);
-        // As in etcd, a compressed request gets a compressed response, whatever else the client accepts.
-        match request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip") {
-            true => grpc.send_compressed(CompressionEncoding::Gzip),
-            false => grpc,
+        // As in etcd, the response is compressed only if the request was, regardless of
+        // `grpc-accept-encoding`.
+        if request.headers().get("grpc-encoding").is_some_and(|name| name == "gzip") {
+            grpc.send_compressed(CompressionEncoding::Gzip)
+        } else {
+            grpc
         }
     }
 
-    /// Reads the only request of a call, and hands it to its service.
+    /// Decodes the request of a unary or server-streaming call, and calls its handler.
     fn begin(
         &self,
         method: Method,
         call: Request<Bytes>,
     ) -> Result<HandlerFuture<'_, Responses<Bytes>>, Status> {
-        macro_rules! methods {
-            ($($method:ident => $replies:ident $service:ident $function:path;)*) => {
+        macro_rules! invoke {
+            (Unary $call:expr) => {
+                Ok(single($call))
+            };
+            (ServerStream $call:expr) => {
+                Ok(many($call))
+            };
+            (Bidi $call:expr) => {
+                Err(Status::unimplemented(format!("{} has no handler", method.path())))
+            };
+        }
+        macro_rules! dispatch {
+            ($($method:ident $kind:ident $service:ident $handler:path, $name:ident $types:tt;)*) => {
                 match method {
-                    $(Method::$method => Ok($replies($function(&self.$service, read(call)?))),)*
-                    Method::Watch | Method::LeaseKeepAlive => unreachable!("it has many requests"),
+                    $(Method::$method => invoke!($kind $handler(&self.$service, read(call)?)),)*
                 }
             };
         }
-        methods! {
-            Range => single kv Kv::range;
-            RangeStream => many kv Kv::range_stream;
-            Put => single kv Kv::put;
-            DeleteRange => single kv Kv::delete_range;
-            Txn => single kv Kv::txn;
-            Compact => single kv Kv::compact;
-
-            LeaseGrant => single lease Lease::lease_grant;
-            LeaseRevoke => single lease Lease::lease_revoke;
-            LeaseTimeToLive => single lease Lease::lease_time_to_live;
-            LeaseLeases => single lease Lease::lease_leases;
-
-            MemberAdd => single cluster Cluster::member_add;
-            MemberRemove => single cluster Cluster::member_remove;
-            MemberUpdate => single cluster Cluster::member_update;
-            MemberList => single cluster Cluster::member_list;
-            MemberPromote => single cluster Cluster::member_promote;
-
-            Alarm => single maintenance Maintenance::alarm;
-            Status => single maintenance Maintenance::status;
-            Defragment => single maintenance Maintenance::defragment;
-            Hash => single maintenance Maintenance::hash;
-            HashKv => single maintenance Maintenance::hash_kv;
-            Snapshot => many maintenance Maintenance::snapshot;
-            MoveLeader => single maintenance Maintenance::move_leader;
-            Downgrade => single maintenance Maintenance::downgrade;
-
-            AuthEnable => single auth Auth::auth_enable;
-            AuthDisable => single auth Auth::auth_disable;
-            AuthStatus => single auth Auth::auth_status;
-            Authenticate => single auth Auth::authenticate;
-            UserAdd => single auth Auth::user_add;
-            UserGet => single auth Auth::user_get;
-            UserList => single auth Auth::user_list;
-            UserDelete => single auth Auth::user_delete;
-            UserChangePassword => single auth Auth::user_change_password;
-            UserGrantRole => single auth Auth::user_grant_role;
-            UserRevokeRole => single auth Auth::user_revoke_role;
-            RoleAdd => single auth Auth::role_add;
-            RoleGet => single auth Auth::role_get;
-            RoleList => single auth Auth::role_list;
-            RoleDelete => single auth Auth::role_delete;
-            RoleGrantPermission => single auth Auth::role_grant_permission;
-            RoleRevokePermission => single auth Auth::role_revoke_permission;
-
-            HealthCheck => single health Health::check;
-            HealthList => single health Health::list;
-            HealthWatch => many health Health::watch;
-
-            Lock => single lock Lock::lock;
-            Unlock => single lock Lock::unlock;
-
-            Campaign => single election Election::campaign;
-            Proclaim => single election Election::proclaim;
-            Leader => single election Election::leader;
-            Observe => many election Election::observe;
-            Resign => single election Election::resign;
-
-            Top => single admin Admin::top;
-
-            Scope => single inspect Inspect::scope;
-            List => single inspect Inspect::list;
-            Sizes => single inspect Inspect::sizes;
-            Versions => single inspect Inspect::versions;
-        }
+        quorate_proto::with_methods!(dispatch)
     }
 }
 
@@ -214,7 +155,7 @@ fn encoded(reply: &impl Message) -> Bytes {
     bytes.freeze()
 }
 
-/// A call with a single reply. On the wire, it is a stream of one.
+/// Encodes the response of a unary call as a stream of one message, which is the same on the wire.
 fn single<R: Message + 'static>(
     running: HandlerFuture<'_, R>,
 ) -> HandlerFuture<'_, Responses<Bytes>> {
@@ -224,7 +165,7 @@ fn single<R: Message + 'static>(
     Box::pin(async { Ok(running.await?.map(|reply| only(encoded(&reply)))) })
 }
 
-/// A call with a stream of replies.
+/// Encodes each response of a server-streaming call.
 fn many<R: Message + 'static>(
     running: HandlerFuture<'_, Responses<R>>,
 ) -> HandlerFuture<'_, Responses<Bytes>> {
@@ -232,7 +173,7 @@ fn many<R: Message + 'static>(
     Box::pin(async move { Ok(running.await?.map(each)) })
 }
 
-/// A request message with its prefix, as it would have come without compression.
+/// Decompresses a request. Both the input and the result include the gRPC message prefix.
 pub(super) async fn decompressed(message: Bytes, length_max: usize) -> Result<Bytes, Status> {
     let (body, gzip) = (Full::new(message), Some(CompressionEncoding::Gzip));
     let mut messages = Streaming::new_request(BytesCodec, body, gzip, Some(length_max));
@@ -243,7 +184,7 @@ pub(super) async fn decompressed(message: Bytes, length_max: usize) -> Result<By
     Ok(message.into())
 }
 
-/// Passes messages as bytes.
+/// A tonic codec that passes messages through as raw bytes.
 struct BytesCodec;
 
 impl Codec for BytesCodec {

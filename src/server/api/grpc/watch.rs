@@ -1,4 +1,5 @@
-//! `etcdserverpb.Watch`: a stream's requests to the hub, the hub's responses to the stream.
+//! `etcdserverpb.Watch`: forwards a stream's requests to the watch hub, and the hub's responses to
+//! the client.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -20,13 +21,13 @@ use tonic::{Request, Response, Status, Streaming};
 use super::audit::{self, Auditor};
 use super::call::{RequestContext, open_session, remote};
 use super::deadline::Deadline;
-use super::read::{Gzip, put_json};
+use super::read::{Encoding, Gzip, put_json};
 use super::request_buffer::RequestBuffer;
 use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
 use super::traced;
-use super::unary;
+use super::unary::{self, GrpcBody};
 use crate::access::Access;
 use crate::actors::spawn::task;
 use crate::actors::watch::{Encoded, Outbox};
@@ -40,37 +41,39 @@ use crate::member::{Member, WatchStream};
 use crate::metrics::{Method, Metrics};
 use crate::scheduler::Scheduler;
 
-/// The service.
 #[derive(Clone)]
 pub struct Watch(pub Arc<Access>);
 
-/// Bytes of messages that are made at once, if watchers share a response.
-const TOGETHER: usize = 16 << 10;
+/// When several watchers of a stream get the same events, encode their messages in batches of this
+/// many bytes.
+const BATCH_BYTES: usize = 16 << 10;
 
-/// The messages of a response, one for each of its watchers.
+/// A response from the hub, which becomes one message for each watcher that it addresses.
 pub struct Messages {
     response: watch::Response,
-    /// Kept, because each watcher's ID counts for it.
+    /// The total encoded length. It is cached, because computing it visits each watcher's ID.
     length: usize,
     memory: Arc<Encoded>,
 }
 
 impl Messages {
-    /// Whether this is too much for a transport thread to copy. It is a single message then.
-    fn is_long(&self) -> bool {
+    /// Whether this is a single message that is too large to copy on a transport thread.
+    fn is_large(&self) -> bool {
         self.length as u64 > Cost::SMALL.bytes && self.response.watchers() == 1
     }
 
-    /// The first message as a line of the JSON gateway. A long one takes a bulk turn for each chunk of events.
+    /// Encodes the first message as a line for the JSON gateway. A large message is encoded on the
+    /// bulk lane, one chunk of events at a time.
     async fn into_line(self, scheduler: Arc<Scheduler>, flow: Flow) -> Result<Bytes, Status> {
         let mut line = Vec::with_capacity(144 + 2 * self.length);
         line.extend_from_slice(b"{\"result\":");
-        if !self.is_long() || self.response.events.count() == 0 {
+        if !self.is_large() || self.response.events.count() == 0 {
             put_json(&self.response.message(), &mut line)?;
             line.extend_from_slice(b"}\n");
             return Ok(line.into());
         }
-        // The events are the last field, and at least the header comes before them.
+        // Encode the message without events, then replace its closing brace with the list of
+        // events. The comma is valid, because the header always precedes it.
         put_json(&self.response.head, &mut line)?;
         line.pop();
         line.extend_from_slice(b",\"events\":[");
@@ -94,7 +97,8 @@ impl Messages {
     }
 }
 
-/// A single message of a call with gzip. A long one stays uncompressed, which gRPC allows, and so needs no copy.
+/// One message on a stream that uses gzip. A large message is sent uncompressed, which gRPC allows,
+/// to avoid copying it.
 pub struct Compressed(Messages);
 
 impl StreamItem for Compressed {
@@ -118,7 +122,7 @@ impl StreamItem for Compressed {
     }
 }
 
-/// A chunk of events that keeps their memory accounted for until it is sent.
+/// Encoded events, which keep their memory reservation until they have been sent.
 struct Chunk {
     bytes: Bytes,
     _memory: Arc<Encoded>,
@@ -144,7 +148,7 @@ impl StreamItem for Messages {
     }
 
     fn chunks(&self) -> Option<Vec<Bytes>> {
-        self.is_long().then(|| {
+        self.is_large().then(|| {
             let mut head = Vec::new();
             unary::put_prefix(self.length, &mut head);
             self.response.head.encode_raw(&mut head);
@@ -156,8 +160,8 @@ impl StreamItem for Messages {
     }
 }
 
-/// A response that is on its way into the connection. The connection asks for the next response when it has taken this
-/// one, which shows how slowly the client reads.
+/// Times how long a response takes to send. The connection polls for the next response only after
+/// it has accepted this one, so the time shows how slowly the client reads.
 struct InFlightResponse {
     since: Instant,
     kind: ResponseKind,
@@ -166,10 +170,10 @@ struct InFlightResponse {
 enum ResponseKind {
     Events {
         watchers: usize,
-        /// The events of each watcher.
+        /// The number of events that each watcher gets.
         events: usize,
     },
-    /// The answer to a request, or the end of a watcher.
+    /// Reports that a watcher was created or cancelled.
     Control,
     Progress,
 }
@@ -198,26 +202,26 @@ impl InFlightResponse {
     }
 }
 
-/// The responses of the hub on their way to the connection. The hub forgets the stream when this is dropped.
+/// The hub's responses for one client stream. Dropping it unregisters the stream from the hub.
 pub struct ResponseStream {
     member: Arc<Member>,
     stream: WatchStream,
     responses: Outbox,
-    /// Known once the first watcher is let in.
+    /// The labels for usage statistics. They are set when the first watcher is authorized.
     labels: Arc<OnceLock<Labels>>,
     end: BoxFuture<'static, Status>,
-    /// What is left of a response that watchers share.
+    /// A response for several watchers, of which some have not had their message yet.
     rest: Option<(watch::Response, Arc<Encoded>)>,
-    /// Bytes of messages that are made at once; 0: each message by itself.
-    together: usize,
-    leaving: Option<InFlightResponse>,
-    /// Reads the client's requests.
+    /// The size of a batch of such messages in bytes. With 0, each item is a single message.
+    batch_bytes: usize,
+    in_flight: Option<InFlightResponse>,
+    /// The task that reads the client's requests.
     reader: AbortHandle,
     ended: bool,
 }
 
 impl ResponseStream {
-    /// The hub's next response, with this member's header.
+    /// Polls the hub for the next response, and fills in this member's header.
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -246,10 +250,11 @@ impl Stream for ResponseStream {
         if self.ended {
             return Poll::Ready(None);
         }
-        // Mostly the next response follows at once. Then one look at the clock serves both.
-        let now = self.leaving.take().map(|leaving| {
+        // The next response is usually ready, so one clock reading ends this measurement and starts
+        // the next.
+        let now = self.in_flight.take().map(|in_flight| {
             let now = Instant::now();
-            leaving.taken(now, self.member.metrics());
+            in_flight.taken(now, self.member.metrics());
             now
         });
         let next = match self.rest.take() {
@@ -258,9 +263,9 @@ impl Stream for ResponseStream {
         };
         match next {
             Poll::Ready(Some((response, memory))) => {
-                let (response, rest) = response.split(self.together);
+                let (response, rest) = response.split(self.batch_bytes);
                 self.rest = rest.map(|rest| (rest, memory.clone()));
-                self.leaving =
+                self.in_flight =
                     Some(InFlightResponse::new(&response, now.unwrap_or_else(Instant::now)));
                 failpoint!("beforeSendWatchResponse");
                 Poll::Ready(Some(Ok(Messages { length: response.encoded_len(), response, memory })))
@@ -277,23 +282,21 @@ impl Stream for ResponseStream {
 
 impl Drop for ResponseStream {
     fn drop(&mut self) {
-        // The client's side of the stream stays open as long as the reader runs.
+        // The task owns the request body, and would otherwise keep the client's side of the stream
+        // open.
         self.reader.abort();
         self.stream.close();
     }
 }
 
-/// The text of a refusal in a response, as in etcd. Clients compare it.
-fn in_words(status: &Status) -> String {
-    // The codes have the same names in Go and here.
+/// Formats an error as a `cancel_reason`. The text must be etcd's, because clients compare it.
+fn cancel_reason(status: &Status) -> String {
+    // tonic's `Debug` names for these codes match Go's.
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 impl Watch {
-    /// Opens a stream for the requests of another service of this member, which reads the responses.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
+    /// Opens a watch stream with decoded responses, for callers inside this member such as locks.
     pub fn open<S>(&self, request: Request<S>) -> Result<Responses<pb::WatchResponse>, Status>
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
@@ -301,19 +304,17 @@ impl Watch {
         let flow = flow_of_user(None, RequestContext::of(&request).account().map(Arc::as_ref));
         let scheduler = self.0.member.scheduler().clone();
         Ok(Box::pin(self.deliver(request, 0)?.and_then(move |messages| {
-            let is_long = messages.is_long();
+            let is_large = messages.is_large();
             let decode = move || Ok(messages.response.message());
-            match is_long {
-                true => Either::Left(scheduler.read(Lane::Bulk, flow, decode)),
-                false => Either::Right(std::future::ready(decode())),
+            if is_large {
+                Either::Left(scheduler.read(Lane::Bulk, flow, decode))
+            } else {
+                Either::Right(std::future::ready(decode()))
             }
         })))
     }
 
-    /// Opens a stream for the JSON gateway, with a line for each response.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
+    /// Opens a watch stream for the JSON gateway, which yields one line for each response.
     pub fn open_json(
         &self,
         request: Request<Streaming<pb::WatchRequest>>,
@@ -324,39 +325,27 @@ impl Watch {
         Ok(Box::pin(self.deliver(request, 0)?.and_then(line)))
     }
 
-    /// Answers a call with gzip.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
-    pub fn call_gzip(
+    /// Serves a gRPC call of `Watch`, with or without gzip.
+    pub fn serve_watch(
         &self,
         request: http::Request<RequestBuffer>,
+        encoding: Encoding,
         length_max: usize,
-    ) -> Result<http::Response<StreamingBody<Responses<Compressed>>>, Status> {
-        let decoder = tonic_prost::ProstDecoder::<pb::WatchRequest>::default();
-        let gzip = Some(CompressionEncoding::Gzip);
-        let request =
-            request.map(|body| Streaming::new_request(decoder, body, gzip, Some(length_max)));
-        let messages: Responses<Compressed> =
-            Box::pin(self.deliver(Request::from_http(request), 0)?.map_ok(Compressed));
-        let mut response = StreamingBody::response(messages);
-        response.headers_mut().insert(&unary::ENCODING, http::HeaderValue::from_static("gzip"));
-        response.extensions_mut().insert(Reserved);
-        Ok(response)
-    }
-
-    /// Answers a call whose messages are not compressed.
-    ///
-    /// # Errors
-    /// If this member takes no watches now.
-    pub fn call_http(
-        &self,
-        request: http::Request<RequestBuffer>,
-        length_max: usize,
-    ) -> Result<http::Response<StreamingBody<MeteredStream<ResponseStream>>>, Status> {
-        let request = request.map(|body| RequestStream::new(body, length_max));
-        let mut response =
-            StreamingBody::response(self.deliver(Request::from_http(request), TOGETHER)?);
+    ) -> Result<http::Response<GrpcBody>, Status> {
+        let request = Request::from_http(request);
+        let mut response = if encoding == Encoding::GrpcGzip {
+            let decoder = tonic_prost::ProstDecoder::<pb::WatchRequest>::default();
+            let gzip = Some(CompressionEncoding::Gzip);
+            let request =
+                request.map(|body| Streaming::new_request(decoder, body, gzip, Some(length_max)));
+            let messages = self.deliver(request, 0)?.map_ok(Compressed);
+            let mut response = StreamingBody::response(messages).map(GrpcBody::stream);
+            response.headers_mut().insert(&unary::ENCODING, http::HeaderValue::from_static("gzip"));
+            response
+        } else {
+            let request = request.map(|body| RequestStream::new(body, length_max));
+            StreamingBody::response(self.deliver(request, BATCH_BYTES)?).map(GrpcBody::stream)
+        };
         response.extensions_mut().insert(Reserved);
         Ok(response)
     }
@@ -364,7 +353,7 @@ impl Watch {
     fn deliver<S>(
         &self,
         request: Request<S>,
-        together: usize,
+        batch_bytes: usize,
     ) -> Result<MeteredStream<ResponseStream>, Status>
     where
         S: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin + 'static,
@@ -391,12 +380,13 @@ impl Watch {
         let labels = Arc::new(OnceLock::new());
         let stream_labels = labels.clone();
         let reader = task(async move {
-            // A client that closes its side goes on receiving; a client that is gone drops `ResponseStream`.
+            // The end of the requests does not close the watch, because a half-closed client still
+            // receives events. A disconnect drops `ResponseStream`, which closes it.
             while let Some(request) = requests.next().await {
                 let request = match request {
                     Ok(request) => request,
                     Err(status) => {
-                        // Nobody listens any more if the client is gone.
+                        // Sending fails only if the client has already disconnected.
                         unreadable.send(status).ok();
                         return;
                     }
@@ -433,11 +423,13 @@ impl Watch {
                             access.log_if_denied(status, credentials, Method::Watch, key, remote);
                         })
                     }
-                    // The client that opened the stream may cancel its watchers.
+                    // Other requests concern only this stream's own watchers, so they need no
+                    // permission.
                     _ => Ok(()),
                 };
-                let permission = permission.map_err(|status| CancelReason(in_words(&status)));
-                // This waits for room: a client that reads no responses gets no more of them by asking.
+                let permission = permission.map_err(|status| CancelReason(cancel_reason(&status)));
+                // Backpressure: this waits while the stream's outbox is full, so a client that does
+                // not read cannot pile up responses by sending requests.
                 if !asking.ask(request, permission, flow).await {
                     return;
                 }
@@ -451,8 +443,8 @@ impl Watch {
             labels,
             end,
             rest: None,
-            together,
-            leaving: None,
+            batch_bytes,
+            in_flight: None,
             reader: reader.abort_handle(),
             ended: false,
         };
@@ -496,7 +488,7 @@ mod tests {
             let end = tokio::time::timeout(Duration::from_secs(20), broken.next()).await;
             let end = end.expect("it ends").expect("a status").unwrap_err();
             assert_eq!(end.message(), "no request");
-            // A client that has closed its side goes on receiving.
+            // A client that has only closed its sending side keeps its stream.
             assert!(closed.next().now_or_never().is_none());
         });
     }
@@ -540,7 +532,7 @@ mod tests {
     fn watchers_that_share_a_response_get_a_message_each() {
         actix::System::new().block_on(async {
             let silent = silent(Duration::from_secs(60));
-            for (together, counts) in [(0, vec![1; 4]), (TOGETHER, vec![4])] {
+            for (batch_bytes, counts) in [(0, vec![1; 4]), (BATCH_BYTES, vec![4])] {
                 let mut rig = Rig::new(Default::default());
                 let mut responses = rig.open(1);
                 for watch_id in 1..=4 {
@@ -559,8 +551,8 @@ mod tests {
                     labels: Arc::default(),
                     end: Box::pin(std::future::pending()),
                     rest: None,
-                    together,
-                    leaving: None,
+                    batch_bytes,
+                    in_flight: None,
                     reader: actix::spawn(std::future::pending::<()>()).abort_handle(),
                     ended: false,
                 };

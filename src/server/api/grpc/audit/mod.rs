@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
 use super::call::{InternalCall, RequestContext};
-use crate::access::{Access, Authorize, AuthorizeAt};
+use crate::access::{Access, Authorize};
 use crate::admission::client_of;
 use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
 use crate::auth::identity::{Credentials, Principal};
@@ -36,17 +36,16 @@ impl Auditor {
         })
     }
 
-    /// Begins the record of a request. `request` and `place` are its message and its [`Authorize::checked_at`].
+    /// Begins the record of a request.
     pub fn begin(
         self,
         access: &Access,
         method: Method,
         credentials: Credentials<&str>,
         request: &dyn Any,
-        place: &AuthorizeAt<'_>,
     ) -> Box<CallRecord> {
         let subject = subject::of_request(access, request);
-        let class = match class_of(method, request, place, &subject) {
+        let class = match class_of(method, request, &subject) {
             // The line of the lock or the election says it all.
             Class::Read if self.is_internal => Class::Routine,
             class => class,
@@ -63,20 +62,16 @@ impl Auditor {
     }
 }
 
-fn class_of(method: Method, request: &dyn Any, place: &AuthorizeAt<'_>, of: &Subject) -> Class {
+fn class_of(method: Method, request: &dyn Any, of: &Subject) -> Class {
     let lists_alarms =
         |alarm: &pb::AlarmRequest| alarm.action == pb::alarm_request::AlarmAction::Get as i32;
     match method {
         Method::LeaseKeepAlive | Method::HealthCheck | Method::HealthList | Method::HealthWatch => {
             Class::Routine
         }
-        Method::Watch | Method::LeaseTimeToLive | Method::LeaseLeases => Class::Read,
-        Method::Leader | Method::Observe | Method::Scope => Class::Read,
-        // Clients and monitors ask for these all the time.
-        Method::Status | Method::MemberList | Method::AuthStatus | Method::Top => Class::Read,
         Method::Alarm if request.downcast_ref().is_some_and(lists_alarms) => Class::Read,
         Method::Txn if !of.changes_keys() => Class::Read,
-        _ if matches!(place, AuthorizeAt::Read) => Class::Read,
+        _ if method.is_read_only() && !method.is_sensitive() => Class::Read,
         _ => Class::Always,
     }
 }
@@ -87,7 +82,7 @@ pub struct CallRecord(Record);
 impl CallRecord {
     /// # Errors
     /// If the log is strict and cannot be written.
-    pub fn admit(&mut self) -> Result<(), Status> {
+    pub fn check_writable(&mut self) -> Result<(), Status> {
         if self.0.admit() { Ok(()) } else { Err(status::audit_log_stalled()) }
     }
 
@@ -145,7 +140,7 @@ impl CallRecord {
 /// As [`Access::let_in`], for one of the many requests of a stream, which is complete once it is let in.
 ///
 /// # Errors
-/// As there, and as [`CallRecord::admit`].
+/// As there, and as [`CallRecord::check_writable`].
 pub async fn let_in<Q: Authorize + 'static>(
     access: &Access,
     auditor: Option<&Auditor>,
@@ -154,9 +149,8 @@ pub async fn let_in<Q: Authorize + 'static>(
     request: &Q,
 ) -> Result<Principal, Status> {
     let Some(auditor) = auditor else { return access.let_in(credentials, request).await };
-    let mut record =
-        auditor.clone().begin(access, method, credentials, request, &request.checked_at());
-    record.admit()?;
+    let mut record = auditor.clone().begin(access, method, credentials, request);
+    record.check_writable()?;
     // Boxed, because every keep-alive has as much room as this needs.
     let principal = Box::pin(access.let_in(credentials, request)).await;
     let principal = principal.inspect_err(|status| record.fail(status))?;

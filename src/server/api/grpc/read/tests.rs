@@ -28,7 +28,8 @@ const KEYS: u64 = 3000;
 const OTHER: Flow = Flow { user: 1, connection: 1 };
 static NOBODY: Principal = Principal::NOBODY;
 
-/// A member with keys from `0000` on, whose values are only in its engine.
+/// Returns a member with the keys `0000`, `0001` and so on, whose values have to be read from the
+/// engine.
 fn member() -> Arc<Access> {
     let members = Membership::new(ClusterId(1), MemberId(1), 1);
     let mut machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
@@ -83,10 +84,10 @@ fn whole_pool(access: &Access) -> Reservation {
 async fn encoded<R: QueryResponse>(
     access: &Arc<Access>,
     query: &Query,
-    kept_max: usize,
+    buffer_max: usize,
     encoding: Encoding,
 ) -> Encoded {
-    let read = BulkRead::begin(&reader(access), query).unwrap().size_pass(kept_max).await.unwrap();
+    let read = size_pass::run(&reader(access), query, buffer_max).await.unwrap();
     let answer = Answer::<R>::of_bulk(read, 0).unwrap();
     answer.encode(encoding, access.member.scheduler(), OTHER).await.unwrap()
 }
@@ -99,8 +100,8 @@ async fn assert_encodings_agree<R: QueryResponse>(access: &Arc<Access>, query: Q
     let (expected, mut json) = (R::of(&scan.summary, rows), Vec::new());
     layout::put_json(&expected, &mut json).unwrap();
     for encoding in [Encoding::Grpc, Encoding::GrpcGzip, Encoding::Json, Encoding::JsonWhole] {
-        for kept_max in [0, KEPT_MAX] {
-            let mut bytes = match encoded::<R>(access, &query, kept_max, encoding).await {
+        for buffer_max in [0, BUFFER_MAX] {
+            let mut bytes = match encoded::<R>(access, &query, buffer_max, encoding).await {
                 Encoded::Small(bytes) | Encoded::Reserved(bytes) => bytes.to_vec(),
                 Encoded::Pieces(pieces) => pieces.map_ok(Vec::from).try_concat().await.unwrap(),
             };
