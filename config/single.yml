@@ -465,6 +465,8 @@ quorate:
   audit-log-maxage: 0
   # Compress rotated audit logs with gzip.
   audit-log-compress: false
+  # Rotate the audit log and delete old ones. Set false beside logrotate. Risk: with neither, the file fills its disk.
+  audit-log-rotate: true
   # Serve the web console at /console/. If this is not set, it is on only if all listen URLs are loopback addresses or
   # unix sockets. Risk: without authentication, everybody who reaches a client address can edit keys in a browser.
   # enable-console: true

@@ -336,6 +336,7 @@ pub const FLAGS: &[Flag] = &[
     flag("audit-log-maxbackup", Group::Own, Key::Same, |c| Slot::Uint(&mut c.given.audit.rotation.maxbackups), "Rotated audit logs kept; 0 keeps all."),
     flag("audit-log-maxage", Group::Own, Key::Same, |c| Slot::Uint(&mut c.given.audit.rotation.maxage), "Days after which a rotated audit log is deleted; 0 sets no limit."),
     flag("audit-log-compress", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.audit.rotation.compress), "Compress rotated audit logs with gzip."),
+    flag("audit-log-rotate", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.audit.rotate), "Rotate the audit log and delete old ones; false leaves that to another program, such as logrotate, and the file grows without a limit."),
     flag("wal-direct-io", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.wal_direct_io), "Write the WAL with direct I/O (O_DIRECT) where the file system supports it; false writes through the page cache. Both are equally durable."),
     flag("auto-repair", Group::Own, Key::Same, |c| Slot::Bool(&mut c.given.auto_repair), "Replace damaged or lost data (engine or WAL) with a copy from a peer; false stops the member instead."),
     flag("scrub-interval", Group::Own, Key::Same, |c| Slot::Duration(&mut c.given.scrub_interval), "Time between background scrubs, which verify engine, WAL and snapshots; 0 never scrubs."),

@@ -505,6 +505,8 @@ pub struct Audit {
     pub reads: bool,
     /// Whether requests are refused while their lines cannot be written.
     pub strict: bool,
+    /// Whether the member rotates the file, and deletes old ones, by `rotation`.
+    pub rotate: bool,
     pub rotation: Rotation,
 }
 
@@ -512,7 +514,7 @@ impl Default for Audit {
     fn default() -> Self {
         // Bounded, because the log may share a disk with the WAL.
         let rotation = Rotation { maxbackups: 10, ..Rotation::default() };
-        Audit { path: PathBuf::new(), reads: false, strict: false, rotation }
+        Audit { path: PathBuf::new(), reads: false, strict: false, rotate: true, rotation }
     }
 }
 

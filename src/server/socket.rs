@@ -296,9 +296,10 @@ impl ListenerTls {
                 error,
             });
         }
-        let shown = accepted.leaf.filter(|_| self.server.names_users());
-        let client = shown.map(|leaf| ClientCert { common_name: tls::common_name(&leaf) });
-        Ok(AcceptedConnection { stream: Stream::Tls(accepted.stream), client })
+        let common_name = accepted.leaf.as_ref().and_then(tls::common_name);
+        let names_user = accepted.leaf.is_some() && self.server.names_users();
+        let client = names_user.then(|| ClientCert { common_name: common_name.clone() });
+        Ok(AcceptedConnection { stream: Stream::Tls(accepted.stream), client, common_name })
     }
 }
 
@@ -313,6 +314,8 @@ pub struct AcceptedConnection {
     pub stream: Stream,
     /// The client's certificate. `None` if certificates do not name users.
     pub client: Option<ClientCert>,
+    /// The name in the verified certificate, even if it names no user. It grants nothing.
+    pub common_name: Option<String>,
 }
 
 impl AcceptedConnection {
@@ -342,7 +345,11 @@ impl Security {
     ) -> Option<AcceptedConnection> {
         let mut io = PeekedSocket { first: None, socket };
         match self {
-            Security::Clear => Some(AcceptedConnection { stream: Stream::Clear(io), client: None }),
+            Security::Clear => Some(AcceptedConnection {
+                stream: Stream::Clear(io),
+                client: None,
+                common_name: None,
+            }),
             Security::Tls(secured) => secured.accept(io, remote).await,
             Security::Either(secured) => {
                 let first = tokio::time::timeout(silence, io.socket.read_u8()).await;
@@ -353,7 +360,11 @@ impl Security {
                 if io.first == Some(TLS_FIRST_BYTE) {
                     secured.accept(io, remote).await
                 } else {
-                    Some(AcceptedConnection { stream: Stream::Clear(io), client: None })
+                    Some(AcceptedConnection {
+                        stream: Stream::Clear(io),
+                        client: None,
+                        common_name: None,
+                    })
                 }
             }
         }

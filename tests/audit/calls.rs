@@ -85,7 +85,7 @@ async fn reads_get_a_line_only_by_the_setting() {
         ] {
             assert_eq!(log.count(json!({"op": op, "result": "ok", "keys": [key]})), lines, "{op}");
         }
-        assert_eq!(log.lines().len(), 2 + 4 * lines);
+        assert_eq!(log.lines().len(), 3 + 4 * lines);
     }
 }
 
@@ -117,7 +117,7 @@ async fn a_transaction_shows_the_branches_that_ran() {
 }
 
 #[tokio::test]
-async fn binary_keys_and_huge_transactions_stay_one_bounded_line() {
+async fn binary_keys_and_huge_transactions_have_bounded_lines() {
     let log = Log::new();
     let setup = log.setup(&[]);
     let _daemon = setup.start();
@@ -127,12 +127,13 @@ async fn binary_keys_and_huge_transactions_stay_one_bounded_line() {
     api.txn(vec![], (100..228).map(put).collect(), vec![]).await.unwrap();
     api.txn(vec![], vec![op::put("k", ""); 50_000], vec![]).await.unwrap_err();
 
-    for (result, ops) in [("ok", 128), ("failed", 50_000)] {
-        let line = log.expect(json!({"op": "KV.Txn", "result": result}));
-        assert_eq!(line["keys_omitted"], ops - line["keys"].as_array().unwrap().len());
-    }
+    let listed = |line: &serde_json::Value| line["keys"].as_array().unwrap().len();
+    let failed = log.expect(json!({"op": "KV.Txn", "result": "failed"}));
+    assert_eq!(failed["keys_omitted"], 50_000 - listed(&failed));
+    let lines = log.lines();
+    assert_eq!(lines.iter().filter(|line| line["revision"] == 3).map(listed).sum::<usize>(), 128);
     log.expect(json!({"op": "KV.Put", "keys": [{"op": "put", "key_base64": "/wo="}]}));
-    assert_eq!(log.lines().len(), 3);
+    assert_eq!(log.count(json!({"result": "failed"})), 1);
     assert!(log.text().lines().all(|line| line.len() <= 128 << 10));
 }
 

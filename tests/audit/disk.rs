@@ -83,7 +83,7 @@ async fn a_stop_writes_the_last_lines_and_a_start_ends_a_torn_one() {
     }
     let is_whole = |line| serde_json::from_str::<Value>(line).is_ok();
     let whole: Vec<bool> = log.text().lines().map(is_whole).collect();
-    assert_eq!(whole, [true, true, false, true, true, false]);
+    assert_eq!(whole, [true, true, true, true, false].repeat(2));
     assert_eq!(fs::metadata(&log.path).unwrap().permissions().mode() & 0o777, 0o600);
 }
 
@@ -94,7 +94,9 @@ async fn the_log_may_be_standard_output() {
     assert_eq!(send(&setup, "POST /v3/kv/put", "", r#"{"key":"YQ=="}"#).await, 200);
     daemon.signal(nix::sys::signal::Signal::SIGTERM);
     daemon.wait();
-    assert_eq!(lines_of(&daemon.stdout())[0]["op"], "KV.Put");
+    let lines = lines_of(&daemon.stdout());
+    let lines: Value = lines.iter().map(|line| json!([line["op"], line["revision"]])).collect();
+    assert_eq!(lines, json!([["audit.Start", 1], ["KV.Put", 2], ["audit.Stop", 2]]));
 }
 
 #[tokio::test]
@@ -110,14 +112,34 @@ async fn rotation_loses_and_tears_no_line() {
     let texts: Vec<_> =
         files.map(|file| fs::read_to_string(file.unwrap().path()).unwrap()).collect();
     assert!(texts.len() >= 4 && texts.iter().all(|text| text.len() <= 1 << 20));
-    assert_eq!(texts.iter().map(|text| lines_of(text).len()).sum::<usize>(), 81);
+    assert_eq!(texts.iter().map(|text| lines_of(text).len()).sum::<usize>(), 82);
     wait_until_written(&daemon);
-    assert_eq!(metric(&daemon, "quorate_audit_lines_written_total"), 81.0);
+    assert_eq!(metric(&daemon, "quorate_audit_lines_written_total"), 82.0);
 
     // As logrotate does.
     fs::rename(&log.path, log.path.with_extension("1")).unwrap();
     api.delete("last").await;
     log.expect(json!({"op": "KV.DeleteRange"}));
+}
+
+#[tokio::test]
+async fn old_files_go_with_a_log_line_unless_rotation_is_off() {
+    let log = Log::new();
+    let old = log.path.with_file_name("audit-2020-01-01T00-00-00.000.log");
+    fs::create_dir_all(old.parent().unwrap()).unwrap();
+    fs::write(&old, "").unwrap();
+    let mut setup = log.setup(&["--audit-log-maxsize=1", "--audit-log-maxage=1"]);
+    setup.args.push("--audit-log-rotate=false".into());
+    let daemon = setup.start();
+    write_long_lines(&mut api(&setup), 30).await;
+    api(&setup).put("last", "").await;
+    log.expect(json!({"op": "KV.Put"}));
+    daemon.kill();
+    assert!(old.exists() && log.count(json!({"op": "KV.Txn"})) == 30);
+
+    setup.args.pop();
+    let deleted = setup.start().wait_logged("deleted an old log file");
+    assert_eq!(deleted["path"], old.to_str().unwrap());
 }
 
 #[tokio::test]
@@ -134,7 +156,7 @@ async fn a_disk_that_hangs_costs_lines_and_no_request() {
     let lines = BufReader::new(fs::File::open(&log.path).unwrap()).lines().map(Result::unwrap);
     let (kept, gap) = lines.enumerate().find(|(_, line)| line.contains("audit.Gap")).unwrap();
     let gap: Value = serde_json::from_str(&gap).unwrap();
-    assert_eq!((kept + dropped, &gap["dropped"]), (400, &json!(dropped)));
+    assert_eq!((kept + dropped, &gap["dropped"]), (1 + 400, &json!(dropped)));
 }
 
 #[tokio::test]
@@ -164,7 +186,7 @@ async fn a_strict_member_refuses_writes_while_its_disk_hangs_and_keeps_leases() 
 
     let lines = BufReader::new(fs::File::open(&log.path).unwrap()).lines().map(Result::unwrap);
     let (kept, gap) = lines.enumerate().find(|(_, line)| line.contains("audit.Gap")).unwrap();
-    assert_eq!(kept, 3 + puts);
+    assert_eq!(kept, 4 + puts);
     assert!(gap.ends_with(r#""dropped":0,"refused":3}"#), "{gap}");
     wait_until_written(&daemon);
     api.put("again", "").await;
@@ -176,6 +198,7 @@ async fn a_strict_member_goes_on_when_its_full_disk_has_room_again() {
     let Some(disk) = Tmpfs::mount(log.path.parent().unwrap(), 1) else { return };
     let setup = log.setup(&["--audit-log-strict"]);
     let daemon = setup.start();
+    log.expect(json!({"op": "audit.Start"}));
     // The disk ends within a line.
     fs::write(log.path.with_file_name("other"), vec![0; (1 << 20) - 8192]).unwrap();
     let mut api = api(&setup);

@@ -96,7 +96,7 @@ async fn v2_requests_show_keys_and_users_and_no_values() {
     ] {
         log.expect(wanted);
     }
-    assert_eq!(log.lines().len(), 9, "all but the read");
+    assert_eq!(log.lines().len(), 10, "the start, and all but the read");
     assert!(!log.text().contains("-secret"));
 }
 
@@ -109,5 +109,5 @@ fn a_host_that_is_not_listed_is_a_denial() {
     let path = "/v3/kv/put?value=query-secret";
     assert_eq!(http(setup.client, "POST", path, &[("Host", "other.example")]).status, 421);
     log.expect(json!({"op": "http.POST", "result": "denied", "path": "/v3/kv/put", "status": 421}));
-    assert_eq!(log.lines().len(), 1);
+    assert_eq!(log.lines().len(), 2, "the start and the denial");
 }

@@ -326,7 +326,7 @@ fn show_reply(reply: &Reply, out: &mut String) {
             let rev = revision(&reply.header);
             writeln!(out, "rev={rev} id={} ttl={}", reply.id, reply.ttl).unwrap();
         }
-        Reply::LeaseRevoke(reply) => writeln!(out, "rev={}", revision(&reply.header)).unwrap(),
+        Reply::LeaseRevoke(reply, _) => writeln!(out, "rev={}", revision(&reply.header)).unwrap(),
         Reply::LeaseCheckpoint(reply) => writeln!(out, "rev={}", revision(&reply.header)).unwrap(),
         Reply::Alarm(reply) => {
             write!(out, "rev={}", revision(&reply.header)).unwrap();

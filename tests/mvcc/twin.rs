@@ -410,10 +410,13 @@ impl Twin {
                 if !self.leases.remove(&revoke.id) {
                     return Err(Refusal::NoLease);
                 }
+                let mut keys = Vec::new();
                 for key in self.attached(revoke.id) {
                     work.delete(&key);
+                    keys.push(Bytes::copy_from_slice(&key));
                 }
-                Reply::LeaseRevoke(pb::LeaseRevokeResponse { header: header(work.revision()) })
+                let header = header(work.revision());
+                Reply::LeaseRevoke(pb::LeaseRevokeResponse { header }, keys)
             }
             other => panic!("the model makes no {}", other.name()),
         })

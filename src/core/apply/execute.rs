@@ -225,12 +225,12 @@ impl StateMachine {
     ) -> Result<Reply, ApplyError> {
         let keys = self.leases.revoke(id)?;
         let mut txn = self.begin_txn(values, has_waiter, effects);
-        for key in keys {
-            txn.delete(&key);
+        for key in &keys {
+            txn.delete(key);
         }
         self.ops.delete(Table::Lease, LeaseTable::record_key(id));
         effects.leases.push(LeaseChange::Revoked(id));
-        Ok(Reply::LeaseRevoke(pb::LeaseRevokeResponse { header: self.header() }))
+        Ok(Reply::LeaseRevoke(pb::LeaseRevokeResponse { header: self.header() }, keys))
     }
 
     fn store_lease(&mut self, id: LeaseId) {

@@ -1,5 +1,6 @@
 //! The results of an entry: its reply or refusal, and its effects on the other parts of the member.
 
+use bytes::Bytes;
 use engine_api::EngineError;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb;
@@ -80,7 +81,8 @@ pub enum Reply {
     Txn(pb::TxnResponse),
     Compact(pb::CompactionResponse),
     LeaseGrant(pb::LeaseGrantResponse),
-    LeaseRevoke(pb::LeaseRevokeResponse),
+    /// With the keys that were deleted.
+    LeaseRevoke(pb::LeaseRevokeResponse, Vec<Bytes>),
     LeaseCheckpoint(pb::LeaseCheckpointResponse),
     Alarm(pb::AlarmResponse),
     AuthStatus(pb::AuthStatusResponse),

@@ -14,6 +14,7 @@ use super::start::Process;
 use crate::access::Access;
 use crate::actors::backup::Destination;
 use crate::actors::exit::Exit;
+use crate::actors::lease_audit::AuditExpiries;
 use crate::actors::peer_messages;
 use crate::actors::raft::{EndQuarantine, RaftActor};
 use crate::actors::shared::Shared;
@@ -83,6 +84,7 @@ pub(super) fn launch(
         assembly::start(config, member_storage, found, node, parts, &mut arbiters);
     if let Some(log) = &process.audit {
         access.audit_to(log.clone());
+        actors.leases.do_send(AuditExpiries(log.clone()));
     }
     let checks = assembly::Checks {
         member: access.member.clone(),

@@ -77,9 +77,12 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
         }
         match start::start(&config).await {
             Ok(member) => {
-                let audit = member.process.audit.clone();
+                let audit = member.process.audit.clone().map(|log| (log, member.member.clone()));
                 let ended = member.serve().await;
-                audit.inspect(|log| log.flush());
+                if let Some((log, member)) = audit {
+                    let has_failed = matches!(ended, ExitReason::Failed);
+                    log.stop(member.published().store.revision(), has_failed);
+                }
                 ended
             }
             Err(StartError::Removed) => {

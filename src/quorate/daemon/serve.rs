@@ -102,6 +102,9 @@ impl Daemon {
         };
         self.witness.start(self.checks.dialer.clone()).await;
         self.member.sample_times().await;
+        if let Some(log) = &self.process.audit {
+            log.start(self.member.published().store.revision());
+        }
         self.accept(|_| true);
         if let Some(standby) = self.process.standby.take() {
             standby.end().await;
@@ -205,7 +208,7 @@ impl Daemon {
             return ExitReason::Signal(signal);
         }
         if let Some(log) = &self.process.audit {
-            log.flush();
+            log.stop(self.member.published().store.revision(), true);
         }
         self.process.restart.exec(&worst);
         ExitReason::Failed

@@ -28,10 +28,12 @@ use rustc_hash::FxHashMap;
 use tokio::sync::oneshot;
 
 use crate::actors::answer;
+use crate::actors::lease_audit::Expiry;
 use crate::actors::raft::{LeaderProposals, RaftActor};
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::actors::shared::Shared;
 use crate::actors::spawn::task;
+use crate::audit::AuditLog;
 use crate::core::apply::LeaseChange;
 use crate::core::auth::access::Caller;
 use crate::core::command::{Command, LoggedCommand};
@@ -143,6 +145,7 @@ pub struct LeaseManager {
     /// Keep-alives that wait until a revoke is applied or leadership is lost.
     parked: FxHashMap<LeaseId, Vec<oneshot::Sender<RenewResult>>>,
     ticking: bool,
+    pub(super) audit: Option<Arc<AuditLog>>,
 }
 
 impl LeaseManager {
@@ -164,6 +167,7 @@ impl LeaseManager {
             revokes: RevokeWindow::default(),
             parked: FxHashMap::default(),
             ticking: false,
+            audit: None,
         };
         manager.restore(&manager.shared.published.load().leases);
         manager
@@ -225,8 +229,9 @@ impl LeaseManager {
         let revoke = |id: &LeaseId| {
             tracing::debug!("lease-id" = %id, "lease expired");
             let command = Command::LeaseRevoke(pb::LeaseRevokeRequest { id: id.0 });
+            let expiry = self.audit.as_ref().map(|log| Expiry::begin(log, *id, &published));
             // A user may lack the permission to write all keys of the lease.
-            self.proposal(Caller::root(&published.auth), command)
+            self.proposal(Caller::root(&published.auth), command, expiry)
         };
         let (proposals, results): (Vec<_>, Vec<_>) = batch.leases.iter().map(revoke).unzip();
         // The window bounds these messages.
@@ -249,7 +254,7 @@ impl LeaseManager {
             .map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id: id.0, remaining_ttl })
             .collect();
         let command = Command::LeaseCheckpoint(pb::LeaseCheckpointRequest { checkpoints });
-        let (proposal, applied) = self.proposal(Caller::NOBODY, command);
+        let (proposal, applied) = self.proposal(Caller::NOBODY, command, None);
         // At most one for each tick, and one for each lease with parked keep-alives.
         self.raft.do_send(LeaderProposals(vec![proposal]));
         applied
@@ -279,6 +284,7 @@ impl LeaseManager {
         &self,
         caller: Caller,
         command: Command,
+        expiry: Option<Expiry>,
     ) -> (Proposal, impl Future<Output = bool> + use<>) {
         let id = self.shared.next_id();
         let Caller { username, revision: auth_revision } = caller;
@@ -286,10 +292,13 @@ impl LeaseManager {
         let (reply, done) = oneshot::channel::<ProposalResult>();
         // An entry that was lost with its leader is never answered.
         let done = tokio::time::timeout(self.retry, done);
-        (
-            Proposal { id, data, reply: reply.into() },
-            async move { matches!(done.await, Ok(Ok(Ok(_)))) },
-        )
+        (Proposal { id, data, reply: reply.into() }, async move {
+            let result = done.await.ok().and_then(Result::ok);
+            if let Some(expiry) = expiry {
+                expiry.end(result.as_ref());
+            }
+            matches!(result, Some(Ok(_)))
+        })
     }
 
     fn renew(&mut self, id: LeaseId, reply: oneshot::Sender<RenewResult>, ctx: &mut Context<Self>) {

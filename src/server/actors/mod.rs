@@ -67,6 +67,7 @@ pub mod downgrade;
 pub mod exit;
 pub mod integrity;
 pub mod lease;
+pub mod lease_audit;
 pub mod monitor;
 pub mod peer_messages;
 pub mod raft;

@@ -15,7 +15,11 @@ use crate::core::admission::top::{Labels, Name};
 
 /// Names a new connection by its IP address and its certificate. The account keeps them, because it is all that a JSON
 /// call learns of its connection.
-pub fn label_connection(account: &Account, certificate: Option<&ClientCert>) {
+pub fn label_connection(
+    account: &Account,
+    certificate: Option<&ClientCert>,
+    common_name: Option<&str>,
+) {
     let user = certificate.and_then(|certificate| certificate.common_name.as_deref());
     let address = account.remote().map(|remote| remote.ip().to_canonical().to_string());
     account.labels.get_or_init(|| Labels {
@@ -23,9 +27,10 @@ pub fn label_connection(account: &Account, certificate: Option<&ClientCert>) {
         address: Name::new(address.unwrap_or_default().as_bytes()),
         prefix: Name::default(),
     });
-    account
-        .client
-        .get_or_init(|| Client { certificate: user.map(Into::into), address: account.remote() });
+    account.client.get_or_init(|| Client {
+        certificate: common_name.map(Into::into),
+        address: account.remote(),
+    });
 }
 
 /// The sender of a request. One that the member makes for a client, without the client's account, may name it directly.

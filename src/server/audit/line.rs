@@ -62,6 +62,11 @@ impl Line {
         self.0.len()
     }
 
+    /// A copy of this line as it was when it had `len` bytes.
+    pub(super) fn copy_start(&self, len: usize) -> Self {
+        Line(self.0[..len].to_vec())
+    }
+
     fn separate(&mut self) {
         if !matches!(self.0.last(), Some(b'{' | b'[')) {
             self.0.push(b',');

@@ -14,8 +14,10 @@ mod writer;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use self::line::Line;
 pub use self::notes::Notes;
 use self::output::Output;
 use self::queue::Queue;
@@ -32,6 +34,7 @@ pub struct AuditLog {
     member: String,
     has_reads: bool,
     is_strict: bool,
+    has_started: AtomicBool,
     queue: Arc<Queue>,
 }
 
@@ -57,11 +60,34 @@ impl AuditLog {
         let queue = Arc::new(Queue::new(metrics));
         writer::start(queue.clone(), output, member.to_owned(), metrics)?;
         let (has_reads, is_strict) = (settings.reads, settings.strict);
-        Ok(Arc::new(AuditLog { member: member.to_owned(), has_reads, is_strict, queue }))
+        Ok(Arc::new(AuditLog {
+            member: member.to_owned(),
+            has_reads,
+            is_strict,
+            has_started: AtomicBool::new(false),
+            queue,
+        }))
     }
 
-    /// Blocks until all lines are on disk, or for two seconds. For the end of the process.
-    pub fn flush(&self) {
+    /// Logs that the member begins to serve clients, at `revision`.
+    pub fn start(&self, revision: i64) {
+        self.has_started.store(true, Ordering::Relaxed);
+        let mut line = Line::new(&self.member, "audit", "Start");
+        line.field("revision", &revision);
+        self.queue.push(&line.end(), true);
+    }
+
+    /// Logs the end of the process. Blocks until all lines are on disk, or for two seconds.
+    pub fn stop(&self, revision: i64, has_failed: bool) {
+        // Without a start, the line would hide a crash of the run before.
+        if self.has_started.swap(false, Ordering::Relaxed) {
+            let mut line = Line::new(&self.member, "audit", "Stop");
+            line.field("revision", &revision);
+            if has_failed {
+                line.field("error", "the member has failed");
+            }
+            self.queue.push(&line.end(), true);
+        }
         let lines = self.queue.flush(FLUSH_TIMEOUT);
         if lines > 0 {
             tracing::error!(lines, "audit log lacks its last lines: they could not be written");

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::config::Audit;
+use crate::config::{Audit, Rotation};
 use crate::logging::RotatingFile;
 use crate::logging::rate_limit::Seldom;
 
@@ -39,7 +39,9 @@ pub(super) fn open(settings: &Audit) -> io::Result<Box<dyn Output>> {
         // With `read`, a FIFO opens without a reader, and outlasts the restart of one.
         return Ok(Box::new(Stream(OpenOptions::new().read(true).append(true).open(path)?)));
     }
-    let file = RotatingFile::open(path, &settings.rotation)?;
+    let never =
+        Rotation { maxsize: u64::MAX, maxbackups: 0, maxage: 0, compress: false, localtime: false };
+    let file = RotatingFile::open(path, if settings.rotate { &settings.rotation } else { &never })?;
     // The member may be allowed to write the file, and not to read it.
     let is_torn = ends_within_a_line(path).unwrap_or(false);
     Ok(Box::new(Rotated { file, is_torn, warnings: Seldom::every(Duration::from_secs(60)) }))

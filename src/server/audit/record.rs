@@ -69,6 +69,8 @@ pub struct Record {
     /// The revision of the store before that.
     pub revision_before: Option<i64>,
     is_finished: bool,
+    /// A strict log has admitted the request, and so must not drop its lines.
+    is_promised: bool,
 }
 
 impl Record {
@@ -91,6 +93,7 @@ impl Record {
             has_begun: false,
             revision_before: None,
             is_finished: false,
+            is_promised: false,
         }
     }
 
@@ -103,7 +106,8 @@ impl Record {
     /// The steps of a request that was admitted go on: they also clean up after it.
     #[must_use]
     pub fn admit(&mut self) -> bool {
-        let is_checked = self.log.is_strict && self.is_logged() && !self.is_internal;
+        self.is_promised = self.log.is_strict && self.is_logged();
+        let is_checked = self.is_promised && !self.is_internal;
         self.is_finished = is_checked && !self.log.queue.admit();
         !self.is_finished
     }
@@ -117,8 +121,16 @@ impl Record {
     /// Writes the last line of the request, unless it has that already.
     pub fn finish(&mut self, outcome: Outcome) {
         if !std::mem::replace(&mut self.is_finished, true) {
+            if outcome == Outcome::Unknown {
+                self.subject.lease_may_have_ended();
+            }
             self.write(outcome);
         }
+    }
+
+    /// Ends the record without a line.
+    pub fn discard(&mut self) {
+        self.is_finished = true;
     }
 
     fn write(&self, outcome: Outcome) {
@@ -142,10 +154,12 @@ impl Record {
         if let Some(revision) = self.revision_before.filter(|_| outcome == Outcome::Unknown) {
             line.field("revision_before", &revision);
         }
-        self.subject.write(&mut line, self.log.has_reads || outcome == Outcome::Denied);
-        // A strict log has promised the line by admitting the request.
-        let is_promised = self.log.is_strict && self.is_logged();
-        self.log.queue.push(&line.end(), is_promised);
+        let with_compares = self.log.has_reads || outcome == Outcome::Denied;
+        // A refused request has changed nothing, and must not be able to flood the log.
+        let may_continue = matches!(outcome, Outcome::Ok | Outcome::Unknown);
+        self.subject.write(line, with_compares, may_continue, |line| {
+            self.log.queue.push(&line.end(), self.is_promised);
+        });
     }
 }
 

@@ -1,11 +1,18 @@
 //! What a request is about: keys, users, roles, leases, members. Nothing here has room for a value.
 
+use bytes::Bytes;
 use serde_json::Value;
 
 use super::line::{Excerpt, Line, TEXT_MAX, start_of};
+use crate::core::lease::{Lease, LeaseTable};
+use crate::core::types::LeaseId;
 
-/// Bytes of a line after which further keys are only counted.
+/// Bytes of a line after which further keys go into the next line.
 const KEYS_BYTES: usize = 48 << 10;
+/// The lines of a request after which further keys are only counted. They fit the queue.
+const PARTS_MAX: usize = 128;
+/// The least that a deleted key adds to a line besides its own bytes.
+const DELETE_BYTES: usize = r#"{"op":"delete","key":""},"#.len();
 /// Items of a list that a line shows, and the bytes of each.
 const ITEMS_MAX: usize = 16;
 const ITEM_MAX: usize = 128;
@@ -92,7 +99,7 @@ pub struct Txn {
     pub failure: Vec<Op>,
 }
 
-fn visit(ops: &[Op], each: &mut dyn FnMut(&KeyOp)) {
+fn visit<'a>(ops: &'a [Op], each: &mut dyn FnMut(&'a KeyOp)) {
     for op in ops {
         match op {
             Op::Key(op) => each(op),
@@ -111,6 +118,10 @@ pub struct Subject {
     pub ops: Vec<Op>,
     path: Excerpt,
     fields: Vec<(&'static str, Value)>,
+    /// The lease that the request ends, as it was at the start. Cloning it copies no keys.
+    ending: Option<Lease>,
+    /// Keys of a lease that are not in `ops`.
+    omitted: usize,
 }
 
 impl Subject {
@@ -147,6 +158,36 @@ impl Subject {
         }
     }
 
+    /// Notes a lease that is about to be revoked.
+    pub fn ending_lease(&mut self, id: LeaseId, leases: &LeaseTable) {
+        self.lease(id.0);
+        self.ending = leases.get(id).cloned();
+    }
+
+    /// Notes the keys that the end of the lease has deleted.
+    pub fn ended_lease(&mut self, keys: &[Bytes]) {
+        self.number("deleted", keys.len() as i64);
+        self.lease_keys(keys.iter(), Some(1));
+    }
+
+    /// Notes the keys that the lease had, for a request whose result is unknown.
+    pub(super) fn lease_may_have_ended(&mut self) {
+        if let Some(lease) = self.ending.take() {
+            self.lease_keys(lease.keys(), None);
+        }
+    }
+
+    fn lease_keys<'k>(&mut self, mut keys: impl Iterator<Item = &'k Bytes>, deleted: Option<i64>) {
+        let mut bytes = 0;
+        while bytes < PARTS_MAX * KEYS_BYTES
+            && let Some(key) = keys.next()
+        {
+            bytes += DELETE_BYTES + key.len().min(TEXT_MAX);
+            self.key(KeyOp { deleted, ..KeyOp::new(Action::Delete, key, b"") });
+        }
+        self.omitted = keys.count();
+    }
+
     pub fn member(&mut self, id: u64) {
         self.text("target_member", &format!("{id:x}"));
     }
@@ -173,7 +214,14 @@ impl Subject {
         changes
     }
 
-    pub(super) fn write(&self, line: &mut Line, with_compares: bool) {
+    /// Completes `line`. Keys that do not fit go into further lines with the same fields.
+    pub(super) fn write(
+        &self,
+        mut line: Line,
+        with_compares: bool,
+        may_continue: bool,
+        mut emit: impl FnMut(Line),
+    ) {
         if !self.path.is_empty() {
             line.bytes("path", &self.path);
         }
@@ -181,25 +229,37 @@ impl Subject {
             line.field(name, value);
         }
         if self.ops.is_empty() {
-            return;
+            return emit(line);
         }
-        let (end, mut omitted) = (line.len() + KEYS_BYTES, 0_usize);
-        line.array("keys", |line| {
-            // Changes come first, so that reads cannot crowd them out.
-            for reads in [false, true] {
-                visit(&self.ops, &mut |op| {
-                    let is_shown = with_compares || op.action != Action::Compare;
-                    if is_shown && op.action.is_read() == reads {
-                        match line.len() < end {
-                            true => line.object(|line| op.write(line)),
-                            false => omitted += 1,
-                        }
-                    }
-                });
-            }
+        let mut shown = Vec::new();
+        visit(&self.ops, &mut |op| {
+            shown.extend((with_compares || op.action != Action::Compare).then_some(op));
         });
+        // Changes come first, so that reads cannot crowd them out.
+        shown.sort_by_key(|op| op.action.is_read());
+        let (mut rest, head_bytes) = (shown.iter(), line.len());
+        for part in 1.. {
+            if part > 1 {
+                line.field("part", &part);
+            }
+            line.array("keys", |line| {
+                while line.len() < head_bytes + KEYS_BYTES
+                    && let Some(op) = rest.next()
+                {
+                    line.object(|line| op.write(line));
+                }
+            });
+            if rest.len() == 0 || !may_continue || part == PARTS_MAX {
+                break;
+            }
+            line.field("continued", &true);
+            let next = line.copy_start(head_bytes);
+            emit(std::mem::replace(&mut line, next));
+        }
+        let omitted = rest.len() + self.omitted;
         if omitted > 0 {
             line.field("keys_omitted", &omitted);
         }
+        emit(line);
     }
 }

@@ -126,6 +126,13 @@ fn a_torn_line_starts_again_in_a_file_that_was_emptied() {
 }
 
 #[test]
+fn a_strict_log_bounds_the_lines_that_it_cannot_refuse() {
+    let (rig, key) = (Rig::new(0, true), [b'k'; 1000]);
+    (0..500).for_each(|_| rig.record(Class::Always, &[&key[..]; 40]).finish(Outcome::Ok));
+    assert!(rig.text().len().abs_diff(BACKLOG_MAX) < LINE_MAX);
+}
+
+#[test]
 fn lines_beyond_the_backlog_are_counted_in_a_gap() {
     let (rig, key) = (Rig::new(0, false), [b'k'; 1000]);
     for _ in 0..500 {
@@ -195,11 +202,43 @@ fn the_longest_line_is_within_the_bound_and_shows_changes_first() {
     let mut record = Record::new(&rig.log, ("KV", "Txn"), Class::Always, client, subject);
     record.user = Some(long);
     record.finish(Outcome::Ok);
-    assert!(rig.text().len() <= LINE_MAX, "{}", rig.text().len());
-    let line = &rig.lines()[0];
-    let keys = line["keys"].as_array().unwrap();
+    assert!(rig.text().lines().all(|line| line.len() < LINE_MAX));
+    let lines = rig.lines();
+    let keys: Vec<_> = lines.iter().flat_map(|line| line["keys"].as_array().unwrap()).collect();
     assert_eq!((&keys[0]["op"], &keys[0]["key_length"]), (&json!("delete"), &json!(5000)));
-    assert_eq!(line["keys_omitted"], 100 - keys.len());
+    assert_eq!(keys.len(), 100);
+    for (part, line) in (1..).zip(&lines) {
+        assert_eq!(line["part"], json!((part > 1).then_some(part)));
+        assert_eq!(line["continued"], json!((part < lines.len()).then_some(true)));
+        assert_eq!((&line["time"], &line["user"]), (&lines[0]["time"], &lines[0]["user"]));
+    }
+}
+
+#[test]
+fn the_keys_of_a_huge_lease_are_listed_up_to_a_bound_and_all_counted() {
+    let rig = Rig::new(usize::MAX, false);
+    let mut record = rig.record(Class::Always, &[]);
+    record.subject.ended_lease(&vec![vec![b'k'; 1000].into(); 20_000]);
+    record.finish(Outcome::Ok);
+    let lines = rig.lines();
+    let listed: usize = lines.iter().map(|line| line["keys"].as_array().unwrap().len()).sum();
+    assert!(listed > 5000 && rig.text().len() < BACKLOG_MAX / 2);
+    assert_eq!(lines.last().unwrap()["keys_omitted"], 20_000 - listed);
+}
+
+#[test]
+fn a_revocation_without_an_answer_names_the_keys_that_it_may_have_deleted() {
+    let (rig, id) = (Rig::new(usize::MAX, false), crate::core::types::LeaseId(7));
+    let mut leases = crate::core::lease::LeaseTable::new(1);
+    leases.grant(id, 60).unwrap();
+    leases.attach(b"k", id).unwrap();
+    for outcome in [Outcome::Denied, Outcome::Unknown] {
+        let mut record = rig.record(Class::Always, &[]);
+        record.subject.ending_lease(id, &leases);
+        record.finish(outcome);
+    }
+    let keys: Vec<_> = rig.lines().iter().map(|line| line["keys"].clone()).collect();
+    assert_eq!(keys, [json!(null), json!([{"op": "delete", "key": "k"}])]);
 }
 
 #[test]

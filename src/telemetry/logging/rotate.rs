@@ -20,6 +20,8 @@ pub struct RotatingFile {
     path: PathBuf,
     rotation: Rotation,
     state: Mutex<RotatingState>,
+    /// A failed sync of a file that another program has moved, until [`Self::sync`] reports it.
+    moved_error: Mutex<Option<io::Error>>,
     /// Whether a thread is compressing and deleting old files.
     tidying: Arc<AtomicBool>,
 }
@@ -41,6 +43,7 @@ impl RotatingFile {
             path,
             rotation: rotation.clone(),
             state: Mutex::new(RotatingState { file, bytes }),
+            moved_error: Mutex::default(),
             tidying: Arc::default(),
         };
         rotating.tidy();
@@ -60,6 +63,9 @@ impl RotatingFile {
             return Ok(std::mem::replace(&mut state.bytes, open.len()) > open.len());
         }
         let (file, bytes) = Self::open_file(&self.path)?;
+        if let Err(error) = state.file.sync_data() {
+            *self.moved_error.lock() = Some(error);
+        }
         *state = RotatingState { file, bytes };
         Ok(true)
     }
@@ -93,7 +99,8 @@ impl RotatingFile {
     /// # Errors
     /// The system's.
     pub fn sync(&self) -> io::Result<()> {
-        self.state.lock().file.sync_data()
+        self.state.lock().file.sync_data()?;
+        self.moved_error.lock().take().map_or(Ok(()), Err)
     }
 
     fn is_full(&self, state: &RotatingState, more: u64) -> bool {
@@ -224,7 +231,8 @@ fn tidy_files(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<(
                     Err(error) if error.kind() != io::ErrorKind::NotFound => {
                         done = done.and(Err(error));
                     }
-                    _ => {}
+                    Err(_) => {}
+                    Ok(()) => tracing::info!(path = %file.display(), "deleted an old log file"),
                 }
             }
         } else if rotation.compress && old.exists() {
@@ -264,6 +272,17 @@ fn compress(old: &Path, compressed: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use quorate_config::LogLevel;
+
+    #[test]
+    fn a_moved_file_is_synced_before_it_is_closed() {
+        let directory = tempfile::tempdir().unwrap();
+        let log =
+            RotatingFile::open(&directory.path().join("q.log"), &Rotation::default()).unwrap();
+        // A pipe is not the file at the path, and its sync fails.
+        log.state.lock().file = std::os::fd::OwnedFd::from(io::pipe().unwrap().1).into();
+        assert!(log.follow_path().unwrap());
+        assert_eq!([log.sync().is_ok(), log.sync().is_ok()], [false, true]);
+    }
 
     #[test]
     fn a_full_file_is_put_aside_and_old_ones_go() {

@@ -44,7 +44,6 @@ applied! {
     TxnResponse: Reply::Txn(response) => response;
     CompactionResponse: Reply::Compact(response) => response;
     LeaseGrantResponse: Reply::LeaseGrant(response) => response;
-    LeaseRevokeResponse: Reply::LeaseRevoke(response) => response;
     AlarmResponse: Reply::Alarm(response) => response;
     AuthStatusResponse: Reply::AuthStatus(response) => response;
     AuthUserGetResponse: Reply::UserGet(response) => response;

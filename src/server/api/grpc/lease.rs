@@ -69,7 +69,7 @@ impl Lease {
         request: pb::LeaseRevokeRequest,
         principal: Principal,
         origin: RequestContext<'_>,
-    ) -> Result<pb::LeaseRevokeResponse, Status> {
+    ) -> Result<audit::Revoked, Status> {
         let member = &self.0.member;
         let keys = member.now().leases.get(LeaseId(request.id)).map_or(0, |it| it.key_count());
         let cost = Cost { keys: keys as u64, bytes: 0 };
@@ -329,7 +329,8 @@ impl Lease {
         request: pb::LeaseRevokeRequest,
     ) -> Result<ChargedResponse<pb::LeaseRevokeResponse>, Status> {
         let run = |r, principal| self.revoke(r, principal, origin);
-        run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await
+        let done = run_unary(&self.0, Method::LeaseRevoke, |_| false, origin, request, run).await;
+        done.map(|(revoked, charge)| (revoked.response, charge))
     }
 
     /// Answers a call of `LeaseTimeToLive`.

@@ -58,7 +58,7 @@ impl Dispatcher {
         kept: ConnectionScoped,
     ) -> Rc<Self> {
         let (mut extensions, tls) = (Extensions::new(), opened.is_tls());
-        label_connection(&account, opened.client.as_ref());
+        label_connection(&account, opened.client.as_ref(), opened.common_name.as_deref());
         extensions.insert(account.clone());
         if let Some(client) = &opened.client {
             extensions.insert(client.clone());

@@ -1,6 +1,7 @@
 //! The audit records of v3 calls. `call.rs` makes one for each call, so a new method needs nothing here: it gets a line
 //! always, unless [`class_of`] knows it as a read. `subject.rs` adds the keys and names of the messages that it knows.
 
+mod revoked;
 mod subject;
 
 use std::any::Any;
@@ -9,6 +10,7 @@ use std::sync::Arc;
 use quorate_proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
+pub use self::revoked::Revoked;
 use super::call::{InternalCall, RequestContext};
 use crate::access::{Access, Authorize, AuthorizeAt};
 use crate::admission::client_of;

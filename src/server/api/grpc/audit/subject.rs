@@ -7,9 +7,11 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::{quoratepb, v3electionpb as election, v3lockpb as lock};
 
+use super::Revoked;
 use crate::access::Access;
 use crate::api::grpc::range_stream::ChunkedRange;
 use crate::audit::{Action, KeyOp, Op, Record, Subject, Txn};
+use crate::core::types::LeaseId;
 
 /// A `match` on the type of a message.
 macro_rules! by_type {
@@ -23,8 +25,8 @@ pub(super) fn of_request(access: &Access, request: &dyn Any) -> Subject {
     let it = &mut subject;
     by_type! { request,
         pb::RangeRequest => |range| it.key(get(range)),
-        pb::PutRequest => |request| it.key(put(request)),
-        pb::TxnRequest => |request| it.ops.push(txn(request)),
+        pb::PutRequest => |request| it.key(put(access, request)),
+        pb::TxnRequest => |request| it.ops.push(txn(access, request)),
         pb::DeleteRangeRequest => |request| it.key(delete(request)),
         pb::LeaseKeepAliveRequest => |request| it.lease(request.id),
         ChunkedRange => |ChunkedRange(range)| it.key(get(range)),
@@ -33,7 +35,9 @@ pub(super) fn of_request(access: &Access, request: &dyn Any) -> Subject {
         },
         pb::CompactionRequest => |request| it.number("compact_revision", request.revision),
         pb::LeaseGrantRequest => |request| it.number("ttl", request.ttl),
-        pb::LeaseRevokeRequest => |request| it.lease(request.id),
+        pb::LeaseRevokeRequest => |request| {
+            it.ending_lease(LeaseId(request.id), &access.member.published().leases)
+        },
         pb::LeaseTimeToLiveRequest => |request| it.lease(request.id),
         pb::AuthenticateRequest => |login| {
             // A name that no user has may be a password that was typed in the wrong place.
@@ -55,9 +59,13 @@ fn get(range: &pb::RangeRequest) -> KeyOp {
     KeyOp::new(Action::Get, &range.key, &range.range_end)
 }
 
-fn put(put: &pb::PutRequest) -> KeyOp {
+fn put(access: &Access, put: &pb::PutRequest) -> KeyOp {
     let mut op = KeyOp::new(Action::Put, &put.key, b"");
-    op.lease = put.lease;
+    op.lease = if put.ignore_lease {
+        access.member.published().leases.lease_of(&put.key).map_or(0, |lease| lease.0)
+    } else {
+        put.lease
+    };
     op
 }
 
@@ -66,12 +74,12 @@ fn delete(delete: &pb::DeleteRangeRequest) -> KeyOp {
 }
 
 /// The decoders bound the depth.
-fn txn(request: &pb::TxnRequest) -> Op {
+fn txn(access: &Access, request: &pb::TxnRequest) -> Op {
     let op = |op: &pb::RequestOp| match &op.request {
         Some(Request::RequestRange(range)) => Op::Key(get(range)),
-        Some(Request::RequestPut(request)) => Op::Key(put(request)),
+        Some(Request::RequestPut(request)) => Op::Key(put(access, request)),
         Some(Request::RequestDeleteRange(request)) => Op::Key(delete(request)),
-        Some(Request::RequestTxn(nested)) => txn(nested),
+        Some(Request::RequestTxn(nested)) => txn(access, nested),
         // It keeps its place, so that operations and responses stay in step.
         None => Op::Txn(Txn::default()),
     };
@@ -195,7 +203,10 @@ pub(super) fn note_reply(record: &mut Record, reply: &dyn Any) -> Option<i64> {
             it.lease(reply.id);
             reply.header
         },
-        pb::LeaseRevokeResponse => |reply| reply.header,
+        Revoked => |revoked| {
+            it.ended_lease(&revoked.keys);
+            revoked.response.header
+        },
         lock::LockResponse => |reply| {
             it.ops = vec![Op::Key(KeyOp::new(Action::Put, &reply.key, b""))];
             reply.header
