@@ -95,6 +95,27 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|entry| !entry.is_empty())
 }
 
+/// The bytes of a key that is given with `--escaped`.
+pub fn unescaped(mut text: &[u8]) -> Result<Vec<u8>, &'static str> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
+    let wrong = r"with --escaped, a backslash begins \\ or \xNN";
+    let mut bytes = Vec::new();
+    loop {
+        let byte;
+        (byte, text) = match text {
+            [] => return Ok(bytes),
+            [b'\\', b'\\', rest @ ..] => (b'\\', rest),
+            [b'\\', b'x', high, low, rest @ ..] => {
+                let (high, low) = digit(high).zip(digit(low)).ok_or(wrong)?;
+                (high << 4 | low, rest)
+            }
+            [b'\\', ..] => return Err(wrong),
+            [byte, rest @ ..] => (*byte, rest),
+        };
+        bytes.push(byte);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

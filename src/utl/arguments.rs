@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand};
 use quorate_flags::value::duration;
 
+use super::audit::AuditArgs;
 use super::backup::BackupTask;
 use super::dump_db::DbCommand;
 use super::dump_logs::LogsArgs;
@@ -48,6 +49,12 @@ pub enum Task {
     /// newest. Then run it with the same --from on every member, and start them in any order. Writes that the chosen
     /// copy lacks are lost.
     AcceptRollback(AcceptRollbackArgs),
+    /// Search audit logs: who changed or deleted a key, and when
+    ///
+    /// Give it the files of all members, rotated and gzipped ones too. It prints the requests that
+    /// match all flags, oldest first, and warns of holes in the logs. With -w json, it prints their
+    /// lines as they are.
+    Audit(AuditArgs),
     /// Show the WAL (write-ahead log) of a data directory
     ///
     /// With -w json, each entry is a JSON object in a line of its own, with its keys and values in base64. Passwords are

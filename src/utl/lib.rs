@@ -3,6 +3,7 @@
 
 mod accept_rollback;
 mod arguments;
+mod audit;
 mod backup;
 mod crash;
 mod defrag;
@@ -165,6 +166,7 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
         Task::AcceptRollback(args) => {
             accept_rollback::run(&args, Format::is_json(&write_out)?, job)?
         }
+        Task::Audit(args) => return audit::run(&args, Format::is_json(&write_out)?),
         Task::DumpLogs(args) => dump_logs::run(&args, Format::is_json(&write_out)?)?,
         Task::DumpDb(command) => dump_db::run(&command, job)?,
         Task::Engine(EngineTask::Convert(args)) => {

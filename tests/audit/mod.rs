@@ -4,6 +4,7 @@ mod calls;
 mod disk;
 mod http;
 mod incident;
+mod search;
 
 use std::path::{Path, PathBuf};
 

@@ -40,24 +40,8 @@ pub fn escaped(bytes: &[u8], hex: bool) -> String {
 }
 
 /// The reverse of [`escaped`].
-pub fn unescaped(mut text: &[u8]) -> Result<Bytes, Failure> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).map(|digit| digit as u8);
-    let wrong = || Failure::arguments(r"with --escaped, a backslash begins \\ or \xNN");
-    let mut bytes = Vec::new();
-    loop {
-        let byte;
-        (byte, text) = match text {
-            [] => return Ok(bytes.into()),
-            [b'\\', b'\\', rest @ ..] => (b'\\', rest),
-            [b'\\', b'x', high, low, rest @ ..] => {
-                let (high, low) = digit(high).zip(digit(low)).ok_or_else(wrong)?;
-                (high << 4 | low, rest)
-            }
-            [b'\\', ..] => return Err(wrong()),
-            [byte, rest @ ..] => (*byte, rest),
-        };
-        bytes.push(byte);
-    }
+pub fn unescaped(text: &[u8]) -> Result<Bytes, Failure> {
+    quorate_flags::value::unescaped(text).map(Bytes::from).map_err(Failure::arguments)
 }
 
 /// `1 key`, `2 keys`.

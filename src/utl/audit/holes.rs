@@ -1,0 +1,96 @@
+//! What the given files cover, and where they lack lines.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+
+use super::entry::Entry;
+use super::filter::Filter;
+use super::text::{counted, time, word};
+
+/// By member. Files may come in any order.
+#[derive(Default)]
+pub struct Coverage(BTreeMap<String, MemberLog>);
+
+struct MemberLog {
+    first: Timestamp,
+    last: Timestamp,
+    events: BTreeSet<(Timestamp, Event)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    Start { revision: i64 },
+    Stop { revision: i64 },
+    Gap { since: Timestamp, dropped: u64 },
+}
+
+impl Coverage {
+    pub fn add(&mut self, entry: &Entry) {
+        let Entry { time, since, dropped, .. } = *entry;
+        let new = MemberLog { first: time, last: time, events: BTreeSet::new() };
+        let log = self.0.entry(entry.member.clone()).or_insert(new);
+        (log.first, log.last) = (log.first.min(time), log.last.max(time));
+        let event = match (&*entry.op, entry.revision) {
+            ("audit.Start", Some(revision)) => Event::Start { revision },
+            // A failure loses the lines of in-flight requests, as a crash does.
+            ("audit.Stop", Some(revision)) if entry.error.is_none() => Event::Stop { revision },
+            ("audit.Gap", _) if dropped > 0 => Event::Gap { since, dropped },
+            _ => return,
+        };
+        log.events.insert((time, event));
+    }
+
+    /// A line for each member, and one for each hole that could hide a match.
+    pub fn report(&self, filter: &Filter<'_>) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (member, log) in &self.0 {
+            let (member, first, last) = (word(member), time(log.first), time(log.last));
+            lines.push(format!("Searched member {member} from {first} to {last}."));
+            lines.extend(log.holes(filter).map(|hole| format!("warning: {member} {hole}")));
+        }
+        lines
+    }
+}
+
+impl MemberLog {
+    fn holes(&self, filter: &Filter<'_>) -> impl Iterator<Item = String> {
+        // The last start or stop. The files may begin within a run.
+        let mut last = (self.first, Event::Start { revision: 0 });
+        self.events.iter().filter_map(move |&(at, event)| {
+            if let Event::Gap { since, dropped } = event {
+                let lines = counted(dropped, "line");
+                let hole = format!("dropped {lines} between {} and {}", time(since), time(at));
+                return filter.overlaps_times(since, at).then_some(hole);
+            }
+            let (since, previous) = std::mem::replace(&mut last, (at, event));
+            let Event::Start { revision: to } = event else { return None };
+            let (from, hole) = match previous {
+                Event::Start { revision } if since < at => (revision, crash(at, to)),
+                Event::Stop { revision } if revision < to => {
+                    (revision, pause(since, at, revision, to))
+                }
+                _ => return None,
+            };
+            let revisions = from.saturating_add(1)..=to;
+            (filter.overlaps_times(since, at) && filter.overlaps_revisions(revisions))
+                .then_some(hole)
+        })
+    }
+}
+
+fn crash(start: Timestamp, revision: i64) -> String {
+    format!(
+        "has no orderly stop before its start at {}: lines up to revision {revision} may be lost",
+        time(start)
+    )
+}
+
+fn pause(stop: Timestamp, start: Timestamp, from: i64, to: i64) -> String {
+    format!(
+        "logged nothing from {} to {}, while the revision rose from {from} to {to}: \
+         it was down, or ran without --audit-log",
+        time(stop),
+        time(start)
+    )
+}

@@ -1,0 +1,146 @@
+//! `audit`: searches the audit logs of several members (docs/audit.md).
+
+mod entry;
+mod filter;
+mod holes;
+mod read;
+mod text;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+use jiff::Timestamp;
+use quorate_flags::time::{self, UnixMs};
+
+use self::entry::Entry;
+use self::filter::{Filter, Match};
+use self::holes::Coverage;
+use self::text::counted;
+use crate::error::UtlError;
+use crate::output::{print, tell};
+
+#[derive(Args, Debug)]
+pub struct AuditArgs {
+    /// Audit logs, plain or gzipped; - is standard input
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+    /// Changes of this key, also by a range or the end of a lease
+    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    key: Option<OsString>,
+    /// Changes of keys with this prefix
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<OsString>,
+    /// Read \xNN and \\ in --key and --prefix as escapes
+    #[arg(long)]
+    escaped: bool,
+    /// Changes of this kind
+    #[arg(long, value_name = "KIND", value_parser = ["put", "delete"])]
+    op: Option<String>,
+    /// The request that made this revision
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+    rev: Option<i64>,
+    /// With --rev: also the later revisions up to this one
+    #[arg(long, value_name = "N", requires = "rev")]
+    to_rev: Option<i64>,
+    /// Requests of this user, or of a certificate with this Common Name
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Requests from this time on, such as "2026-12-24 18:00" or "10m ago"
+    #[arg(long, value_name = "TIME", value_parser = time::parse_past)]
+    since: Option<UnixMs>,
+    /// Requests up to this time
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    until: Option<UnixMs>,
+    /// Also requests that changed nothing: reads, refusals, and deletes that found no key
+    #[arg(long)]
+    all: bool,
+    /// Print only this many of the newest matches; 0 prints all
+    #[arg(long, value_name = "N", default_value_t = 1000)]
+    limit: usize,
+}
+
+struct Row {
+    text: String,
+    is_certain: bool,
+}
+
+/// What a search has found so far.
+#[derive(Default)]
+struct Found {
+    /// By time, part and line, so a file beside its compressed copy is shown once.
+    rows: BTreeMap<(Timestamp, u32, String), Row>,
+    beyond_limit: u64,
+    without_effect: u64,
+}
+
+impl Found {
+    fn add(&mut self, args: &AuditArgs, filter: &Filter<'_>, entry: &Entry, line: &str) {
+        match filter.check(entry) {
+            Match::No => {}
+            Match::WithoutEffect => self.without_effect += 1,
+            Match::Yes { keys, doubt } => {
+                let row = Row { text: text::row(entry, &keys, doubt), is_certain: doubt.is_none() };
+                self.rows.insert((entry.time, entry.part, line.to_owned()), row);
+                if args.limit > 0 && self.rows.len() > args.limit {
+                    self.rows.pop_first();
+                    self.beyond_limit += 1;
+                }
+            }
+        }
+    }
+
+    fn print(&self, json: bool) -> Result<(), UtlError> {
+        for ((_, _, line), row) in &self.rows {
+            print(&format!("{}\n", if json { line } else { &row.text }))?;
+        }
+        if self.rows.is_empty() {
+            tell("No line matches.");
+        }
+        if self.beyond_limit > 0 {
+            let lines = counted(self.beyond_limit, "older line");
+            tell(format_args!("Left out {lines}: see --limit."));
+        }
+        if self.without_effect > 0 {
+            let lines = counted(self.without_effect, "line");
+            tell(format_args!("Left out {lines} without a change: see --all."));
+        }
+        Ok(())
+    }
+}
+
+/// A file that cannot be read fails the command, but only after the others have been searched.
+pub fn run(args: &AuditArgs, json: bool) -> Result<ExitCode, UtlError> {
+    let filter = Filter::new(args)?;
+    let (mut found, mut coverage) = (Found::default(), Coverage::default());
+    let (mut code, mut problems) = (ExitCode::SUCCESS, Vec::new());
+    for path in &args.files {
+        let read = read::entries(path, |entry, line| {
+            coverage.add(entry);
+            found.add(args, &filter, entry, line);
+        });
+        let path = path.display();
+        match read {
+            Ok(None) => {}
+            Ok(Some(skipped)) => problems.push(format!(
+                "warning: {path}: skipped {}, first at line {}",
+                counted(skipped.count, "torn or foreign line"),
+                skipped.first
+            )),
+            Err(error) => {
+                problems.push(format!("Error: cannot read all of {path}: {error}"));
+                code = ExitCode::FAILURE;
+            }
+        }
+    }
+    // Only one request has made a revision, so its line rules out all that only may have.
+    let is_one_request = args.rev.is_some() && args.to_rev.is_none() && !args.all;
+    if is_one_request && found.rows.values().any(|row| row.is_certain) {
+        found.rows.retain(|_, row| row.is_certain);
+    }
+    found.print(json)?;
+    coverage.report(&filter).iter().chain(&problems).for_each(tell);
+    Ok(code)
+}

@@ -1,0 +1,66 @@
+//! Matches as people read them. Clients choose keys and names, so all of them are escaped.
+
+use jiff::Timestamp;
+use quorate_inspect::span::prefix_end;
+
+use super::entry::{Entry, KeyOp};
+use crate::quote::{Escapes, quoted};
+
+/// The operations that are shown for a line.
+const KEYS_MAX: usize = 10;
+
+pub fn time(time: Timestamp) -> String {
+    quorate_flags::time::local(time.as_millisecond())
+}
+
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// `text`, in quotes unless it is a plain word.
+pub fn word(text: &str) -> String {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\=".contains(&byte));
+    if is_plain { text.to_owned() } else { quoted(text.as_bytes(), Escapes::Go) }
+}
+
+/// A line about the request, and an indented one for each of `keys`.
+pub fn row(entry: &Entry, keys: &[&KeyOp], doubt: Option<&str>) -> String {
+    let mut text = format!("{}  {}", time(entry.time), word(&entry.op));
+    for (name, value) in [
+        ("result", &entry.result.clone().filter(|result| result != "ok")),
+        ("revision", &entry.revision.map(|revision| revision.to_string())),
+        ("revision_before", &entry.revision_before.map(|revision| revision.to_string())),
+        ("user", &entry.user),
+        ("certificate", &entry.certificate),
+        ("address", &entry.address),
+        ("member", &Some(entry.member.clone())),
+        ("lease", &entry.lease),
+        ("target_user", &entry.target_user),
+        ("target_member", &entry.target_member),
+        ("role", &entry.role),
+        ("path", &entry.path),
+        ("recursive", &entry.recursive.then(|| "true".to_owned())),
+        ("error", &entry.error),
+    ] {
+        text.extend(value.as_ref().map(|value| format!("  {name}={}", word(value))));
+    }
+    text.extend(keys.iter().take(KEYS_MAX).map(|key| format!("\n    {}", operation(key))));
+    if keys.len() > KEYS_MAX {
+        text += &format!("\n    and {} more, which -w json shows", keys.len() - KEYS_MAX);
+    }
+    text.extend(doubt.map(|why| format!("\n    uncertain: {why}")));
+    text
+}
+
+fn operation(op: &KeyOp) -> String {
+    let key = quoted(op.key(), Escapes::Go) + if op.is_cut() { "..." } else { "" };
+    let keys = match op.range_end() {
+        [] => key,
+        [0] => format!("from {key} on"),
+        end if prefix_end(op.key()).as_deref() == Some(end) => format!("prefix {key}"),
+        end => format!("from {key} up to {}", quoted(end, Escapes::Go)),
+    };
+    let deleted = op.deleted.filter(|&count| count != 1 || !op.range_end().is_empty());
+    let count = deleted.map(|count| format!(" ({})", counted(count, "key")));
+    format!("{} {keys}{}", word(&op.op), count.unwrap_or_default())
+}
