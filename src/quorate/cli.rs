@@ -91,7 +91,9 @@ pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode 
         Program::Serve([first, rest @ ..]) if first == "console" => {
             crate::ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
         }
-        Program::Serve(flags) => start(args, flags, serve),
+        Program::Serve(flags) => {
+            answer_first_word(args, serve).unwrap_or_else(|| start(args, flags, serve))
+        }
         Program::Bench(args) => crate::bench::run(args.iter().map(Into::into)),
         Program::LocalCluster(args) => crate::local_cluster::run(args),
         Program::Engines(args) => crate::engines::list::run(args),
@@ -106,6 +108,41 @@ pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode 
             let text = format!("there is no program {name}: use quorate --proxy=on\n");
             say(std::io::stderr(), &text);
             ExitCode::from(1)
+        }
+    }
+}
+
+/// Answers `help`, `version`, and a command that lacks its `ctl` or `utl`.
+fn answer_first_word(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> Option<ExitCode> {
+    let [own, word, rest @ ..] = args else { return None };
+    if is_called_etcd(args) || word.starts_with('-') {
+        return None;
+    }
+    match word.as_str() {
+        "serve" => None,
+        "help" => {
+            // A flag could take `--help` as its value, and the program would run.
+            let topic = rest.first().filter(|topic| !topic.starts_with('-'));
+            let words = [own].into_iter().chain(topic).cloned().chain(["--help".to_owned()]);
+            Some(run(&Vec::from_iter(words), serve))
+        }
+        "version" => {
+            say(std::io::stdout(), &versions());
+            Some(ExitCode::SUCCESS)
+        }
+        _ => {
+            let tools = [("ctl", crate::ctl::command()), ("utl", crate::utl::command())];
+            let meant: Vec<_> = tools
+                .iter()
+                .filter(|(_, commands)| commands.find_subcommand(word).is_some())
+                .map(|(tool, _)| format!("`quorate {tool} {word}`"))
+                .collect();
+            if meant.is_empty() {
+                return None;
+            }
+            let text = format!("quorate has no command {word:?}: use {}\n", meant.join(" or "));
+            say(std::io::stderr(), &text);
+            Some(ExitCode::FAILURE)
         }
     }
 }

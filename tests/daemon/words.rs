@@ -45,6 +45,25 @@ fn version_and_help_are_told() {
 }
 
 #[test]
+fn the_first_words_that_people_try_work_or_name_the_right_command() {
+    for (words, same) in [
+        (&["version"][..], &["--version"][..]),
+        (&["help"], &["--help"]),
+        (&["help", "--name"], &["--help"]),
+        (&["help", "ctl"], &["ctl", "--help"]),
+    ] {
+        assert_eq!(out(&run(words)), out(&run(same)), "{words:?}");
+    }
+    for (word, meant) in [
+        ("put", "`quorate ctl put`"),
+        ("snapshot", "`quorate ctl snapshot` or `quorate utl snapshot`"),
+    ] {
+        let hint = format!("quorate has no command {word:?}: use {meant}\n");
+        assert_eq!(out(&run(&[word, "a", "b"])), (1, String::new(), hint));
+    }
+}
+
+#[test]
 fn what_is_wrong_on_the_command_line_is_told_by_text_and_exit_code() {
     for (args, code, said) in [
         (&["--no-such-flag"][..], 2, "flag provided but not defined: -no-such-flag"),
