@@ -101,7 +101,17 @@ impl Error {
     }
 
     pub fn into_response(self) -> Response {
-        let mut response = json::response(self.status, &self);
+        self.marked(json::response(self.status, &self))
+    }
+
+    /// For a request whose response the browser shows as it is.
+    pub fn into_text_response(self) -> Response {
+        let text =
+            format!("Error: {}.\n{}\n", self.message, self.hint.as_deref().unwrap_or_default());
+        self.marked(crate::response(self.status, "text/plain; charset=utf-8", text))
+    }
+
+    fn marked(&self, mut response: Response) -> Response {
         if self.code == Code::Forbidden {
             response.extensions_mut().insert(ForeignSite);
         }

@@ -58,11 +58,17 @@ pub struct Visitor {
     /// Whether `user` logs in by a password, and not by a certificate.
     pub has_password: bool,
     pub backup: Option<Arc<Backup>>,
+    /// Reads come from the copy of the member that answers, and may be stale.
+    pub serializable: bool,
 }
 
 impl Visitor {
     pub(crate) fn inspector(&self) -> Inspector {
         let inspector = Inspector::new(self.client.clone());
+        if self.serializable {
+            // Without the user, because roles are read through raft.
+            return inspector.serializable();
+        }
         match &self.user {
             Some(user) => inspector.with_user(user),
             None => inspector,

@@ -52,7 +52,12 @@ impl Console {
         B::Error: Into<BoxError>,
     {
         let (head, body) = request.into_parts();
-        guard::protected(self.route(path, head, body).await.unwrap_or_else(Error::into_response))
+        let refusal = if path.starts_with("/api/") {
+            Error::into_response
+        } else {
+            Error::into_text_response
+        };
+        guard::protected(self.route(path, head, body).await.unwrap_or_else(refusal))
     }
 
     async fn route<B>(&self, path: &str, head: Parts, body: B) -> Result<Response, Error>

@@ -24,6 +24,7 @@ use quorate_net::drain_body::DrainOnDrop;
 use tokio::net::TcpListener;
 
 use crate::api::user_of_jwt;
+use crate::cluster::leader;
 use crate::{Backup, Connections, Console, Host, Mode, Peers, Response, Visitor, guard};
 
 /// The pause after a failed accept, which mostly means that descriptors are short.
@@ -60,6 +61,30 @@ impl Target {
     pub fn client(&self) -> quorate_client::Client {
         self.connections.client(None, &self.endpoints)
     }
+
+    /// Whether members answer, but have no leader. This needs no login.
+    pub async fn is_leaderless(&self) -> bool {
+        leader::is_leaderless(&self.visitor(None)).await
+    }
+
+    fn visitor(&self, token: Option<HeaderValue>) -> Visitor {
+        let Target { connections, endpoints, user, flags, backup } = self;
+        let dialer = connections.dialer();
+        let needs_tls = endpoints.iter().all(|endpoint| dialer.speaks_tls(endpoint));
+        Visitor {
+            mode: Mode::Command,
+            client: connections.client(token.as_ref(), endpoints),
+            servers: endpoints.iter().map(|at| connections.server(token.as_ref(), at)).collect(),
+            peers: Ok(Peers { connections: connections.clone(), needs_tls }),
+            patience: dialer.options().dial_timeout,
+            token,
+            user: user.clone(),
+            flags: flags.clone(),
+            has_password: dialer.options().credentials.is_some(),
+            backup: backup.clone(),
+            serializable: false,
+        }
+    }
 }
 
 /// The flags of a copied command. It may be pasted in any directory.
@@ -90,11 +115,13 @@ struct Command {
 
 impl Host for Command {
     fn check_name(&self, _: &Parts, name: &Authority) -> Result<(), String> {
-        let named = format!("{}:{}", name.host(), name.port_u16().unwrap_or(80));
-        match named.parse() == Ok(self.address) {
-            true => Ok(()),
-            false => Err("Open the address that `quorate console` has printed.".to_owned()),
+        // No foreign site can have the name `localhost`.
+        let is_own = name.host().eq_ignore_ascii_case("localhost")
+            || name.host().trim_matches(['[', ']']).parse() == Ok(self.address.ip());
+        if is_own && name.port_u16().unwrap_or(80) == self.address.port() {
+            return Ok(());
         }
+        Err("Open the address that `quorate console` has printed.".to_owned())
     }
 
     fn is_tls(&self, _: &Parts) -> bool {
@@ -102,21 +129,7 @@ impl Host for Command {
     }
 
     fn visitor(&self, _: &Parts, token: Option<HeaderValue>) -> Visitor {
-        let Target { connections, endpoints, user, flags, backup } = &self.target;
-        let dialer = connections.dialer();
-        let needs_tls = endpoints.iter().all(|endpoint| dialer.speaks_tls(endpoint));
-        Visitor {
-            mode: Mode::Command,
-            client: connections.client(token.as_ref(), endpoints),
-            servers: endpoints.iter().map(|at| connections.server(token.as_ref(), at)).collect(),
-            peers: Ok(Peers { connections: connections.clone(), needs_tls }),
-            patience: dialer.options().dial_timeout,
-            token,
-            user: user.clone(),
-            flags: flags.clone(),
-            has_password: dialer.options().credentials.is_some(),
-            backup: backup.clone(),
-        }
+        self.target.visitor(token)
     }
 
     fn hold_socket(&self, _: &Parts) -> Option<BoxFuture<'static, ()>> {

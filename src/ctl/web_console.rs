@@ -118,6 +118,9 @@ async fn serve(Cli { globals, listen, backup }: Cli) -> Result<(), Failure> {
     })?;
     // A wrong password ends the command. A cluster that is down does not: the page shows when it is back.
     match target.client().call(methods::STATUS, &StatusRequest {}).await {
+        Err(failed) if failed.error.is_of_endpoint() && target.is_leaderless().await => {
+            tell("the cluster has no leader, and a login needs a quorum; the console keeps trying");
+        }
         Err(failed) if matches!(&failed.error, CallError::Connect(it) if it.login.is_some()) => {
             return Err(failed.into());
         }

@@ -24,7 +24,8 @@ mod types;
 mod usage;
 
 use prost::Message;
-use quorate_client::{Client, Method};
+use quorate_client::{Client, Method, methods};
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 pub use diff::Saved;
 pub use error::Error;
@@ -35,19 +36,32 @@ pub use types::*;
 pub struct Inspector {
     client: Client,
     user: Option<String>,
+    serializable: bool,
     request_bytes_max: usize,
     reply_bytes_max: usize,
 }
 
 impl Inspector {
     pub fn new(client: Client) -> Self {
-        Inspector { client, user: None, request_bytes_max: usize::MAX, reply_bytes_max: usize::MAX }
+        Inspector {
+            client,
+            user: None,
+            serializable: false,
+            request_bytes_max: usize::MAX,
+            reply_bytes_max: usize::MAX,
+        }
     }
 
     /// Names the client's user. etcd tells what a user may read only to those who know the name.
     #[must_use]
     pub fn with_user(self, name: impl Into<String>) -> Self {
         Inspector { user: Some(name.into()), ..self }
+    }
+
+    /// Lists and searches the copy of the member that answers. It needs no quorum, but may be stale.
+    #[must_use]
+    pub fn serializable(self) -> Self {
+        Inspector { serializable: true, ..self }
     }
 
     /// Limits the size of messages. Transactions and pages of ranges shrink to fit; any other call fails.
@@ -72,12 +86,21 @@ impl Inspector {
         if bytes > limit { Err(Error::ReplyTooLarge { bytes, limit }) } else { Ok(reply) }
     }
 
+    async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        let serializable = self.serializable || request.serializable;
+        self.call(methods::RANGE, &RangeRequest { serializable, ..request.clone() }).await
+    }
+
     /// `None` if the server lacks the method. Each call may find this, because a cluster can have members of etcd.
     async fn call_extension<Q: Message, R: Message + Default>(
         &self,
         method: Method<Q, R>,
         request: &Q,
     ) -> Result<Option<R>, Error> {
+        // Quorate's own methods are linearizable.
+        if self.serializable {
+            return Ok(None);
+        }
         match self.call(method, request).await {
             Err(error) if error.code() == error::UNIMPLEMENTED => Ok(None),
             done => done.map(Some),

@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::methods;
 use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tokio::time::{Instant, sleep};
@@ -91,7 +90,7 @@ impl<'a> Reader<'a> {
             sleep(std::mem::take(pause).min(PAUSE_MAX)).await;
         }
         let started = Instant::now();
-        let reply = self.inspector.call(methods::RANGE, request).await?;
+        let reply = self.inspector.range(request).await?;
         self.pause = self.pause.map(|pause| pause + started.elapsed());
         self.calls += 1;
         Ok(reply)
@@ -200,7 +199,7 @@ impl<'a> Reader<'a> {
 impl Inspector {
     pub(crate) async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
         let request = RangeRequest { key: key.clone(), revision, ..Default::default() };
-        let reply = self.call(methods::RANGE, &request).await?;
+        let reply = self.range(&request).await?;
         Ok(reply.kvs.first().map(|pair| pair.parse()).transpose()?)
     }
 }

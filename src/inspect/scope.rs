@@ -72,7 +72,7 @@ impl Inspector {
         let first = readable.0.first().ok_or(Error::Denied)?;
         let header = match &told {
             Some(told) => told.header,
-            None => self.call(methods::RANGE, &probe(&first.from, 0)).await?.header,
+            None => self.range(&probe(&first.from, 0)).await?.header,
         };
         Ok(Scope {
             restricted: *first != span,
@@ -87,7 +87,7 @@ impl Inspector {
     async fn permitted(&self, span: &Span) -> Result<[Spans; 2], Error> {
         // etcd checks the permission before the revision, so this reads nothing.
         let never = RangeRequest { count_only: true, ..span.range(i64::MAX) };
-        let name = match (self.call(methods::RANGE, &never).await, &self.user) {
+        let name = match (self.range(&never).await, &self.user) {
             (Err(error), Some(name)) if error.code() == PERMISSION_DENIED => name.clone(),
             (Err(error), _) if error.code() != OUT_OF_RANGE => return Err(error),
             // Keys that are not writable show at the first write.
@@ -108,7 +108,7 @@ impl Inspector {
         if let Some(oldest) = scope.oldest {
             return Ok(revision < oldest);
         }
-        match self.call(methods::RANGE, &probe(&scope.readable.0[0].from, revision)).await {
+        match self.range(&probe(&scope.readable.0[0].from, revision)).await {
             Err(error) if error.code() == OUT_OF_RANGE => Ok(true),
             done => done.map(|_| false),
         }

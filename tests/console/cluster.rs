@@ -3,13 +3,14 @@
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use super::browser::column;
+use super::browser::{b64, column, texts};
 use super::{Browser, all_ways};
 use crate::deck::Deck;
+use crate::login::{CHEAP, password};
 use crate::rig::cluster::{Cluster, Options};
 use crate::rig::process::Program;
 use crate::rig::run;
-use crate::server::Kind;
+use crate::server::{Kind, Member};
 
 fn titles(cluster: &Value) -> Vec<Value> {
     column(&cluster["problems"], "title")
@@ -71,6 +72,7 @@ fn the_overview_outlasts_the_quorum() {
             assert!(has(&all, ["up"; 3]) && column(&all["members"], "id").contains(&all["leader"]));
             page.until("top", |top| column(&top["members"], "name").len() == 3).await;
         }
+        pages[0].create("/a/k", "v").await;
         cluster.kill(2);
         let down = format!("{} is down", cluster.members[2].name);
         for page in &pages {
@@ -84,6 +86,13 @@ fn the_overview_outlasts_the_quorum() {
                 .await;
             assert_eq!(titles(&lost)[0], "The cluster has no quorum, or no leader");
             assert_eq!(page.ok("session", json!({})).await["needsLogin"], false);
+            let tree = page.ok("local/ls", json!({ "prefix": b64("/") })).await;
+            assert_eq!(texts(&tree["children"], "key"), ["/a/"]);
+            let found = page.ok("local/search", json!({ "prefix": "", "text": b64("k") })).await;
+            assert_eq!(texts(&found["matches"], "key"), ["/a/k"]);
+            let read = page.ok("local/get", json!({ "key": b64("/a/k") })).await;
+            assert_eq!(read["entry"]["value"], b64("v"));
+            assert_eq!(page.refused("local/put", json!({})).await, "404 not_found");
         }
     });
 }
@@ -103,4 +112,42 @@ fn a_member_does_not_lend_its_certificate_to_reach_the_others() {
         cluster.kill(2);
         page.until("cluster", |it| has(it, ["up", "unknown", "down"])).await;
     });
+}
+
+#[test]
+fn a_login_without_a_quorum_names_the_cause() {
+    run(async {
+        let mut cluster = Cluster::start(Program::Quorate, 2, Options::calm().with(&CHEAP)).await;
+        let port = cluster.members[0].client_port;
+        let (endpoints, root) =
+            (format!("--endpoints=127.0.0.1:{port}"), format!("root:{}", password("root")));
+        for words in [&["user", "add", &root][..], &["auth", "enable"]] {
+            let mut ctl = std::process::Command::new(crate::process::BINARY);
+            ctl.env_clear().args(["ctl", &endpoints, "--command-timeout=60s"]).args(words);
+            let output = ctl.output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
+        let page = Browser::on_member(port);
+        page.until("session", |it| it["needsLogin"] == true && it["loginBlocked"] == false).await;
+
+        cluster.kill(1);
+        page.until("session", |it| it["loginBlocked"] == true).await;
+        let command = Browser::on_command(&[endpoints, format!("--user={root}")]);
+        let login = page.call("login", json!({ "user": "root", "password": password("root") }));
+        let replies = tokio::join!(login, command.call("session", json!({})));
+        for (status, error) in [replies.0, replies.1] {
+            assert_eq!((status, &error["message"]), (503, &json!("the cluster has no leader")));
+        }
+    });
+}
+
+#[tokio::test]
+async fn an_audit_log_on_a_full_disk_is_critical() {
+    let flags = ["--audit-log=/dev/full", "--audit-log-strict"];
+    let member = Member::with_flags(Kind::Memory, &flags).await;
+    let page = Browser::on_member(member.client_port);
+    // The log gets a line to write. If it has one already, this put is refused.
+    page.call("put", json!({ "key": b64("k"), "value": "", "modRevision": 0 })).await;
+    let cluster = page.until("cluster", |it| it["problems"][0]["severity"] == "critical").await;
+    assert_eq!(titles(&cluster)[0], "default cannot write its audit log");
 }

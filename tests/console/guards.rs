@@ -78,7 +78,7 @@ async fn the_page_cannot_be_framed_and_loads_nothing_from_elsewhere() {
             ("app.css", 200, "text/css"),
             ("icon.svg", 200, "image/svg+xml"),
             ("licenses.txt", 200, "text/plain"),
-            ("../Cargo.toml", 404, "application/json"),
+            ("../Cargo.toml", 404, "text/plain"),
         ] {
             let reply = page.file(file).await;
             let header = |name: &str| reply.headers[name].to_str().unwrap();
@@ -118,7 +118,10 @@ async fn a_foreign_name_that_points_here_gets_nothing() {
     for name in ["rebound.test", "localhost.rebound.test", "127.0.0.1.rebound.test"] {
         assert!(!answers(&on_member, name).await && !answers(&command, name).await, "{name}");
     }
-    assert!(answers(&command, "127.0.0.1").await && !answers(&command, "localhost").await);
+    assert!(answers(&command, "127.0.0.1").await && answers(&command, "localhost").await);
+    let refusal = command.under("rebound.test").file("").await;
+    assert!(refusal.body.starts_with(b"Error: the console does not answer under"), "{refusal:?}");
+    assert_eq!(command.with("host", "localhost:1").file("").await.status, 403);
     assert_eq!(command.with("host", "127.0.0.1:1").file("").await.status, 403);
     for name in ["127.0.0.1", "LocalHost", "[::1]"] {
         assert!(answers(&on_member, name).await, "{name}");

@@ -40,7 +40,12 @@ async fn read(
     key: Bytes,
     revision: i64,
 ) -> Result<(Option<KeyValue>, i64), Error> {
-    let request = pb::RangeRequest { key, revision, ..Default::default() };
+    let request = pb::RangeRequest {
+        key,
+        revision,
+        serializable: visitor.serializable,
+        ..Default::default()
+    };
     let reply = visitor.client.call(methods::RANGE, &request).await?;
     let row = reply.kvs.first().map(|row| row.parse()).transpose().map_err(Error::malformed)?;
     Ok((row, reply.header.map_or(0, |header| header.revision)))

@@ -39,6 +39,9 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The calls that a request makes at the same time.
 const CALLS_AT_ONCE: usize = 8;
 
+/// Below `local/`, these routes read the member's own copy, which needs no quorum.
+const LOCAL_ROUTES: [&str; 3] = ["ls", "search", "get"];
+
 pub struct Api {
     host: Arc<dyn Host>,
     requests: Semaphore,
@@ -68,7 +71,16 @@ impl Api {
                 .hint("Try again.")
         })?;
         let body = read(body).await?;
-        dispatch(route, &session::visitor(&*self.host, &head, token)?, &body)?.await
+        let local = route.strip_prefix("local/").filter(|route| LOCAL_ROUTES.contains(route));
+        let mut visitor = session::visitor(&*self.host, &head, token)?;
+        visitor.serializable = local.is_some();
+        match dispatch(local.unwrap_or(route), &visitor, &body)?.await {
+            // The error of a write says whether it may have happened, which matters more.
+            Err(error) if !matches!(route, "put" | "delete") => {
+                Err(cluster::leader::explain(&visitor, error).await)
+            }
+            reply => reply,
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::users::{Permission, ROOT, permissions_of, roles_of};
+use crate::cluster::leader::is_leaderless;
 use crate::error::{Code, Error};
 use crate::host::{Host, Mode, Visitor};
 
@@ -26,6 +27,8 @@ pub struct Session {
     version: &'static str,
     auth_enabled: bool,
     needs_login: bool,
+    /// A login is needed, but cannot succeed without a leader.
+    login_blocked: bool,
     user: Option<String>,
     root: bool,
     permissions: Vec<Permission>,
@@ -56,11 +59,14 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
     if visitor.token.is_some() || visitor.has_password {
         command.extend(user.iter().map(|user| format!("--user={user}")));
     }
+    let needs_login = matches!(standing, Standing::Stranger);
+    let login_blocked = needs_login && is_leaderless(visitor).await;
     Ok(Session {
         mode: visitor.mode,
         version: env!("CARGO_PKG_VERSION"),
         auth_enabled: !matches!(standing, Standing::Open),
-        needs_login: matches!(standing, Standing::Stranger),
+        needs_login,
+        login_blocked,
         user,
         root: matches!(standing, Standing::Open | Standing::Root),
         permissions: match standing {

@@ -68,6 +68,10 @@ pub(super) struct Signs {
     pub disk_stalled: bool,
     pub data_differs: bool,
     pub tls_files_unusable: bool,
+    /// The Unix time at which the current write to the audit log began.
+    pub audit_pending_since: Option<f64>,
+    pub audit_dropped: bool,
+    pub audit_refused: bool,
 }
 
 #[derive(Serialize)]
@@ -168,6 +172,9 @@ impl Metrics {
                 disk_stalled: is_set("quorate_disk_stalled"),
                 data_differs: is_set("quorate_member_diverged") || is_set("quorate_members_differ"),
                 tls_files_unusable: is_set("quorate_tls_files_unusable"),
+                audit_pending_since: positive("quorate_audit_pending_since_timestamp_seconds"),
+                audit_dropped: is_set("quorate_audit_lines_dropped_total"),
+                audit_refused: is_set("quorate_audit_requests_refused_total"),
             },
         }
     }

@@ -3,6 +3,7 @@
 //! The page polls it, so it makes no call that goes through raft. Such a call would fill the log, and fail without a quorum.
 
 mod exposition;
+pub mod leader;
 mod metrics;
 mod problems;
 mod roster;
@@ -24,7 +25,7 @@ use self::roster::{Listed, Roster};
 pub use self::top::top;
 use crate::connections::Server;
 use crate::error::{Code, Error};
-use crate::host::Visitor;
+use crate::host::{Mode, Visitor};
 use crate::json::Id;
 
 #[derive(Serialize)]
@@ -129,7 +130,11 @@ async fn survey(visitor: &Visitor, listed: &Listed) -> Member {
         Ok(answer) => answer,
         Err(error) => {
             let state = if error.code == Code::Unavailable { State::Down } else { State::Unknown };
-            return Member { state, note: Some(error.message), ..member };
+            return Member {
+                state,
+                note: Some(with_advice(error.message, visitor.mode)),
+                ..member
+            };
         }
     };
     let latency_ms = started.elapsed().as_secs_f64() * 1000.0;
@@ -155,6 +160,17 @@ async fn survey(visitor: &Visitor, listed: &Listed) -> Member {
         leader: Id::some(reply.leader),
     });
     member
+}
+
+/// A member has no `--cacert` for its calls to the others.
+fn with_advice(failure: String, mode: Mode) -> String {
+    if mode == Mode::Member && failure.contains("signed by unknown authority") {
+        "its certificate is from an unknown CA. Set SSL_CERT_FILE to the CA's file for the member \
+         that serves this page, or run `quorate console --cacert FILE`"
+            .to_owned()
+    } else {
+        failure
+    }
 }
 
 async fn scrape(visitor: &Visitor, server: &Server, id: Id) -> Result<Metrics, String> {

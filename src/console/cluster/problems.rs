@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::metrics::Signs;
 use super::{Alarm, Cluster, Member, Metrics, State, Status};
 use crate::json::Id;
 
@@ -12,6 +13,8 @@ const DAY: f64 = 86400.0;
 const CERTIFICATE_DAYS: f64 = 7.0;
 const UNSHIPPED_SECONDS: f64 = 60.0;
 const UNCHECKED_SECONDS: f64 = 3.0 * 3600.0;
+/// From here on, a strict audit log refuses requests.
+const AUDIT_PENDING_SECONDS: f64 = 5.0;
 const REPAIR_RECENT_SECONDS: f64 = 3600.0;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -186,8 +189,28 @@ fn of_status(cluster: &Cluster, member: &Member, status: &Status, found: &mut Ve
     }
 }
 
+fn of_audit_log(name: &str, signs: &Signs, now: f64) -> Option<Problem> {
+    if signs.audit_pending_since.is_some_and(|since| now - since > AUDIT_PENDING_SECONDS) {
+        return Some(critical(
+            format!("{name} cannot write its audit log"),
+            "It drops lines, or with --audit-log-strict refuses requests. Free or repair the disk \
+             of --audit-log; no restart is needed.",
+        ));
+    }
+    let advice = "The disk of --audit-log is or was full or too slow; the member's log says when. \
+                  This notice stays until the member restarts.";
+    if signs.audit_refused {
+        return Some(warning(
+            format!("{name} has refused requests that it could not audit"),
+            advice,
+        ));
+    }
+    signs.audit_dropped.then(|| warning(format!("The audit log of {name} lacks lines"), advice))
+}
+
 fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>) {
     let signs = &metrics.signs;
+    found.extend(of_audit_log(name, signs, now));
     if signs.physical_share > QUOTA_SHARE {
         found.push(
             warning(
@@ -293,7 +316,15 @@ mod tests {
         let certificate = "The server certificate of m1 for the peer side";
         assert!(titles(&format!("{expiry} 2000000"), |_| ()).is_empty());
         assert!(titles("quorate_repair_last_timestamp_seconds 990000", |_| ()).is_empty());
+        let pending = "quorate_audit_pending_since_timestamp_seconds";
+        assert!(titles(&format!("{pending} 999999"), |_| ()).is_empty());
         for (metrics, title) in [
+            (&*format!("{pending} 999990"), "m1 cannot write its audit log"),
+            ("quorate_audit_lines_dropped_total 1", "The audit log of m1 lacks lines"),
+            (
+                "quorate_audit_requests_refused_total 1",
+                "m1 has refused requests that it could not audit",
+            ),
             ("quorate_db_live_bytes 90", "m1 uses 90 % of its space quota"),
             ("quorate_disk_stalled 1", "The WAL disk of m1 is stalled"),
             ("quorate_scrub_unrepaired 1", "m1 has corrupt files"),

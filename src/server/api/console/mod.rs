@@ -177,6 +177,7 @@ impl Host for MemberHost {
             flags: vec![format!("--endpoints={scheme}://{host}")],
             has_password: false,
             backup: None,
+            serializable: false,
         }
     }
 

@@ -1,0 +1,40 @@
+//! Detects a lost quorum without credentials. A login goes through raft, but `/metrics` is public.
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::timeout;
+
+use super::exposition::Page;
+use crate::connections::Server;
+use crate::error::{Code, Error};
+use crate::host::Visitor;
+
+/// Whether some of the visitor's servers answer, and none of those has a leader.
+pub async fn is_leaderless(visitor: &Visitor) -> bool {
+    let mut answers: FuturesUnordered<_> =
+        visitor.servers.iter().map(|server| has_leader(visitor, server)).collect();
+    let mut has_answer = false;
+    while let Some(answer) = answers.next().await {
+        if answer == Some(true) {
+            return false;
+        }
+        has_answer |= answer.is_some();
+    }
+    has_answer
+}
+
+async fn has_leader(visitor: &Visitor, server: &Server) -> Option<bool> {
+    let text = timeout(visitor.patience, server.metrics.read()).await.ok()?.ok()?;
+    Some(Page::parse(&text).sum("etcd_server_has_leader")? > 0.0)
+}
+
+/// Replaces a timeout by its cause, if that is a lost quorum.
+pub async fn explain(visitor: &Visitor, error: Error) -> Error {
+    if error.code != Code::Unavailable || !is_leaderless(visitor).await {
+        return error;
+    }
+    Error::new(Code::Unavailable, "the cluster has no leader").hint(
+        "Logins, writes and current reads need a quorum. Start members until a majority runs and \
+         can reach each other. If they are lost for good, see docs/operations/recovery.md.",
+    )
+}
