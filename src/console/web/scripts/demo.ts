@@ -30,6 +30,7 @@ function objects(): [Binary, Binary][] {
           7: 1 + below(9),
           8: { 1: 1_790_000_000 + below(1e6) },
           11: entries({ app }),
+          17: kind === "Deployment" ? { 1: "kubectl", 2: "Apply", 3: apiVersion } : [],
         };
         all.push([`/registry/${plural}/${namespace}/${name}`, stored(apiVersion, kind, { 1: metadata, ...rest })]);
       };

@@ -23,6 +23,17 @@ try {
   await shoot("console-keys", "apiVersion");
   await tab.go("space");
   await shoot("console-space", "Largest first");
+  const { cluster } = demo;
+  const route = (name: string): string => `/shop/routes/${name}`;
+  const upstream = (name: string, weight: number): string => JSON.stringify({ upstream: `${name}:8080`, weight });
+  await cluster.putAll(["cart", "catalog", "checkout", "legacy"].map((name) => [route(name), upstream(name, 100)]));
+  const rev = await cluster.deletePrefix(route(""));
+  await cluster.put(route("checkout"), upstream("checkout", 50));
+  await tab.go("undo", { rev });
+  await tab.button("Edit").click();
+  await tab.page.getByRole("checkbox", { name: route("legacy") }).uncheck();
+  await tab.page.getByRole("button", { name: route("checkout") }).click();
+  await shoot("console-undo", "weight");
   await tab.button("Dark theme").click();
   await tab.go("history", { key: CONFIG });
   await shoot("console-history", "wallet");

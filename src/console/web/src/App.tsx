@@ -4,7 +4,7 @@ import { call, Failure, refusals, token } from "./client";
 import { focusContent, Page } from "./components/Page";
 import { Sidebar } from "./components/Sidebar";
 import { Await, Empty, ErrorNotice } from "./components/states";
-import { useLoad } from "./hooks";
+import { useLoad, useRefresh } from "./hooks";
 import { route } from "./router";
 import { SessionContext } from "./session";
 import { href, type Params, type View } from "./url";
@@ -14,6 +14,7 @@ import { leaderless, usePolling } from "./views/cluster/samples";
 import { DiffView } from "./views/history/Diff";
 import { HistoryView } from "./views/history/History";
 import { RevertView } from "./views/history/Revert";
+import { UndoView } from "./views/history/Undo";
 import { KeysView } from "./views/keys/Keys";
 import { LeasesView } from "./views/Leases";
 import { LoginView } from "./views/Login";
@@ -30,6 +31,7 @@ const VIEWS: Record<View, FunctionComponent<{ params: Params }>> = {
   history: HistoryView,
   diff: DiffView,
   revert: RevertView,
+  undo: UndoView,
 };
 
 function CurrentView(): JSX.Element {
@@ -69,6 +71,7 @@ export function App(): JSX.Element {
   const session = useLoad(token.value, (abort) => call("session", {}, abort));
   // Without a leader, the server can only guess what the user may do.
   useEffect(() => void (session.data && session.reload()), [refusals.value, leaderless.value]);
+  useRefresh(session, 3000, session.data?.loginBlocked ?? true);
   if (!session.data) {
     return (
       <main class="centered">

@@ -45,6 +45,10 @@ export interface Routes {
   ls: [LsRequest, Listing];
   get: [{ key: Bytes; revision?: Revision }, { revision: Revision; entry: Entry | null }];
   search: [SearchRequest, Found];
+  /** These three read the copy of the member that answers. They need no quorum, and may be stale. */
+  "local/ls": Routes["ls"];
+  "local/get": Routes["get"];
+  "local/search": Routes["search"];
   du: [DuRequest, Sizes];
   put: [PutRequest, { revision: Revision }];
   delete: [{ key: Bytes; modRevision: Revision }, { revision: Revision }];
@@ -53,8 +57,14 @@ export interface Routes {
   users: [Record<string, never>, Users];
   history: [HistoryRequest, History];
   diff: [DiffRequest, Diff];
-  "revert/plan": [RevertRequest, RevertPlan];
-  "revert/apply": [RevertRequest & { plannedAt: Revision }, Reverted];
+  /** The store's revision at a time in milliseconds since 1970. "invalid" if the member does not know it. */
+  revision: [{ time: number }, { revision: Revision }];
+  "revert/plan": [RevertRequest, Plan];
+  "undo/plan": [UndoRequest, Plan];
+  "plan/steps": [{ plan: string; offset: number }, { steps: Step[] }];
+  "plan/values": [{ plan: string; key: Bytes }, { current: Entry | null; target: Entry | null }];
+  "plan/apply": [ApplyRequest, Outcome];
+  "plan/drop": [{ plan: string }, Record<string, never>];
   "backup/get": [{ key: Bytes; moment: string }, { entry: Entry | null }];
 }
 
@@ -69,6 +79,8 @@ export interface Session {
   version: string;
   authEnabled: boolean;
   needsLogin: boolean;
+  /** A login is needed, but cannot succeed without a leader. */
+  loginBlocked: boolean;
   user: string | null;
   /** All is allowed: the role root, or authentication is off. */
   root: boolean;
@@ -242,16 +254,18 @@ export interface Entry extends Meta {
   value: Bytes;
 }
 
-/** One level of the tree; "/" separates. Give `revision` for the store in the past. For the next page, pass `next` as `from`, and the reply's revision. */
+/** One level of the tree. Give `revision` for the store in the past. For the next page, pass `next` as `from`, and the reply's revision. */
 export interface LsRequest {
   prefix: Bytes;
+  /** "/" by default. If it is empty, there are no folders. */
+  separator?: Bytes;
   revision?: Revision;
   from?: Bytes /** 200; at most 1000 */;
   limit?: number;
 }
 export interface Listing {
   revision: Revision;
-  /** In key order. `key` is whole. A folder's ends in "/"; `keys` counts all below it. */
+  /** In key order. `key` is whole. A folder's ends in the separator; `keys` counts all below it. */
   children: ({ kind: "folder"; key: Bytes; keys: number } | ({ kind: "key"; key: Bytes; size: number } & Meta))[];
   /** A page may be short or empty and still have it. */
   next: Bytes | null;
@@ -279,6 +293,7 @@ export interface Found {
 /** Scans the prefix: seconds for a million keys, longer on etcd. `by: "kind"` groups by Kubernetes kind. */
 export interface DuRequest {
   prefix: Bytes;
+  separator?: Bytes;
   revision?: Revision;
   by?: "prefix" | "kind" /** levels: 1; at most 4 */;
   depth?: number;
@@ -294,7 +309,7 @@ export interface Sizes {
 }
 
 /** Fails with "changed" unless the key still has `modRevision`; 0 creates a key that must not exist. The key keeps its lease.
- *  Kubernetes objects (values that begin with "k8s\0" or "k8s:enc:", and JSON with apiVersion and kind below /registry/) are refused as "invalid", by `delete` too. */
+ *  Kubernetes objects (values that begin with "k8s\0" or "k8s:enc:", CBOR objects, and JSON with apiVersion and kind below /registry/) are refused as "invalid", by `delete` too. */
 export interface PutRequest {
   key: Bytes;
   value: Bytes;
@@ -334,7 +349,14 @@ export interface HistoryRequest {
 }
 export interface History {
   /** `limit` counts these. `prefix` is what all changed keys begin with. A page may be short or empty and still have `next`. */
-  revisions: { revision: Revision; puts: number; deletes: number; prefix: Bytes }[];
+  revisions: {
+    revision: Revision;
+    puts: number;
+    deletes: number;
+    prefix: Bytes;
+    /** Milliseconds since 1970, by the member's clock. */
+    time: number | null;
+  }[];
   restricted: boolean;
   /** The first 10 of each revision. Fetch a value with `get` at `revision`. */
   changes: {
@@ -370,35 +392,79 @@ export interface Diff {
   changes: { type: "added" | "changed" | "deleted"; key: Bytes; oldSize: number | null; newSize: number | null }[];
 }
 
-export interface RevertRequest {
+// ---- Plans. The server keeps a plan with its values until it is applied or dropped, or expires.
+
+export interface PlanOptions {
+  /** Also write keys that had a lease, if it lives. */
+  withLeases?: boolean;
+  /** Take Kubernetes objects from their last revision without a deletionTimestamp. */
+  unmarked?: boolean;
+  /** Revert only: also delete keys that did not exist then. */
+  deleteNewer?: boolean;
+  /** Revert only: leave alone all keys that exist. */
+  onlyMissing?: boolean;
+}
+export interface RevertRequest extends PlanOptions {
   key: Bytes;
   prefix?: boolean;
-  to: Source /** also delete keys that did not exist then */;
-  deleteNewer?: boolean;
+  to: Source;
 }
-export interface RevertPlan {
-  /** The revision that was compared. Pass it to `revert/apply`, which leaves alone whatever has changed since. */
+export interface UndoRequest extends Pick<PlanOptions, "withLeases" | "unmarked"> {
+  revision: Revision;
+  /** The end of a range, inclusive. */
+  last?: Revision;
+  key?: Bytes;
+  prefix?: boolean;
+}
+
+/** The first three write. "keep" and "exists" are left out by an option, the others against the request. */
+export type StepAction = "create" | "update" | "delete" | "leased" | "leaseEnded" | "readOnly" | "keep" | "exists";
+export type Warning = "marked" | "deletesObject" | "encrypted" | "revivesLease" | "detachesLease";
+
+export interface Step {
+  key: Bytes;
+  action: StepAction;
+  /** The key has changed since the revision that is undone. It is written only if it is chosen. */
+  conflict: boolean;
+  currentSize: number | null;
+  targetSize: number | null;
+  warnings: Warning[];
+  /** With "marked": the last revision without the mark, if it can be read. */
+  unmarkedRevision: Revision | null;
+}
+/** The count of each action is without conflicts; those of `warnings` include them. */
+export interface Plan extends Record<StepAction, number> {
+  plan: string;
+  /** The revision that was compared. A key that changes later is left alone. */
   plannedAt: Revision;
   /** The time and revision of the state that a moment stands for. The backup may end long before the moment. */
   backupState: string | null;
-  /** Counts of all keys. "keep": newer, and `deleteNewer` is off. "leased": left out. "readOnly": the user may not write it. */
-  create: number;
-  update: number;
-  delete: number;
-  keep: number;
-  leased: number;
-  readOnly: number;
   restricted: boolean;
-  /** The first 1000. */
-  steps: {
-    action: "create" | "update" | "delete" | "keep" | "leased" | "readOnly";
-    key: Bytes;
-    currentSize: number | null;
-    targetSize: number | null;
-  }[];
+  conflict: number;
+  warnings: Record<Warning, number>;
+  /** The default steps restore all that was asked for. */
+  complete: boolean;
+  stepCount: number;
+  /** The first 1000. Deletes and overwrites come first. */
+  steps: Step[];
 }
-/** Status 200 also if only a part was done. Complete if `remaining`, `uncertain` and `conflictCount` are 0 and `error` is null. */
-export interface Reverted {
+/** An error reply means that nothing was written. */
+export interface ApplyRequest {
+  plan: string;
+  exclude: Bytes[];
+  /** Conflicts to write. */
+  overwrite: Bytes[];
+  overwriteAll: boolean;
+  /** Consent to the steps with "deletesObject". */
+  deleteObjects: boolean;
+}
+/** Status 200 also if only a part was done. With `error`, the plan is kept for another attempt. */
+export interface Outcome {
+  /** All that was asked for and not excluded is restored. */
+  complete: boolean;
+  leftOut: number;
+  marked: number;
+  excluded: number;
   created: number;
   updated: number;
   deleted: number;

@@ -35,16 +35,21 @@ export const hexByte = (byte: string): string => byte.charCodeAt(0).toString(16)
 export const escapeBytes = (binary: Binary): string => binary.replace(/./gs, (byte) => `\\x${hexByte(byte)}`);
 
 /** Characters that cannot be seen, or that move the text around them. */
-export const INVISIBLE = /(?! )[\p{C}\p{Z}]/u;
+export const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
 
 /** Shows any bytes on one line. Different bytes never give the same text, and `parsePrintable` gives them back. */
 export function printable(binary: Binary): string {
-  const suspect = /\\|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^ -~]/g;
-  return binary.replace(suspect, (bytes) => {
+  const suspect = / +|\\|[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^ -~]/g;
+  const text = binary.replace(suspect, (bytes, at: number) => {
     if (bytes === "\\") return "\\\\";
+    if (bytes.startsWith(" ")) return at === 0 || at + bytes.length === binary.length ? escapeBytes(bytes) : bytes;
     const character = toText(bytes);
     return character === null || INVISIBLE.test(character) ? escapeBytes(bytes) : character;
   });
+  // "e" with a combining accent looks like "é". Only the composed form is shown as a letter.
+  return text.replace(/[ -~]?[^ -~]+/gu, (run) =>
+    run === run.normalize() ? run : run.replace(/[^ -~]+/u, (rest) => escapeBytes(fromText(rest))),
+  );
 }
 
 /** Reads a key as typed: `\xNN` is a byte, `\\` a backslash, and any other backslash is itself. */
@@ -74,9 +79,17 @@ export function hexDump(binary: Binary): string {
 }
 
 /** The folders that hold a key, outermost first: "a/b/c" is in "a/" and "a/b/". */
-export function foldersOf(key: Binary): Binary[] {
-  return [...key.matchAll(/\//g)].map((slash) => key.slice(0, slash.index + 1));
+export function foldersOf(key: Binary, separator: Binary): Binary[] {
+  if (separator === "") return [];
+  let end = 0;
+  return key
+    .split(separator)
+    .slice(0, -1)
+    .map((segment) => {
+      end += segment.length + separator.length;
+      return key.slice(0, end);
+    });
 }
 
 /** The innermost folder of `foldersOf`, or the empty prefix. */
-export const folderOf = (key: Binary): Binary => key.slice(0, key.lastIndexOf("/") + 1);
+export const folderOf = (key: Binary, separator: Binary): Binary => foldersOf(key, separator).at(-1) ?? "";

@@ -34,11 +34,16 @@ export function setToken(value: string | null): void {
 /** Counts the calls that have lacked a login, as when authentication is turned on while the page is open. */
 export const refusals = signal(0);
 
-const UNREACHABLE: ApiError = {
-  code: "unavailable",
-  message: "The console is not responding.",
-  hint: "Check that it still runs. After a restart, quorate console prints a new address.",
-};
+/** No reply of the API has come, so the request may or may not have been carried out. */
+export class Unreachable extends Failure {
+  constructor() {
+    super({
+      code: "unavailable",
+      message: "The console is not responding.",
+      hint: "Check that it still runs. After a restart, quorate console prints a new address.",
+    });
+  }
+}
 
 /** Throws a Failure. */
 export async function call<R extends keyof Routes>(
@@ -55,7 +60,7 @@ export async function call<R extends keyof Routes>(
   }).catch(() => null);
   const body = await response?.json().catch(() => null);
   if (response?.ok && body) return body;
-  const failure = new Failure(typeof body?.code === "string" ? body : UNREACHABLE);
+  const failure = typeof body?.code === "string" ? new Failure(body) : new Unreachable();
   if (failure.code === "login" && used === token.peek()) {
     if (used) setToken(null);
     else if (name !== "session" && name !== "login") refusals.value++;

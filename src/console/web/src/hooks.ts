@@ -32,12 +32,13 @@ export function useCall<R extends keyof Routes>(name: R, request: Request<R>): L
 }
 
 /** Reloads some time after each answer, so that slow answers do not pile up. */
-export function useRefresh(loaded: Loaded<unknown>, milliseconds: number): void {
+export function useRefresh(loaded: Loaded<unknown>, milliseconds: number, wanted = true): void {
   useEffect(() => {
+    if (!wanted) return;
     if (loaded.error ? loaded.error.code !== "unavailable" : !loaded.data) return;
     const timer = setTimeout(loaded.reload, milliseconds);
     return () => clearTimeout(timer);
-  }, [loaded.data, loaded.error]);
+  }, [loaded.data, loaded.error, wanted]);
 }
 
 export interface Action {

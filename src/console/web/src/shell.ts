@@ -13,3 +13,20 @@ function quote(word: Binary): string {
 export function commandLine(words: Binary[]): string | null {
   return words.some((word) => word.includes("\0")) ? null : words.map(quote).join(" ");
 }
+
+/**
+ * The line that runs `words` behind `Session.command`. `ctl` refuses a global flag whose variable
+ * is exported, so these flags become assignments, which replace the variables for this command.
+ */
+export function ctlLine(connection: Binary[], words: Binary[]): string | null {
+  const end = words.includes("--") ? words.indexOf("--") : words.length;
+  const isGlobal = (word: Binary, index: number): boolean => index < end && word.startsWith("--write-out=");
+  // An exported domain would win over the endpoints, and may lead to another cluster.
+  const settings = new Map([["DISCOVERY_SRV", ""]]);
+  for (const flag of [...connection.slice(2), ...words.filter(isGlobal)]) {
+    const [, name = "", value = "true"] = /^--([a-z-]+)(?:=(.*))?$/s.exec(flag) ?? [];
+    settings.set(name.toUpperCase().replaceAll("-", "_"), quote(value));
+  }
+  const line = commandLine([...connection.slice(0, 2), ...words.filter((word, index) => !isGlobal(word, index))]);
+  return line && [...[...settings].map(([name, value]) => `ETCDCTL_${name}=${value}`), line].join(" ");
+}

@@ -1,7 +1,8 @@
 // A view's URL is a fragment such as "#/keys?key=/a/b&rev=7". Parameters are bytes, which URLSearchParams would damage.
 import { type Binary, fromText, hexByte } from "./bytes";
 
-export type View = "cluster" | "keys" | "space" | "leases" | "watch" | "access" | "history" | "diff" | "revert";
+export type View =
+  "cluster" | "keys" | "space" | "leases" | "watch" | "access" | "history" | "diff" | "revert" | "undo";
 export type Params = Partial<Record<string, Binary>>;
 /** What is undefined or false is left out of a URL. */
 export type LinkParams = Record<string, Binary | number | boolean | undefined>;

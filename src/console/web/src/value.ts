@@ -1,7 +1,9 @@
 // What a value is, and how it is shown and edited.
+
 import { stringify } from "yaml";
 import { type Binary, fromText, hexDump, parseHex, printable, toHex, toText } from "./bytes";
 import { compactJson, indentJson, isJson, isObject, parseExact } from "./json";
+import { CBOR_MAGIC, decodeCbor } from "./kubernetes/cbor";
 import { decodeObject, MAGIC } from "./kubernetes/decode";
 
 export type Language = "json" | "yaml" | "text" | "hex";
@@ -62,6 +64,12 @@ function jsonObject(key: Binary, text: string): Record<string, unknown> | null {
   return key.startsWith("/registry/") || "uid" in object.metadata || object.kind === "Secret" ? object : null;
 }
 
+/** Damaged, or nested too deeply. It may be a Secret. */
+function undecodable(value: Binary, reveal: boolean): Shown {
+  const text = reveal ? hexDump(value) : MASK;
+  return { label: "Kubernetes, not decodable", language: "hex", text, kubernetes: true, secret: true };
+}
+
 export function show(key: Binary, value: Binary, reveal = false): Shown {
   const plain = { kubernetes: false, secret: false };
   if (value.startsWith(ENCRYPTED)) {
@@ -70,14 +78,17 @@ export function show(key: Binary, value: Binary, reveal = false): Shown {
   const text = readableText(value);
   try {
     if (value.startsWith(MAGIC)) return showObject(decodeObject(value), reveal);
+    if (value.startsWith(CBOR_MAGIC)) {
+      const object = decodeCbor(value);
+      if (isObject(object) && object.apiVersion && object.kind) return showObject(object, reveal);
+      if (key.startsWith("/registry/")) return undecodable(value, reveal);
+    }
     if (text === null) return { ...plain, label: "Binary", language: "hex", text: hexDump(value) };
     if (!isJson(text)) return { ...plain, label: "Text", language: "text", text };
     const object = jsonObject(key, text);
     return object ? showObject(object, reveal) : { ...plain, label: "JSON", language: "json", text: indentJson(text) };
   } catch {
-    // Damaged, or nested too deeply. It may be a Secret.
-    const dump = reveal ? hexDump(value) : MASK;
-    return { label: "Kubernetes, not decodable", language: "hex", text: dump, kubernetes: true, secret: true };
+    return undecodable(value, reveal);
   }
 }
 
@@ -87,7 +98,14 @@ export function preview(key: Binary, beginning: Binary): string {
   if (beginning.startsWith(MAGIC))
     return `Kubernetes ${/[A-Z][A-Za-z]+/.exec(beginning.slice(8, 100))?.[0] ?? "object"}`;
   if (key.startsWith("/registry/secrets/") || /"kind"\s*:\s*"Secret"/.test(beginning)) return "Kubernetes Secret";
-  return printable(beginning.slice(0, 200).replace(/[ \t\r\n]+/g, " "));
+  // A Secret's data comes before its kind.
+  if (beginning.startsWith(CBOR_MAGIC)) return key.startsWith("/registry/") ? "Kubernetes object" : "CBOR";
+  return printable(
+    beginning
+      .slice(0, 200)
+      .replace(/[ \t\r\n]+/g, " ")
+      .replace(/^ | $/g, ""),
+  );
 }
 
 /** A value in the editor. All bytes that are not edited come back from it as they were. */

@@ -5,9 +5,12 @@ import { toBase64 } from "./bytes";
 import { Failure, setToken, token } from "./client";
 import type { Scope } from "./url";
 
-export type WatchState = "connecting" | "live" | Failure;
+/** "blocked": the WebSocket does not open, and is tried again. */
+export type WatchState = "connecting" | "blocked" | "live" | Failure;
 
 const RETRY_MS = 1000;
+/** A proxy may leave the handshake unanswered. */
+const HANDSHAKE_MS = 10_000;
 
 /** Watches from revision `from`, or from now. After a lost connection, it goes on behind the last event. */
 export function useWatch(
@@ -46,9 +49,13 @@ export function useWatch(
       }
     };
     const connect = (): void => {
-      setState("connecting");
+      let opened = false;
+      retry = setTimeout(() => setState("blocked"), HANDSHAKE_MS);
       socket = new WebSocket(new URL("api/watch", location.href).href.replace(/^http/, "ws"));
       socket.onopen = () => {
+        opened = true;
+        clearTimeout(retry);
+        setState("connecting");
         const key = toBase64(scope.key);
         const command: WatchCommand = {
           type: "watch",
@@ -62,10 +69,12 @@ export function useWatch(
       };
       socket.onmessage = (event: MessageEvent<string>) => receive(JSON.parse(event.data));
       socket.onclose = () => {
-        setState("connecting");
+        clearTimeout(retry);
+        setState(opened ? "connecting" : "blocked");
         retry = setTimeout(connect, RETRY_MS);
       };
     };
+    setState("connecting");
     connect();
     return stop;
   }, [scope?.key, scope?.prefix, from]);

@@ -1,8 +1,9 @@
 // CodeMirror, for reading, editing and comparing values.
+
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { json } from "@codemirror/lang-json";
 import { yaml } from "@codemirror/lang-yaml";
-import { foldGutter, foldKeymap, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
+import { foldEffect, foldGutter, foldKeymap, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
 import { MergeView, unifiedMergeView } from "@codemirror/merge";
 import { search, searchKeymap } from "@codemirror/search";
 import { EditorState, type Extension } from "@codemirror/state";
@@ -11,6 +12,7 @@ import { tags } from "@lezer/highlight";
 import type { JSX, RefObject } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import { useWidth } from "../hooks";
+import { bookkeeping } from "../kubernetes/bookkeeping";
 import type { Draft } from "../value";
 
 const colors = HighlightStyle.define([
@@ -46,6 +48,7 @@ const theme = EditorView.theme({
     border: "none",
     color: "var(--muted)",
   },
+  "&.cm-editor .cm-foldPlaceholder": { margin: "0 6px", padding: "0 6px", outline: "1px solid var(--line-strong)" },
   "&.cm-merge-a .cm-changedLine, &.cm-editor .cm-deletedChunk": { background: tint("critical", 9) },
   "&.cm-merge-b .cm-changedLine": { background: tint("good", 10) },
   "&.cm-editor.cm-merge-a .cm-changedText, &.cm-editor .cm-deletedChunk .cm-deletedText": {
@@ -89,10 +92,13 @@ function useShadowRoot(
 export function Viewer({ value }: { value: Draft }): JSX.Element {
   const host = useRef<HTMLDivElement>(null);
   const extensions = (): Extension => [basics(value, "Value"), readOnly, foldGutter(), keymap.of(foldKeymap)];
-  useShadowRoot(host, (root) => new EditorView({ root, parent: root, doc: value.text, extensions: extensions() }), [
-    value.text,
-    value.language,
-  ]);
+  const create = (root: ShadowRoot): EditorView => {
+    const view = new EditorView({ root, parent: root, doc: value.text, extensions: extensions() });
+    if (value.language === "yaml")
+      view.dispatch({ effects: bookkeeping(value.text).map((range) => foldEffect.of(range)) });
+    return view;
+  };
+  useShadowRoot(host, create, [value.text, value.language]);
   return <div class="code" ref={host} />;
 }
 

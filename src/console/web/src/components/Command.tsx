@@ -3,7 +3,8 @@ import type { JSX } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { type Binary, fromText } from "../bytes";
 import { useSession } from "../session";
-import { commandLine } from "../shell";
+import { commandLine, ctlLine } from "../shell";
+import { InOrder } from "./parts";
 
 async function copy(text: string): Promise<boolean> {
   try {
@@ -40,7 +41,7 @@ export function CopyButton({ text, label }: { text: string; label: string }): JS
 /** A `ctl` command. The connection flags are long and always the same, so only the copy spells them out. */
 export function Command({ words }: { words: Binary[] }): JSX.Element {
   const connection = useSession().command.map(fromText);
-  const line = commandLine([...connection, ...words]);
+  const line = ctlLine(connection, words);
   return (
     <div class="command">
       <Terminal />
@@ -52,7 +53,7 @@ export function Command({ words }: { words: Binary[] }): JSX.Element {
             <span class="muted">
               {commandLine(connection.slice(0, 2))} {connection.length > 2 && "… "}
             </span>
-            {commandLine(words)}
+            <InOrder text={commandLine(words) ?? ""} />
           </code>
           <CopyButton key={line} text={line} label="Copy command" />
         </>

@@ -48,7 +48,7 @@ function ClusterState(): JSX.Element {
 
 export function Sidebar(): JSX.Element {
   const session = useSession();
-  const current = ["diff", "revert"].includes(route.value.view) ? "history" : route.value.view;
+  const current = ["diff", "revert", "undo"].includes(route.value.view) ? "history" : route.value.view;
   const theme = dark.value ? "Light theme" : "Dark theme";
   return (
     <header class="sidebar">

@@ -5,6 +5,7 @@ import { type Binary, printable } from "../bytes";
 import { seriesColor } from "../colors";
 import { plural, size } from "../format";
 import { useWidth } from "../hooks";
+import { InOrder } from "./parts";
 
 export interface Tile {
   /** Null: all that the other tiles leave out. */
@@ -63,7 +64,7 @@ export function Treemap({ tiles }: { tiles: Tile[] }): JSX.Element {
         <div key={group.data.parent} style={{ "--hue": group.data.parent === null ? "gray" : seriesColor(index) }}>
           {hasHeading(group) && (
             <div class="heading" style={place({ ...group, y1: group.y0 + HEADING })}>
-              {printable(group.data.parent ?? "")}
+              <InOrder text={printable(group.data.parent ?? "")} />
             </div>
           )}
           {group.leaves().map((leaf, rank) => {
@@ -81,7 +82,9 @@ export function Treemap({ tiles }: { tiles: Tile[] }): JSX.Element {
                 {leaf.x1 - leaf.x0 > 56 && leaf.y1 - leaf.y0 > 42 && (
                   <>
                     <strong>
-                      {hasHeading(group) ? printable(tile.name?.slice(tile.parent?.length) ?? "") : whole}
+                      <InOrder
+                        text={hasHeading(group) ? printable(tile.name?.slice(tile.parent?.length) ?? "") : whole}
+                      />
                     </strong>
                     <span>
                       {size(tile.bytes)}

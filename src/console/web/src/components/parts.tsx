@@ -1,15 +1,24 @@
 // Small parts that several views share.
+
 import type { ComponentChildren, JSX } from "preact";
 import type { Bytes } from "../api";
 import { type Binary, foldersOf, fromBase64, printable } from "../bytes";
 import { percent } from "../format";
+import { separator } from "../separator";
 import { href } from "../url";
+
+const RIGHT_TO_LEFT = /([\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]+)/u;
+
+/** Isolates each right-to-left word, which would else swap places with the segments after it. */
+export function InOrder({ text }: { text: string }): ComponentChildren {
+  return text.split(RIGHT_TO_LEFT).map((part, index) => (index % 2 ? <bdi key={index}>{part}</bdi> : part));
+}
 
 /** A key or prefix. `bdi` keeps right-to-left letters in it from reordering the text around it. */
 export function Key({ name }: { name: Binary }): JSX.Element {
   return (
     <bdi class="key" dir="ltr">
-      {printable(name)}
+      <InOrder text={printable(name)} />
     </bdi>
   );
 }
@@ -32,7 +41,7 @@ export function LeaseLink({ id }: { id: string }): JSX.Element {
 
 /** A key or prefix, with a link for each folder above it. */
 export function Breadcrumbs({ path, link }: { path: Binary; link: (prefix: Binary) => string }): JSX.Element {
-  const folders = foldersOf(path).filter((folder) => folder !== path);
+  const folders = foldersOf(path, separator.value).filter((folder) => folder !== path);
   return (
     <nav class="breadcrumbs" aria-label="Path">
       {path === "" ? (
@@ -73,6 +82,8 @@ const TONES: Partial<Record<string, string>> = {
   delete: "critical",
   deleted: "critical",
   leased: "warning",
+  "lease ended": "warning",
+  "read-only": "warning",
 };
 
 /** What happened, or will happen, to a key. */

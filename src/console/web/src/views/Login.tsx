@@ -1,12 +1,13 @@
 import type { JSX } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import { call, setToken } from "../client";
-import { ErrorNotice } from "../components/states";
+import { ErrorNotice, Notice } from "../components/states";
 import { useAction } from "../hooks";
-import { editing } from "../session";
+import { editing, useSession } from "../session";
 
 export function LoginView(): JSX.Element {
   const action = useAction();
+  const { loginBlocked } = useSession();
   const first = useRef<HTMLInputElement>(null);
   useEffect(() => {
     document.title = "Log in · Quorate";
@@ -38,7 +39,13 @@ export function LoginView(): JSX.Element {
           Password
           <input name="password" type="password" required autocomplete="current-password" />
         </label>
-        {action.error && <ErrorNotice error={action.error} />}
+        {loginBlocked ? (
+          <Notice tone="critical" title="The cluster has no leader">
+            A login needs a quorum. Start members until a majority runs and can reach each other.
+          </Notice>
+        ) : (
+          action.error && <ErrorNotice error={action.error} />
+        )}
         <button type="submit" class="button primary" aria-busy={action.busy}>
           {action.busy && <span class="spinner" />}
           Log in

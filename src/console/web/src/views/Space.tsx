@@ -2,7 +2,7 @@ import type { JSX } from "preact";
 import type { Sizes } from "../api";
 import { type Binary, folderOf, fromBase64, toBase64 } from "../bytes";
 import { commands } from "../commands";
-import { RevisionField, Submit, TextField, Toolbar } from "../components/forms";
+import { RevisionField, SeparatorField, Submit, TextField, Toolbar } from "../components/forms";
 import { Card, Page } from "../components/Page";
 import { Breadcrumbs, Key, Meter, Segments, Table } from "../components/parts";
 import { Await, Empty, Restricted } from "../components/states";
@@ -10,6 +10,7 @@ import { type Tile, Treemap } from "../components/Treemap";
 import { count, percent, plural, size } from "../format";
 import { useCall } from "../hooks";
 import { navigate } from "../router";
+import { separator } from "../separator";
 import { href, type Params, parseRevision, parseScope } from "../url";
 
 const LISTED = 100;
@@ -19,7 +20,7 @@ function tilesOf(sizes: Sizes, kinds: boolean, rev: number | undefined): Tile[] 
     const name = fromBase64(encoded);
     if (kinds) return { name, parent: name, keys, bytes };
     const link = folder ? href("space", { prefix: name, rev }) : href("keys", { key: name, rev });
-    return { name, parent: folderOf(name.slice(0, -1)), keys, bytes, link };
+    return { name, parent: folderOf(name.slice(0, -1), separator.value), keys, bytes, link };
   });
   const rest = (field: "keys" | "bytes"): number => tiles.reduce((left, tile) => left - tile[field], sizes[field]);
   return rest("keys") > 0 ? [...tiles, { name: null, parent: null, keys: rest("keys"), bytes: rest("bytes") }] : tiles;
@@ -61,14 +62,20 @@ export function SpaceView({ params }: { params: Params }): JSX.Element {
   const rev = parseRevision(params.rev);
   const kinds = params.by === "kind";
   // Most keys begin with "/", so the first level of the whole store says nothing.
-  const depth = [1, 2, 3, 4].find((n) => String(n) === params.depth) ?? (prefix === "" ? 3 : 2);
+  const depth =
+    [1, 2, 3, 4].find((n) => String(n) === params.depth) ?? (prefix === "" && separator.value === "/" ? 3 : 2);
   const current = { prefix, rev, by: params.by, depth: params.depth };
-  const sizes = useCall("du", { prefix: toBase64(prefix), revision: rev, ...(kinds ? { by: "kind" } : { depth }) });
+  const sizes = useCall("du", {
+    prefix: toBase64(prefix),
+    separator: toBase64(separator.value),
+    revision: rev,
+    ...(kinds ? { by: "kind" } : { depth }),
+  });
   return (
     <Page
       title="Space"
       subtitle="What takes the space: bytes of keys and values, without their history"
-      command={commands.du(prefix, kinds ? "kinds" : depth, rev)}
+      command={commands.du(prefix, separator.value, kinds ? "kinds" : depth, rev)}
     >
       <Toolbar
         view="space"
@@ -76,6 +83,7 @@ export function SpaceView({ params }: { params: Params }): JSX.Element {
       >
         <TextField name="prefix" label="Prefix" value={prefix} placeholder="All keys" />
         <RevisionField name="rev" label="At revision" value={rev} />
+        <SeparatorField />
         <Submit>Measure</Submit>
         <Segments
           label="Group by"

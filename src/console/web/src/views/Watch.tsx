@@ -8,7 +8,7 @@ import { commands } from "../commands";
 import { RevisionField, ScopeFields, Submit, scopeOf, Toolbar } from "../components/forms";
 import { Card, Page } from "../components/Page";
 import { ChangeBadge, Key, Table } from "../components/parts";
-import { Empty, ErrorNotice } from "../components/states";
+import { Empty, ErrorNotice, Notice } from "../components/states";
 import { clock, count, plural, size } from "../format";
 import { useSession } from "../session";
 import { href, type Params, parseRevision, parseScope, type Scope } from "../url";
@@ -60,7 +60,7 @@ function Events({ scope, from }: { scope: Scope; from?: number }): JSX.Element {
       ? ["neutral", "Paused"]
       : state === "live"
         ? ["good", "Live"]
-        : ["warning", "Connecting"];
+        : ["warning", state === "blocked" ? "Not connected" : "Connecting"];
   return (
     <Card
       title={
@@ -85,7 +85,13 @@ function Events({ scope, from }: { scope: Scope; from?: number }): JSX.Element {
       }
     >
       {failed && <ErrorNotice error={state} />}
-      {log.events.length === 0 && !failed && (
+      {state === "blocked" && (
+        <Notice tone="warning" title="The WebSocket for live changes does not open">
+          If other views work, check that a proxy in front of the console passes on the headers Upgrade and Connection.
+          The page keeps trying.
+        </Notice>
+      )}
+      {log.events.length === 0 && !failed && state !== "blocked" && (
         <Empty title="Waiting for changes" icon={Radio}>
           Puts and deletes appear here as they happen.
         </Empty>

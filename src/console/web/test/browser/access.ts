@@ -1,27 +1,10 @@
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
 import { once } from "node:events";
 import { existsSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { promisify } from "node:util";
-import { PASSWORD } from "../kit/cluster";
-import { QUORATE } from "../kit/programs";
-import type { Check, Context } from "../kit/suite";
-
-/** Runs the view's command in bash, as a user would after pasting it. */
-async function runCopied({ tab, cluster }: Context): Promise<string> {
-  const line = await tab.copiedCommand();
-  assert.ok(!line.includes(PASSWORD), line);
-  // A member knows no files of its visitor's.
-  const env = {
-    QUORATE,
-    ...(line.includes("--user") && { ETCDCTL_PASSWORD: PASSWORD }),
-    ...(!line.includes("--cacert") && { ETCDCTL_CACERT: cluster.file("ca.crt") }),
-  };
-  const script = `quorate() { "$QUORATE" "$@"; }\n${line}`;
-  return (await promisify(execFile)("/bin/bash", ["-c", script], { env, cwd: cluster.folder })).stdout;
-}
+import { runCopied } from "../kit/shell";
+import type { Check } from "../kit/suite";
 
 export function access(check: Check): void {
   check(
@@ -34,7 +17,11 @@ export function access(check: Check): void {
       ]);
       await tab.logIn("alice", "wrong");
       await tab.page.getByRole("alert").waitFor();
+      const denied: string[] = [];
+      tab.page.on("request", (request) => request.url().endsWith("api/top") && denied.push(request.url()));
       await tab.logIn("alice");
+      await tab.sees("Only the root role may see this");
+      assert.deepEqual(denied, []);
       await tab.link("Keys").click();
       await tab.sees("team/", "[role=tree]");
       await tab.sees("Only the keys that your roles allow");
@@ -48,6 +35,13 @@ export function access(check: Check): void {
       await tab.button("Delete key").click();
       await tab.sees(/denied|allow/i, ".pane .notice");
       assert.equal(await cluster.get("/shared/motd"), "hello");
+
+      await tab.go("undo", { prefix: "/shared/", rev: await cluster.deletePrefix("/shared/motd") });
+      // etcd tells only at the write that a readable key is not writable.
+      await tab.sees(/nothing can be restored|Revert 1 key/);
+      if (await tab.button("Revert 1 key").isVisible()) await tab.button("Revert 1 key").click();
+      await tab.sees(/1 key that you may not write|Not all is restored/);
+      assert.equal(await tab.page.locator(".notice.good").count(), 0);
 
       await tab.link("Users and roles").click();
       await tab.sees("What alice may do");
@@ -71,6 +65,7 @@ export function access(check: Check): void {
       ["space", { prefix: "/text/" }, key, "/text/"],
       ["history", { prefix: "/text/" }, value, name],
       ["diff", { key, from }, value, name],
+      ["cluster", {}, "node-1", "ENDPOINT"],
       ["access", {}, "<img src=role>", "<img src=user>"],
       ["watch", { key, from }, value, null],
       ["revert", { key, rev: from }, value, null],

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { fromText } from "../../src/bytes";
-import { secret } from "../kit/kubernetes";
+import { cbor, secret, widget } from "../kit/kubernetes";
+import { runCopied } from "../kit/shell";
 import type { Check } from "../kit/suite";
 
 export function browsing(check: Check): void {
@@ -96,6 +97,7 @@ export function browsing(check: Check): void {
         ["keys", { key }, "yyyy"],
         ["history", { key }, "xxxx"],
         ["revert", { key, rev }, "xxxx"],
+        ["undo", { rev }, "Changed since"],
         ["space", { prefix: "/narrow/" }, "Largest first"],
         ["access", {}, "alice"],
       ] as const;
@@ -114,5 +116,105 @@ export function browsing(check: Check): void {
       assert.notEqual(await background(), dark);
     },
     { viewport: { width: 360, height: 740 }, colorScheme: "dark", once: true },
+  );
+
+  check(
+    "a folder is read again on a click",
+    async ({ tab, cluster }) => {
+      await cluster.putAll([
+        ["/fresh/one/gone", ""],
+        ["/fresh/two/other", ""],
+      ]);
+      await tab.go("keys", { prefix: "/fresh/one/" });
+      await tab.sees("gone", ".pane");
+      await cluster.put("/fresh/one/added", "");
+      await cluster.deletePrefix("/fresh/one/gone");
+      await tab.page.getByRole("tree").getByText("two/").click();
+      await tab.sees("other", ".pane");
+      await tab.page.getByRole("tree").getByText("one/").click();
+      await tab.sees("added", ".pane");
+      assert.equal(await tab.page.getByText("gone").count(), 0);
+    },
+    { once: true },
+  );
+
+  check("another separator makes the folders of the tree, the space and the command", async (context) => {
+    const { tab, cluster } = context;
+    await cluster.putAll([
+      ["session:user:1", ""],
+      ["session:user:2", ""],
+    ]);
+    const separate = async (by: string): Promise<void> => {
+      await tab.page.getByLabel("Separator").fill(by);
+      await tab.page.keyboard.press("Enter");
+    };
+    await tab.go("keys", { prefix: "session:" });
+    await separate(":");
+    await tab.sees(/^user:$/, "[role=tree]");
+    await tab.sees("2 keys", ".pane");
+    assert.doesNotMatch(await runCopied(context), /user:1/);
+    await tab.go("space", { prefix: "session:" });
+    await tab.sees(/^session:user:$/, "tbody");
+    await separate("/");
+    await tab.sees("session:user:1", "tbody");
+  });
+
+  check(
+    "a right-to-left word stays before the segments that follow it",
+    async ({ tab, cluster }) => {
+      const key = fromText("/odd/שלום/1/2");
+      await tab.go("watch", { key, from: await cluster.put(key, "") });
+      for (const place of ["tbody .key", "footer code"]) {
+        const [word = 0, digit = 0] = await tab.page.locator(place).evaluate((element) =>
+          ["ש", "/2"].map((text) => {
+            const nodes = document.createTreeWalker(element, NodeFilter.SHOW_TEXT);
+            while (nodes.nextNode() && !nodes.currentNode.textContent?.includes(text));
+            const [range, at] = [new Range(), nodes.currentNode.textContent?.indexOf(text) ?? 0];
+            range.setStart(nodes.currentNode, at);
+            range.setEnd(nodes.currentNode, at + 1);
+            return range.getBoundingClientRect().x;
+          }),
+        );
+        assert.ok(word < digit, place);
+      }
+    },
+    { once: true },
+  );
+
+  check(
+    "an object in CBOR is read-only YAML, with managedFields folded",
+    async ({ tab, cluster }) => {
+      const key = "/registry/example.com/widgets/w";
+      for (const color of ["red", "blue"]) await cluster.put(key, cbor(widget(color)));
+      for (const [view, unfold] of [
+        ["history", tab.button("Unfold metadata")],
+        ["keys", tab.page.locator(".cm-foldPlaceholder")],
+      ] as const) {
+        await tab.go(view, { key });
+        await unfold.waitFor();
+        await tab.sees("color: blue");
+        assert.equal(await tab.page.getByText("painter").count(), 0);
+        await unfold.click();
+        await tab.sees("painter-blue");
+      }
+      await tab.button("Edit").click();
+      await tab.sees("Kubernetes objects are read-only");
+    },
+    { once: true },
+  );
+
+  check(
+    "a WebSocket that does not open is explained",
+    async ({ tab }) => {
+      // As behind a proxy without WebSocket, the handshake gets an ordinary response.
+      await tab.page.evaluate(
+        "void (WebSocket = class extends WebSocket { constructor(url) { super(url + '-not') } })",
+      );
+      await tab.go("watch");
+      await tab.sees("passes on the headers Upgrade and Connection");
+      await tab.page.evaluate("void (WebSocket = Object.getPrototypeOf(WebSocket))");
+      await tab.sees(/^Live$/);
+    },
+    { once: true },
   );
 }

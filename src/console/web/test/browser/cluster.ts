@@ -1,4 +1,7 @@
 import assert from "node:assert/strict";
+import { Cluster } from "../kit/cluster";
+import { Tab } from "../kit/page";
+import { launchBrowser, PATIENCE_MS, QUORATE, until } from "../kit/programs";
 import type { Check } from "../kit/suite";
 
 export function cluster(check: Check): void {
@@ -13,6 +16,7 @@ export function cluster(check: Check): void {
   });
 
   check("an alarm and a lost member are problems with advice", async ({ tab, cluster }) => {
+    await cluster.put("/outage/k", "still here");
     const { header } = await cluster.call<{ header: { member_id: string } }>("maintenance/status", {});
     await cluster.call("maintenance/alarm", { action: "ACTIVATE", alarm: "NOSPACE", memberID: header.member_id });
     await tab.sees("Alarm: NOSPACE");
@@ -23,10 +27,44 @@ export function cluster(check: Check): void {
     await tab.sees("Down", "tr:has-text('node-3')");
   });
 
-  check("a console that has ended is an error, not stale data", async ({ tab, cluster }) => {
-    await tab.sees("node-1");
-    await cluster.stop();
-    await tab.sees("The console is not responding");
-    await tab.sees("No answer", ".sidebar");
-  });
+  check(
+    "without a quorum, keys come from a member's copy, and the login says why it fails",
+    async ({ tab, cluster }) => {
+      await until("a leader", () => cluster.get("/outage/k").catch(() => null));
+      await tab.logIn("root");
+      await tab.sees("is the leader");
+      await cluster.members[1]?.kill();
+      await tab.sees("The cluster has no quorum");
+      await tab.go("keys", { key: "/outage/k" });
+      await tab.button("Read the member's own copy").click();
+      await tab.sees("still here");
+      await tab.sees("outage/", "[role=tree]");
+
+      const stranger = await tab.page.context().newPage();
+      await stranger.goto(tab.base);
+      await stranger.getByText("The cluster has no leader").waitFor({ timeout: PATIENCE_MS });
+      await stranger.close();
+
+      // A console that has ended is an error, not stale data.
+      await tab.go("cluster");
+      await cluster.stop();
+      await tab.sees("The console is not responding");
+      await tab.sees("No answer", ".sidebar");
+    },
+    { visitor: true },
+  );
+}
+
+export async function privateCa(): Promise<void> {
+  const [browser, cluster] = await Promise.all([
+    launchBrowser(),
+    Cluster.start({ program: QUORATE, size: 2, unknownCa: true }),
+  ]);
+  try {
+    const tab = await Tab.open(browser, `${cluster.urls[0]}/console/`);
+    await tab.sees("Partly checked");
+    await tab.sees("Set SSL_CERT_FILE", "tr:has-text('node-2')");
+  } finally {
+    await Promise.all([browser.close(), cluster.stop()]);
+  }
 }

@@ -1,13 +1,14 @@
 // Every check runs through each door.
 import { appendFileSync, existsSync } from "node:fs";
-import { describe } from "node:test";
+import { describe, test } from "node:test";
 import { ETCD } from "../kit/programs";
 import { checksThrough, DOORS } from "../kit/suite";
 import { access } from "./access";
 import { browsing } from "./browsing";
-import { cluster } from "./cluster";
+import { cluster, privateCa } from "./cluster";
 import { editing } from "./editing";
 import { history } from "./history";
+import { undo } from "./undo";
 
 for (const [name, door] of Object.entries(DOORS)) {
   const skip = door.program === ETCD && !existsSync(ETCD) && "etcd 3.7.5 is not built: run scripts/peers";
@@ -16,6 +17,8 @@ for (const [name, door] of Object.entries(DOORS)) {
   describe(name, { skip }, () => {
     const check = checksThrough(door);
     // The last ones stop members.
-    for (const checks of [browsing, editing, history, access, cluster]) checks(check);
+    for (const checks of [browsing, editing, history, undo, access, cluster]) checks(check);
   });
 }
+
+test("members that cannot be checked do not count as healthy", privateCa);

@@ -93,4 +93,34 @@ export function editing(check: Check): void {
     await tab.sees("This key does not exist");
     assert.deepEqual([...(await cluster.read("/new/")).keys()], ["/new/taken"]);
   });
+
+  check(
+    "a new key's text outlasts a click and a login, and a pasted space is shown",
+    async ({ tab, cluster }) => {
+      await cluster.put("/team/draft/other", "");
+      await cluster.addUser("bob", "drafts", { "/team/draft/": "READWRITE" });
+      await tab.logIn("bob");
+      await tab.go("keys", { prefix: "/team/draft/" });
+      await tab.button("Edit").click();
+      await tab.link("New key").click();
+      await tab.page.getByLabel("New key").fill("/team/draft/name ");
+      await type(tab, "typed");
+      await tab.page.getByRole("tree").getByText("other").click();
+      await tab.sees(/^Editing the/);
+      // This ends the user's sessions.
+      await cluster.call("auth/user/changepw", { name: "bob", password: "new" });
+      await tab.sees("Log in to Quorate");
+      await tab.logIn("bob", "new");
+      await tab.button("Continue editing").click();
+      await tab.sees("typed");
+      await tab.button("Create").click();
+      await tab.sees("characters that cannot be seen");
+      assert.equal(await cluster.get("/team/draft/name "), undefined);
+      await tab.button("Create").click();
+      await tab.sees("name\\x20", "[role=tree]");
+      assert.equal(await cluster.get("/team/draft/name "), "typed");
+      assert.equal(await tab.button("Continue editing").count(), 0);
+    },
+    { visitor: true, once: true },
+  );
 }

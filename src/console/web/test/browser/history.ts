@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { setTimeout as sleep } from "node:timers/promises";
 import type { Check } from "../kit/suite";
 
 export function history(check: Check): void {
@@ -33,7 +34,7 @@ export function history(check: Check): void {
     await cluster.put("/part/b", "3");
     await tab.button("Edit").click();
     await tab.button("Revert 2 keys").click();
-    await tab.sees("Partially reverted: 1 key");
+    await tab.sees("Not all is restored: reverted 1 key");
     await tab.sees("/part/b", "tbody");
     assert.deepEqual(Object.fromEntries(await cluster.read("/part/")), {
       "/part/a": "1",
@@ -57,10 +58,7 @@ export function history(check: Check): void {
     assert.equal(before.size, 10_000);
     assert.deepEqual(await cluster.read("/orders/"), before);
     assert.equal(await cluster.get("/unrelated"), "written afterwards");
-    assert.match(
-      await tab.copiedCommand(),
-      new RegExp(`^quorate ctl .* revert --prefix --rev=${mistake - 1} /orders/$`),
-    );
+    assert.match(await tab.copiedCommand(), new RegExp(` quorate ctl undo ${mistake}$`));
   });
 
   check("a compacted revision is named as such", async ({ tab, cluster }) => {
@@ -72,5 +70,25 @@ export function history(check: Check): void {
     await tab.go("history", { key: "/compacted" });
     await tab.sees("The value before this one is compacted");
     await tab.sees("kept", ".code");
+  });
+
+  check("revisions have times, and a time leads to its revision", async ({ tab, cluster, etcd }) => {
+    const rev = await cluster.put("/timed", "early");
+    // Times are recorded to about a second.
+    await sleep(etcd ? 0 : 2500);
+    const between = new Date().toISOString();
+    await sleep(etcd ? 0 : 2500);
+    await cluster.put("/timed", "late");
+    await tab.go("history", { key: "/timed" });
+    await tab.sees(etcd ? "Time unknown" : /\d\d:\d\d:\d\d/, ".timeline");
+    await tab.page.getByLabel("Up to").fill("teatime");
+    await tab.button("Show").click();
+    await tab.sees("neither a revision nor a time");
+    await tab.page.getByLabel("Up to").fill(between);
+    await tab.button("Show").click();
+    if (etcd) return tab.sees(/no revision is known/i);
+    await tab.sees(`the store was at revision ${rev}.`);
+    await tab.sees(`Revision ${rev}`, ".pane-head");
+    assert.equal(await tab.page.locator(".timeline li").count(), 1);
   });
 }

@@ -45,6 +45,8 @@ interface Options {
   size: number;
   /** Clients need a certificate. */
   mutual?: boolean;
+  /** The members do not have the CA among those of the system. */
+  unknownCa?: boolean;
   flags?: (folder: string) => string[];
 }
 
@@ -80,7 +82,7 @@ export class Cluster {
     }
   }
 
-  async #launch({ program, size, mutual, flags }: Options): Promise<void> {
+  async #launch({ program, size, mutual, unknownCa, flags }: Options): Promise<void> {
     const ports = await freePorts(2 * size);
     const peers = ports.slice(size).map((port) => `http://127.0.0.1:${port}`);
     this.urls = ports.slice(0, size).map((port) => `https://127.0.0.1:${port}`);
@@ -107,7 +109,7 @@ export class Cluster {
             ...(flags?.(this.folder) ?? []),
           ],
           // A member's console verifies the other members by the system's CAs.
-          { SSL_CERT_FILE: this.file("ca.crt") },
+          unknownCa ? {} : { SSL_CERT_FILE: this.file("ca.crt") },
         ),
     );
     for (const member of this.urls.keys()) {

@@ -1,5 +1,7 @@
 // Writes objects as kube-apiserver stores them.
+import { encode as encodeCbor, Token, Type } from "cborg";
 import { type Binary, fromText } from "../../src/bytes";
+import { CBOR_MAGIC } from "../../src/kubernetes/cbor";
 import { MAGIC } from "../../src/kubernetes/decode";
 
 const varint = (n: number): Binary =>
@@ -39,3 +41,17 @@ export function secret(name: string, password: string): Binary {
     3: "Opaque",
   });
 }
+
+/** With all text as byte strings, as Kubernetes writes it. */
+export function cbor(object: object): Binary {
+  const string = (text: string): Token[] => [new Token(Type.bytes, new TextEncoder().encode(text))];
+  return CBOR_MAGIC + Buffer.from(encodeCbor(object, { typeEncoders: { string } })).toString("latin1");
+}
+
+/** A custom resource. */
+export const widget = (color: string, metadata: object = {}): object => ({
+  apiVersion: "example.com/v1",
+  kind: "Widget",
+  metadata: { managedFields: [{ manager: `painter-${color}`, operation: "Update" }], name: "w", ...metadata },
+  spec: { color },
+});

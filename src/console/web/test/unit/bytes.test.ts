@@ -3,7 +3,7 @@ import { spawnSync } from "node:child_process";
 import { test } from "node:test";
 import { foldersOf, fromText, parseHex, parsePrintable, printable, toHex } from "../../src/bytes";
 import { commands } from "../../src/commands";
-import { commandLine } from "../../src/shell";
+import { commandLine, ctlLine } from "../../src/shell";
 import { href, parseRevision, parseRoute } from "../../src/url";
 import { fromDraft, toDraft } from "../../src/value";
 import { random } from "../kit/random";
@@ -29,7 +29,7 @@ const PIECES = [
   "*",
   ";",
   "-",
-  ...["é", "😀", "\u202e", "\ufeff", "\u00a0"].map(fromText),
+  ...["é", "😀", "\u202e", "\ufeff", "\u00a0", "\u0301", "\ufe0f"].map(fromText),
 ];
 
 /** Seeded mixtures of single bytes and of what shells, URLs and decoders treat specially. */
@@ -53,7 +53,7 @@ test("keys show their letters, and spell out what cannot be seen", () => {
   assert.equal(printable(fromText("a\u202eb\n\\")), String.raw`a\xe2\x80\xaeb\x0a\\`);
   assert.equal(printable("\xff\x00"), String.raw`\xff\x00`);
   assert.equal(parsePrintable(String.raw`C:\temp\x4`), String.raw`C:\temp\x4`);
-  assert.deepEqual(foldersOf("/a//b"), ["/", "/a/", "/a//"]);
+  assert.deepEqual(foldersOf("/a//b", "/"), ["/", "/a/", "/a//"]);
 });
 
 test("wrong hexadecimal digits are named", () => {
@@ -79,7 +79,48 @@ test("bash hands each word of a copied command to the program unchanged", () => 
 
 test("a key is no flag, and a NUL byte is escaped or refused", () => {
   assert.equal(commandLine(commands.get("--prefix", 3)), "get --rev=3 -- --prefix");
-  assert.equal(commandLine(commands.ls("")), "ls ''");
+  assert.equal(commandLine(commands.ls("", "/")), "ls ''");
   assert.equal(commandLine(commands.get("a\0")), null);
   assert.deepEqual(commands.history({ key: "a\0", prefix: true }), ["history", "--prefix", "--escaped", "a\\x00"]);
+});
+
+test("keys that would look equal are spelled differently", () => {
+  const names = ["name ", "  a b", "a\ufe0f", "a\u3164", "cafe\u0301", "caf\u00e9", "नमस्ते"];
+  assert.deepEqual(names.map(fromText).map(printable), [
+    "name\\x20",
+    "\\x20\\x20a b",
+    "a\\xef\\xb8\\x8f",
+    "a\\xe3\\x85\\xa4",
+    "cafe\\xcc\\x81",
+    "caf\u00e9",
+    "नमस्ते",
+  ]);
+});
+
+test("any bytes separate folders", () => {
+  assert.deepEqual(foldersOf("a:::b::c/d", "::"), ["a::", "a:::b::"]);
+  assert.deepEqual(foldersOf("a/b", ""), []);
+  assert.deepEqual(commands.ls("a", "\0"), ["ls", "--escaped", "--delimiter=\\x00", "a"]);
+  assert.deepEqual(commands.du("a", ":", 2), ["du", "--depth=2", "--delimiter=:", "a"]);
+});
+
+test("a copied command has no flag that an exported variable could clash with", () => {
+  const connection = ["quorate", "ctl", "--user=a b", "--insecure-skip-tls-verify"];
+  assert.equal(
+    ctlLine(connection, ["get", "--write-out=json", "--", "--write-out=key"]),
+    "ETCDCTL_DISCOVERY_SRV= ETCDCTL_USER='a b' ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true ETCDCTL_WRITE_OUT=json quorate ctl get -- --write-out=key",
+  );
+  assert.equal(ctlLine(connection, ["get", "\0"]), null);
+});
+
+test("the command of a plan has its options and ticks", () => {
+  const choices = { withLeases: true, exclude: ["a"], overwrite: ["b"] };
+  assert.equal(
+    commandLine(commands.undo({ key: "", prefix: true }, 7, 9, choices)),
+    "undo 7..9 --with-leases --exclude=a --overwrite=b",
+  );
+  assert.equal(
+    commandLine(commands.revert({ key: "-", prefix: true }, { revision: 3 }, [], { onlyMissing: true })),
+    "revert --rev=3 --prefix --only-missing -- -",
+  );
 });

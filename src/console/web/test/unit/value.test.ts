@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { compactJson, indentJson } from "../../src/json";
+import { withoutBookkeeping } from "../../src/kubernetes/bookkeeping";
 import { decodeObject } from "../../src/kubernetes/decode";
 import { fromDraft, preview, show, toDraft } from "../../src/value";
-import { secret, stored } from "../kit/kubernetes";
+import { cbor, secret, stored, widget } from "../kit/kubernetes";
 import samples from "../kubernetes-samples.json";
 
 for (const [name, sample] of Object.entries(samples)) {
@@ -76,4 +77,28 @@ test("indenting JSON changes only white space", () => {
 test("deep nesting stays in proportion", () => {
   const deep = "[".repeat(20_000) + "]".repeat(20_000);
   assert.ok(show("k", deep).text.length < 100 * deep.length);
+});
+
+test("an object in CBOR is shown as the same in JSON, and other CBOR is binary", () => {
+  const value = cbor(widget("blue"));
+  assert.deepEqual(show("/other/w", value), show("/registry/w", JSON.stringify(widget("blue"))));
+  assert.equal(show("/registry/w", value.slice(0, -1)).label, "Kubernetes, not decodable");
+  assert.equal(show("/other/w", cbor({ a: 1 })).label, "Binary");
+});
+
+test("a Secret in CBOR is masked", () => {
+  const value = "\xd9\xd9\xf7\xa3\x44data\xa1\x41p\xd6\x47hunter2\x44kind\x46Secret\x4aapiVersion\x42v1";
+  assert.match(show("/other/db", value, true).text, /p: aHVudGVyMg==/);
+  assert.doesNotMatch(show("/other/db", value).text + preview("/other/db", value), /hunter|aHVud/);
+});
+
+test("only the bookkeeping in an object's metadata is folded", () => {
+  const applied = "kubectl.kubernetes.io/last-applied-configuration";
+  const metadata = { annotations: { a: "x\n\ny", [applied]: "{}\n" }, managedFields: [{ a: 1, b: 2 }], name: "w" };
+  const { text } = show(
+    "/registry/w",
+    JSON.stringify({ apiVersion: "v1", kind: "W", metadata, spec: { managedFields: [1] } }),
+  );
+  const end = `      y\n    ${applied}: …\n  managedFields: …\n  name: w\nspec:\n  managedFields:\n  - 1\n`;
+  assert.equal(withoutBookkeeping(text).slice(-end.length), end);
 });

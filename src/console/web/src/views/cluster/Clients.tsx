@@ -6,8 +6,11 @@ import { Key, Meter } from "../../components/parts";
 import { Await } from "../../components/states";
 import { percent, plural, size } from "../../format";
 import { useCall, useRefresh } from "../../hooks";
+import { useSession } from "../../session";
+import { leaderless } from "./samples";
 
 const SHOWN = 5;
+const ONLY_ROOT = "Only the root role may see this.";
 
 function Ranking({
   title,
@@ -43,10 +46,10 @@ function Ranking({
   );
 }
 
-export function Clients(): JSX.Element {
+function Rankings(): JSX.Element {
   const top = useCall("top", { limit: 4 * SHOWN });
   useRefresh(top, 5000);
-  const lacking = { unsupported: "Only Quorate members report this.", denied: "Only the root role may see this." };
+  const lacking = { unsupported: "Only Quorate members report this.", denied: ONLY_ROOT };
   const code = top.error?.code;
   return (
     <Card title="Costliest clients" aside={top.data && "Share of the cost, all members, last 30 to 60 s"}>
@@ -63,6 +66,16 @@ export function Clients(): JSX.Element {
           )}
         </Await>
       )}
+    </Card>
+  );
+}
+
+export function Clients(): JSX.Element {
+  // Each member would audit the call as denied. Without a leader, the user's roles are unknown.
+  if (useSession().root || leaderless.value) return <Rankings />;
+  return (
+    <Card title="Costliest clients">
+      <p class="padded muted">{ONLY_ROOT}</p>
     </Card>
   );
 }

@@ -41,6 +41,8 @@ export function health(): { tone: "good" | "warning" | "critical" | "neutral"; l
   if (pollError.value) return { tone: "critical", label: "No answer" };
   if (!cluster) return { tone: "neutral", label: "Connecting" };
   const worst = cluster.problems[0]?.severity;
+  // Most problems show only in a member's metrics.
+  if (!worst && cluster.members.some(({ metrics }) => !metrics)) return { tone: "neutral", label: "Partly checked" };
   if (!worst) return { tone: "good", label: "Healthy" };
   return { tone: worst, label: worst === "critical" ? "Critical" : "Needs attention" };
 }

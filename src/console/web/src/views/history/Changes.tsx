@@ -1,5 +1,5 @@
 import { ChevronRight } from "lucide-preact";
-import type { JSX } from "preact";
+import type { ComponentChildren, JSX } from "preact";
 import { useState } from "preact/hooks";
 import type { Bytes, Source } from "../../api";
 import { fromBase64 } from "../../bytes";
@@ -16,25 +16,40 @@ export interface Change {
 
 const STEP = 50;
 
-function Row({ change, from, to, opened }: { change: Change; from: Source; to: Source; opened: boolean }): JSX.Element {
+interface RowProps {
+  change: Change;
+  opened: boolean;
+  tick?: ComponentChildren;
+  badges?: ComponentChildren;
+  /** Shown while the row is open. */
+  children: ComponentChildren;
+}
+
+export function ChangeRow({ change, opened, tick, badges, children }: RowProps): JSX.Element {
   const [open, setOpen] = useState(opened);
   const name = fromBase64(change.key);
   return (
     <li>
-      <button type="button" aria-expanded={open} onClick={() => setOpen(!open)}>
-        <span class="chevron">
-          <ChevronRight />
-        </span>
-        <ChangeBadge type={change.type} />
-        <Key name={name} />
-        <span class="muted small end">
-          {change.sizes
-            .filter((bytes) => bytes !== null)
-            .map(size)
-            .join(" → ")}
-        </span>
-      </button>
-      {open && <ValueChange name={name} from={from} to={to} />}
+      <div class="change-row">
+        {tick}{" "}
+        <button type="button" aria-expanded={open} onClick={() => setOpen(!open)}>
+          <span class="chevron">
+            <ChevronRight />
+          </span>
+          <ChangeBadge type={change.type} />
+          <span class="row">
+            <Key name={name} />
+            {badges}
+          </span>
+          <span class="muted small end">
+            {change.sizes
+              .filter((bytes) => bytes !== null)
+              .map(size)
+              .join(" → ")}
+          </span>
+        </button>
+      </div>
+      {open && children}
     </li>
   );
 }
@@ -56,7 +71,9 @@ export function Changes({
     <>
       <ul class="changes">
         {changes.slice(0, shown).map((change) => (
-          <Row key={change.key} change={change} from={from} to={to} opened={total === 1} />
+          <ChangeRow key={change.key} change={change} opened={total === 1}>
+            <ValueChange name={fromBase64(change.key)} from={from} to={to} />
+          </ChangeRow>
         ))}
       </ul>
       {shown < changes.length ? (

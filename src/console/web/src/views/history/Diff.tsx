@@ -86,7 +86,12 @@ export function DiffView({ params }: { params: Params }): JSX.Element {
         })}
       >
         <ScopeFields scope={scope} />
-        <RevisionField name="from" label="From revision" value={parseRevision(params.from)} placeholder="" />
+        <RevisionField
+          name="from"
+          label="From revision"
+          value={parseRevision(params.from)}
+          placeholder="or 10 min ago"
+        />
         <MomentField value={params.at} />
         <RevisionField name="to" label="To" value={to} />
         <Submit>Compare</Submit>

@@ -5,13 +5,14 @@ import type { History } from "../../api";
 import { fromBase64, toBase64 } from "../../bytes";
 import { call } from "../../client";
 import { commands } from "../../commands";
-import { ScopeFields, Submit, scopeOf, Toolbar } from "../../components/forms";
+import { RevisionField, ScopeFields, Submit, scopeOf, Toolbar } from "../../components/forms";
 import { Page } from "../../components/Page";
 import { PagesEnd } from "../../components/PagesEnd";
 import { Key } from "../../components/parts";
 import { Empty, Restricted } from "../../components/states";
-import { count, plural, size } from "../../format";
+import { count, duration, plural, size } from "../../format";
 import { usePages } from "../../paging";
+import { localTime, shortTime } from "../../time";
 import { href, type Params, parseRevision, parseScope, type Scope, scopeParams } from "../../url";
 import { Changes } from "./Changes";
 import { ValueChange } from "./ValueChange";
@@ -19,6 +20,7 @@ import { ValueChange } from "./ValueChange";
 /** What one revision did to the keys in view. */
 interface Step {
   revision: number;
+  time: number | null;
   puts: number;
   deletes: number;
   /** The narrowest that covers its keys. */
@@ -28,8 +30,9 @@ interface Step {
 }
 
 function stepsOf(history: History): Step[] {
-  return history.revisions.map(({ revision, puts, deletes, prefix }) => ({
+  return history.revisions.map(({ revision, time, puts, deletes, prefix }) => ({
     revision,
+    time,
     puts,
     deletes,
     scope: { key: fromBase64(prefix), prefix: puts + deletes > 1 },
@@ -44,13 +47,9 @@ function summary({ puts, deletes, changes }: Step): [tone: string, text: string]
   return changes[0]?.version === 1 ? ["good", "Created"] : ["info", "Updated"];
 }
 
-function undoLink({ scope, revision, changes }: Step): string {
-  // Only deleting it takes back the creation of a key. For a prefix, the user has to ask for that.
-  return href("revert", {
-    ...scopeParams(scope),
-    rev: revision - 1,
-    "delete-newer": !scope.prefix && changes[0]?.version === 1,
-  });
+function when(time: number | null): string {
+  if (time === null) return "The server has no record of its time";
+  return `${localTime(time)} · ${duration(Math.max(Date.now() - time, 0) / 1000)} ago`;
 }
 
 function Detail({
@@ -71,7 +70,10 @@ function Detail({
   return (
     <>
       <div class="pane-head">
-        <h2>Revision {count(revision)}</h2>
+        <div>
+          <h2>Revision {count(revision)}</h2>
+          {step && <p class="detail">{when(step.time)}</p>}
+        </div>
         <div class="row tight end">
           <a class="button quiet" href={href("keys", params)}>
             Browse
@@ -103,11 +105,11 @@ function Detail({
   );
 }
 
-function Timeline({ scope, wanted }: { scope: Scope; wanted?: number }): JSX.Element {
+function Timeline({ scope, before, wanted }: { scope: Scope; before?: number; wanted?: number }): JSX.Element {
   const request = { key: toBase64(scope.key), prefix: scope.prefix };
   const pages = usePages(
     30,
-    (previous: History | null, abort) => call("history", { ...request, before: previous?.next ?? undefined }, abort),
+    (previous: History | null, abort) => call("history", { ...request, before: previous?.next ?? before }, abort),
     stepsOf,
   );
   const selected = wanted ?? pages.items[0]?.revision;
@@ -134,11 +136,17 @@ function Timeline({ scope, wanted }: { scope: Scope; wanted?: number }): JSX.Ele
             const [first] = step.changes;
             return (
               <li key={step.revision} class={tone} aria-current={step.revision === selected}>
-                <a class="step" href={href("history", { ...scopeParams(scope), rev: step.revision })}>
+                <a class="step" href={href("history", { ...scopeParams(scope), before, rev: step.revision })}>
                   <span>
                     <strong>{text}</strong> <span class="muted small">revision {count(step.revision)}</span>
                   </span>
                   <span class="detail">
+                    {step.time === null ? (
+                      "Time unknown"
+                    ) : (
+                      <time dateTime={new Date(step.time).toISOString()}>{shortTime(step.time, Date.now())}</time>
+                    )}
+                    {(scope.prefix || first?.type === "put") && " · "}
                     {scope.prefix ? (
                       <>
                         <Key name={step.scope.key} />
@@ -150,7 +158,11 @@ function Timeline({ scope, wanted }: { scope: Scope; wanted?: number }): JSX.Ele
                   </span>
                 </a>
                 {step.revision > compacted && (
-                  <a class="button quiet" href={undoLink(step)} aria-label={`Undo revision ${step.revision}`}>
+                  <a
+                    class="button quiet"
+                    href={href("undo", { ...scopeParams(scope), rev: step.revision })}
+                    aria-label={`Undo revision ${step.revision}`}
+                  >
                     <Undo2 />
                     Undo
                   </a>
@@ -178,11 +190,13 @@ function Timeline({ scope, wanted }: { scope: Scope; wanted?: number }): JSX.Ele
 
 export function HistoryView({ params }: { params: Params }): JSX.Element {
   const scope = parseScope(params);
+  const before = parseRevision(params.before);
   const [round, setRound] = useState(0);
   return (
-    <Page title="History" subtitle="Every change since the last compaction" command={commands.history(scope)}>
-      <Toolbar view="history" params={scopeOf}>
+    <Page title="History" subtitle="Every change since the last compaction" command={commands.history(scope, before)}>
+      <Toolbar view="history" params={(fields) => ({ ...scopeOf(fields), before: fields.revision("before") })}>
         <ScopeFields scope={scope} />
+        <RevisionField name="before" label="Up to" value={before} />
         <Submit>Show</Submit>
         <button type="button" class="button" aria-label="Refresh" title="Refresh" onClick={() => setRound(round + 1)}>
           <RefreshCw />
@@ -194,7 +208,12 @@ export function HistoryView({ params }: { params: Params }): JSX.Element {
           Revert…
         </a>
       </Toolbar>
-      <Timeline key={JSON.stringify([scope, round])} scope={scope} wanted={parseRevision(params.rev)} />
+      <Timeline
+        key={JSON.stringify([scope, before, round])}
+        scope={scope}
+        before={before}
+        wanted={parseRevision(params.rev)}
+      />
     </Page>
   );
 }

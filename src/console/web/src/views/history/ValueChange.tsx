@@ -7,6 +7,7 @@ import { Comparison, Viewer } from "../../components/Code";
 import { Reveal } from "../../components/Reveal";
 import { Await } from "../../components/states";
 import { useLoad } from "../../hooks";
+import { withoutBookkeeping } from "../../kubernetes/bookkeeping";
 import { type Draft, show } from "../../value";
 import { describe } from "./source";
 
@@ -25,13 +26,31 @@ function ignoreCompacted(error: unknown): undefined {
   if (Failure.from(error).code !== "compacted") throw error;
 }
 
-function Sides({ name, sides, labels }: { name: Binary; sides: [Side, Side]; labels: [string, string] }): JSX.Element {
+export function Sides({
+  name,
+  sides,
+  labels,
+}: {
+  name: Binary;
+  sides: [Side, Side];
+  labels: [string, string];
+}): JSX.Element {
   const [revealed, setRevealed] = useState(false);
+  const [unfolded, setUnfolded] = useState(false);
   const [a, b] = useMemo(
     () => sides.map((side) => (typeof side === "string" ? show(name, side, revealed) : null)),
     [sides, revealed],
   );
   const nothing: Draft = { language: "text", text: "" };
+  const fold = (side: Draft): Draft =>
+    side.language === "yaml" ? { ...side, text: withoutBookkeeping(side.text) } : side;
+  const whole = { before: a ?? nothing, after: b ?? nothing };
+  const folded = { before: fold(whole.before), after: fold(whole.after) };
+  // Folding must not hide the only difference.
+  const foldable =
+    sides[0] !== undefined &&
+    folded.before.text !== folded.after.text &&
+    (folded.before.text !== whole.before.text || folded.after.text !== whole.after.text);
   const secret = a?.secret || b?.secret;
   const label = (i: 0 | 1): string => (sides[i] === null ? `${labels[i]}: no such key` : labels[i]);
   let note = "";
@@ -43,16 +62,23 @@ function Sides({ name, sides, labels }: { name: Binary; sides: [Side, Side]; lab
     note = "The line endings differ: one side has CRLF.";
   return (
     <>
-      {(note || secret) && (
+      {(note || secret || foldable) && (
         <div class="value-bar muted small">
           {note}
-          <span class="end">{secret && <Reveal revealed={revealed} onChange={setRevealed} />}</span>
+          <span class="row tight end">
+            {foldable && (
+              <button type="button" class="button quiet" onClick={() => setUnfolded(!unfolded)}>
+                {unfolded ? "Fold" : "Unfold"} metadata
+              </button>
+            )}
+            {secret && <Reveal revealed={revealed} onChange={setRevealed} />}
+          </span>
         </div>
       )}
       {note && (sides[0] === undefined || a?.text === b?.text) ? (
         <Viewer value={b ?? nothing} />
       ) : (
-        <Comparison before={a ?? nothing} after={b ?? nothing} labels={[label(0), label(1)]} />
+        <Comparison {...(foldable && !unfolded ? folded : whole)} labels={[label(0), label(1)]} />
       )}
     </>
   );

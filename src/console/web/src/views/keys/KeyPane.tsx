@@ -10,17 +10,19 @@ import { Reveal } from "../../components/Reveal";
 import { Await, Empty, Notice } from "../../components/states";
 import { count, size } from "../../format";
 import { useCall } from "../../hooks";
+import { separator } from "../../separator";
 import { editing } from "../../session";
 import { href } from "../../url";
 import { type Draft, show } from "../../value";
 import { useWatch } from "../../watch";
 import { EditKey, unsaved } from "./EditKey";
+import { readRoute } from "./LocalCopy";
 import { PaneHead } from "./PaneHead";
 
 function download(key: Binary, value: Binary): void {
   const link = document.createElement("a");
   link.href = URL.createObjectURL(new Blob([toArray(value)], { type: "application/octet-stream" }));
-  link.download = printable(key.split("/").findLast(Boolean) ?? "value");
+  link.download = printable(key.split(separator.value || "/").findLast(Boolean) ?? "value");
   link.click();
   URL.revokeObjectURL(link.href);
 }
@@ -112,7 +114,7 @@ const REFRESH_MS = 500;
 export function KeyPane(props: Props): JSX.Element {
   const { name, revision, round } = props;
   const scope = { key: name, prefix: false };
-  const loaded = useCall("get", { key: toBase64(name), revision });
+  const loaded = useCall(readRoute("get"), { key: toBase64(name), revision });
   const [from, setFrom] = useState<number>();
   const [changedAt, setChangedAt] = useState(0);
   const readAt = loaded.data?.revision;

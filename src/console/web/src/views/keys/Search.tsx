@@ -8,8 +8,10 @@ import { Breadcrumbs, Key } from "../../components/parts";
 import { Empty, Restricted } from "../../components/states";
 import { plural } from "../../format";
 import { usePages } from "../../paging";
+import { separator } from "../../separator";
 import { href } from "../../url";
 import { KeyTable } from "./KeyTable";
+import { readRoute } from "./LocalCopy";
 
 export function SearchPane({
   prefix,
@@ -27,7 +29,7 @@ export function SearchPane({
     100,
     (previous: Found | null, abort) =>
       call(
-        "search",
+        readRoute("search"),
         { ...request, revision: previous?.revision ?? revision, from: previous?.next ?? undefined },
         abort,
       ),
@@ -42,7 +44,13 @@ export function SearchPane({
           {plural(pages.items.length, "key")} with <Key name={text} />
           {pages.incomplete && " so far"}
         </span>
-        <a class="button" href={href("keys", { [text.endsWith("/") ? "prefix" : "key"]: text, rev: revision })}>
+        <a
+          class="button"
+          href={href("keys", {
+            [separator.value && text.endsWith(separator.value) ? "prefix" : "key"]: text,
+            rev: revision,
+          })}
+        >
           Open as path
         </a>
       </div>

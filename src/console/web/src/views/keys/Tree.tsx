@@ -4,6 +4,7 @@ import { useEffect, useLayoutEffect, useState } from "preact/hooks";
 import { type Binary, foldersOf, fromBase64 } from "../../bytes";
 import { Key } from "../../components/parts";
 import { count } from "../../format";
+import { separator } from "../../separator";
 import type { Scope } from "../../url";
 import type { Listings } from "./listings";
 
@@ -50,7 +51,7 @@ function flatten({ listings, selected }: Props, toggled: Map<Binary, boolean>): 
       depth,
     });
     // The selection may lie beyond the pages that have been read.
-    const folder = foldersOf(selected.key).find((key) => key.length > prefix.length);
+    const folder = foldersOf(selected.key, separator.value).find((key) => key.length > prefix.length);
     const key = folder ?? selected.key;
     const beyond = next && key.startsWith(prefix) && key >= fromBase64(next.from) && (folder || !selected.prefix);
     if (beyond) add({ kind: folder ? "folder" : "key", key, label: key.slice(prefix.length), depth }, false);
@@ -69,9 +70,9 @@ export function Tree(props: Props): JSX.Element {
     setToggled((old) => new Map([...old, ...folders.map((folder) => [folder, open] as const)]));
 
   useLayoutEffect(() => {
-    setOpen(foldersOf(selected.key), true);
+    setOpen(foldersOf(selected.key, separator.value), true);
     setActiveId(selectedId);
-  }, [selectedId]);
+  }, [selectedId, separator.value]);
 
   const rows = flatten(props, toggled);
   const found = rows.findIndex((row) => idOf(row) === activeId);
@@ -79,12 +80,16 @@ export function Tree(props: Props): JSX.Element {
   const active = rows[index];
   useEffect(() => document.getElementById(activeId)?.scrollIntoView({ block: "nearest" }), [activeId, found >= 0]);
 
+  const toggle = (row: Row): void => {
+    listings.refresh(row.key);
+    setOpen([row.key], !row.open);
+  };
   const activate = (row: Row): void => {
     if (row.kind === "more") {
       // This row is about to move away.
       setActiveId(idOf(rows[rows.indexOf(row) - 1] ?? row));
       void listings.more(row.key);
-    } else if (row.kind === "folder" && idOf(row) === selectedId) setOpen([row.key], !row.open);
+    } else if (row.kind === "folder" && idOf(row) === selectedId) toggle(row);
     else onSelect({ key: row.key, prefix: row.kind === "folder" });
   };
   const press = (event: KeyboardEvent): void => {
@@ -96,7 +101,7 @@ export function Tree(props: Props): JSX.Element {
       ArrowUp: () => move(rows[index - 1]),
       Home: () => move(rows[0]),
       End: () => move(rows.at(-1)),
-      ArrowRight: () => active.kind === "folder" && (active.open ? move(rows[index + 1]) : setOpen([active.key], true)),
+      ArrowRight: () => active.kind === "folder" && (active.open ? move(rows[index + 1]) : toggle(active)),
       ArrowLeft: () => (active.open ? setOpen([active.key], false) : move(parent)),
       Enter: () => activate(active),
       " ": () => activate(active),
@@ -107,7 +112,7 @@ export function Tree(props: Props): JSX.Element {
   const click = (event: MouseEvent): void => {
     const target = event.target as Element;
     const row = rows.find((row) => idOf(row) === target.closest("[role=treeitem]")?.id);
-    if (row?.kind === "folder" && target.closest(".chevron")) setOpen([row.key], !row.open);
+    if (row?.kind === "folder" && target.closest(".chevron")) toggle(row);
     else if (row) activate(row);
   };
 
