@@ -8,6 +8,7 @@
 //! The calls to the server are bounded pages, not streams, so they pin no revision and pass
 //! proxies. The price: a compaction past their revision ends a scan.
 
+mod apply;
 mod diff;
 mod error;
 mod history;
@@ -17,7 +18,6 @@ mod list;
 pub mod page;
 mod reader;
 mod replay;
-mod revert;
 mod scope;
 pub mod span;
 mod types;
