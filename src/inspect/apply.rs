@@ -1,4 +1,4 @@
-//! Puts keys back as they were: a plan first, and then its writes in guarded transactions.
+//! Writes a plan in guarded transactions.
 
 use std::collections::VecDeque;
 
@@ -9,13 +9,9 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 
-use crate::diff::Compared;
 use crate::error::{INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED};
-use crate::{
-    Change, Error, Inspector, Outcome, Plan, Reason, RevertRequest, Saved, Skipped, Summary,
-};
+use crate::{Change, Inspector, Outcome, Plan};
 
-const PLAN_BYTES_DEFAULT: u64 = 1 << 30;
 /// Within the default limits of servers. A batch that is refused for its size is halved.
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 1 << 20;
@@ -28,10 +24,10 @@ impl Change {
 
     /// About its share of a transaction, which names the key three times.
     fn request_bytes(&self) -> usize {
-        48 + 3 * self.key.len() + self.after.as_ref().map_or(0, |after| after.value.len())
+        48 + 3 * self.key.len() + self.after.as_ref().map_or(0, |after| after.value_bytes as usize)
     }
 
-    fn count(&self, [created, updated, deleted]: [&mut u64; 3]) {
+    pub(crate) fn count(&self, [created, updated, deleted]: [&mut u64; 3]) {
         match (&self.before, &self.after) {
             (None, _) => *created += 1,
             (_, Some(_)) => *updated += 1,
@@ -41,7 +37,7 @@ impl Change {
 }
 
 /// Writes all of `batch`, or else reads which of its keys have changed.
-fn transaction(batch: &[&Change]) -> pb::TxnRequest {
+fn transaction(batch: &[Change]) -> pb::TxnRequest {
     let mut txn = pb::TxnRequest::default();
     let op = |request| pb::RequestOp { request: Some(request) };
     for change in batch {
@@ -55,8 +51,8 @@ fn transaction(batch: &[&Change]) -> pb::TxnRequest {
         });
         txn.success.push(op(match &change.after {
             Some(after) => {
-                let value = after.value.clone();
-                Request::RequestPut(pb::PutRequest { key: key(), value, ..Default::default() })
+                let (key, value, lease) = (key(), after.value.clone(), after.lease);
+                Request::RequestPut(pb::PutRequest { key, value, lease, ..Default::default() })
             }
             None => Request::RequestDeleteRange(pb::DeleteRangeRequest {
                 key: key(),
@@ -102,60 +98,18 @@ fn keys<'a>(changes: impl IntoIterator<Item = &'a Change>) -> impl Iterator<Item
 }
 
 /// The number of changes at the front of `left` that make the next batch: at least one.
+/// A batch attaches at most one lease, so that a refusal tells which lease has ended.
 fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usize {
-    let mut bytes = 0;
+    let (mut bytes, mut lease) = (0, None);
     let fitting = left.iter().take(keys_max).take_while(|change| {
         bytes += change.request_bytes();
         bytes <= bytes_max
+            && (change.lease() == 0 || *lease.get_or_insert(change.lease()) == change.lease())
     });
     fitting.count().max(1)
 }
 
 impl Inspector {
-    /// The writes that put keys back as they were at a revision, or as they are in `wanted`. It changes nothing.
-    ///
-    /// # Errors
-    /// If the request is wrong, a revision cannot be read, the plan is too large, or a call fails.
-    pub async fn plan(
-        &self,
-        request: &RevertRequest,
-        wanted: Option<&Saved>,
-    ) -> Result<Plan, Error> {
-        let scope = self.scope(&request.keys).await?;
-        let base = self.resolve(&scope, request.base).await?;
-        let mut now = self.side(&scope, &Bytes::new(), base, None).await?;
-        let mut then = self.side(&scope, &Bytes::new(), request.revision, wanted).await?;
-        let max_bytes = if request.max_bytes == 0 { PLAN_BYTES_DEFAULT } else { request.max_bytes };
-        let (mut changes, mut skipped, mut sum) = (Vec::new(), Vec::new(), Summary::default());
-        let mut bytes = 0;
-        while let Some(compared) = Compared::next(&mut now, &mut then).await? {
-            let Some(change) = compared.change() else { continue };
-            // Without its lease, the key of a dead lock holder would stay forever.
-            let skip = if change.before.iter().chain(&change.after).any(|it| it.lease != 0) {
-                Some((Reason::Leased, &mut sum.leased))
-            } else if change.after.is_none() && !request.delete_newer {
-                Some((Reason::Newer, &mut sum.newer))
-            } else if !scope.writable.contains(&change.key) {
-                Some((Reason::ReadOnly, &mut sum.read_only))
-            } else {
-                None
-            };
-            if let Some((reason, count)) = skip {
-                *count += 1;
-                bytes += size_of::<Skipped>() + change.key.len();
-                skipped.push(Skipped { key: change.key, reason });
-            } else {
-                change.count([&mut sum.create, &mut sum.update, &mut sum.delete]);
-                bytes += size_of::<Change>() + change.bytes();
-                changes.push(change);
-            }
-            if bytes as u64 > max_bytes {
-                return Err(Error::TooLarge { max_bytes });
-            }
-        }
-        Ok(Plan { base, summary: sum, changes, skipped, restricted: scope.restricted })
-    }
-
     /// Makes the writes of `plan`, but for keys that have changed since. Before each transaction, `go_on` gets the
     /// outcome so far and can end the revert. To drop the future loses the outcome.
     pub async fn apply(
@@ -172,7 +126,15 @@ impl Inspector {
             }
             let len = batch_len(&left, keys_max, bytes_max);
             let batch: Vec<&Change> = left.range(..len).copied().collect();
-            let request = transaction(&batch);
+            let request = match batch.iter().map(|it| plan.load(it)).collect::<Result<Vec<_>, _>>()
+            {
+                Ok(loaded) => transaction(&loaded),
+                Err(error) => {
+                    done.error = Some(error.to_string());
+                    break;
+                }
+            };
+            let lease = batch.iter().map(|it| it.lease()).find(|lease| *lease != 0);
             let half_bytes = batch.iter().map(|it| it.request_bytes()).sum::<usize>() / 2;
             if let Err(error) = self.check_request(&request) {
                 if len == 1 {
@@ -216,6 +178,14 @@ impl Inspector {
                         true => keys_max = len / 2,
                         false => bytes_max = half_bytes,
                     }
+                }
+                Err(failed)
+                    if lease.is_some() && failed.error.message().contains("lease not found") =>
+                {
+                    let ended: VecDeque<_>;
+                    (ended, left) = left.into_iter().partition(|it| Some(it.lease()) == lease);
+                    done.remaining.extend(keys(ended));
+                    done.error = Some("a lease has ended since the plan".into());
                 }
                 Err(failed) => {
                     if !is_refusal(&failed.error) {

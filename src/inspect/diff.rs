@@ -24,6 +24,10 @@ impl Saved {
 }
 
 impl Value {
+    pub(crate) fn whole(pair: &KeyValue) -> Value {
+        Value::of(pair, usize::MAX)
+    }
+
     /// With a copy of at most `bytes_max` of the value. A slice would keep a whole reply in memory.
     pub(crate) fn of(pair: &KeyValue, bytes_max: usize) -> Value {
         Value {
@@ -101,7 +105,7 @@ impl Compared {
         let sides = [&self.before, &self.after].map(Option::as_ref);
         let [old, new] = sides.map(|side| side.map(|pair| (&pair.value, pair.lease)));
         (old != new).then(|| {
-            let [before, after] = sides.map(|side| side.map(|pair| Value::of(pair, usize::MAX)));
+            let [before, after] = sides.map(|side| side.map(Value::whole));
             Change { key: Bytes::copy_from_slice(&self.key), before, after }
         })
     }

@@ -4,6 +4,7 @@ use quorate_client::ClientError;
 
 /// gRPC's codes.
 pub(crate) const INVALID_ARGUMENT: u32 = 3;
+pub(crate) const NOT_FOUND: u32 = 5;
 pub(crate) const PERMISSION_DENIED: u32 = 7;
 pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
 pub(crate) const OUT_OF_RANGE: u32 = 11;
@@ -36,6 +37,11 @@ pub enum Error {
     Watch(String),
     #[error("malformed reply: {0}")]
     Malformed(String),
+    /// The file of an import is wrong.
+    #[error("{0}")]
+    File(String),
+    #[error("cannot keep the plan in a temporary file: {0}; TMPDIR names its directory")]
+    Spool(std::io::Error),
     #[error(transparent)]
     Call(Box<ClientError>),
 }
@@ -44,14 +50,14 @@ impl Error {
     /// The gRPC code of this kind of failure.
     pub fn code(&self) -> u32 {
         match self {
-            Error::Invalid(_) => INVALID_ARGUMENT,
+            Error::Invalid(_) | Error::File(_) => INVALID_ARGUMENT,
             Error::Denied => PERMISSION_DENIED,
             Error::Compacted { .. } | Error::Future { .. } => OUT_OF_RANGE,
             Error::TooLarge { .. }
             | Error::RequestTooLarge { .. }
             | Error::ReplyTooLarge { .. } => RESOURCE_EXHAUSTED,
             Error::Watch(_) => UNAVAILABLE,
-            Error::Malformed(_) => INTERNAL,
+            Error::Malformed(_) | Error::Spool(_) => INTERNAL,
             Error::Call(failed) => failed.error.code(),
         }
     }

@@ -11,16 +11,22 @@
 mod apply;
 mod diff;
 mod error;
+pub mod file;
 mod history;
 mod json;
-mod kubernetes;
+pub mod kubernetes;
 mod list;
+mod lookup;
 pub mod page;
+mod plan;
 mod reader;
 mod replay;
+mod revert;
 mod scope;
 pub mod span;
+mod spool;
 mod types;
+mod undo;
 mod usage;
 
 use prost::Message;

@@ -19,7 +19,8 @@ pub const BYTES_MAX: usize = 256 << 10;
 const ROW_BYTES: usize = 48;
 /// Of a search's text, and of a delimiter.
 const TEXT_MAX: usize = 4096;
-const DEPTH_MAX: u32 = 16;
+/// The most levels of directories that a request can ask for.
+pub const DEPTH_MAX: u32 = 16;
 
 /// The rows that a request's `limit` stands for.
 pub fn rows(limit: u32) -> usize {

@@ -17,10 +17,10 @@ use crate::span::{Span, prefix_end, shared_length, successor};
 use crate::{Error, Inspector};
 
 /// Keys in a page. The first is short, because nothing is known about the sizes of values.
-const KEYS_FIRST: usize = 32;
-const KEYS_MAX: usize = 2000;
+pub(crate) const KEYS_FIRST: usize = 32;
+pub(crate) const KEYS_MAX: usize = 2000;
 const GROWTH: usize = 8;
-const PAGE_BYTES: usize = 1 << 20;
+pub(crate) const PAGE_BYTES: usize = 1 << 20;
 /// Shorter pauses add up until they are worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
         self.calls >= Budget::CALLS_MIN && budget.is_spent()
     }
 
-    async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    pub async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         if let Some(pause) = self.pause.as_mut().filter(|pause| **pause >= PAUSE_MIN) {
             sleep(std::mem::take(pause).min(PAUSE_MAX)).await;
         }

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use quorate_client::{CallError, methods};
+use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::time::{Instant, timeout};
@@ -45,7 +46,33 @@ struct Newest {
     limit: usize,
 }
 
+impl Newest {
+    fn add(&mut self, pair: &KeyValue) {
+        self.revisions.entry(pair.mod_revision).or_default().add(pair, VALUE_BYTES_MAX);
+        if self.revisions.len() > self.limit {
+            self.revisions.pop_first();
+        }
+    }
+}
+
+/// Takes a change. A deleted key has version 0.
+type Visit<'a> = dyn FnMut(&KeyValue) -> Result<(), Error> + Send + 'a;
+
 impl Replay<'_> {
+    /// Visits the changes of the readable keys in `within`, those of each key in order.
+    pub async fn each(
+        &self,
+        within: &Span,
+        revisions: RangeInclusive<i64>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Error> {
+        let silence = self.silence_at_end().await;
+        for span in self.scope.readable.0.iter().filter_map(|span| span.intersect(within)) {
+            self.watch(&span, revisions.clone(), silence, visit).await?;
+        }
+        Ok(())
+    }
+
     /// Up to `limit` revisions from `at` backwards, and the revision at which to go on. It finds at least one, if there
     /// is one.
     pub async fn newest(&self, mut at: i64, limit: usize) -> Result<(Vec<Revision>, i64), Error> {
@@ -54,7 +81,11 @@ impl Replay<'_> {
         while at >= self.first {
             let from = self.first.max(at - window + 1);
             for span in &self.scope.readable.0 {
-                self.watch(span, from..=at, silence, &mut found).await?;
+                let mut add = |pair: &KeyValue| {
+                    found.add(pair);
+                    Ok(())
+                };
+                self.watch(span, from..=at, silence, &mut add).await?;
             }
             at = from - 1;
             match found.revisions.first_key_value() {
@@ -87,26 +118,39 @@ impl Replay<'_> {
         span: &Span,
         revisions: RangeInclusive<i64>,
         silence: Duration,
-        found: &mut Newest,
+        visit: &mut Visit<'_>,
     ) -> Result<(), Error> {
         let broken = |error: CallError| Error::Watch(error.to_string());
         let request = |union| pb::WatchRequest { request_union: Some(union) };
-        let create = request(RequestUnion::CreateRequest(pb::WatchCreateRequest {
-            key: span.from.clone(),
-            range_end: span.range_end(),
-            start_revision: *revisions.start(),
-            fragment: true,
-            ..Default::default()
-        }));
+        let open = async |start_revision, fragment| {
+            let (key, range_end) = (span.from.clone(), span.range_end());
+            let create = pb::WatchCreateRequest {
+                key,
+                range_end,
+                start_revision,
+                fragment,
+                ..Default::default()
+            };
+            let mut stream = self.inspector.client.stream(methods::WATCH).await?;
+            stream.send_message(&request(RequestUnion::CreateRequest(create))).map_err(broken)?;
+            Ok::<_, Error>(stream)
+        };
         let progress = request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-        let mut stream = self.inspector.client.stream(methods::WATCH).await?;
-        stream.send_message(&create).map_err(broken)?;
+        // etcd measures a fragment again for each event that it adds, which takes minutes for many
+        // small ones. So it is asked for fragments only after a reply was too large to receive.
+        let (mut next, mut fragment) = (*revisions.start(), self.scope.is_quorate());
+        let mut stream = open(next, fragment).await?;
         let mut heard = Instant::now();
         while heard.elapsed() < SILENCE_MAX {
             let Ok(reply) = timeout(PROGRESS_EVERY, stream.message()).await else {
                 stream.send_message(&progress).map_err(broken)?;
                 continue;
             };
+            if !fragment && matches!(reply, Err(CallError::Malformed(_))) {
+                fragment = true;
+                stream = open(next, fragment).await?;
+                continue;
+            }
             let reply = reply.and_then(|it| it.ok_or(CallError::Ended)).map_err(broken)?;
             if reply.compact_revision > 0 {
                 let (revision, oldest) = (*revisions.start(), reply.compact_revision);
@@ -128,10 +172,8 @@ impl Replay<'_> {
                 if pair.mod_revision > *revisions.end() {
                     return Ok(());
                 }
-                found.revisions.entry(pair.mod_revision).or_default().add(&pair, VALUE_BYTES_MAX);
-                if found.revisions.len() > found.limit {
-                    found.revisions.pop_first();
-                }
+                next = pair.mod_revision + 1;
+                visit(&pair)?;
             }
         }
         let advice = "if the endpoint is a proxy, ask a member";

@@ -29,7 +29,7 @@ pub(crate) fn successor(key: &[u8]) -> Bytes {
 }
 
 /// The length of the longest prefix of both keys.
-pub(crate) fn shared_length(a: &[u8], b: &[u8]) -> usize {
+pub fn shared_length(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::json::{base64, base64_list, base64_option, decimal};
+use crate::spool::Spool;
 
 /// A key, or all keys with a prefix. The empty prefix has all keys.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -278,27 +279,97 @@ pub struct RevertRequest {
     /// The revision of the wanted state. It is ignored if that state is given as [`Saved`](crate::Saved).
     #[serde(with = "decimal")]
     pub revision: i64,
-    /// The revision that counts as the present. With [`Plan::base`] of an earlier plan, the same plan comes out again.
-    #[serde(with = "decimal")]
-    pub base: i64,
     /// Whether to delete the keys that the wanted state lacks.
     pub delete_newer: bool,
+    pub options: PlanOptions,
+}
+
+/// Asks what it takes to take back the revisions `first..=last`.
+#[derive(Clone, Default, Debug)]
+pub struct UndoRequest {
+    /// Their changes to other keys stay.
+    pub keys: Keys,
+    pub first: i64,
+    pub last: i64,
+    pub options: PlanOptions,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[serde(default, deny_unknown_fields)]
+pub struct PlanOptions {
+    /// Leaves all existing keys alone.
+    pub only_missing: bool,
+    /// Also restores the keys whose lease lives, and deletes keys that have one.
+    pub with_leases: bool,
+    /// Takes an object that has a `deletionTimestamp` from the last revision without it.
+    pub unmarked: bool,
     /// The most memory for the plan. By default 1 GiB.
     pub max_bytes: u64,
 }
 
-/// The writes of a revert. It holds the values, so a compaction does it no harm.
-#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+/// A choice among the keys of a plan.
+#[derive(Clone, Default, Debug)]
+pub struct Selection {
+    /// Keys to leave alone, whatever the other fields say.
+    pub exclude: Vec<Bytes>,
+    /// Conflicts to write.
+    pub overwrite: Vec<Bytes>,
+    pub overwrite_all: bool,
+}
+
+/// The writes of a revert, an undo or an import. It holds the values, so a compaction does it no
+/// harm. Its lists are sorted by key.
+#[derive(Clone, Default, Debug)]
 pub struct Plan {
     /// A key that has changed since this revision will be left alone.
-    #[serde(with = "decimal")]
     pub base: i64,
     pub summary: Summary,
-    /// `before` is the key at `base`, and `after` is what it will be.
+    /// `before` is the key at `base`, and `after` is what it will be. Read the values through
+    /// [`Plan::load`].
     pub changes: Vec<Change>,
     /// Keys that differ and stay as they are.
     pub skipped: Vec<Skipped>,
+    /// Keys that have changed since the undone revisions. They are written only if selected.
+    pub conflicts: Vec<Change>,
+    /// About `changes` and `conflicts`.
+    pub warnings: Vec<Warning>,
     pub restricted: bool,
+    pub(crate) spool: Spool,
+}
+
+#[derive(Serialize, Clone, PartialEq, Eq, Debug)]
+pub struct Warning {
+    #[serde(with = "base64")]
+    pub key: Bytes,
+    pub risk: Risk,
+    /// With [`Risk::Marked`], the last revision without the mark. 0 if it cannot be read.
+    #[serde(with = "decimal")]
+    pub unmarked_revision: i64,
+}
+
+#[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum Risk {
+    /// A Kubernetes object is deleted without its finalizers.
+    DeletesObject,
+    /// The object has a `deletionTimestamp`, so Kubernetes deletes it again.
+    Marked,
+    /// The object is encrypted at rest, so it may have that mark.
+    Encrypted,
+    /// The key is attached to its old lease, which can revive a lock.
+    RevivesLease,
+    /// The key has a lease, and will have none.
+    DetachesLease,
+}
+
+impl Risk {
+    pub const ALL: [Risk; 5] = [
+        Risk::DetachesLease,
+        Risk::RevivesLease,
+        Risk::Encrypted,
+        Risk::Marked,
+        Risk::DeletesObject,
+    ];
 }
 
 /// The numbers of keys in a plan.
@@ -310,6 +381,10 @@ pub struct Summary {
     pub leased: u64,
     pub newer: u64,
     pub read_only: u64,
+    pub conflict: u64,
+    pub lease_ended: u64,
+    pub exists: u64,
+    pub excluded: u64,
 }
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -322,12 +397,18 @@ pub struct Skipped {
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// The key had or has a lease.
+    /// The key had a lease, or has one and would be deleted.
     Leased,
     /// The wanted state lacks the key, and `delete_newer` is off.
     Newer,
     /// The caller may not write the key.
     ReadOnly,
+    /// `with_leases` is on, but the key's lease has ended.
+    LeaseEnded,
+    /// The key exists, and `only_missing` is on.
+    Exists,
+    /// The user has left the key out.
+    Excluded,
 }
 
 /// What became of a plan. Each of its changes is in exactly one of `applied`, `conflicts`, `uncertain` and `remaining`.

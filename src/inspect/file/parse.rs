@@ -1,0 +1,223 @@
+//! Reads the keys of an export, or of the output of `etcdctl get -w json`, one by one.
+//!
+//! Unknown fields are errors. Both formats have `key` and `value`, but only etcdctl's are base64,
+//! so a lenient reader would take a row of one for a row of the other.
+
+use std::cell::Cell;
+use std::collections::HashSet;
+use std::fmt;
+use std::io::Read;
+
+use bytes::Bytes;
+use quorate_proto::KeyValue;
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+
+use super::VERSION;
+use super::text::Text;
+use crate::json::{base64, base64_option};
+
+pub enum Item {
+    /// An export of this prefix begins.
+    Start(Bytes),
+    End,
+    Pair(KeyValue),
+    /// All keys of a reply of etcdctl lack values, as with `--keys-only`.
+    NoValues,
+    /// A reply of etcdctl ends at its `--limit`.
+    More,
+}
+
+/// Takes an item with its line, or says what is wrong with it.
+pub type Sink<'a> = dyn FnMut(Item, u64) -> Result<(), String> + 'a;
+
+#[derive(Deserialize)]
+struct Base64(#[serde(with = "base64")] Bytes);
+
+/// Whether a key had a lease. Tools write its ID as a number, or as decimal or hexadecimal text.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "want the ID of a lease")]
+enum Lease {
+    Exact(i64),
+    Rounded(f64),
+    Text(String),
+}
+
+impl Lease {
+    /// An ID is only compared and never attached, so -1 can stand for one that is not exact.
+    fn id(self) -> i64 {
+        match self {
+            Lease::Exact(id) => id,
+            Lease::Rounded(id) => -i64::from(id != 0.0),
+            Lease::Text(text) => text.parse().unwrap_or(-1),
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Header {
+    version: u32,
+    prefix: Option<String>,
+    #[serde(default, with = "base64_option")]
+    prefix_base64: Option<Bytes>,
+}
+
+/// An element of etcdctl's `kvs`. It leaves out empty fields.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Row {
+    key: Base64,
+    #[serde(default, with = "base64")]
+    value: Bytes,
+    lease: Option<Lease>,
+    #[serde(default, rename = "create_revision")]
+    _create_revision: IgnoredAny,
+    #[serde(default, rename = "mod_revision")]
+    _mod_revision: IgnoredAny,
+    #[serde(default, rename = "version")]
+    _version: IgnoredAny,
+}
+
+struct Output<'a, 'b> {
+    sink: &'a mut Sink<'b>,
+    line: &'a Cell<u64>,
+}
+
+impl Output<'_, '_> {
+    fn send<E: Error>(&mut self, item: Item) -> Result<(), E> {
+        (self.sink)(item, self.line.get()).map_err(E::custom)
+    }
+
+    fn pair<E: Error>(&mut self, key: Bytes, value: Bytes, lease: Option<Lease>) -> Result<(), E> {
+        let lease = lease.map_or(0, Lease::id);
+        self.send(Item::Pair(KeyValue { key, value, lease, ..KeyValue::default() }))
+    }
+}
+
+/// Returns serde_json's message without its position, which counts from the start of an object.
+fn message(error: &impl fmt::Display) -> String {
+    let text = error.to_string();
+    let text = text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text);
+    // It may quote the file, whose bytes must not steer a terminal.
+    let text: String =
+        text.chars().take(400).map(|it| if it.is_control() { '?' } else { it }).collect();
+    text.replace("invalid unicode code point", "the text is not UTF-8: save the file as UTF-8")
+        .replace("EOF while parsing", "the file is cut off within")
+}
+
+/// etcdctl's `kvs`. The whole list is one line, so it is passed on element by element.
+struct Rows<'a, 'b, 'c>(&'a mut Output<'b, 'c>);
+
+impl<'de> DeserializeSeed<'de> for Rows<'_, '_, '_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
+        from.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Rows<'_, '_, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str("a list of keys")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<(), A::Error> {
+        let (mut count, mut has_values) = (0_u64, false);
+        loop {
+            let placed = |error: A::Error| {
+                A::Error::custom(format!("element {} of \"kvs\": {}", count + 1, message(&error)))
+            };
+            let Some(row) = rows.next_element::<Row>().map_err(placed)? else { break };
+            has_values |= !row.value.is_empty();
+            self.0.pair(row.key.0, row.value, row.lease).map_err(placed)?;
+            count += 1;
+        }
+        if count > 0 && !has_values { self.0.send(Item::NoValues) } else { Ok(()) }
+    }
+}
+
+fn start<E: Error>(header: Header) -> Result<Item, E> {
+    let Header { version, prefix, prefix_base64 } = header;
+    if version != VERSION {
+        return Err(E::custom(format!(
+            "the export has version {version}, and this release reads {VERSION}"
+        )));
+    }
+    let prefix = prefix.map(Bytes::from).or(prefix_base64);
+    prefix.map(Item::Start).ok_or_else(|| E::missing_field("prefix"))
+}
+
+/// An object at the top level of the file.
+impl<'de> Visitor<'de> for Output<'_, '_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
+        let (mut key, mut value, mut lease, mut seen) = (None, None, None, HashSet::new());
+        while let Some(name) = map.next_key::<String>()? {
+            if let Some(name) = seen.replace(name.trim_end_matches("_base64").to_owned()) {
+                return Err(A::Error::custom(format!("the {name} is given twice")));
+            }
+            match &*name {
+                "key" => key = Some(map.next_value::<String>()?.into()),
+                "key_base64" => key = Some(map.next_value::<Base64>()?.0),
+                "value" => value = Some(map.next_value::<String>()?.into()),
+                "value_base64" => value = Some(map.next_value::<Base64>()?.0),
+                "lease" => lease = map.next_value()?,
+                "export" => self.send(start(map.next_value()?)?)?,
+                "kvs" => map.next_value_seed(Rows(&mut self))?,
+                "end" | "more" => {
+                    if map.next_value()? {
+                        self.send(if name == "end" { Item::End } else { Item::More })?;
+                    }
+                }
+                "header" | "count" => _ = map.next_value::<IgnoredAny>()?,
+                "create_revision" | "mod_revision" | "version" => {
+                    let why =
+                        "this is a single element of etcdctl's \"kvs\": import its whole output";
+                    return Err(A::Error::custom(why));
+                }
+                _ => {
+                    let known = &["key", "key_base64", "value", "value_base64", "lease"];
+                    return Err(A::Error::unknown_field(&name, known));
+                }
+            }
+        }
+        let is_frame = ["export", "end", "kvs", "header"].iter().any(|name| seen.contains(*name));
+        match (key, value) {
+            (Some(key), Some(value)) => self.pair(key, value, lease),
+            (Some(_), None) => Err(A::Error::missing_field("value")),
+            (None, None) if is_frame => Ok(()),
+            (None, _) => Err(A::Error::missing_field("key")),
+        }
+    }
+}
+
+/// Passes the items of a file to `sink`. An error names its line.
+pub fn parse(input: impl Read, sink: &mut Sink<'_>) -> Result<(), String> {
+    let line = &Cell::new(1);
+    let mut text = Text::new(input, line).map_err(|error| error.to_string())?;
+    while let Some(byte) =
+        text.next_visible().map_err(|why| format!("line {}: {why}", line.get()))?
+    {
+        let first = line.get();
+        if byte != b'{' {
+            return Err(format!(
+                "line {first}: found '{}' where a JSON object has to begin, as `ctl export` and \
+                 `etcdctl get -w json` write it",
+                byte.escape_ascii()
+            ));
+        }
+        let mut json = serde_json::Deserializer::from_reader(b"{".chain(&mut text));
+        json.deserialize_map(Output { sink, line }).map_err(|error| match line.get() {
+            last if last == first => format!("line {first}: {}", message(&error)),
+            last => format!("line {last}, in the object from line {first}: {}", message(&error)),
+        })?;
+    }
+    Ok(())
+}

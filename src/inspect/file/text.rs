@@ -1,0 +1,96 @@
+//! Reads a text file as UTF-8, however it was saved, and counts its lines.
+
+use std::cell::Cell;
+use std::io::{self, BufReader, Cursor, Read};
+use std::iter::{self, Peekable};
+
+type Source<'a> = Box<dyn Iterator<Item = io::Result<u8>> + 'a>;
+
+pub struct Text<'a> {
+    bytes: Peekable<Source<'a>>,
+    /// The line of the byte that was read last.
+    line: &'a Cell<u64>,
+    last: u8,
+}
+
+fn invalid(why: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// Converts UTF-16, which is what `>` writes in Windows PowerShell.
+fn from_utf16<'a>(mut bytes: Source<'a>, unit: fn([u8; 2]) -> u16) -> Source<'a> {
+    let damaged = || invalid("the file is not valid UTF-16: save it as UTF-8");
+    let mut next_letter = move || -> io::Result<Option<char>> {
+        let mut next_unit = || match (bytes.next().transpose()?, bytes.next().transpose()?) {
+            (Some(first), Some(second)) => Ok(Some(unit([first, second]))),
+            (Some(_), None) => Err(damaged()),
+            (None, _) => Ok(None),
+        };
+        let Some(first) = next_unit()? else { return Ok(None) };
+        let second = if char::from_u32(first.into()).is_none() { next_unit()? } else { None };
+        char::decode_utf16(iter::once(first).chain(second))
+            .next()
+            .transpose()
+            .map_err(|_| damaged())
+    };
+    Box::new(iter::from_fn(move || next_letter().transpose()).flat_map(|letter| match letter {
+        Ok(letter) => letter.encode_utf8(&mut [0; 4]).bytes().map(Ok).collect(),
+        Err(error) => vec![Err(error)],
+    }))
+}
+
+impl<'a> Text<'a> {
+    pub fn new(mut input: impl Read + 'a, line: &'a Cell<u64>) -> io::Result<Self> {
+        let mut head = Vec::new();
+        input.by_ref().take(4).read_to_end(&mut head)?;
+        let bytes: Source =
+            Box::new(BufReader::new(Cursor::new(head.clone()).chain(input)).bytes());
+        let bytes = match head[..] {
+            [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd] | [b'P', b'K', 3, 4] => {
+                return Err(invalid("the file is compressed: unpack it first"));
+            }
+            [_, _, 0, 0] | [0, 0, ..] => {
+                return Err(invalid("the file is binary or UTF-32, and has to be JSON in UTF-8"));
+            }
+            [0xff, 0xfe, ..] | [_, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
+            [0xfe, 0xff, ..] | [0, ..] => from_utf16(bytes, u16::from_be_bytes),
+            _ => bytes,
+        };
+        Ok(Text { bytes: bytes.peekable(), line, last: 0 })
+    }
+
+    fn next_byte(&mut self) -> io::Result<Option<u8>> {
+        let byte = self.bytes.next().transpose()?;
+        if let Some(byte) = byte {
+            if self.last == b'\n' || self.last == b'\r' && byte != b'\n' {
+                self.line.set(self.line.get() + 1);
+            }
+            self.last = byte;
+        }
+        Ok(byte)
+    }
+
+    /// Returns the next byte that is neither white space nor part of a byte-order mark. Joined
+    /// files have such marks in the middle.
+    pub fn next_visible(&mut self) -> io::Result<Option<u8>> {
+        loop {
+            let byte = self.next_byte()?;
+            let mut takes =
+                |wanted| self.bytes.next_if(|it| it.as_ref().ok() == Some(&wanted)).is_some();
+            let is_mark = byte == Some(0xef) && takes(0xbb) && takes(0xbf);
+            if !is_mark && !byte.is_some_and(|byte| byte.is_ascii_whitespace()) {
+                return Ok(byte);
+            }
+        }
+    }
+}
+
+/// One byte at a time, so that the line is exact.
+impl Read for Text<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Some(first) = buffer.first_mut() else { return Ok(0) };
+        let Some(byte) = self.next_byte()? else { return Ok(0) };
+        *first = byte;
+        Ok(1)
+    }
+}
