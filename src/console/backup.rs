@@ -1,6 +1,6 @@
 //! The backup that `quorate console` may be given, as a source of past states.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -34,8 +34,6 @@ pub(crate) struct State {
     pub rows: Vec<KeyValue>,
     /// See [`Replayed::name`].
     pub name: String,
-    /// The revision that a revert to this state was planned at.
-    pub planned_at: OnceLock<i64>,
 }
 
 impl State {
@@ -57,15 +55,15 @@ impl Backup {
     pub(crate) async fn read(&self, moment: &str, keys: &Keys) -> Result<Arc<State>, Error> {
         let replayed = (self.replay)(moment.to_owned(), keys.clone()).await;
         let Replayed { pairs: rows, name } = replayed.map_err(Error::invalid)?;
-        let (moment, keys, planned_at) = (moment.to_owned(), keys.clone(), OnceLock::new());
-        let state = Arc::new(State { moment, keys, rows, name, planned_at });
+        let (moment, keys) = (moment.to_owned(), keys.clone());
+        let state = Arc::new(State { moment, keys, rows, name });
         *self.last.lock() = Some(state.clone());
         Ok(state)
     }
 
     /// The state that the visitor was shown last, if it has these keys. A replay is slow, and a moment such as "an hour
     /// ago" moves.
-    pub(crate) fn shown(&self, moment: &str, keys: &Keys) -> Option<Arc<State>> {
+    fn shown(&self, moment: &str, keys: &Keys) -> Option<Arc<State>> {
         self.last.lock().clone().filter(|state| state.covers(moment, keys))
     }
 

@@ -48,12 +48,12 @@ async fn ten_thousand_deleted_keys_come_back() {
             (&json!(10_000), vec![json!(10); 3])
         );
 
-        let mut revert = json!({ "key": mistake["prefix"], "prefix": true, "to": before });
-        let plan = page.ok("revert/plan", revert.clone()).await;
+        let plan = page.ok("undo/plan", json!({ "revision": mistake["revision"] })).await;
         assert_eq!((&plan["create"], column(&plan["steps"], "key").len()), (&json!(10_000), 1000));
         assert_eq!(page.entry("/app/09999").await, Value::Null, "a plan writes nothing");
-        revert["plannedAt"] = plan["plannedAt"].clone();
-        let done = page.ok("revert/apply", revert).await;
+        let rest = page.ok("plan/steps", json!({ "plan": plan["plan"], "offset": 9999 })).await;
+        assert_eq!(texts(&rest["steps"], "key"), ["/app/09999"]);
+        let done = page.ok("plan/apply", json!({ "plan": plan["plan"] })).await;
         assert_eq!([&done["created"], &done["remaining"], &done["conflictCount"]], [10_000, 0, 0]);
         let diff = page.ok("diff", json!({ "key": "", "prefix": true, "from": before })).await;
         assert_eq!(diff["changes"], json!([]));
@@ -82,13 +82,12 @@ async fn a_revert_leaves_alone_what_has_changed_since_its_plan() {
         assert_eq!(column(&plan["steps"], "action"), ["update", "update", "keep"]);
         revert["deleteNewer"] = true.into();
         let plan = page.ok("revert/plan", revert.clone()).await;
-        assert_eq!(column(&plan["steps"], "action"), ["update", "update", "delete"]);
-        assert_eq!(texts(&plan["steps"], "key"), ["p/a", "p/b", "p/new"]);
+        assert_eq!(column(&plan["steps"], "action"), ["delete", "update", "update"]);
+        assert_eq!(texts(&plan["steps"], "key"), ["p/new", "p/a", "p/b"]);
 
         let last = put("p/b", "meanwhile").await;
-        let mut apply = revert.clone();
-        apply["plannedAt"] = plan["plannedAt"].clone();
-        let done = page.ok("revert/apply", apply).await;
+        let done = page.ok("plan/apply", json!({ "plan": plan["plan"] })).await;
+        assert_eq!(done["complete"], false);
         assert_eq!(done["conflicts"], json!([b64("p/b")]), "{done}");
         assert_eq!([&done["updated"], &done["deleted"], &done["remaining"]], [1, 1, 0]);
         assert_eq!(page.entry("p/a").await["value"], b64("old"));
@@ -135,16 +134,40 @@ async fn a_backup_brings_back_what_a_compaction_has_removed() {
     let revision = page.create("other", "").await;
     member.api().kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 
-    let mut revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
+    let revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
     let plan = page.ok("revert/plan", revert.clone()).await;
     assert_eq!(texts(&plan["steps"], "key"), ["p/a"]);
     let state = plan["backupState"].as_str().unwrap();
     assert!(state.ends_with(&format!("revision {written}")), "{state}");
-    revert["plannedAt"] = written.into();
-    assert_eq!(page.refused("revert/apply", revert.clone()).await, "409 changed");
-    revert["plannedAt"] = plan["plannedAt"].clone();
-    assert_eq!(page.ok("revert/apply", revert).await["created"], 1);
+    assert_eq!(page.ok("plan/apply", json!({ "plan": plan["plan"] })).await["created"], 1);
     assert_eq!(page.entry("p/a").await["value"], b64("precious"));
     let unknown = json!({ "key": b64("p/a"), "moment": "teatime" });
     assert_eq!(page.refused("backup/get", unknown).await, "400 invalid");
+}
+
+#[tokio::test]
+async fn the_chosen_keys_of_a_shown_plan_are_written_after_a_compaction() {
+    for (member, page) in all_ways(&[]).await {
+        fill(&member, "k", 3).await;
+        let (key, range_end) = ("k".into(), "l".into());
+        let delete = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
+        member.api().kv.delete_range(delete).await.unwrap();
+        let revision = page.create("k00002", "later").await;
+        let shown = page.ok("undo/plan", json!({ "revision": revision - 1 })).await;
+        assert_eq!(column(&shown["steps"], "conflict"), [true, false, false]);
+        assert_eq!(shown["complete"], false);
+        member.api().kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+
+        let (plan, keys) = (&shown["plan"], ["k00000", "k00001", "k00002"].map(b64));
+        let values = page.ok("plan/values", json!({ "plan": plan, "key": keys[2] })).await;
+        assert_eq!(values["current"]["value"], b64("later"));
+        assert_eq!(values["target"]["value"], keys[2]);
+        let apply = json!({ "plan": plan, "exclude": [keys[1]], "overwrite": [keys[2]] });
+        assert_eq!(page.ok("plan/apply", apply.clone()).await["complete"], true);
+        assert_eq!(page.entry("k00000").await["value"], keys[0]);
+        assert_eq!(page.entry("k00001").await, Value::Null);
+        assert_eq!(page.entry("k00002").await["value"], keys[2]);
+        assert_eq!(page.refused("plan/apply", apply).await, "404 not_found");
+        assert_eq!(page.refused("revision", json!({ "time": 1 })).await, "400 invalid");
+    }
 }

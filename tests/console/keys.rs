@@ -102,6 +102,7 @@ async fn kubernetes_objects_are_counted_by_kind_and_are_read_only() {
             ("/registry/pods/default/a", &b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod"[..]),
             ("/registry/secrets/default/a", b"k8s:enc:aescbc:v1:key:"),
             ("/registry/a.io/toys/a", br#"{"apiVersion":"a.io/v1","kind":"Toy"}"#),
+            ("/w", b"\xd9\xd9\xf7\xa2\x44kind\x41W\x4aapiVersion\x42v1"),
         ] {
             let put = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
             let seen =
@@ -113,7 +114,27 @@ async fn kubernetes_objects_are_counted_by_kind_and_are_read_only() {
             assert_eq!(page.entry(key).await["value"], b64(value));
         }
         let kinds = page.ok("du", json!({ "prefix": "", "by": "kind" })).await;
-        assert_eq!(texts(&kinds["groups"], "name"), ["Toy.a.io", "secrets (encrypted)", "Pod"]);
+        assert_eq!(
+            texts(&kinds["groups"], "name"),
+            ["Toy.a.io", "secrets (encrypted)", "Pod", "W"]
+        );
+
+        let plan = page.ok("undo/plan", json!({ "revision": 2, "last": 5 })).await;
+        assert_eq!(column(&plan["steps"], "warnings"), vec![json!(["deletesObject"]); 4]);
+        let mut apply = json!({ "plan": plan["plan"] });
+        assert_eq!(page.refused("plan/apply", apply.clone()).await, "400 invalid");
+        apply["deleteObjects"] = true.into();
+        assert_eq!(page.ok("plan/apply", apply).await["deleted"], 4);
+    }
+}
+
+#[tokio::test]
+async fn folders_end_in_the_separator_that_the_visitor_chose() {
+    for (_member, page) in all_ways(&[]).await {
+        page.create("a/b:c", "").await;
+        let asked = json!({ "prefix": "", "separator": b64(":") });
+        assert_eq!(texts(&page.ok("ls", asked.clone()).await["children"], "key"), ["a/b:"]);
+        assert_eq!(texts(&page.ok("du", asked).await["groups"], "name"), ["a/b:"]);
     }
 }
 
@@ -188,7 +209,7 @@ async fn wrong_requests_are_refused_with_their_reason() {
         ),
         ("ls", json!({ "prefix": "", "limit": 1001 }), "from 1 to 1000"),
         ("lease", json!({ "id": "xyz" }), "hexadecimal"),
-        ("revert/apply", json!({ "key": "YQ==", "to": { "revision": 1 } }), "plannedAt"),
+        ("plan/apply", json!({}), "plan"),
     ] {
         let (status, reply) = page.call(route, body).await;
         assert!(status == 400 && reply["message"].as_str().unwrap().contains(reason), "{reply}");

@@ -47,7 +47,7 @@ async fn is_a_stranger(page: &Browser) {
         ("history", json!({ "key": key })),
         ("diff", json!({ "key": key, "from": past })),
         ("revert/plan", json!({ "key": key, "to": past })),
-        ("revert/apply", json!({ "key": key, "to": past, "plannedAt": 2, "deleteNewer": true })),
+        ("undo/plan", json!({ "revision": 2 })),
     ] {
         assert_eq!(page.refused(route, body).await, "401 login", "{route}");
     }
@@ -123,6 +123,14 @@ async fn a_login_gives_the_roles_of_its_user_and_no_more() {
         forger.token = Some(format!("{}:{}", parts(&root)[0], parts(&alice)[1]));
         assert_eq!(forger.refused("session", json!({})).await, "403 denied");
         assert_eq!(forger.refused("get", json!({ "key": b64("/secret/1") })).await, "403 denied");
+        let plan = root.ok("undo/plan", json!({ "revision": 4 })).await["plan"].take();
+        let values = json!({ "plan": plan, "key": b64("/secret/1") });
+        for other in [&page, &alice, &forger] {
+            assert_eq!(other.refused("plan/values", values.clone()).await, "404 not_found");
+            assert_eq!(other.refused("plan/apply", json!({ "plan": plan })).await, "404 not_found");
+            other.ok("plan/drop", json!({ "plan": plan })).await;
+        }
+        assert_eq!(root.ok("plan/values", values).await["current"]["value"], b64("value"));
         forger.token = Some(format!("{}:invented.1", parts(&root)[0]));
         assert_eq!(forger.refused("get", json!({ "key": b64("/a/1") })).await, "401 login");
 

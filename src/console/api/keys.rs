@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use quorate_client::methods;
-use quorate_inspect::Keys;
+use quorate_inspect::{Keys, kubernetes};
 use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::error::{Code, Error};
@@ -129,19 +128,8 @@ async fn write(visitor: &Visitor, key: Bytes, seen: i64, op: Op) -> Result<Value
 
 /// An edit would bypass the API server's validation, admission and finalizers.
 fn refuse_kubernetes(key: &[u8], value: &[u8]) -> Result<(), Error> {
-    /// Custom resources are stored as JSON.
-    #[derive(Deserialize)]
-    struct Object {
-        #[serde(rename = "apiVersion")]
-        _api_version: IgnoredAny,
-        #[serde(rename = "kind")]
-        _kind: IgnoredAny,
+    if kubernetes::is_object(key, value) {
+        return Err(Error::invalid("Kubernetes objects are read-only here").hint("Use kubectl."));
     }
-    let is_object = value.starts_with(b"k8s\0")
-        || value.starts_with(b"k8s:enc:")
-        || key.starts_with(b"/registry/") && serde_json::from_slice::<Object>(value).is_ok();
-    match is_object {
-        true => Err(Error::invalid("Kubernetes objects are read-only here").hint("Use kubectl.")),
-        false => Ok(()),
-    }
+    Ok(())
 }

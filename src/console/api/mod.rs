@@ -3,6 +3,8 @@
 mod history;
 mod keys;
 mod leases;
+mod plan_store;
+mod plans;
 mod session;
 mod tree;
 mod users;
@@ -24,6 +26,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use self::plan_store::PlanStore;
 pub use self::session::user_of_jwt;
 use crate::error::{Code, Error};
 use crate::host::{Host, Visitor};
@@ -43,13 +46,19 @@ pub struct Api {
     host: Arc<dyn Host>,
     requests: Semaphore,
     watches: watch::Limits,
+    plans: PlanStore,
 }
 
 type Reply<'a> = BoxFuture<'a, Result<Response, Error>>;
 
 impl Api {
     pub fn new(host: Arc<dyn Host>) -> Self {
-        Api { host, requests: Semaphore::new(REQUESTS_MAX), watches: watch::Limits::default() }
+        Api {
+            host,
+            requests: Semaphore::new(REQUESTS_MAX),
+            watches: watch::Limits::default(),
+            plans: PlanStore::default(),
+        }
     }
 
     pub fn upgrade(&self, head: Parts) -> Result<Response, Error> {
@@ -68,11 +77,16 @@ impl Api {
                 .hint("Try again.")
         })?;
         let body = read(body).await?;
-        dispatch(route, &session::visitor(&*self.host, &head, token)?, &body)?.await
+        dispatch(route, &self.plans, &session::visitor(&*self.host, &head, token)?, &body)?.await
     }
 }
 
-fn dispatch<'a>(route: &str, visitor: &'a Visitor, body: &[u8]) -> Result<Reply<'a>, Error> {
+fn dispatch<'a>(
+    route: &str,
+    store: &'a PlanStore,
+    visitor: &'a Visitor,
+    body: &[u8],
+) -> Result<Reply<'a>, Error> {
     match route {
         "session" => run(body, |request| session::session(visitor, request)),
         "login" => run(body, |request| session::login(visitor, request)),
@@ -89,8 +103,13 @@ fn dispatch<'a>(route: &str, visitor: &'a Visitor, body: &[u8]) -> Result<Reply<
         "users" => run(body, |json::Empty {}| users::list(visitor)),
         "history" => run(body, |request| history::history(visitor, request)),
         "diff" => run(body, |request| history::diff(visitor, request)),
-        "revert/plan" => run(body, |request| history::plan(visitor, request)),
-        "revert/apply" => run(body, |request| history::apply(visitor, request)),
+        "revision" => run(body, |request| history::revision(visitor, request)),
+        "revert/plan" => run(body, |request| plans::revert(store, visitor, request)),
+        "undo/plan" => run(body, |request| plans::undo(store, visitor, request)),
+        "plan/steps" => run(body, |request| plans::steps(store, visitor, request)),
+        "plan/values" => run(body, |request| plans::values(store, visitor, request)),
+        "plan/apply" => run(body, |request| plans::apply(store, visitor, request)),
+        "plan/drop" => run(body, |request| plans::forget(store, visitor, request)),
         "backup/get" => run(body, |request| history::backup_get(visitor, request)),
         _ => Err(Error::new(Code::NotFound, "the console's API has no such route")),
     }

@@ -18,6 +18,7 @@ const GROUPS_MAX: usize = 1000;
 #[serde(deny_unknown_fields)]
 pub struct LsRequest {
     prefix: Base64,
+    separator: Option<Base64>,
     #[serde(default)]
     revision: Revision,
     #[serde(default)]
@@ -51,7 +52,13 @@ pub async fn search(visitor: &Visitor, request: SearchRequest) -> Result<Value, 
     let SearchRequest { prefix, text, values, ignore_case, revision, from, limit } = request;
     let within = if values { Within::Both } else { Within::Keys };
     let search = Search { text: text.0, within, ignore_case };
-    page(visitor, "matches", LsRequest { prefix, revision, from, limit }, Some(search)).await
+    page(
+        visitor,
+        "matches",
+        LsRequest { prefix, separator: None, revision, from, limit },
+        Some(search),
+    )
+    .await
 }
 
 async fn page(
@@ -62,7 +69,7 @@ async fn page(
 ) -> Result<Value, Error> {
     let request = ListRequest {
         prefix: request.prefix.0,
-        delimiter: DELIMITER,
+        delimiter: request.separator.map_or(DELIMITER, |it| it.0),
         revision: request.revision.0,
         start: request.from.0,
         limit: request.limit.0 as u32,
@@ -96,6 +103,7 @@ async fn page(
 #[serde(deny_unknown_fields)]
 pub struct DuRequest {
     prefix: Base64,
+    separator: Option<Base64>,
     #[serde(default)]
     revision: Revision,
     #[serde(default)]
@@ -124,7 +132,7 @@ pub async fn du(visitor: &Visitor, request: DuRequest) -> Result<Value, Error> {
     let kinds = request.by == Grouping::Kind;
     let request = UsageRequest {
         keys: Keys::Prefix(request.prefix.0),
-        delimiter: DELIMITER,
+        delimiter: request.separator.map_or(DELIMITER, |it| it.0),
         revision: request.revision.0,
         depth: if kinds { 0 } else { request.depth.0 as u32 },
         limit: GROUPS_MAX as u32,

@@ -1,0 +1,292 @@
+//! Revert and undo: makes a plan, shows it, and writes the keys that the visitor has chosen.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_client::methods;
+use quorate_inspect::{self as inspect, Change, Keys, Plan, PlanOptions, Reason, Risk, Selection};
+use quorate_proto::KeyValue;
+use quorate_proto::etcdserverpb::RangeRequest;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::history::{Source, kind, saved, sizes};
+use super::keys::{entry, selected};
+use super::plan_store::PlanStore;
+use crate::error::{Code, Error};
+use crate::host::{Mode, Visitor};
+use crate::json::{Base64, Revision};
+
+/// The keys that a reply lists. The counts cover all.
+const LISTED_MAX: usize = 1000;
+
+/// Returns the bytes for all plans. In a member they lie outside the memory budget.
+fn capacity(visitor: &Visitor) -> usize {
+    if visitor.mode == Mode::Member { 128 << 20 } else { 1 << 30 }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct RevertRequest {
+    key: Base64,
+    #[serde(default)]
+    prefix: bool,
+    to: Source,
+    #[serde(default)]
+    delete_newer: bool,
+    #[serde(default)]
+    only_missing: bool,
+    #[serde(default)]
+    with_leases: bool,
+    #[serde(default)]
+    unmarked: bool,
+}
+
+pub async fn revert(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: RevertRequest,
+) -> Result<Value, Error> {
+    let RevertRequest { key, prefix, to, delete_newer, only_missing, with_leases, unmarked } =
+        request;
+    let (keys, max_bytes) = (selected(key, prefix)?, capacity(visitor) as u64);
+    let _turn = store.turn.lock().await;
+    let (revision, state) = to.load(visitor, &keys).await?;
+    let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes };
+    let request = inspect::RevertRequest { keys, revision, delete_newer, options };
+    let plan = visitor.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
+    keep(store, visitor, plan, state.as_ref().map(|state| &*state.name))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct UndoRequest {
+    revision: Revision,
+    last: Option<Revision>,
+    key: Option<Base64>,
+    #[serde(default)]
+    prefix: bool,
+    #[serde(default)]
+    with_leases: bool,
+    #[serde(default)]
+    unmarked: bool,
+}
+
+pub async fn undo(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: UndoRequest,
+) -> Result<Value, Error> {
+    let UndoRequest { revision, last, key, prefix, with_leases, unmarked } = request;
+    let max_bytes = capacity(visitor) as u64;
+    let request = inspect::UndoRequest {
+        keys: key.map_or(Ok(Keys::default()), |key| selected(key, prefix))?,
+        first: revision.0,
+        last: last.unwrap_or(revision).0,
+        options: PlanOptions { only_missing: false, with_leases, unmarked, max_bytes },
+    };
+    let _turn = store.turn.lock().await;
+    keep(store, visitor, visitor.inspector().plan_undo(&request).await?, None)
+}
+
+fn risk_name(risk: Risk) -> &'static str {
+    match risk {
+        Risk::DeletesObject => "deletesObject",
+        Risk::Marked => "marked",
+        Risk::Encrypted => "encrypted",
+        Risk::RevivesLease => "revivesLease",
+        Risk::DetachesLease => "detachesLease",
+    }
+}
+
+fn reason_name(reason: Reason) -> &'static str {
+    match reason {
+        Reason::Leased => "leased",
+        Reason::LeaseEnded => "leaseEnded",
+        Reason::Newer | Reason::Excluded => "keep",
+        Reason::ReadOnly => "readOnly",
+        Reason::Exists => "exists",
+    }
+}
+
+struct Step<'a> {
+    key: &'a Bytes,
+    action: &'static str,
+    sizes: [Option<u64>; 2],
+    is_conflict: bool,
+}
+
+impl<'a> Step<'a> {
+    fn of(change: &'a Change) -> Self {
+        let action = ["create", "update", "delete"][kind(change)];
+        Step { key: &change.key, action, sizes: sizes(change), is_conflict: false }
+    }
+
+    fn json(&self, plan: &Plan) -> Value {
+        let warnings = plan.warnings_of(self.key);
+        json!({
+            "key": Base64(self.key.clone()),
+            "action": self.action,
+            "conflict": self.is_conflict,
+            "currentSize": self.sizes[0],
+            "targetSize": self.sizes[1],
+            "warnings": Vec::from_iter(warnings.iter().map(|it| risk_name(it.risk))),
+            "unmarkedRevision": warnings.iter().map(|it| it.unmarked_revision).find(|it| *it != 0),
+        })
+    }
+}
+
+fn listed(plan: &Plan, offset: usize) -> Vec<Value> {
+    let conflicts = plan.conflicts.iter().map(|it| Step { is_conflict: true, ..Step::of(it) });
+    let skipped = plan.skipped_by_urgency().map(|it| Step {
+        key: &it.key,
+        action: reason_name(it.reason),
+        sizes: [None; 2],
+        is_conflict: false,
+    });
+    let writes =
+        plan.destructive().map(Step::of).chain(conflicts).chain(plan.creates().map(Step::of));
+    writes.chain(skipped).skip(offset).take(LISTED_MAX).map(|step| step.json(plan)).collect()
+}
+
+/// Stores a new plan, and returns it as the page shows it.
+fn keep(
+    store: &PlanStore,
+    visitor: &Visitor,
+    plan: Plan,
+    backup_state: Option<&str>,
+) -> Result<Value, Error> {
+    let (summary, plan) = (plan.summary, Arc::new(plan));
+    let count = |risk| plan.warnings.iter().filter(|it| it.risk == risk).count();
+    let warnings = Map::from_iter(Risk::ALL.map(|it| (risk_name(it).into(), count(it).into())));
+    Ok(json!({
+        "plan": store.insert(visitor.into(), plan.clone(), capacity(visitor))?,
+        "plannedAt": plan.base,
+        "backupState": backup_state,
+        "create": summary.create,
+        "update": summary.update,
+        "delete": summary.delete,
+        "conflict": summary.conflict,
+        "leased": summary.leased,
+        "leaseEnded": summary.lease_ended,
+        "readOnly": summary.read_only,
+        "keep": summary.newer,
+        "exists": summary.exists,
+        "warnings": warnings,
+        "complete": plan.is_complete(),
+        "stepCount": plan.changes.len() + plan.conflicts.len() + plan.skipped.len(),
+        "steps": listed(&plan, 0),
+        "restricted": plan.restricted,
+    }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StepsRequest {
+    plan: String,
+    offset: usize,
+}
+
+pub async fn steps(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: StepsRequest,
+) -> Result<Value, Error> {
+    let plan = store.get(visitor.into(), &request.plan)?;
+    Ok(json!({ "steps": listed(&plan, request.offset) }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ValuesRequest {
+    plan: String,
+    key: Base64,
+}
+
+pub async fn values(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: ValuesRequest,
+) -> Result<Value, Error> {
+    let plan = store.get(visitor.into(), &request.plan)?;
+    let change = plan.change(&request.key.0);
+    let Change { key, before, after } =
+        plan.load(change.ok_or_else(|| Error::invalid("the plan does not write this key"))?)?;
+    // The visitor may have lost the permission since the plan.
+    let probe = RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
+    visitor.client.call(methods::RANGE, &probe).await?;
+    let shown = |inspect::Value {
+                     value, create_revision, mod_revision, version, lease, ..
+                 }| {
+        entry(KeyValue { key: key.clone(), value, create_revision, mod_revision, version, lease })
+    };
+    Ok(json!({ "current": before.map(shown), "target": after.map(shown) }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct ApplyRequest {
+    plan: String,
+    #[serde(default)]
+    exclude: Vec<Base64>,
+    #[serde(default)]
+    overwrite: Vec<Base64>,
+    #[serde(default)]
+    overwrite_all: bool,
+    /// Whether the visitor has agreed to delete Kubernetes objects.
+    #[serde(default)]
+    delete_objects: bool,
+}
+
+/// An error means that nothing was written. A failed write is part of the reply.
+pub async fn apply(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: ApplyRequest,
+) -> Result<Value, Error> {
+    let [exclude, overwrite] =
+        [request.exclude, request.overwrite].map(|keys| keys.into_iter().map(|it| it.0).collect());
+    let selection = Selection { exclude, overwrite, overwrite_all: request.overwrite_all };
+    let _turn = store.turn.lock().await;
+    let plan =
+        Arc::unwrap_or_clone(store.get(visitor.into(), &request.plan)?).select(&selection)?;
+    if !request.delete_objects && plan.at_risk(Risk::DeletesObject).next().is_some() {
+        return Err(Error::invalid("the plan deletes Kubernetes objects without their finalizers")
+            .hint("Use kubectl, untick them, or agree to delete them."));
+    }
+    let outcome = visitor.inspector().apply(&plan, |_| true).await;
+    if outcome.error.is_none() {
+        store.remove(visitor.into(), &request.plan);
+    }
+    let conflicts = outcome.conflicts.iter().take(LISTED_MAX).cloned().map(Base64);
+    Ok(json!({
+        "complete": plan.is_complete() && outcome.is_complete(),
+        "created": outcome.created,
+        "updated": outcome.updated,
+        "deleted": outcome.deleted,
+        "leftOut": plan.summary.left_out(),
+        "excluded": plan.summary.excluded,
+        "marked": plan.at_risk(Risk::Marked).count(),
+        "conflicts": Vec::from_iter(conflicts),
+        "conflictCount": outcome.conflicts.len(),
+        "remaining": outcome.remaining.len(),
+        "uncertain": outcome.uncertain.len(),
+        "error": outcome.error.map(|why| Error::of_server(Code::Failed, &why)),
+        "revision": (outcome.revision != 0).then_some(outcome.revision),
+    }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ForgetRequest {
+    plan: String,
+}
+
+pub async fn forget(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: ForgetRequest,
+) -> Result<Value, Error> {
+    store.remove(visitor.into(), &request.plan);
+    Ok(json!({}))
+}
