@@ -1,9 +1,13 @@
 //! A real kube-apiserver on three members with mutual TLS.
 
+use std::process::Command;
+
 use serde_json::{Value, json};
 
 use crate::apiserver::{ApiServer, Watch, version};
-use crate::deck::Deck;
+use crate::deck::{Deck, shows};
+use crate::pki::Leaf;
+use crate::process::BINARY;
 use crate::rig::cluster::{Cluster, Options};
 use crate::rig::process::Program;
 use crate::scenario::with_own_cluster;
@@ -94,4 +98,64 @@ fn an_api_server_with_its_watch_cache_outlives_the_leader() {
 fn an_api_server_without_a_watch_cache_outlives_the_leader() {
     needs::require!(KubeApiserver);
     with_own_cluster(serves_kubernetes("--watch-cache=false"));
+}
+
+/// Follows the steps of docs/inspect.md.
+#[test]
+fn a_deleted_crd_comes_back_with_its_objects() {
+    const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    const KEY: &str =
+        "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
+    const WIDGETS: &str = "/apis/example.com/v1/widgets";
+    needs::require!(KubeApiserver);
+    with_own_cluster(async {
+        let deck = Deck::new();
+        let options = Options { is_direct: true, ..deck.options() };
+        let cluster = Cluster::start(Program::from_env(), 1, options).await;
+        let api = ApiServer::start(&cluster, &deck, &["--etcd-compaction-interval=0"]).await;
+        let files = deck.write(&deck.signer.issue(&Leaf::client("root")), "root");
+        let ctl = |line: String| -> Value {
+            let mut command = Command::new(BINARY);
+            command.env_clear().args([
+                "ctl",
+                "-wjson",
+                "--dial-timeout=60s",
+                "--command-timeout=60s",
+            ]);
+            command.arg(format!("--endpoints=https://127.0.0.1:{}", cluster.client_ports()[0]));
+            let output =
+                command.args(shows(&deck.ca, &files)).args(line.split(' ')).output().unwrap();
+            assert!(output.status.success(), "{line}: {output:?}");
+            serde_json::from_slice(&output.stdout).unwrap()
+        };
+        let schema = json!({"openAPIV3Schema": {"type": "object"}});
+        let crd = json!({"metadata": {"name": "widgets.example.com"}, "spec": {
+            "group": "example.com",
+            "scope": "Cluster",
+            "names": {"plural": "widgets", "kind": "Widget"},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+        }});
+        api.ok("POST", CRDS, Some(&crd)).await;
+        api.wait_for_status(WIDGETS, 200).await;
+        let widget =
+            json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "w"}});
+        let widget = api.ok("POST", WIDGETS, Some(&widget)).await;
+        let path = format!("{CRDS}/widgets.example.com");
+        api.ok("DELETE", &path, None).await;
+        api.wait_for_status(&path, 404).await;
+        api.wait_for_status(WIDGETS, 404).await;
+
+        let history = ctl(format!("history {KEY} --limit 1"));
+        let deleted = history["revisions"][0]["revision"].as_str().unwrap();
+        let report = ctl(format!("undo {deleted} --dry-run"));
+        assert_eq!(report["complete"], false);
+        let unmarked = report["plan"]["warnings"][0]["unmarked_revision"].as_str().unwrap();
+        ctl(format!("undo {deleted} --unmarked -y"));
+        let objects = "/registry/example.com/widgets/ --prefix";
+        ctl(format!("revert {objects} --rev {unmarked} --only-missing --strict -y"));
+
+        let restored = api.wait_for_status(&format!("{WIDGETS}/w"), 200).await;
+        assert_eq!(restored["metadata"]["uid"], widget["metadata"]["uid"]);
+        assert_eq!(api.ok("GET", &path, None).await["metadata"]["deletionTimestamp"], Value::Null);
+    });
 }

@@ -16,9 +16,12 @@ use crate::endpoint::EndpointArgs;
 use crate::globals::Globals;
 use crate::inspect::diff::DiffArgs;
 use crate::inspect::du::DuArgs;
+use crate::inspect::export::ExportArgs;
 use crate::inspect::history::HistoryArgs;
+use crate::inspect::import::ImportArgs;
 use crate::inspect::ls::LsArgs;
 use crate::inspect::revert::RevertArgs;
+use crate::inspect::undo::UndoArgs;
 use crate::kv::compaction::CompactionArgs;
 use crate::kv::del::DelArgs;
 use crate::kv::get::GetArgs;
@@ -44,7 +47,7 @@ pub struct Cli {
 /// The commands under their headings in the help.
 pub const GROUPS: [(&str, &[&str]); 6] = [
     ("Key-value commands", &["compaction", "del", "get", "lease", "put", "txn", "watch"]),
-    ("Inspection commands", &["diff", "du", "history", "ls", "revert"]),
+    ("Inspection commands", &["diff", "du", "export", "history", "import", "ls", "revert", "undo"]),
     (
         "Cluster maintenance commands",
         &["alarm", "defrag", "downgrade", "endpoint", "member", "move-leader", "snapshot", "top"],
@@ -98,11 +101,11 @@ pub enum Command {
     #[command(override_usage = "watch [flags] <key> [range_end] [-- command [arguments]]")]
     Watch(WatchArgs),
 
-    /// Show how a key or a prefix has changed since a revision, or a moment of a backup
+    /// Show how a key or a prefix has changed since a revision or a time
     ///
     /// + marks a key that was added, - one that was deleted, and ~ one whose value or lease has changed.
     #[command(
-        override_usage = "diff [flags] <key> (--rev <revision> | --from <backup> --at <time>)"
+        override_usage = "diff [flags] <key> (--rev <revision> | --at <time>) [--from <backup>]"
     )]
     Diff(DiffArgs),
     /// Show which prefixes, keys or Kubernetes kinds take the space
@@ -110,22 +113,38 @@ pub enum Command {
     /// Sizes are the bytes of keys and values at one revision. The database also holds older revisions and free pages.
     #[command(override_usage = "du [flags] [prefix]")]
     Du(DuArgs),
+    /// Print one revision of a prefix as JSON Lines, which import reads
+    #[command(override_usage = "export [flags] <prefix> > <file>")]
+    Export(ExportArgs),
     /// List the revisions that changed a key or a prefix, the newest first
     #[command(override_usage = "history [flags] <key>")]
     History(HistoryArgs),
+    /// Write the keys of a file from export, or from etcdctl get -w json
+    ///
+    /// It checks the whole file, shows the difference and asks first. The file - is standard input.
+    /// The exit code is 7 if a key of the file is not written.
+    #[command(override_usage = "import [flags] <file>")]
+    Import(ImportArgs),
     /// List the keys and directories below a prefix, or search them
     #[command(override_usage = "ls [flags] [prefix]")]
     Ls(LsArgs),
-    /// Put a key or a prefix back as it was at a revision, or at a moment of a backup
+    /// Put a key or a prefix back as it was at a revision or a time
     ///
     /// It shows the difference and asks first. Then it writes in transactions of up to 128 keys, so the whole is not
-    /// atomic. Keys that had or have a lease are left out, and so are keys that change meanwhile.
+    /// atomic. Keys that had a lease are left out, and so are keys that change meanwhile.
     ///
-    /// To undo revision 812, name revision 811.
+    /// It takes back all later changes of these keys. To take back one revision, use undo.
     #[command(
-        override_usage = "revert [flags] <key> (--rev <revision> | --from <backup> --at <time>)"
+        override_usage = "revert [flags] <key> (--rev <revision> | --at <time>) [--from <backup>]"
     )]
     Revert(RevertArgs),
+    /// Take back the changes of a revision, or of a range such as 812..815, and nothing else
+    ///
+    /// It shows the difference and asks first. A key that has changed since is a conflict, and is
+    /// left alone. With a key or a prefix, changes of other keys stay. The exit code is 7 if
+    /// something is not restored.
+    #[command(override_usage = "undo [flags] <revision>[..<revision>] [key]")]
+    Undo(UndoArgs),
 
     /// List and disarm alarms
     #[command(subcommand)]
@@ -172,7 +191,8 @@ pub enum Command {
     #[command(subcommand)]
     Role(RoleCommand),
     /// Manage users and their roles
-    #[command(subcommand)]
+    // etcdctl takes `u` for it, which `undo` would make ambiguous.
+    #[command(subcommand, alias = "u")]
     User(UserCommand),
 
     /// Check how a cluster performs under load

@@ -6,7 +6,7 @@ use std::io;
 use quorate_client::{CallError, ClientError};
 use quorate_proto::CODES;
 
-/// etcdctl's exit codes.
+/// etcdctl's exit codes, and one of Quorate's own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Exit {
@@ -20,6 +20,8 @@ pub enum Exit {
     Unsupported = 4,
     /// The server ended a watch, or a snapshot was not saved.
     Interrupted = 5,
+    /// Something that was asked for is not restored. etcdctl's codes end at 6.
+    Incomplete = 7,
     /// Wrong arguments.
     Arguments = 128,
 }

@@ -178,6 +178,7 @@ mod tests {
             parse(&["compact", "1"]).unwrap().command,
             Some(cli::Command::Compaction(_))
         ));
+        assert!(matches!(parse(&["u", "list"]).unwrap().command, Some(cli::Command::User(_))));
         let failure = parse(&["get", "--pref", "a"]).unwrap_err();
         assert_eq!(failure.message, "unknown flag: --pref");
         assert!(failure.hint.unwrap().starts_with("did you mean --prefix?"));

@@ -9,7 +9,7 @@ use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{Format, Members, Object, Page, Reply, drawn, list, quoted, string};
 use crate::session::Wait;
-use crate::values::size;
+use crate::values::binary_size;
 
 #[derive(Args, Debug)]
 pub struct TopArgs {
@@ -72,7 +72,7 @@ impl Reply for Reports {
                 top.window_ms.div_ceil(1000),
                 total.requests,
                 total.keys,
-                size(total.bytes),
+                binary_size(total.bytes),
             ));
             for (title, rows) in
                 [("user", &top.users), ("address", &top.addresses), ("prefix", &top.prefixes)]
@@ -110,7 +110,7 @@ fn row(usage: &Usage, total_cost: u64) -> Vec<String> {
         if least == most { format!("{least}%") } else { format!("{least}-{most}%") },
         usage.requests.to_string(),
         usage.keys.to_string(),
-        size(usage.bytes),
+        binary_size(usage.bytes),
     ]
 }
 

@@ -1,9 +1,22 @@
 //! What the commands print.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_inspect::{Inspector, times};
+
 use super::{User, both, numbered, start};
 use crate::rig::cluster::Options;
 use crate::rig::process::Program;
+use crate::rig::wait_for;
 use crate::scenario::{page, with_own_cluster};
+
+/// Removes the column of times, which only Quorate has.
+fn timeless(history: &str) -> String {
+    let Some((from, to)) = history.find("TIME").zip(history.find("CHANGE")) else {
+        return history.into();
+    };
+    history.lines().map(|line| format!("{}{}\n", &line[..from], &line[to..])).collect()
+}
 
 async fn check_texts(user: &User) {
     user.put(b"/app/config", b"a: 1\nb: 2").await;
@@ -49,7 +62,7 @@ async fn check_texts(user: &User) {
          5  put     a: 1\x0ab: 3  (version 2, 9 B)
          2  put     a: 1\x0ab: 2  (version 1, 9 B)
 ";
-    assert_eq!(user.ok("history /app/config"), of_key[1..]);
+    assert_eq!(timeless(&user.ok("history /app/config")), of_key[1..]);
     let of_prefix = r"
   REVISION  CHANGE  KEY
          6  delete  /app/*  (3 keys)
@@ -57,7 +70,7 @@ async fn check_texts(user: &User) {
          4  put     /app/\x1b[2J\x0a\xff  (5 B)
 ";
     let (out, errors) = user.run("history / --prefix --rev 6 --limit 3", "", 0);
-    assert_eq!((&*out, errors.contains("--rev 3")), (&of_prefix[1..], true));
+    assert_eq!((&*timeless(&out), errors.contains("--rev 3")), (&of_prefix[1..], true));
 
     let diff = r"
 + /app/\x1b[2J\x0a\xff  (5 B)
@@ -123,7 +136,15 @@ fn wrong_arguments_are_named() {
             ("history", 128, "needs one argument"),
             ("revert k", 128, "--rev"),
             ("revert k --rev 0", 128, "--rev"),
-            ("revert k --at 2020-01-01T00:00:00Z", 128, "needs a backup"),
+            ("revert k --at 2020-01-01T00:00:00Z", 128, "no revision is known"),
+            ("history k --rev 1 --at 2020-01-01T00:00:00Z", 128, "either --at or --rev"),
+            ("revert k --rev 1 --only-missing --delete-newer", 128, "choose one"),
+            ("undo k", 128, "needs a revision"),
+            ("undo 0", 128, "first revision"),
+            ("undo 3..2", 128, "older revision first"),
+            ("export", 128, "needs one argument"),
+            ("import -", 128, "--yes"),
+            ("import no-such-file", 3, "cannot read no-such-file"),
             ("revert k --rev 1 --private-key file", 128, "need --from"),
             ("revert k --rev 1 -w protobuf", 4, "not supported"),
         ] {
@@ -151,5 +172,62 @@ fn sizes_and_searches_run_in_the_member_and_are_charged_to_their_prefix() {
         let top = user.json("top --limit 0");
         let row = top[0]["prefixes"].as_array().unwrap().iter().find(|row| row["name"] == "/b/");
         assert_eq!(row.unwrap()["bytes"].as_u64().unwrap() / 1_000_000, 2, "{top}");
+    });
+}
+
+#[test]
+fn a_time_stands_for_a_revision_where_the_server_knows_it() {
+    with_own_cluster(async {
+        let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
+        for cluster in both(Options::calm()).await {
+            let user = User::of(&cluster);
+            user.put(b"k", b"good").await;
+            if cluster.program == Program::Etcd {
+                user.fails("history k", 0, "records no times");
+                user.fails(
+                    &format!("diff k --at {}", times::rfc3339(now())),
+                    128,
+                    "records no times",
+                );
+                continue;
+            }
+            let inspector = Inspector::new(user.client.clone());
+            // A member that has just started or stalled does not know a time.
+            let (good, written) = wait_for("a write with a time", || async {
+                let revision = user.put(b"k", b"good").await;
+                let time = inspector.times_of(&[revision]).await.unwrap()[0];
+                time.map(|time| (revision, time)).map_err(|why| why.to_string())
+            })
+            .await;
+            let at = times::rfc3339(written + 1100);
+            wait_for("that time to pass", || async {
+                (now() > written + 1100).then_some(()).ok_or(at.clone())
+            })
+            .await;
+            user.put(b"k", b"bad").await;
+            assert_eq!(user.json("history k")["revisions"][1]["time"], times::rfc3339(written));
+            for line in [
+                "history k --at",
+                "diff k --at",
+                "diff k --rev 1 --to-at",
+                "export k --at",
+                "revert k -y --at",
+            ] {
+                user.fails(&format!("{line} {at}"), 0, &format!("is revision {good}."));
+            }
+            assert_eq!(user.dump().await, "k=good");
+        }
+    });
+}
+
+#[test]
+fn a_bare_du_looks_behind_the_leading_slash() {
+    with_own_cluster(async {
+        let cluster = start(Program::Quorate, Options::calm()).await;
+        let user = User::of(&cluster);
+        user.put_all(&["/a/x/1", "/b/1", "c/x/1"].map(|key| (key.into(), "".into())), 128).await;
+        let du = user.ok("du");
+        let names = Vec::from_iter(du.lines().skip(2).filter_map(|line| line.rsplit(' ').next()));
+        assert_eq!(names, ["/", "/a/", "/b/", "c/"]);
     });
 }

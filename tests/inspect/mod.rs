@@ -1,8 +1,10 @@
-//! `quorate ctl ls`, `du`, `history`, `diff` and `revert`, and their library, against Quorate and against etcd.
+//! The commands of docs/inspect.md and their library, against Quorate and against etcd.
 
 mod commands;
+mod file;
 mod model;
 mod revert;
+mod undo;
 mod users;
 
 use std::process::{Command, Output};
@@ -122,6 +124,21 @@ impl User {
         let all = pb::RangeRequest { key, range_end, revision, ..Default::default() };
         let reply = self.client.call(methods::RANGE, &all).await.unwrap();
         reply.kvs.iter().map(|pair| pair.parse().unwrap()).collect()
+    }
+
+    /// Puts a key with a new lease, and returns the lease.
+    fn put_leased(&self, key: &str) -> String {
+        let lease = self.ok("lease grant 600").split(' ').nth(1).unwrap().to_owned();
+        self.ok(&format!("put {key} leased --lease {lease}"));
+        lease
+    }
+
+    /// Returns all keys as `a=1 b=2`.
+    async fn dump(&self) -> String {
+        let shown = |(key, value): (Bytes, Bytes)| {
+            format!("{}={}", key.escape_ascii(), value.escape_ascii())
+        };
+        Vec::from_iter(self.pairs().await.into_iter().map(shown)).join(" ")
     }
 
     async fn pairs(&self) -> Vec<(Bytes, Bytes)> {

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::process::{Child, Stdio};
 
-use quorate_inspect::{Error, Inspector, Keys, Outcome, RevertRequest};
+use quorate_inspect::{Error, Inspector, Keys, Outcome, PlanOptions, RevertRequest};
 use serde_json::Value;
 
 use super::{User, both, numbered, start};
@@ -63,10 +63,9 @@ fn ten_thousand_deleted_keys_are_back_by_one_command_with_tls_and_users() {
             }
             assert_eq!(root.ok("del /app/ --prefix --user alice:a"), "10000\n");
             let history = root.ok("history /app/ --prefix --limit 1 --user alice:a");
-            assert!(
-                history.ends_with(&format!("{}  delete  /app/0*  (10000 keys)\n", before + 1)),
-                "{history}"
-            );
+            let row = history.lines().last().unwrap().trim_start();
+            assert!(row.starts_with(&format!("{} ", before + 1)), "{history}");
+            assert!(row.ends_with("  delete  /app/0*  (10000 keys)"), "{history}");
 
             let revert = format!("revert /app/ --prefix --rev {before} --user alice:a");
             for answer in ["", "\n", "n\n"] {
@@ -100,36 +99,31 @@ fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
                 128,
             )
             .await;
-            let state = async || {
-                let pairs = user.pairs().await.into_iter();
-                let pairs = pairs
-                    .map(|(key, value)| format!("{}={}", key.escape_ascii(), value.escape_ascii()));
-                pairs.collect::<Vec<_>>().join(" ")
-            };
 
-            let (revert, untouched) = (format!("revert  --prefix --rev {before}"), state().await);
+            let (revert, untouched) =
+                (format!("revert  --prefix --rev {before}"), user.dump().await);
             let plan = user.ok(&format!("{revert} --dry-run --yes"));
             assert!(
                 plan.contains(
-                    "2 to create, 2 to update, 0 to delete.\nLeft out: 2 leased, 1 newer"
+                    "2 to create, 3 to update, 0 to delete.\nLeft out: 1 leased, 1 newer"
                 ),
                 "{plan}"
             );
-            assert_eq!(state().await, untouched);
+            assert_eq!(user.dump().await, untouched);
 
             let asking = Asking::start(&user, &revert);
             user.put(b"raced-create", b"theirs").await;
             user.put(b"raced-update", b"theirs").await;
             let outcome = asking.confirm();
-            assert_eq!((outcome.applied, outcome.created, outcome.updated), (2, 1, 1));
+            assert_eq!((outcome.applied, outcome.created, outcome.updated), (3, 1, 2));
             assert_eq!(outcome.conflicts, ["raced-create", "raced-update"]);
-            let partly = "deleted=old has-lease=new newer=new raced-create=theirs raced-update=theirs updated=old";
-            assert_eq!(state().await, partly);
+            let partly = "deleted=old has-lease=old newer=new raced-create=theirs raced-update=theirs updated=old";
+            assert_eq!(user.dump().await, partly);
 
             user.ok(&format!("{revert} --delete-newer -y"));
             assert_eq!(
-                state().await,
-                "deleted=old has-lease=new raced-create=old raced-update=old updated=old"
+                user.dump().await,
+                "deleted=old has-lease=old raced-create=old raced-update=old updated=old"
             );
         }
     });
@@ -192,16 +186,14 @@ fn a_revert_that_ends_early_tells_exactly_what_is_written() {
         let inspector = Inspector::new(user.client.clone());
         let request =
             RevertRequest { keys: Keys::Prefix("k".into()), revision, ..Default::default() };
-        let small =
-            inspector.plan(&RevertRequest { max_bytes: 1000, ..request.clone() }, None).await;
+        let options = PlanOptions { max_bytes: 1000, ..Default::default() };
+        let small = inspector.plan(&RevertRequest { options, ..request.clone() }, None).await;
         assert!(matches!(small, Err(Error::TooLarge { .. })));
 
         let plan = inspector.plan(&request, None).await.unwrap();
         let outcome = inspector.apply(&plan, |so_far| so_far.batches == 0).await;
         assert_eq!((outcome.applied, outcome.remaining), (128, keys(128, 500)));
         assert_eq!(user.pairs().await, pairs[..128]);
-        let again = RevertRequest { base: plan.base, ..request.clone() };
-        assert_eq!(inspector.plan(&again, None).await.unwrap(), plan);
 
         // The plan outlives its revision.
         let plan = inspector.plan(&request, None).await.unwrap();

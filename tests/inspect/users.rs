@@ -78,6 +78,11 @@ fn a_user_gets_the_part_that_their_roles_allow() {
             let out = alice.ok(&format!("revert / --prefix --rev {before} --yes"));
             assert!(out.contains("2 read-only") && out.contains("Reverted 2 of 2"), "{out}");
             assert_eq!(root.ok("ls -r"), "/a/1\n/a/2\n");
+            alice.fails(&format!("undo {} -y", before + 1), 7, "were not checked");
+            alice.ok(&format!("undo {} /a/ --prefix -y", before + 1));
+            let file = root.ok(&format!("export / --rev {before}"));
+            assert!(alice.run("import - -y", &file, 7).0.contains("Left out: 5 read-only"));
+            assert!(!alice.ok(&format!("export / --rev {before}")).contains("/secret"));
 
             root.ok("user revoke-role alice one");
             let outcome = inspector.apply(&plan, |_| true).await;

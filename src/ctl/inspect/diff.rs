@@ -1,12 +1,12 @@
 //! `diff`
 
 use clap::Args;
-use quorate_inspect::{DiffRequest, Inspector, Keys};
+use quorate_inspect::{DiffRequest, Inspector, Keys, times};
 use serde_json::json;
 
-use super::source::{Source, SourceArgs};
-use super::text::{Detail, DiffWriter};
-use super::{JsonList, KeyArgs, open, tell_if_restricted};
+use super::source::{Source, SourceArgs, revision_or_time};
+use super::text::Detail;
+use super::{JsonList, KeyArgs, ShowArgs, open, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{Format, print, tell};
@@ -20,15 +20,19 @@ pub struct DiffArgs {
     /// Revision of the later state; 0 for the newest
     #[arg(long, value_name = "int", default_value_t = 0)]
     to_rev: i64,
-    /// Print only the keys that differ
-    #[arg(long)]
-    keys_only: bool,
+    /// Time of the later state, in the forms of --at
+    #[arg(long, value_name = "string", value_parser = times::parse)]
+    to_at: Option<i64>,
+    #[command(flatten)]
+    show: ShowArgs,
 }
 
-pub async fn run(args: DiffArgs, globals: &Globals) -> Result<(), Failure> {
+pub async fn run(mut args: DiffArgs, globals: &Globals) -> Result<(), Failure> {
     let keys = args.keys.keys("diff")?;
     let (format, inspector) = open(globals).await?;
-    let source = args.source.read(&keys).await?;
+    args.to_rev =
+        revision_or_time(&inspector, args.to_rev, args.to_at, "--to-at or --to-rev").await?;
+    let source = args.source.read(&inspector, &keys).await?;
     source.interruptible(show(&args, keys, &source, &inspector, format, globals.hex)).await
 }
 
@@ -42,8 +46,7 @@ async fn show(
 ) -> Result<(), Failure> {
     let (from, to) = (source.revision, args.to_rev);
     let mut request = DiffRequest { keys, from, to, limit: u32::MAX, ..Default::default() };
-    let detail = if args.keys_only { Detail::KeysOnly } else { Detail::Full };
-    let writer = DiffWriter { detail, hex, coloured: console::colors_enabled() };
+    let writer = args.show.writer(Detail::Full, hex);
     let (mut list, mut added, mut changed, mut deleted) = (JsonList::new("changes"), 0, 0, 0_u64);
     let restricted = loop {
         let mut page = inspector.diff(&request, source.saved.as_ref()).await?;
@@ -56,8 +59,8 @@ async fn show(
             }
             if format != Format::Json {
                 writer.write(&mut text, change);
-            } else if args.keys_only {
-                change.before.iter_mut().chain(&mut change.after).for_each(|it| it.value.clear());
+            } else {
+                *change = args.show.for_json(change.clone());
             }
         }
         match format {

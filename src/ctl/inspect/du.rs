@@ -1,7 +1,7 @@
 //! `du`
 
 use clap::Args;
-use quorate_inspect::page::ROWS_MAX;
+use quorate_inspect::page::{DEPTH_MAX, ROWS_MAX};
 use quorate_inspect::{Directory, Keys, Usage, UsageRequest};
 
 use super::text::escaped;
@@ -9,7 +9,7 @@ use super::{TreeArgs, enter_directory, json, open, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{Format, line, print};
-use crate::values::size;
+use crate::values::binary_size;
 
 #[derive(Args, Debug)]
 pub struct DuArgs {
@@ -49,7 +49,7 @@ impl Report {
 
     fn row(&mut self, keys: u64, bytes: u64, name: &str) {
         let share = format!("{:.1}%", 100.0 * bytes as f64 / self.total_bytes.max(1) as f64);
-        self.columns([&size(bytes), &share, &keys.to_string(), name]);
+        self.columns([&binary_size(bytes), &share, &keys.to_string(), name]);
     }
 
     /// A row for what `parts`, as keys and bytes, leave of `whole`.
@@ -100,6 +100,14 @@ impl Report {
     }
 }
 
+/// Keeps `depth` levels below `directory`.
+fn cut(directory: &mut Directory, depth: u32) {
+    match depth.checked_sub(1) {
+        Some(below) => directory.children.iter_mut().for_each(|child| cut(child, below)),
+        None => directory.children.clear(),
+    }
+}
+
 pub async fn run(args: DuArgs, globals: &Globals) -> Result<(), Failure> {
     let mut level = args.tree.level("du")?;
     if !(1..=ROWS_MAX).contains(&(args.limit as usize)) {
@@ -107,15 +115,22 @@ pub async fn run(args: DuArgs, globals: &Globals) -> Result<(), Failure> {
     }
     let (format, inspector) = open(globals).await?;
     enter_directory(&inspector, &mut level).await?;
+    // A leading delimiter is no level to a reader: the row `/` alone would hide most of the store.
+    let opens_root =
+        level.prefix.is_empty() && format != Format::Json && (1..DEPTH_MAX).contains(&args.depth);
     let request = UsageRequest {
         keys: Keys::Prefix(level.prefix),
         delimiter: level.delimiter,
         revision: level.revision,
-        depth: args.depth,
+        depth: args.depth + u32::from(opens_root),
         limit: args.limit,
         kinds: args.kinds,
     };
-    let usage = inspector.usage(&request).await?;
+    let mut usage = inspector.usage(&request).await?;
+    if opens_root {
+        let others = usage.total.children.iter_mut().filter(|it| it.prefix != request.delimiter);
+        others.for_each(|other| cut(other, args.depth - 1));
+    }
     if format == Format::Json {
         return line(json(&usage));
     }

@@ -1,10 +1,14 @@
 //! `history`
 
 use clap::Args;
-use quorate_inspect::{Event, HistoryRequest, Keys, Revision};
+use quorate_inspect::kubernetes::is_secret;
+use quorate_inspect::times::{self, UnixMs, Unknown};
+use quorate_inspect::{Event, HistoryRequest, Keys, Revision, Value};
+use serde::Serialize;
 use serde_json::json;
 
-use super::text::{counted, described, escaped, preview};
+use super::source::revision_or_time;
+use super::text::{MASKED, counted, described, escaped, preview};
 use super::{JsonList, KeyArgs, open, page_limit, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -17,63 +21,133 @@ pub struct HistoryArgs {
     /// Newest revision to list; 0 for the newest of all
     #[arg(long, value_name = "int", default_value_t = 0)]
     rev: i64,
+    /// Time of the newest revision to list: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    #[arg(long, value_name = "string", value_parser = times::parse)]
+    at: Option<i64>,
+    /// Print the values of Kubernetes Secrets; JSON always has them
+    #[arg(long)]
+    show_secrets: bool,
     /// Most revisions; 0 for all
     #[arg(long, value_name = "int", default_value_t = 20)]
     limit: u64,
 }
 
-fn columns(revision: &str, change: &str, rest: &str) -> String {
-    format!("{revision:>10}  {change:<6}  {rest}").trim_end().to_owned() + "\n"
+type Time = Result<UnixMs, Unknown>;
+
+#[derive(Serialize)]
+struct JsonRow<'a> {
+    #[serde(flatten)]
+    revision: &'a Revision,
+    time: Option<String>,
 }
 
-fn line(revision: &Revision, keys: &Keys, hex: bool) -> String {
-    let change = match (revision.puts, revision.deletes) {
-        (_, 0) => "put",
-        (0, _) => "delete",
-        _ => "txn",
-    };
-    let rest = match (&revision.events[..], keys) {
-        ([Event { put: None, .. }], Keys::Key(_)) => String::new(),
-        ([Event { put: Some(put), .. }], Keys::Key(_)) => {
-            let about = described(put.value_bytes, put.lease);
-            format!("{}  (version {}, {about})", preview(put, hex), put.version)
+/// Prints the pages as text.
+struct Table<'a> {
+    args: &'a HistoryArgs,
+    hex: bool,
+    /// `None` until the heading is printed.
+    has_times: Option<bool>,
+    /// The value that was printed last.
+    newer: Option<Value>,
+}
+
+fn value(revision: &Revision) -> Option<&Value> {
+    revision.events.first()?.put.as_ref()
+}
+
+impl Table<'_> {
+    fn columns(&self, [revision, time, change, rest]: [&str; 4]) -> String {
+        let time =
+            if self.has_times == Some(true) { format!("{time:<26}  ") } else { String::new() };
+        format!("{revision:>10}  {time}{change:<6}  {rest}").trim_end().to_owned() + "\n"
+    }
+
+    fn page(&mut self, revisions: &[Revision], times: &[Time], keys: &Keys) -> String {
+        let mut text = String::new();
+        for (at, (revision, time)) in revisions.iter().zip(times).enumerate() {
+            if self.has_times.is_none() {
+                self.has_times = Some(*time != Err(Unknown::Unsupported));
+                let last = if self.args.keys.prefix { "KEY" } else { "VALUE" };
+                text += &self.columns(["REVISION", "TIME", "CHANGE", last]);
+            }
+            let neighbour = revisions[at + 1..].iter().find_map(value).or(self.newer.as_ref());
+            text += &self.line(revision, *time, keys, neighbour);
+            self.newer = value(revision).cloned().or(self.newer.take());
         }
-        ([Event { key, put: None }], _) => escaped(key, hex),
-        ([Event { key, put: Some(put) }], _) => {
-            format!("{}  ({})", escaped(key, hex), described(put.value_bytes, put.lease))
-        }
-        _ => {
-            let count = match change {
-                "txn" => format!(
-                    "{}, {}",
-                    counted(revision.puts, "put"),
-                    counted(revision.deletes, "delete")
-                ),
-                _ => counted(revision.puts + revision.deletes, "key"),
-            };
-            format!("{}*  ({count})", escaped(&revision.common_prefix, hex))
-        }
-    };
-    columns(&revision.revision.to_string(), change, &rest)
+        text
+    }
+
+    fn line(
+        &self,
+        revision: &Revision,
+        time: Time,
+        keys: &Keys,
+        neighbour: Option<&Value>,
+    ) -> String {
+        let hex = self.hex;
+        let change = match (revision.puts, revision.deletes) {
+            (_, 0) => "put",
+            (0, _) => "delete",
+            _ => "txn",
+        };
+        let rest = match (&revision.events[..], keys) {
+            ([Event { put: None, .. }], Keys::Key(_)) => String::new(),
+            ([Event { key, put: Some(put) }], Keys::Key(_)) => {
+                let about = described(put.value_bytes, put.lease);
+                if !self.args.show_secrets && is_secret(key, &put.value) {
+                    format!("(version {}, {about}, {MASKED})", put.version)
+                } else {
+                    format!("{}  (version {}, {about})", preview(put, neighbour, hex), put.version)
+                }
+            }
+            ([Event { key, put: None }], _) => escaped(key, hex),
+            ([Event { key, put: Some(put) }], _) => {
+                format!("{}  ({})", escaped(key, hex), described(put.value_bytes, put.lease))
+            }
+            _ => {
+                let count = match change {
+                    "txn" => format!(
+                        "{}, {}",
+                        counted(revision.puts, "put"),
+                        counted(revision.deletes, "delete")
+                    ),
+                    _ => counted(revision.puts + revision.deletes, "key"),
+                };
+                format!("{}*  ({count})", escaped(&revision.common_prefix, hex))
+            }
+        };
+        let time = time.map_or_else(|_| "unknown".into(), times::local);
+        self.columns([&revision.revision.to_string(), &time, change, &rest])
+    }
 }
 
 pub async fn run(args: HistoryArgs, globals: &Globals) -> Result<(), Failure> {
     let keys = args.keys.keys("history")?;
-    let mut request = HistoryRequest { keys, revision: args.rev, limit: 0 };
     let (format, inspector) = open(globals).await?;
+    let revision = revision_or_time(&inspector, args.rev, args.at, "--at or --rev").await?;
+    let mut request = HistoryRequest { keys, revision, limit: 0 };
+    let mut table = Table { args: &args, hex: globals.hex, has_times: None, newer: None };
+    let mut unknown = Vec::new();
     let (mut list, mut shown) = (JsonList::new("revisions"), 0);
     let last = loop {
         request.limit = page_limit(args.limit, shown);
         let page = inspector.history(&request).await?;
-        if format == Format::Json {
-            list.add(&page.revisions)?;
-        } else {
-            if shown == 0 && !page.revisions.is_empty() {
-                let last = if args.keys.prefix { "KEY" } else { "VALUE" };
-                print(columns("REVISION", "CHANGE", last).as_bytes())?;
+        let numbers = Vec::from_iter(page.revisions.iter().map(|it| it.revision));
+        let times = inspector.times_of(&numbers).await?;
+        for why in times.iter().filter_map(|time| time.err()) {
+            if !unknown.contains(&why) {
+                unknown.push(why);
             }
-            let lines = page.revisions.iter().map(|it| line(it, &request.keys, globals.hex));
-            print(lines.collect::<String>().as_bytes())?;
+        }
+        if format == Format::Json {
+            let rows = page
+                .revisions
+                .iter()
+                .zip(times)
+                .map(|(revision, time)| JsonRow { revision, time: time.ok().map(times::rfc3339) });
+            list.add(&Vec::from_iter(rows))?;
+        } else {
+            print(table.page(&page.revisions, &times, &request.keys).as_bytes())?;
         }
         shown += page.revisions.len() as u64;
         if page.next == 0 || args.limit != 0 && shown >= args.limit {
@@ -88,6 +162,9 @@ pub async fn run(args: HistoryArgs, globals: &Globals) -> Result<(), Failure> {
     }
     if shown == 0 {
         args.keys.tell_nothing("No changes found");
+    }
+    for why in unknown {
+        tell(format_args!("Times are missing: {why}."));
     }
     if last.next != 0 {
         tell(format_args!("There may be older changes: go on with --rev {}.", last.next));

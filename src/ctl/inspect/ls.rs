@@ -12,7 +12,7 @@ use super::{JsonList, TreeArgs, enter_directory, open, page_limit, tell_if_restr
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{Format, print, tell};
-use crate::values::size;
+use crate::values::binary_size;
 
 #[derive(Args, Debug)]
 pub struct LsArgs {
@@ -76,7 +76,7 @@ fn line(entry: &Entry, long: bool, hex: bool) -> String {
         Entry::Key(key) => {
             let lease = if key.lease == 0 { "-".into() } else { format!("{:016x}", key.lease) };
             let [revision, version] = [key.mod_revision, key.version].map(|it| it.to_string());
-            long_line([&size(key.value_bytes), &revision, &version, &lease, &name])
+            long_line([&binary_size(key.value_bytes), &revision, &version, &lease, &name])
         }
     }
 }

@@ -1,20 +1,26 @@
-//! `ls`, `du`, `history`, `diff` and `revert`, which etcdctl lacks. `quorate_inspect` does their work.
+//! The commands of docs/inspect.md, which etcdctl lacks. `quorate_inspect` does their work.
 
 pub mod diff;
 pub mod du;
+mod execute;
+pub mod export;
 pub mod history;
+pub mod import;
 pub mod ls;
+mod plan_text;
 pub mod revert;
 mod source;
 mod text;
+pub mod undo;
 
 use std::ffi::{OsStr, OsString};
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_inspect::{Entry, Error, Inspector, Keys, ListRequest};
+use quorate_inspect::{Change, Entry, Error, Inspector, Keys, ListRequest};
 use serde::Serialize;
 
+use self::text::{Detail, DiffWriter};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{Format, print, tell};
@@ -34,6 +40,40 @@ impl Spelling {
             true => text::unescaped(&bytes(argument)),
             false => Ok(bytes(argument)),
         }
+    }
+
+    fn read_all(&self, arguments: &[OsString]) -> Result<Vec<Bytes>, Failure> {
+        arguments.iter().map(|argument| self.read(argument)).collect()
+    }
+}
+
+/// What a difference shows of the values.
+#[derive(Args, Debug)]
+pub struct ShowArgs {
+    /// Print only the keys that differ
+    #[arg(long)]
+    keys_only: bool,
+    /// Print the values of Kubernetes Secrets; JSON always has them
+    #[arg(long)]
+    show_secrets: bool,
+}
+
+impl ShowArgs {
+    fn writer(&self, detail: Detail, hex: bool) -> DiffWriter {
+        let detail = if self.keys_only { Detail::KeysOnly } else { detail };
+        DiffWriter {
+            detail,
+            hex,
+            show_secrets: self.show_secrets,
+            coloured: console::colors_enabled(),
+        }
+    }
+
+    fn for_json(&self, mut change: Change) -> Change {
+        if self.keys_only {
+            change.before.iter_mut().chain(&mut change.after).for_each(|it| it.value.clear());
+        }
+        change
     }
 }
 
@@ -179,8 +219,13 @@ impl JsonList {
 
     /// `rest` is an object with the other members.
     fn finish(self, rest: &serde_json::Value) -> Result<(), Failure> {
+        print((self.end(rest) + "\n").as_bytes())
+    }
+
+    /// Returns the text that ends the object.
+    fn end(self, rest: &serde_json::Value) -> String {
         let head = if self.has_items { String::new() } else { format!("{{\"{}\":[", self.name) };
-        print(format!("{head}],{}\n", &json(rest)[1..]).as_bytes())
+        format!("{head}],{}", &json(rest)[1..])
     }
 }
 

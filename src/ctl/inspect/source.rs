@@ -1,12 +1,13 @@
-//! The flags that name an earlier state: a revision of the cluster, or a moment of a backup.
+//! The flags that name an earlier state: a revision or a time of the cluster, or a moment of a backup.
 
 use clap::Args;
 use quorate_backup::read::MomentArgs;
 use quorate_backup::time::rfc3339;
-use quorate_inspect::{Keys, Saved};
+use quorate_inspect::{Inspector, Keys, Saved, times};
 
 use crate::backup::{self, BackupFlags};
 use crate::failure::Failure;
+use crate::output::tell;
 use crate::signal::{Signal, interrupted};
 
 #[derive(Args, Debug)]
@@ -14,7 +15,7 @@ pub struct SourceArgs {
     /// Revision of the earlier state; with --from, a revision of the backup
     #[arg(long, alias = "revision", value_name = "int")]
     rev: Option<i64>,
-    /// With --from, time of the earlier state: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    /// Time of the earlier state: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
     #[arg(long, value_name = "string", value_parser = MomentArgs::past_time)]
     at: Option<i64>,
     #[command(flatten)]
@@ -30,7 +31,26 @@ pub struct Source {
     pub name: String,
 }
 
-async fn interruption() -> Failure {
+/// Returns `revision`, or else the revision at `time`, which it also prints. `flags` names the two.
+pub async fn revision_or_time(
+    inspector: &Inspector,
+    revision: i64,
+    time: Option<i64>,
+    flags: &str,
+) -> Result<i64, Failure> {
+    let Some(time) = time else { return Ok(revision) };
+    if revision != 0 {
+        return Err(Failure::arguments(format!("give either {flags}")));
+    }
+    let times::RevisionAt { revision, latest } = inspector.revision_at(time).await?;
+    tell(format_args!("{} is revision {revision}.", times::local(time)));
+    if latest > revision {
+        tell(format_args!("The revisions up to {latest} came within a second of that time."));
+    }
+    Ok(revision)
+}
+
+pub async fn interruption() -> Failure {
     interrupted().await.map_or_else(|failure| failure, Signal::failure)
 }
 
@@ -40,9 +60,12 @@ impl SourceArgs {
         self.at.map(rfc3339)
     }
 
-    pub async fn read(&self, keys: &Keys) -> Result<Source, Failure> {
+    pub async fn read(&self, inspector: &Inspector, keys: &Keys) -> Result<Source, Failure> {
         match (self.backup.backup()?, self.rev, self.at) {
-            (None, Some(revision @ 1..), None) => {
+            (None, Some(1..), _) | (None, None, Some(_)) => {
+                let revision =
+                    revision_or_time(inspector, self.rev.unwrap_or(0), self.at, "--at or --rev")
+                        .await?;
                 Ok(Source { revision, saved: None, name: format!("revision {revision}") })
             }
             (Some(from), revision @ Some(1..), at @ None)
@@ -55,10 +78,10 @@ impl SourceArgs {
                     name: replayed.name,
                 })
             }
-            (None, _, Some(_)) => Err(Failure::arguments("--at needs a backup in --from")
-                .hint("a cluster knows revisions, but not their times")),
-            (None, ..) => Err(Failure::arguments("--rev has to name an earlier revision")
-                .hint("the command history lists them")),
+            (None, ..) => {
+                Err(Failure::arguments("--rev has to name an earlier revision, or --at a time")
+                    .hint("the command history lists them"))
+            }
             (Some(_), ..) => Err(Failure::arguments("--from needs either --at or --rev")),
         }
     }

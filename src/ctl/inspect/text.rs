@@ -5,21 +5,52 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use console::Style;
+use icu_properties::CodePointSetData;
+use icu_properties::props::DefaultIgnorableCodePoint;
+use quorate_inspect::kubernetes::is_secret;
+use quorate_inspect::span::shared_length;
 use quorate_inspect::{Change, Value};
 use similar::{ChangeTag, TextDiff};
 
 use crate::failure::Failure;
 use crate::output::is_printable;
-use crate::values::size;
+use crate::values::binary_size;
 
 /// After this time, a comparison of lines settles for a longer result.
 const DIFF_TIME: Duration = Duration::from_secs(1);
 /// The letters of a line in a preview, and the lines of a value.
 const BRIEF_LETTERS: usize = 100;
 const BRIEF_LINES: usize = 8;
+/// The letters that a shortened line keeps before its difference.
+const CONTEXT_LETTERS: usize = 40;
 
-/// `bytes` with `\\` for a backslash, and `\xNN` for each byte that is not part of a visible letter. With `hex`, none is.
+pub const MASKED: &str = "Secret: --show-secrets prints it";
+
+/// Whether a reader can tell `letter` from its absence, and from another spelling.
+fn is_visible(letter: char) -> bool {
+    match letter {
+        ' '..='~' => true,
+        // A letter with a combining accent looks like the composed one, and U+2800 is blank.
+        '\u{300}'..='\u{36f}' | '\u{2800}' => false,
+        _ => {
+            is_printable(letter)
+                && !CodePointSetData::new::<DefaultIgnorableCodePoint>().contains(letter)
+        }
+    }
+}
+
+/// Returns `bytes` with `\\` for a backslash, and `\xNN` for a space at either end and for each
+/// byte that is not part of a visible letter. With `hex`, all bytes are `\xNN`.
 pub fn escaped(bytes: &[u8], hex: bool) -> String {
+    let text = with_visible_end(escaped_letters(bytes, hex));
+    text.strip_prefix(' ').map(|rest| format!(r"\x20{rest}")).unwrap_or(text)
+}
+
+fn with_visible_end(text: String) -> String {
+    text.strip_suffix(' ').map(|rest| format!(r"{rest}\x20")).unwrap_or(text)
+}
+
+fn escaped_letters(bytes: &[u8], hex: bool) -> String {
     let mut text = String::new();
     let codes = |text: &mut String, bytes: &[u8]| {
         bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a String grows"));
@@ -28,9 +59,7 @@ pub fn escaped(bytes: &[u8], hex: bool) -> String {
         for letter in chunk.valid().chars() {
             match letter {
                 '\\' if !hex => text.push_str(r"\\"),
-                _ if !hex && (matches!(letter, ' '..='~') || is_printable(letter)) => {
-                    text.push(letter)
-                }
+                _ if !hex && is_visible(letter) => text.push(letter),
                 _ => codes(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
@@ -65,25 +94,46 @@ pub fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-fn shortened(mut line: String) -> String {
-    if let Some((end, _)) = line.char_indices().nth(BRIEF_LETTERS) {
-        line.replace_range(end.., "...");
-    }
-    line
+/// Cuts a long line around its first difference from `other`.
+fn shortened(line: &str, other: Option<&str>) -> String {
+    let shared = other
+        .filter(|other| *other != line)
+        .map_or(0, |other| line.chars().zip(other.chars()).take_while(|(a, b)| a == b).count());
+    let is_long = |line: &str| line.chars().nth(BRIEF_LETTERS).is_some();
+    let is_far =
+        shared + CONTEXT_LETTERS > BRIEF_LETTERS && (is_long(line) || other.is_some_and(is_long));
+    let mut letters = line.chars().skip(if is_far { shared - CONTEXT_LETTERS } else { 0 });
+    let kept: String = letters.by_ref().take(BRIEF_LETTERS).collect();
+    let dots = |is_cut| if is_cut { "..." } else { "" };
+    format!("{}{kept}{}", dots(is_far), dots(letters.next().is_some()))
 }
 
-/// The beginning of a value, on one line.
-pub fn preview(value: &Value, hex: bool) -> String {
-    let start = &value.value[..value.value.len().min(4 * BRIEF_LETTERS)];
-    let is_cut = (start.len() as u64) < value.value_bytes;
-    shortened(escaped(start, hex) + if is_cut { "..." } else { "" })
+/// Returns a value on one line, cut around its first difference from `other`.
+pub fn preview(value: &Value, other: Option<&Value>, hex: bool) -> String {
+    // More bytes than a line can show. To escape megabytes for each row would be slow.
+    const REACH: usize = 8 * BRIEF_LETTERS;
+    let other = other.filter(|other| other.value != value.value);
+    let shared = other.map_or(0, |other| shared_length(&value.value, &other.value));
+    let near = |it: &Value| {
+        escaped(&it.value[shared.saturating_sub(REACH)..it.value.len().min(shared + REACH)], hex)
+    };
+    shortened(&near(value), other.map(near).as_deref())
+}
+
+/// Returns the line that replaces line `at`, or that it replaces.
+fn counterpart(lines: &[(char, String)], at: usize) -> Option<&str> {
+    let start =
+        lines[..=at].iter().rposition(|it| !matches!(it.0, '-' | '+')).map_or(0, |it| it + 1);
+    let block = lines[start..].iter().take_while(|it| matches!(it.0, '-' | '+'));
+    let place = lines.get(start..at)?.iter().filter(|it| it.0 == lines[at].0).count();
+    block.filter(|it| it.0 != lines[at].0).nth(place).map(|it| &*it.1)
 }
 
 /// Size and lease.
 pub fn described(value_bytes: u64, lease: i64) -> String {
     match lease {
-        0 => size(value_bytes),
-        lease => format!("{}, lease {lease:016x}", size(value_bytes)),
+        0 => binary_size(value_bytes),
+        lease => format!("{}, lease {lease:016x}", binary_size(value_bytes)),
     }
 }
 
@@ -100,6 +150,7 @@ pub enum Detail {
 pub struct DiffWriter {
     pub detail: Detail,
     pub hex: bool,
+    pub show_secrets: bool,
     pub coloured: bool,
 }
 
@@ -127,8 +178,9 @@ fn line_diff(before: &str, after: &str) -> Vec<(char, String)> {
                 ChangeTag::Delete => '-',
                 ChangeTag::Insert => '+',
             };
-            let parts = change.value().split('\t').map(|part| escaped(part.as_bytes(), false));
-            lines.push((sign, parts.collect::<Vec<_>>().join("\t")));
+            let parts =
+                change.value().split('\t').map(|part| escaped_letters(part.as_bytes(), false));
+            lines.push((sign, with_visible_end(parts.collect::<Vec<_>>().join("\t"))));
         }
     }
     lines
@@ -155,9 +207,13 @@ impl DiffWriter {
         };
         let about = sides.iter().flatten().map(|side| described(side.value_bytes, side.lease));
         let (key, about) = (escaped(&change.key, self.hex), about.collect::<Vec<_>>().join(" -> "));
+        let has_secret = || sides.iter().flatten().any(|it| is_secret(&change.key, &it.value));
         let lines = match sides.map(as_text) {
             _ if self.detail == Detail::KeysOnly => {
                 return self.line(to, sign, format!("{sign} {key}"));
+            }
+            _ if !self.show_secrets && has_secret() => {
+                return self.line(to, sign, format!("{sign} {key}  ({about}, {MASKED})"));
             }
             _ if self.hex => {
                 let signed = ['-', '+'].into_iter().zip(sides);
@@ -170,15 +226,12 @@ impl DiffWriter {
         };
         self.line(to, sign, format!("{sign} {key}  ({about})"));
         let is_brief = self.detail == Detail::Brief;
-        for (number, (sign, line)) in lines.into_iter().enumerate() {
+        for (number, (sign, line)) in lines.iter().enumerate() {
             if is_brief && number == BRIEF_LINES {
                 return to.push_str("    ...\n");
             }
-            self.line(
-                to,
-                sign,
-                format!("    {sign}{}", if is_brief { shortened(line) } else { line }),
-            );
+            let line = if is_brief { &shortened(line, counterpart(&lines, number)) } else { line };
+            self.line(to, *sign, format!("    {sign}{line}"));
         }
     }
 }
@@ -186,6 +239,28 @@ impl DiffWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn keys_that_would_look_equal_are_escaped() {
+        let keys = ["a b", " a ", "a\u{fe0f}", "a\u{3164}", "e\u{301}", "é"];
+        let shown = ["a b", r"\x20a\x20", r"a\xef\xb8\x8f", r"a\xe3\x85\xa4", r"e\xcc\x81", "é"];
+        assert_eq!(keys.map(|key| escaped(key.as_bytes(), false)), shown);
+    }
+
+    #[test]
+    fn a_shortened_line_shows_its_difference_wherever_it_is() {
+        for at in 0..300 {
+            let line = |word| format!("same\n{}{word}{}", "é".repeat(at), "x".repeat(300 - at));
+            let lines = line_diff(&line("old"), &line("new"));
+            for (number, word) in ["same", "old", "new"].into_iter().enumerate() {
+                let short = shortened(&lines[number].1, counterpart(&lines, number));
+                assert!(
+                    short.contains(word) && short.chars().count() <= BRIEF_LETTERS + 6,
+                    "{short}"
+                );
+            }
+        }
+    }
 
     #[test]
     fn any_key_is_one_harmless_line_that_can_be_typed_again() {

@@ -1,0 +1,202 @@
+//! Shows a plan, asks, writes it and judges the result, for `revert`, `undo` and `import`.
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clap::Args;
+use indicatif::ProgressBar;
+use quorate_inspect::{Change, Inspector, Outcome, Plan, PlanOptions, Selection};
+use serde_json::json;
+
+use super::plan_text::{PlanText, Verb};
+use super::source::interruption;
+use super::text::{Detail, counted};
+use super::{JsonList, ShowArgs, Spelling, json, tell_if_restricted};
+use crate::failure::{Exit, Failure};
+use crate::output::{Format, line, print, tell};
+use crate::signal::{Signal, interrupted};
+
+#[derive(Args, Debug)]
+pub struct PlanArgs {
+    /// Leave this key of the plan alone; may be repeated
+    #[arg(long, value_name = "string")]
+    exclude: Vec<OsString>,
+    #[command(flatten)]
+    show: ShowArgs,
+    /// Print the whole difference, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl PlanArgs {
+    pub fn asks(&self) -> bool {
+        !(self.yes || self.dry_run)
+    }
+
+    pub fn selection(&self, spelling: &Spelling) -> Result<Selection, Failure> {
+        Ok(Selection { exclude: spelling.read_all(&self.exclude)?, ..Selection::default() })
+    }
+}
+
+/// How earlier values are restored.
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    /// Also restore keys whose lease still lives, and delete leased keys; this can revive a lock
+    #[arg(long)]
+    with_leases: bool,
+    /// Take Kubernetes objects that have a deletionTimestamp from the last revision without it
+    #[arg(long)]
+    unmarked: bool,
+}
+
+impl RestoreArgs {
+    pub fn options(&self) -> PlanOptions {
+        let RestoreArgs { with_leases, unmarked } = *self;
+        PlanOptions { with_leases, unmarked, ..PlanOptions::default() }
+    }
+}
+
+pub struct Execution<'a> {
+    pub verb: Verb,
+    /// Begins the line that sums up the plan.
+    pub title: String,
+    pub args: &'a PlanArgs,
+    pub format: Format,
+    pub hex: bool,
+    /// Whether an incomplete result ends with [`Exit::Incomplete`].
+    pub strict: bool,
+    /// The `--at` with which the command aims at the same state again.
+    pub again_at: Option<String>,
+}
+
+async fn confirm(verb: Verb, keys: usize) -> Result<(), Failure> {
+    let asking = async {
+        let _unheard =
+            write!(io::stderr(), "{} {}? [y/N] ", verb.question(), counted(keys as u64, "key"));
+        // On a thread, so that the connection stays alive.
+        tokio::task::spawn_blocking(|| io::stdin().lines().next()).await
+    };
+    let answer = tokio::select! {
+        biased;
+        failure = interruption() => return Err(failure),
+        answer = asking => answer,
+    };
+    let declined = Failure::new(Exit::Error, "not confirmed: nothing was changed");
+    match answer {
+        Ok(Some(Ok(answer))) if ["y", "yes"].contains(&&*answer.trim().to_lowercase()) => Ok(()),
+        Ok(Some(_)) => Err(declined),
+        _ => {
+            tell("");
+            Err(declined.hint("standard input has no answer; --yes writes without the question"))
+        }
+    }
+}
+
+/// A signal ends the writes after the transaction that is under way, so that the report is exact.
+async fn apply(inspector: &Inspector, plan: &Plan) -> Result<(Outcome, Option<Signal>), Failure> {
+    let (bar, is_interrupted) =
+        (ProgressBar::new(plan.changes.len() as u64), AtomicBool::new(false));
+    let mut applying = pin!(inspector.apply(plan, |outcome| {
+        bar.set_position(outcome.applied);
+        !is_interrupted.load(Ordering::Relaxed)
+    }));
+    let done = tokio::select! {
+        // The handler has to be in place before the first write.
+        biased;
+        signal = interrupted() => {
+            let signal = signal?;
+            is_interrupted.store(true, Ordering::Relaxed);
+            (applying.await, Some(signal))
+        }
+        outcome = &mut applying => (outcome, None),
+    };
+    bar.finish_and_clear();
+    Ok(done)
+}
+
+impl Execution<'_> {
+    pub async fn run(&self, inspector: &Inspector, plan: &Plan) -> Result<(), Failure> {
+        let is_json = self.format == Format::Json;
+        let asks = self.args.asks() && !plan.changes.is_empty();
+        let lists_all = self.args.dry_run;
+        let mut writer =
+            self.args.show.writer(if lists_all { Detail::Full } else { Detail::Brief }, self.hex);
+        if is_json {
+            writer.coloured = console::colors_enabled_stderr();
+        }
+        let text = PlanText { plan, verb: self.verb, writer, lists_all };
+        if !is_json {
+            text.write(&self.title, &mut |text| print(text.as_bytes()))?;
+        } else if asks {
+            text.write(&self.title, &mut |text| Ok(io::stderr().write_all(text.as_bytes())?))?;
+        }
+        tell_if_restricted(plan.restricted);
+        text.warnings().for_each(tell);
+        if self.args.dry_run {
+            return if is_json { self.print_json(plan, None) } else { Ok(()) };
+        }
+        if asks {
+            confirm(self.verb, plan.changes.len()).await?;
+        }
+
+        let (outcome, signal) = apply(inspector, plan).await?;
+        if is_json {
+            self.print_json(plan, Some(&outcome))?;
+        } else if !plan.changes.is_empty() {
+            print(text.report(&outcome).as_bytes())?;
+        }
+        self.judge(&text, &outcome).map_err(|failure| Failure {
+            code: signal.map_or(failure.code, |signal| signal.failure().code),
+            ..failure
+        })
+    }
+
+    fn judge(&self, text: &PlanText, outcome: &Outcome) -> Result<(), Failure> {
+        if text.plan.is_complete() && outcome.is_complete() {
+            return Ok(());
+        }
+        let name = self.verb.name();
+        let message = format!("the {name} is incomplete: {}", text.shortfall(outcome));
+        let failure =
+            Failure::new(if self.strict { Exit::Incomplete } else { Exit::Error }, message);
+        if !outcome.is_complete() {
+            let at =
+                self.again_at.as_ref().map(|at| format!(" with --at {at}")).unwrap_or_default();
+            let mut hint = format!("to {name} the rest, run the command again{at}");
+            if !outcome.conflicts.is_empty() && self.verb != Verb::Undo {
+                hint += "; that also overwrites the keys that have changed meanwhile";
+            }
+            return Err(failure.hint(hint));
+        }
+        if self.strict {
+            return Err(failure);
+        }
+        tell(format_args!("Warning: {failure}."));
+        Ok(())
+    }
+
+    fn print_json(&self, plan: &Plan, outcome: Option<&Outcome>) -> Result<(), Failure> {
+        let shown = |change: &Change| plan.load(change).map(|it| self.args.show.for_json(it));
+        print(br#"{"plan":"#)?;
+        let mut list = JsonList::new("changes");
+        for change in &plan.changes {
+            list.add(&[shown(change)?])?;
+        }
+        let conflicts = plan.conflicts.iter().map(shown).collect::<Result<Vec<_>, _>>()?;
+        let rest = list.end(&json!({
+            "base": plan.base.to_string(),
+            "summary": plan.summary,
+            "skipped": plan.skipped,
+            "conflicts": conflicts,
+            "warnings": plan.warnings,
+            "restricted": plan.restricted,
+        }));
+        let complete = plan.is_complete() && outcome.is_none_or(Outcome::is_complete);
+        line(format_args!(r#"{rest},"outcome":{},"complete":{complete}}}"#, json(&outcome)))
+    }
+}

@@ -1,0 +1,42 @@
+//! `export`
+
+use std::ffi::OsString;
+
+use clap::Args;
+use quorate_inspect::times;
+
+use super::source::revision_or_time;
+use super::text::counted;
+use super::{Spelling, open, tell_if_restricted};
+use crate::failure::Failure;
+use crate::globals::Globals;
+use crate::output::{print, tell};
+
+#[derive(Args, Debug)]
+pub struct ExportArgs {
+    words: Vec<OsString>,
+    /// Changes nothing: the argument is always a prefix
+    #[arg(long, hide = true)]
+    prefix: bool,
+    /// Revision to read; 0 for the newest
+    #[arg(long, value_name = "int", default_value_t = 0)]
+    rev: i64,
+    /// Time to read: "2026-12-24 18:00", 2026-12-24T17:00:00Z or "10m ago"
+    #[arg(long, value_name = "string", value_parser = times::parse)]
+    at: Option<i64>,
+    #[command(flatten)]
+    spelling: Spelling,
+}
+
+pub async fn run(args: ExportArgs, globals: &Globals) -> Result<(), Failure> {
+    let [prefix] = &args.spelling.read_all(&args.words)?[..] else {
+        return Err(Failure::arguments("export command needs one argument as prefix")
+            .hint(r#""" names all keys, and > FILE saves the output"#));
+    };
+    let (_, inspector) = open(globals).await?;
+    let revision = revision_or_time(&inspector, args.rev, args.at, "--at or --rev").await?;
+    let done = inspector.export(prefix, revision, print).await?;
+    tell(format_args!("Exported {} of revision {}.", counted(done.keys, "key"), done.revision));
+    tell_if_restricted(done.restricted);
+    Ok(())
+}
