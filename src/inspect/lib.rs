@@ -25,6 +25,7 @@ mod revert;
 mod scope;
 pub mod span;
 mod spool;
+pub mod times;
 mod types;
 mod undo;
 mod usage;

@@ -4,6 +4,7 @@ mod commands;
 mod file;
 mod model;
 mod revert;
+mod revision_times;
 mod undo;
 mod users;
 
