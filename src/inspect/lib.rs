@@ -8,19 +8,26 @@
 //! The calls to the server are bounded pages, not streams, so they pin no revision and pass
 //! proxies. The price: a compaction past their revision ends a scan.
 
+mod apply;
 mod diff;
 mod error;
+pub mod file;
 mod history;
 mod json;
-mod kubernetes;
+pub mod kubernetes;
 mod list;
+mod lookup;
 pub mod page;
+mod plan;
 mod reader;
 mod replay;
 mod revert;
 mod scope;
 pub mod span;
+mod spool;
+pub mod times;
 mod types;
+mod undo;
 mod usage;
 
 use prost::Message;
