@@ -3,7 +3,7 @@ import { Undo2 } from "lucide-preact";
 import type { ComponentChildren, JSX } from "preact";
 import { useState } from "preact/hooks";
 import type { Outcome } from "../../api";
-import { call, Unreachable } from "../../client";
+import { Unreachable } from "../../client";
 import { Stat } from "../../components/parts";
 import { ErrorNotice, Loading, Notice } from "../../components/states";
 import { count, plural } from "../../format";
@@ -60,12 +60,9 @@ function Question({ planning, shown, scope, title, effect, tone }: Props & { sho
   }
   const writes = tickedCounts(plan, selection).all;
   const objects = warned(plan, selection, "deletesObject");
-  // It is not cancelled with the view: a write that has begun should end.
   const apply = (): void =>
     action.run(async () =>
-      setOutcome(
-        await call("plan/apply", { plan: plan.plan, ...choicesOf(plan, selection), deleteObjects: agreed > 0 }),
-      ),
+      setOutcome(await planning.apply({ plan: plan.plan, ...choicesOf(plan, selection), deleteObjects: agreed > 0 })),
     );
   return (
     <>

@@ -1,6 +1,6 @@
 // The plan that a view shows, which the server keeps for it.
-import { useEffect, useState } from "preact/hooks";
-import type { Plan, PlanOptions } from "../../api";
+import { useEffect, useRef, useState } from "preact/hooks";
+import type { ApplyRequest, Outcome, Plan, PlanOptions } from "../../api";
 import { fromBase64 } from "../../bytes";
 import { call, type Failure } from "../../client";
 import type { Choices } from "../../commands";
@@ -22,6 +22,8 @@ export interface Planning {
   choices: Choices;
   select: (selection: Selection) => void;
   loadSteps: () => Promise<void>;
+  /** It is not cancelled with the view: a write that was confirmed should end. */
+  apply: (request: ApplyRequest) => Promise<Outcome>;
   again: () => void;
 }
 
@@ -53,8 +55,10 @@ export function usePlanning(
     return true;
   });
   const name = shown?.plan.plan;
-  // A plan that cannot be dropped expires.
-  useEffect(() => () => void (name && call("plan/drop", { plan: name }).catch(() => null)), [name]);
+  // A write may still wait for its turn when the view is left. A plan that is not dropped expires.
+  const written = useRef<Promise<unknown>>(Promise.resolve());
+  const drop = (plan: string): void => void written.current.then(() => call("plan/drop", { plan })).catch(() => null);
+  useEffect(() => (name ? () => drop(name) : undefined), [name]);
 
   const update = (part: Partial<Shown>): void =>
     setKept((old) => (old && old.plan.plan === name ? { ...old, ...part } : old));
@@ -72,6 +76,11 @@ export function usePlanning(
     select: (selection) => update({ selection }),
     loadSteps: async () => {
       if (shown) update({ plan: await withMoreSteps(shown.plan) });
+    },
+    apply: (request) => {
+      const outcome = call("plan/apply", request);
+      written.current = outcome.catch(() => null);
+      return outcome;
     },
     again: () => setRound(round + 1),
   };
