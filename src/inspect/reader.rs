@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::methods;
 use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use tokio::time::{Instant, sleep};
@@ -17,10 +16,10 @@ use crate::span::{Span, prefix_end, shared_length, successor};
 use crate::{Error, Inspector};
 
 /// Keys in a page. The first is short, because nothing is known about the sizes of values.
-const KEYS_FIRST: usize = 32;
-const KEYS_MAX: usize = 2000;
+pub(crate) const KEYS_FIRST: usize = 32;
+pub(crate) const KEYS_MAX: usize = 2000;
 const GROWTH: usize = 8;
-const PAGE_BYTES: usize = 1 << 20;
+pub(crate) const PAGE_BYTES: usize = 1 << 20;
 /// Shorter pauses add up until they are worth a timer.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -86,12 +85,12 @@ impl<'a> Reader<'a> {
         self.calls >= Budget::CALLS_MIN && budget.is_spent()
     }
 
-    async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    pub async fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         if let Some(pause) = self.pause.as_mut().filter(|pause| **pause >= PAUSE_MIN) {
             sleep(std::mem::take(pause).min(PAUSE_MAX)).await;
         }
         let started = Instant::now();
-        let reply = self.inspector.call(methods::RANGE, request).await?;
+        let reply = self.inspector.range(request).await?;
         self.pause = self.pause.map(|pause| pause + started.elapsed());
         self.calls += 1;
         Ok(reply)
@@ -200,7 +199,7 @@ impl<'a> Reader<'a> {
 impl Inspector {
     pub(crate) async fn get(&self, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, Error> {
         let request = RangeRequest { key: key.clone(), revision, ..Default::default() };
-        let reply = self.call(methods::RANGE, &request).await?;
+        let reply = self.range(&request).await?;
         Ok(reply.kvs.first().map(|pair| pair.parse()).transpose()?)
     }
 }

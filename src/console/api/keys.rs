@@ -2,12 +2,11 @@
 
 use bytes::Bytes;
 use quorate_client::methods;
-use quorate_inspect::Keys;
+use quorate_inspect::{Keys, kubernetes};
 use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request as Op};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use crate::error::{Code, Error};
@@ -40,7 +39,12 @@ async fn read(
     key: Bytes,
     revision: i64,
 ) -> Result<(Option<KeyValue>, i64), Error> {
-    let request = pb::RangeRequest { key, revision, ..Default::default() };
+    let request = pb::RangeRequest {
+        key,
+        revision,
+        serializable: visitor.serializable,
+        ..Default::default()
+    };
     let reply = visitor.client.call(methods::RANGE, &request).await?;
     let row = reply.kvs.first().map(|row| row.parse()).transpose().map_err(Error::malformed)?;
     Ok((row, reply.header.map_or(0, |header| header.revision)))
@@ -129,19 +133,8 @@ async fn write(visitor: &Visitor, key: Bytes, seen: i64, op: Op) -> Result<Value
 
 /// An edit would bypass the API server's validation, admission and finalizers.
 fn refuse_kubernetes(key: &[u8], value: &[u8]) -> Result<(), Error> {
-    /// Custom resources are stored as JSON.
-    #[derive(Deserialize)]
-    struct Object {
-        #[serde(rename = "apiVersion")]
-        _api_version: IgnoredAny,
-        #[serde(rename = "kind")]
-        _kind: IgnoredAny,
+    if kubernetes::is_object(key, value) {
+        return Err(Error::invalid("Kubernetes objects are read-only here").hint("Use kubectl."));
     }
-    let is_object = value.starts_with(b"k8s\0")
-        || value.starts_with(b"k8s:enc:")
-        || key.starts_with(b"/registry/") && serde_json::from_slice::<Object>(value).is_ok();
-    match is_object {
-        true => Err(Error::invalid("Kubernetes objects are read-only here").hint("Use kubectl.")),
-        false => Ok(()),
-    }
+    Ok(())
 }
