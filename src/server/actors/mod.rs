@@ -28,6 +28,7 @@
 //!             monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
 //! scrubs      scrubber ── GetExtent, CloseSegment ──► wal
 //!             snapshotter ◄── GetRecorded ── scrubber ── RecordSnapshot ──► applier
+//! times       member ── GetTimes, SampleTimes, SaveTimes ──► timekeeper ── Requests ──► raft
 //! v2          member ── Watch, Unwatch, GetStats ──► applier
 //! start, stop daemon ── EndQuarantine, SaveCommit, DropWaiters ──► raft
 //!             backup ◄── ShipRest ── daemon ── SaveIndex ──► applier
