@@ -196,15 +196,16 @@ fn a_time_stands_for_a_revision_where_the_server_knows_it() {
             let (good, written) = wait_for("a write with a time", || async {
                 let revision = user.put(b"k", b"good").await;
                 let time = inspector.times_of(&[revision]).await.unwrap()[0];
-                time.map(|time| (revision, time)).map_err(|why| why.to_string())
+                let written = time.map_err(|why| why.to_string())?;
+                let has_passed =
+                    || async { (now() > written + 1100).then_some(()).ok_or("not yet".into()) };
+                wait_for("the next second", has_passed).await;
+                user.put(b"k", b"bad").await;
+                inspector.revision_at(written + 1100).await.map_err(|why| why.to_string())?;
+                Ok((revision, written))
             })
             .await;
             let at = times::rfc3339(written + 1100);
-            wait_for("that time to pass", || async {
-                (now() > written + 1100).then_some(()).ok_or(at.clone())
-            })
-            .await;
-            user.put(b"k", b"bad").await;
             assert_eq!(user.json("history k")["revisions"][1]["time"], times::rfc3339(written));
             for line in [
                 "history k --at",

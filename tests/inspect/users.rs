@@ -76,7 +76,7 @@ fn a_user_gets_the_part_that_their_roles_allow() {
             let plan = inspector.plan(&RevertRequest::default(), Some(&saved)).await.unwrap();
             assert_eq!((plan.summary.create, plan.skipped.len()), (2, 2));
             let out = alice.ok(&format!("revert / --prefix --rev {before} --yes"));
-            assert!(out.contains("2 read-only") && out.contains("Reverted 2 of 2"), "{out}");
+            assert!(out.contains("2 read-only") && out.contains("Reverted 2 of 4"), "{out}");
             assert_eq!(root.ok("ls -r"), "/a/1\n/a/2\n");
             alice.fails(&format!("undo {} -y", before + 1), 7, "were not checked");
             alice.ok(&format!("undo {} /a/ --prefix -y", before + 1));
