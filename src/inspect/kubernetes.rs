@@ -44,6 +44,8 @@ struct ProtobufObject {
 
 #[derive(Message)]
 struct ProtobufMetadata {
+    #[prost(string, optional, tag = "5")]
+    uid: Option<String>,
     #[prost(bytes = "vec", optional, tag = "9")]
     deletion_timestamp: Option<Vec<u8>>,
 }
@@ -56,9 +58,13 @@ struct Object {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Metadata {
-    uid: Option<IgnoredAny>,
+    uid: Option<Uid>,
     deletion_timestamp: Option<IgnoredAny>,
 }
+
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct Uid(#[serde(deserialize_with = "text")] String);
 
 /// Kubernetes writes the strings of CBOR as byte strings.
 fn text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
@@ -101,16 +107,22 @@ pub(crate) fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(b"k8s:enc:")
 }
 
+pub(crate) fn uid(value: &[u8]) -> Option<String> {
+    match value.strip_prefix(PROTOBUF) {
+        Some(envelope) => ProtobufValue::decode(envelope).ok()?.object?.metadata?.uid,
+        None => Some(decoded::<Object>(value)?.metadata.uid?.0),
+    }
+}
+
 /// Whether kube-apiserver owns the value. A manifest that an application keeps has no UID.
 pub fn is_object(key: &[u8], value: &[u8]) -> bool {
     let is_in_registry = key.starts_with(b"/registry/");
     if value.starts_with(CBOR) {
         return is_in_registry || type_meta(value).is_some();
     }
-    let has_uid = || decoded::<Object>(value).is_some_and(|it| it.metadata.uid.is_some());
     value.starts_with(PROTOBUF)
         || is_encrypted(value)
-        || type_meta(value).is_some() && (is_in_registry || has_uid())
+        || type_meta(value).is_some() && (is_in_registry || uid(value).is_some())
 }
 
 /// Whether the value is a Secret. The key tells so also of one that is damaged.

@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::LeaseTimeToLiveRequest;
 use crate::error::{NOT_FOUND, OUT_OF_RANGE, PERMISSION_DENIED};
 use crate::scope::Scope;
 use crate::{
-    Change, Error, Inspector, Plan, PlanOptions, Reason, Risk, Selection, Skipped, Summary, Value,
-    Warning, kubernetes,
+    Change, Error, HistoryRequest, Inspector, Keys, Outcome, Plan, PlanOptions, Reason, Risk,
+    Selection, Skipped, Summary, Value, Warning, kubernetes,
 };
 
 const PLAN_BYTES_DEFAULT: u64 = 1 << 30;
@@ -64,18 +64,29 @@ impl Change {
         self.after.as_ref().is_some_and(|it| kubernetes::is_marked(&self.key, &it.value))
     }
 
-    fn risks(&self) -> impl Iterator<Item = Risk> + use<> {
+    fn risks(&self) -> Vec<Risk> {
         let (before, after) = (self.before.as_ref(), self.after.as_ref());
         let is_object = |it: &Value| kubernetes::is_object(&self.key, &it.value);
         let has_lease = before.is_some_and(|it| it.lease != 0);
         let risks = [
             (Risk::DeletesObject, after.is_none() && before.is_some_and(is_object)),
+            (Risk::DeletesLeased, has_lease && after.is_none()),
             (Risk::Marked, self.restores_mark()),
             (Risk::Encrypted, after.is_some_and(|it| kubernetes::is_encrypted(&it.value))),
             (Risk::RevivesLease, self.lease() != 0),
             (Risk::DetachesLease, has_lease && after.is_some_and(|it| it.lease == 0)),
         ];
-        risks.into_iter().filter_map(|(risk, applies)| applies.then_some(risk))
+        risks.into_iter().filter_map(|(risk, applies)| applies.then_some(risk)).collect()
+    }
+}
+
+impl Warning {
+    fn new(key: &Bytes, risk: Risk) -> Self {
+        Warning { key: key.clone(), risk, unmarked_revision: 0, unmarked: None }
+    }
+
+    fn memory(&self) -> usize {
+        size_of::<Warning>() + self.unmarked.as_ref().map_or(0, |it| it.value.len())
     }
 }
 
@@ -88,7 +99,8 @@ impl<'a> Planner<'a> {
     ) -> Self {
         // A file names its keys, so those that the caller cannot read are listed one by one.
         let restricted = scope.restricted && origin != Origin::File;
-        let plan = Plan { base: scope.newest, restricted, ..Plan::default() };
+        let (keys, readable) = (scope.keys.clone(), scope.readable.clone());
+        let plan = Plan { base: scope.newest, restricted, keys, readable, ..Plan::default() };
         Planner { inspector, scope, options, origin, plan, bytes: 0, leases: HashMap::new() }
     }
 
@@ -100,29 +112,28 @@ impl<'a> Planner<'a> {
 
     /// Adds a key with its present and its wanted state. Each key may be added once.
     pub async fn add(&mut self, mut change: Change, is_conflict: bool) -> Result<(), Error> {
-        if !change.differs() {
+        // An earlier undo may have restored the object with its mark.
+        let needs_write = change.differs() || self.options.unmarked && change.restores_mark();
+        if !needs_write {
             return Ok(());
         }
         if self.options.only_missing && change.before.is_some() {
             return self.skip(change.key, Reason::Exists);
         }
-        let mut unmarked_revision = 0;
-        if let Some((revision, value)) = self.last_unmarked(&change).await? {
-            unmarked_revision = revision;
-            if self.options.unmarked {
-                change.after = Some(value);
-                if !change.differs() {
-                    return Ok(());
-                }
-            }
-        }
         if let Some(reason) = self.obstacle(&change).await? {
             return self.skip(change.key, reason);
         }
         for risk in change.risks() {
-            let unmarked_revision = if risk == Risk::Marked { unmarked_revision } else { 0 };
-            self.bytes += size_of::<Warning>();
-            self.plan.warnings.push(Warning { key: change.key.clone(), risk, unmarked_revision });
+            let mut warning = Warning::new(&change.key, risk);
+            if risk == Risk::Marked
+                && let Some((revision, value)) = self.last_unmarked(&change).await?
+            {
+                warning.unmarked_revision = revision;
+                // Only this lease has been checked.
+                warning.unmarked = Some(Box::new(Value { lease: change.lease(), ..value }));
+            }
+            self.bytes += warning.memory();
+            self.plan.warnings.push(warning);
         }
         if self.origin == Origin::File && self.bytes >= SPOOL_AFTER_BYTES {
             self.plan.spool.store(&mut change).map_err(Error::Spool)?;
@@ -162,15 +173,24 @@ impl<'a> Planner<'a> {
 
     /// For an object with a `deletionTimestamp`, returns the last revision and value without it.
     async fn last_unmarked(&self, change: &Change) -> Result<Option<(i64, Value)>, Error> {
-        let follows = self.origin == Origin::History && change.restores_mark();
+        let follows = self.origin == Origin::History;
         let Some(marked) = change.after.as_ref().filter(|_| follows) else { return Ok(None) };
-        let mut revision = marked.mod_revision - 1;
+        let (mut revision, uid) = (marked.mod_revision - 1, kubernetes::uid(&marked.value));
         while revision > 0 {
             match self.inspector.get(&change.key, revision).await {
+                Ok(Some(pair)) if kubernetes::uid(&pair.value) != uid => break,
                 Ok(Some(pair)) if kubernetes::is_marked(&pair.key, &pair.value) => {
                     revision = pair.mod_revision.min(revision) - 1;
                 }
-                Ok(pair) => return Ok(pair.map(|pair| (revision, Value::whole(&pair)))),
+                Ok(Some(pair)) => return Ok(Some((revision, Value::whole(&pair)))),
+                // The object was restored with its mark before, so look behind its deletion.
+                Ok(None) => {
+                    let request =
+                        HistoryRequest { keys: Keys::Key(change.key.clone()), revision, limit: 1 };
+                    let history = self.inspector.history(&request).await?;
+                    revision =
+                        history.revisions.first().map_or(0, |it| it.revision.min(revision) - 1);
+                }
                 Err(error) if error.code() == OUT_OF_RANGE => break,
                 Err(error) => return Err(error),
             }
@@ -179,7 +199,8 @@ impl<'a> Planner<'a> {
     }
 
     pub fn finish(self) -> Plan {
-        self.plan.sorted_and_counted()
+        let plan = self.plan.sorted_and_counted();
+        if self.options.unmarked { plan.unmarked() } else { plan }
     }
 }
 
@@ -217,27 +238,59 @@ impl Plan {
         Plan { summary: sum, ..self }
     }
 
-    /// Returns the plan for a choice of its keys. It refuses a key that the plan lacks, because a
-    /// mistyped exclusion would be written.
-    pub fn select(mut self, selection: &Selection) -> Result<Plan, Error> {
-        let is_unknown = |key: &&Bytes| {
-            self.change(key).is_none()
-                && self.skipped.binary_search_by(|it| it.key.cmp(key)).is_err()
-        };
-        if let Some(key) = selection.exclude.iter().chain(&selection.overwrite).find(is_unknown) {
-            return Err(Error::Invalid(format!("the plan has no key \"{}\"", key.escape_ascii())));
+    fn has(&self, key: &Bytes) -> bool {
+        self.change(key).is_some() || self.skipped.binary_search_by(|it| it.key.cmp(key)).is_ok()
+    }
+
+    fn remove(&mut self, keys: &HashSet<Bytes>) {
+        self.changes.retain(|it| !keys.contains(&it.key));
+        self.conflicts.retain(|it| !keys.contains(&it.key));
+        self.skipped.retain(|it| !keys.contains(&it.key));
+        self.warnings.retain(|it| !keys.contains(&it.key));
+    }
+
+    /// Returns the plan with each object as it was before its `deletionTimestamp`, where known.
+    pub fn unmarked(mut self) -> Plan {
+        let solved = self.warnings.extract_if(.., |it| it.unmarked.is_some());
+        let mut values: HashMap<Bytes, Value> =
+            solved.filter_map(|it| Some((it.key, *it.unmarked?))).collect();
+        let mut equal = HashSet::new();
+        for change in self.changes.iter_mut().chain(&mut self.conflicts) {
+            let Some(value) = values.remove(&change.key) else { continue };
+            change.after = Some(value);
+            if !change.differs() {
+                equal.insert(change.key.clone());
+            }
         }
-        let [exclude, overwrite]: [HashSet<&Bytes>; 2] =
-            [&selection.exclude, &selection.overwrite].map(HashSet::from_iter);
+        self.remove(&equal);
+        self.sorted_and_counted()
+    }
+
+    /// Returns the plan without the keys that `selected`, a selection of it, has surely written.
+    pub fn rest(mut self, selected: &Plan, outcome: &Outcome) -> Plan {
+        let mut written: HashSet<Bytes> =
+            selected.changes.iter().map(|it| it.key.clone()).collect();
+        for key in outcome.conflicts.iter().chain(&outcome.uncertain).chain(&outcome.remaining) {
+            written.remove(key);
+        }
+        self.remove(&written);
+        self.sorted_and_counted()
+    }
+
+    /// Returns the plan for a choice of its keys. Keys that it lacks are ignored.
+    pub fn select(mut self, selection: &Selection) -> Plan {
+        let exclude: HashSet<Bytes> =
+            selection.exclude.iter().filter(|key| self.has(key)).cloned().collect();
+        self.remove(&exclude);
+        self.skipped
+            .extend(exclude.into_iter().map(|key| Skipped { key, reason: Reason::Excluded }));
+        let overwrite: HashSet<&Bytes> = selection.overwrite.iter().collect();
         let is_chosen = |it: &mut Change| selection.overwrite_all || overwrite.contains(&it.key);
-        self.changes.extend(self.conflicts.extract_if(.., is_chosen));
-        self.changes.retain(|it| !exclude.contains(&it.key));
-        self.conflicts.retain(|it| !exclude.contains(&it.key));
-        self.skipped.retain(|it| !exclude.contains(&it.key));
-        self.warnings.retain(|it| !exclude.contains(&it.key));
-        let excluded = |key: &Bytes| Skipped { key: key.clone(), reason: Reason::Excluded };
-        self.skipped.extend(exclude.into_iter().map(excluded));
-        Ok(self.sorted_and_counted())
+        for change in self.conflicts.extract_if(.., is_chosen) {
+            self.warnings.push(Warning::new(&change.key, Risk::DiscardsWrite));
+            self.changes.push(change);
+        }
+        self.sorted_and_counted()
     }
 
     /// Returns the change or the conflict of a key.
@@ -280,18 +333,45 @@ impl Plan {
         self.warnings.iter().filter(applies)
     }
 
-    /// Whether its writes restore all that was asked for. Keys that the caller cannot read were
-    /// not checked, and an object with a `deletionTimestamp` does not last.
+    /// Whether its writes restore all that was asked for. Keys that the caller cannot read and
+    /// encrypted objects were not checked, and an object with a `deletionTimestamp` does not last.
     pub fn is_complete(&self) -> bool {
         self.summary.left_out() == 0
             && !self.restricted
             && self.at_risk(Risk::Marked).next().is_none()
+            && self.at_risk(Risk::Encrypted).next().is_none()
     }
 
     /// Returns about how many bytes the plan holds.
     pub fn memory(&self) -> usize {
         let changes = self.changes.iter().chain(&self.conflicts).map(Change::memory);
         let skipped = self.skipped.iter().map(|it| size_of::<Skipped>() + it.key.len());
-        changes.chain(skipped).sum::<usize>() + size_of_val(&self.warnings[..])
+        changes.chain(skipped).chain(self.warnings.iter().map(Warning::memory)).sum()
+    }
+}
+
+impl Inspector {
+    /// [`Plan::select`] for keys that were typed. It refuses an exclusion that is neither in the
+    /// plan nor in the store, because the key that was meant would be written.
+    pub async fn select(&self, plan: Plan, selection: &Selection) -> Result<Plan, Error> {
+        for key in &selection.exclude {
+            if !plan.has(key) && self.get(key, 0).await?.is_none() {
+                return Err(Error::Invalid(format!(
+                    "the plan has no key \"{}\"",
+                    key.escape_ascii()
+                )));
+            }
+        }
+        Ok(plan.select(selection))
+    }
+
+    /// Checks that the caller may now read all that the maker of `plan` could.
+    pub async fn check_access(&self, plan: &Plan) -> Result<(), Error> {
+        let readable = self.scope(&plan.keys).await?.readable;
+        let is_covered =
+            plan.readable.0.iter().all(|span| {
+                readable.0.iter().any(|own| own.intersect(span).as_ref() == Some(span))
+            });
+        if is_covered { Ok(()) } else { Err(Error::Denied) }
     }
 }

@@ -102,6 +102,11 @@ impl Replay<'_> {
         Ok((found.revisions.into_values().rev().collect(), at))
     }
 
+    /// Whether the server tells when a watch has sent all events.
+    pub async fn is_reliable(&self) -> bool {
+        self.silence_at_end().await.is_zero()
+    }
+
     async fn silence_at_end(&self) -> Duration {
         if self.scope.is_quorate() {
             return Duration::ZERO;

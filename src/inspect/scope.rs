@@ -11,6 +11,8 @@ use crate::span::{Span, Spans};
 use crate::{Error, Inspector, Keys, Revisions};
 
 pub(crate) struct Scope {
+    /// What was asked for.
+    pub keys: Keys,
     /// Never empty.
     pub readable: Spans,
     pub writable: Spans,
@@ -75,6 +77,7 @@ impl Inspector {
             None => self.call(methods::RANGE, &probe(&first.from, 0)).await?.header,
         };
         Ok(Scope {
+            keys: keys.clone(),
             restricted: *first != span,
             readable,
             writable,

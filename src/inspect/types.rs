@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::json::{base64, base64_list, base64_option, decimal};
+use crate::span::Spans;
 use crate::spool::Spool;
 
 /// A key, or all keys with a prefix. The empty prefix has all keys.
@@ -335,6 +336,9 @@ pub struct Plan {
     pub warnings: Vec<Warning>,
     pub restricted: bool,
     pub(crate) spool: Spool,
+    /// What was asked for, and the part of it that its maker could read.
+    pub(crate) keys: Keys,
+    pub(crate) readable: Spans,
 }
 
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]
@@ -345,6 +349,9 @@ pub struct Warning {
     /// With [`Risk::Marked`], the last revision without the mark. 0 if it cannot be read.
     #[serde(with = "decimal")]
     pub unmarked_revision: i64,
+    /// The value at that revision.
+    #[serde(skip)]
+    pub(crate) unmarked: Option<Box<Value>>,
 }
 
 #[derive(Serialize, Clone, Copy, PartialEq, Eq, Debug)]
@@ -360,10 +367,16 @@ pub enum Risk {
     RevivesLease,
     /// The key has a lease, and will have none.
     DetachesLease,
+    /// A key with a lease is deleted, which can take a lock from its holder.
+    DeletesLeased,
+    /// A conflict was selected, so a later write is lost.
+    DiscardsWrite,
 }
 
 impl Risk {
-    pub const ALL: [Risk; 5] = [
+    pub const ALL: [Risk; 7] = [
+        Risk::DiscardsWrite,
+        Risk::DeletesLeased,
         Risk::DetachesLease,
         Risk::RevivesLease,
         Risk::Encrypted,

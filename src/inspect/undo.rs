@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_proto::KeyValue;
 
+use crate::diff::Compared;
 use crate::lookup::Lookup;
 use crate::plan::{Origin, Planner};
 use crate::replay::Replay;
@@ -70,14 +71,26 @@ impl Inspector {
         let UndoRequest { first, last, options, .. } = *request;
         let replay = Replay { inspector: self, scope, first };
         let (mut touched, mut bytes) = (BTreeMap::new(), 0);
-        let mut note = |pair: &KeyValue| {
-            let fate = if pair.version > 0 { Fate::Put } else { Fate::Deleted };
-            if touched.insert(Bytes::copy_from_slice(&pair.key), fate).is_none() {
-                bytes += KEY_OVERHEAD + pair.key.len();
+        let mut note = |key: &[u8], is_put: bool| {
+            let fate = if is_put { Fate::Put } else { Fate::Deleted };
+            if touched.insert(Bytes::copy_from_slice(key), fate).is_none() {
+                bytes += KEY_OVERHEAD + key.len();
             }
             options.check_memory(bytes)
         };
-        replay.each(&Span::prefix(b""), first..=last, &mut note).await?;
+        if replay.is_reliable().await {
+            let mut visit = |pair: &KeyValue| note(&pair.key, pair.version > 0);
+            replay.each(&Span::prefix(b""), first..=last, &mut visit).await?;
+        } else {
+            // To compare both states reads much more than a watch, but cannot miss a key.
+            let mut earlier = self.side(scope, &Bytes::new(), first - 1, None).await?;
+            let mut undone = self.side(scope, &Bytes::new(), last, None).await?;
+            while let Some(compared) = Compared::next(&mut earlier, &mut undone).await? {
+                if let Some(change) = compared.change() {
+                    note(&change.key, change.after.is_some())?;
+                }
+            }
+        }
         if touched.is_empty() {
             let keys = if scope.restricted { "the keys that you may read" } else { "these keys" };
             return Err(Error::Invalid(format!("{} changed none of {keys}", request.name())));

@@ -167,7 +167,31 @@ async fn the_chosen_keys_of_a_shown_plan_are_written_after_a_compaction() {
         assert_eq!(page.entry("k00000").await["value"], keys[0]);
         assert_eq!(page.entry("k00001").await, Value::Null);
         assert_eq!(page.entry("k00002").await["value"], keys[2]);
+        let rest = page.ok("plan/apply", json!({ "plan": plan })).await;
+        assert_eq!([&rest["created"], &rest["conflictCount"]], [1, 0]);
         assert_eq!(page.refused("plan/apply", apply).await, "404 not_found");
         assert_eq!(page.refused("revision", json!({ "time": 1 })).await, "400 invalid");
+    }
+}
+
+#[tokio::test]
+async fn a_plan_keeps_the_unmarked_object_that_it_offers() {
+    for (member, page) in all_ways(&[]).await {
+        let (key, mut kv) = (bytes::Bytes::from("/registry/w"), member.api().kv);
+        let values = ["{}", r#"{"deletionTimestamp":"t"}"#]
+            .map(|metadata| format!(r#"{{"apiVersion":"v1","kind":"W","metadata":{metadata}}}"#));
+        for value in values.clone() {
+            kv.put(pb::PutRequest { key: key.clone(), value: value.into(), ..Default::default() })
+                .await
+                .unwrap();
+        }
+        kv.delete_range(pb::DeleteRangeRequest { key, ..Default::default() }).await.unwrap();
+        let shown = page.ok("undo/plan", json!({ "revision": 4 })).await;
+        assert_eq!(shown["steps"][0]["unmarkedRevision"], 2);
+        kv.compact(pb::CompactionRequest { revision: 4, physical: true }).await.unwrap();
+        for route in ["plan/unmark", "plan/apply"] {
+            assert_eq!(page.ok(route, json!({ "plan": shown["plan"] })).await["complete"], true);
+        }
+        assert_eq!(page.entry("/registry/w").await["value"], b64(&values[0]));
     }
 }

@@ -125,11 +125,18 @@ async fn a_login_gives_the_roles_of_its_user_and_no_more() {
         assert_eq!(forger.refused("get", json!({ "key": b64("/secret/1") })).await, "403 denied");
         let plan = root.ok("undo/plan", json!({ "revision": 4 })).await["plan"].take();
         let values = json!({ "plan": plan, "key": b64("/secret/1") });
-        for other in [&page, &alice, &forger] {
-            assert_eq!(other.refused("plan/values", values.clone()).await, "404 not_found");
-            assert_eq!(other.refused("plan/apply", json!({ "plan": plan })).await, "404 not_found");
-            other.ok("plan/drop", json!({ "plan": plan })).await;
+        for (other, refusal) in
+            [(&page, "404 not_found"), (&alice, "404 not_found"), (&forger, "403 denied")]
+        {
+            assert_eq!(other.refused("plan/values", values.clone()).await, refusal);
+            let steps = json!({ "plan": plan, "offset": 0 });
+            assert_eq!(other.refused("plan/steps", steps).await, refusal);
+            for route in ["plan/apply", "plan/unmark", "plan/drop"] {
+                assert_eq!(other.refused(route, json!({ "plan": plan })).await, refusal);
+            }
         }
+        // A plan outlives the token that made it.
+        let root = page.logged_in("root").await;
         assert_eq!(root.ok("plan/values", values).await["current"]["value"], b64("value"));
         forger.token = Some(format!("{}:invented.1", parts(&root)[0]));
         assert_eq!(forger.refused("get", json!({ "key": b64("/a/1") })).await, "401 login");

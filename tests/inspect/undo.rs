@@ -72,7 +72,8 @@ fn later_writes_stay_unless_they_are_chosen() {
             assert!(out.contains("Reverted 2 of 3") && errors.contains("leaves out 1 key"));
             user.ok("undo 3 -y --overwrite-all --exclude z");
             assert_eq!(user.dump().await, "/a=old b=good z=good");
-            user.ok("undo 3 -y --overwrite z");
+            user.fails("undo 3 -y --overwrite z", 0, "discards later changes of 1 key");
+            user.ok("undo 3 -y --overwrite z --exclude /a");
             assert_eq!(user.dump().await, "/a=old b=good z=old");
             user.fails("undo 3", 0, "Nothing is left to undo");
             user.ok("compaction 3");
@@ -92,6 +93,7 @@ fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
             user.fails("undo 6 -y", 0, "will not expire");
             assert_eq!(user.state(0).await[3].lease, 0);
             user.fails("undo 2 -y", 7, "leaves out 1 key");
+            user.fails("undo 2 --with-leases --dry-run", 0, "take a lock from its holder");
             user.ok("del a z");
             user.fails("revert a --rev 7", 0, "Warning: the revert is incomplete");
             user.fails("revert a --rev 7 --strict", 7, "leaves out 1 key");
@@ -132,6 +134,12 @@ fn the_question_shows_an_overwrite_first_and_around_its_difference() {
         }
         user.ok("revert k --prefix --rev 3 --only-missing --strict -y");
         assert_eq!(user.pairs().await[30].1, config(500));
+
+        let before = user.put(b"nz", "old\n".repeat(20).as_bytes()).await;
+        user.put(b"nz", "bad\n".repeat(20).as_bytes()).await;
+        user.put_all(&numbered("n", 25, 0), 128).await;
+        let question = user.run(&format!("undo {}..{}", before + 1, before + 2), "n\n", 1).0;
+        assert!(["~ nz", "-bad", "+old"].iter().all(|it| question.contains(it)), "{question}");
     });
 }
 
@@ -160,10 +168,29 @@ fn kubernetes_objects_get_warnings_and_secrets_are_masked() {
         user.put_all(&vec![("s".into(), marked.into()); 2], 1).await;
         user.ok("del s");
         user.fails("undo 5 -y", 7, "--unmarked takes revision 2");
+        assert!(user.ok("undo 5 --unmarked --overwrite s --dry-run").contains("1 to update"));
         user.ok("del s");
+        user.fails("undo 7 --dry-run", 0, "--unmarked takes revision 2");
         user.ok("undo 5 -y --unmarked --overwrite s");
         assert_eq!(user.pairs().await[0].1, plain);
         user.ok("compaction 3");
         user.fails("revert s --rev 4 --unmarked --strict -y", 7, "from an earlier backup");
+        let sealed = user.put(b"e", b"k8s:enc:aescbc:v1:key:").await;
+        user.ok("del e");
+        user.fails(&format!("undo {} -y", sealed + 1), 7, "encrypted objects were not checked");
+    });
+}
+
+#[test]
+fn a_release_that_reports_progress_early_gets_a_whole_undo() {
+    needs::require!(Etcd34);
+    with_own_cluster(async {
+        let cluster = start(Program::Etcd, Options::calm()).await;
+        let (user, pairs) = (User::of(&cluster), numbered("k", 300, 0));
+        let before = user.put_all(&pairs, 128).await;
+        user.ok("del k001 --prefix");
+        let last = user.put(b"new", b"").await;
+        user.ok(&format!("undo {}..{last} -y", before + 1));
+        assert_eq!(user.pairs().await, pairs);
     });
 }

@@ -82,7 +82,9 @@ fn a_user_gets_the_part_that_their_roles_allow() {
             alice.ok(&format!("undo {} /a/ --prefix -y", before + 1));
             let file = root.ok(&format!("export / --rev {before}"));
             assert!(alice.run("import - -y", &file, 7).0.contains("Left out: 5 read-only"));
-            assert!(!alice.ok(&format!("export / --rev {before}")).contains("/secret"));
+            let partial = alice.ok(&format!("export / --rev {before}"));
+            assert!(!partial.contains("/secret"));
+            assert!(root.run("import - --dry-run", &partial, 0).1.contains("could not read"));
 
             root.ok("user revoke-role alice one");
             let outcome = inspector.apply(&plan, |_| true).await;

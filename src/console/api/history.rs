@@ -71,7 +71,8 @@ pub struct RevisionRequest {
 }
 
 pub async fn revision(visitor: &Visitor, request: RevisionRequest) -> Result<Value, Error> {
-    Ok(json!({ "revision": visitor.inspector().revision_at(request.time).await?.revision }))
+    let at = visitor.inspector().revision_at(request.time).await?;
+    Ok(json!({ "revision": at.revision, "latest": at.latest }))
 }
 
 /// A past state.

@@ -108,6 +108,7 @@ fn dispatch<'a>(
         "undo/plan" => run(body, |request| plans::undo(store, visitor, request)),
         "plan/steps" => run(body, |request| plans::steps(store, visitor, request)),
         "plan/values" => run(body, |request| plans::values(store, visitor, request)),
+        "plan/unmark" => run(body, |request| plans::unmark(store, visitor, request)),
         "plan/apply" => run(body, |request| plans::apply(store, visitor, request)),
         "plan/drop" => run(body, |request| plans::forget(store, visitor, request)),
         "backup/get" => run(body, |request| history::backup_get(visitor, request)),

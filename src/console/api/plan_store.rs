@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use http::HeaderValue;
 use parking_lot::Mutex;
 use quorate_inspect::Plan;
 use tokio::task::AbortHandle;
@@ -15,22 +14,12 @@ use crate::host::Visitor;
 
 const LIFETIME: Duration = Duration::from_secs(30 * 60);
 const PLANS_MAX: usize = 256;
-const PLANS_PER_OWNER_MAX: usize = 16;
-
-/// The name that comes with a token is not verified, so the token has to match too.
-#[derive(PartialEq)]
-pub struct Owner(Option<HeaderValue>, Option<String>);
-
-impl From<&Visitor> for Owner {
-    fn from(visitor: &Visitor) -> Self {
-        Owner(visitor.token.clone(), visitor.user.clone())
-    }
-}
 
 struct Kept {
-    /// Random, because without authentication all visitors are the same owner.
+    /// Random, because without authentication all visitors are the same user.
     id: String,
-    owner: Owner,
+    /// Not the token, which may expire while the plan is read.
+    user: Option<String>,
     plan: Arc<Plan>,
     bytes: usize,
     expiry: AbortHandle,
@@ -51,28 +40,23 @@ pub struct PlanStore {
 }
 
 impl PlanStore {
-    /// Keeps a plan, and returns its ID. To stay within `capacity` bytes it drops the owner's
-    /// oldest plans, but never those of others.
-    pub fn insert(&self, owner: Owner, plan: Arc<Plan>, capacity: usize) -> Result<String, Error> {
+    /// Keeps a plan, and returns its ID. It drops none to make room: somebody may be reading it.
+    pub fn insert(
+        &self,
+        user: Option<String>,
+        plan: Arc<Plan>,
+        capacity: usize,
+    ) -> Result<String, Error> {
         let mut random = [0; 16];
         aws_lc_rs::rand::fill(&mut random)
             .map_err(|_| Error::new(Code::Failed, "the system gives no random numbers"))?;
         let (id, bytes) = (BASE64_URL_SAFE_NO_PAD.encode(random), plan.memory());
         let mut kept = self.kept.lock();
-        let (own, others): (Vec<&Kept>, Vec<&Kept>) = kept.iter().partition(|it| it.owner == owner);
-        let has_room = |own: &[&Kept]| {
-            own.len() < PLANS_PER_OWNER_MAX
-                && own.len() + others.len() < PLANS_MAX
-                && own.iter().chain(&others).map(|it| it.bytes).sum::<usize>() + bytes <= capacity
-        };
-        let Some(surplus) = (0..=own.len()).find(|&dropped| has_room(&own[dropped..])) else {
-            return Err(Error::new(
-                Code::Unavailable,
-                "the plans of other visitors fill the console",
-            )
-            .hint("Run the command in a terminal, or try again later."));
-        };
-        kept.extract_if(.., |it| it.owner == owner).take(surplus).for_each(drop);
+        let used: usize = kept.iter().map(|it| it.bytes).sum();
+        if kept.len() >= PLANS_MAX || used + bytes > capacity {
+            return Err(Error::new(Code::Unavailable, "the console has no room for another plan")
+                .hint("Close other plans, or run the command in a terminal."));
+        }
         let (store, expired) = (Arc::downgrade(&self.kept), id.clone());
         let expiry = tokio::spawn(async move {
             tokio::time::sleep(LIFETIME).await;
@@ -80,21 +64,36 @@ impl PlanStore {
                 kept.lock().retain(|it| it.id != expired);
             }
         });
-        kept.push(Kept { id: id.clone(), owner, plan, bytes, expiry: expiry.abort_handle() });
+        kept.push(Kept { id: id.clone(), user, plan, bytes, expiry: expiry.abort_handle() });
         Ok(id)
     }
 
-    pub fn get(&self, owner: Owner, id: &str) -> Result<Arc<Plan>, Error> {
+    fn find(&self, user: Option<&str>, id: &str) -> Option<Arc<Plan>> {
         let kept = self.kept.lock();
-        let found = kept.iter().find(|it| it.id == id && it.owner == owner);
-        found.map(|it| it.plan.clone()).ok_or_else(|| {
-            Error::new(Code::NotFound, "this plan has expired, is written, or is of another login")
-                .hint("Plan again.")
-        })
+        kept.iter().find(|it| it.id == id && it.user.as_deref() == user).map(|it| it.plan.clone())
     }
 
-    pub fn remove(&self, owner: Owner, id: &str) {
-        self.kept.lock().retain(|it| it.id != id || it.owner != owner);
+    /// Returns a plan of the visitor. The name that comes with a token is not verified, and roles
+    /// change, so the cluster is asked each time.
+    pub async fn get(&self, visitor: &Visitor, id: &str) -> Result<Arc<Plan>, Error> {
+        let plan = self.find(visitor.user.as_deref(), id).ok_or_else(|| {
+            Error::new(Code::NotFound, "this plan has expired, is written, or is another user's")
+                .hint("Plan again.")
+        })?;
+        visitor.inspector().check_access(&plan).await?;
+        Ok(plan)
+    }
+
+    /// Replaces a plan with one that is no larger.
+    pub fn replace(&self, id: &str, plan: Plan) {
+        if let Some(kept) = self.kept.lock().iter_mut().find(|it| it.id == id) {
+            kept.bytes = plan.memory();
+            kept.plan = Arc::new(plan);
+        }
+    }
+
+    pub fn remove(&self, id: &str) {
+        self.kept.lock().retain(|it| it.id != id);
     }
 }
 
@@ -103,10 +102,6 @@ mod tests {
     use quorate_inspect::Change;
 
     use super::*;
-
-    fn owner(token: &'static str) -> Owner {
-        Owner(Some(HeaderValue::from_static(token)), Some("alice".into()))
-    }
 
     fn plan(bytes: usize) -> Arc<Plan> {
         let mut plan = Plan::default();
@@ -117,16 +112,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn plans_are_private_and_bounded_in_bytes_number_and_time() {
         let store = PlanStore::default();
-        let insert = |token, bytes| store.insert(owner(token), plan(bytes), 100_000);
-        let has = |token, id: &str| store.get(owner(token), id).is_ok();
-        let [theirs, first, second] = ["a", "b", "b"].map(|token| insert(token, 40_000).unwrap());
-        store.remove(owner("b"), &theirs);
-        assert_eq!(insert("b", 70_000).unwrap_err().code, Code::Unavailable);
-        assert!(has("a", &theirs) && !has("b", &theirs) && !has("b", &first) && has("b", &second));
-        for _ in 0..PLANS_PER_OWNER_MAX {
-            insert("b", 0).unwrap();
+        let insert = |bytes: usize| store.insert(Some("a".into()), plan(bytes), 1_000_000);
+        let first = insert(600_000).unwrap();
+        assert_eq!(insert(600_000).unwrap_err().code, Code::Unavailable);
+        for _ in 1..PLANS_MAX {
+            insert(0).unwrap();
         }
-        assert!(has("a", &theirs) && !has("b", &second));
+        assert_eq!(insert(0).unwrap_err().code, Code::Unavailable);
+        let found = [Some("a"), Some("b"), None].map(|user| store.find(user, &first).is_some());
+        assert_eq!(found, [true, false, false]);
         tokio::time::sleep(LIFETIME + Duration::from_secs(1)).await;
         assert!(store.kept.lock().is_empty());
     }

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_client::methods;
 use quorate_inspect::{self as inspect, Change, Keys, Plan, PlanOptions, Reason, Risk, Selection};
 use quorate_proto::KeyValue;
-use quorate_proto::etcdserverpb::RangeRequest;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -96,6 +94,8 @@ fn risk_name(risk: Risk) -> &'static str {
         Risk::Encrypted => "encrypted",
         Risk::RevivesLease => "revivesLease",
         Risk::DetachesLease => "detachesLease",
+        Risk::DeletesLeased => "deletesLeased",
+        Risk::DiscardsWrite => "discardsWrite",
     }
 }
 
@@ -156,11 +156,24 @@ fn keep(
     plan: Plan,
     backup_state: Option<&str>,
 ) -> Result<Value, Error> {
-    let (summary, plan) = (plan.summary, Arc::new(plan));
+    let plan = Arc::new(plan);
+    let id = store.insert(visitor.user.clone(), plan.clone(), capacity(visitor))?;
+    Ok(described(&id, &plan, backup_state))
+}
+
+/// Stores a changed plan under its ID, and returns it as the page shows it.
+fn keep_changed(store: &PlanStore, id: &str, plan: Plan) -> Value {
+    let reply = described(id, &plan, None);
+    store.replace(id, plan);
+    reply
+}
+
+fn described(id: &str, plan: &Plan, backup_state: Option<&str>) -> Value {
+    let summary = plan.summary;
     let count = |risk| plan.warnings.iter().filter(|it| it.risk == risk).count();
     let warnings = Map::from_iter(Risk::ALL.map(|it| (risk_name(it).into(), count(it).into())));
-    Ok(json!({
-        "plan": store.insert(visitor.into(), plan.clone(), capacity(visitor))?,
+    json!({
+        "plan": id,
         "plannedAt": plan.base,
         "backupState": backup_state,
         "create": summary.create,
@@ -175,9 +188,9 @@ fn keep(
         "warnings": warnings,
         "complete": plan.is_complete(),
         "stepCount": plan.changes.len() + plan.conflicts.len() + plan.skipped.len(),
-        "steps": listed(&plan, 0),
+        "steps": listed(plan, 0),
         "restricted": plan.restricted,
-    }))
+    })
 }
 
 #[derive(Deserialize)]
@@ -192,7 +205,7 @@ pub async fn steps(
     visitor: &Visitor,
     request: StepsRequest,
 ) -> Result<Value, Error> {
-    let plan = store.get(visitor.into(), &request.plan)?;
+    let plan = store.get(visitor, &request.plan).await?;
     Ok(json!({ "steps": listed(&plan, request.offset) }))
 }
 
@@ -208,13 +221,10 @@ pub async fn values(
     visitor: &Visitor,
     request: ValuesRequest,
 ) -> Result<Value, Error> {
-    let plan = store.get(visitor.into(), &request.plan)?;
+    let plan = store.get(visitor, &request.plan).await?;
     let change = plan.change(&request.key.0);
     let Change { key, before, after } =
         plan.load(change.ok_or_else(|| Error::invalid("the plan does not write this key"))?)?;
-    // The visitor may have lost the permission since the plan.
-    let probe = RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
-    visitor.client.call(methods::RANGE, &probe).await?;
     let shown = |inspect::Value {
                      value, create_revision, mod_revision, version, lease, ..
                  }| {
@@ -248,22 +258,28 @@ pub async fn apply(
         [request.exclude, request.overwrite].map(|keys| keys.into_iter().map(|it| it.0).collect());
     let selection = Selection { exclude, overwrite, overwrite_all: request.overwrite_all };
     let _turn = store.turn.lock().await;
-    let plan =
-        Arc::unwrap_or_clone(store.get(visitor.into(), &request.plan)?).select(&selection)?;
+    let whole = store.get(visitor, &request.plan).await?;
+    let plan = Plan::clone(&whole).select(&selection);
     if !request.delete_objects && plan.at_risk(Risk::DeletesObject).next().is_some() {
         return Err(Error::invalid("the plan deletes Kubernetes objects without their finalizers")
             .hint("Use kubectl, untick them, or agree to delete them."));
     }
     let outcome = visitor.inspector().apply(&plan, |_| true).await;
-    if outcome.error.is_none() {
-        store.remove(visitor.into(), &request.plan);
-    }
+    let rest = Plan::clone(&whole).rest(&plan, &outcome);
+    let rest = if rest.changes.is_empty() && rest.conflicts.is_empty() {
+        store.remove(&request.plan);
+        None
+    } else {
+        Some(keep_changed(store, &request.plan, rest))
+    };
     let conflicts = outcome.conflicts.iter().take(LISTED_MAX).cloned().map(Base64);
     Ok(json!({
         "complete": plan.is_complete() && outcome.is_complete(),
         "created": outcome.created,
         "updated": outcome.updated,
         "deleted": outcome.deleted,
+        "rest": rest,
+        "encrypted": plan.at_risk(Risk::Encrypted).count(),
         "leftOut": plan.summary.left_out(),
         "excluded": plan.summary.excluded,
         "marked": plan.at_risk(Risk::Marked).count(),
@@ -278,15 +294,26 @@ pub async fn apply(
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ForgetRequest {
+pub struct PlanRequest {
     plan: String,
+}
+
+pub async fn unmark(
+    store: &PlanStore,
+    visitor: &Visitor,
+    request: PlanRequest,
+) -> Result<Value, Error> {
+    let _turn = store.turn.lock().await;
+    let plan = store.get(visitor, &request.plan).await?;
+    Ok(keep_changed(store, &request.plan, Plan::clone(&plan).unmarked()))
 }
 
 pub async fn forget(
     store: &PlanStore,
     visitor: &Visitor,
-    request: ForgetRequest,
+    request: PlanRequest,
 ) -> Result<Value, Error> {
-    store.remove(visitor.into(), &request.plan);
+    store.get(visitor, &request.plan).await?;
+    store.remove(&request.plan);
     Ok(json!({}))
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_inspect::{Change, Inspector, Outcome, Plan, PlanOptions, Selection};
+use quorate_inspect::{Change, Inspector, Outcome, Plan, PlanOptions, Risk, Selection};
 use serde_json::json;
 
 use super::plan_text::{PlanText, Verb};
@@ -172,6 +172,13 @@ impl Execution<'_> {
                 hint += "; that also overwrites the keys that have changed meanwhile";
             }
             return Err(failure.hint(hint));
+        }
+        if self.verb == Verb::Undo
+            && text.plan.at_risk(Risk::Marked).any(|it| it.unmarked_revision != 0)
+        {
+            return Err(
+                failure.hint("run it again with --unmarked, and --overwrite for these objects")
+            );
         }
         if self.strict {
             return Err(failure);

@@ -82,6 +82,13 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
     if found.is_limited {
         tell("Warning: the file lacks the keys beyond the --limit with which it was written.");
     }
+    if found.is_restricted {
+        tell("Warning: the file lacks the keys that the user who exported it could not read.");
+    }
+    if found.looks_encoded {
+        tell("Warning: all keys and values look like base64, but are taken as text.");
+        tell("To decode them, name the fields key_base64 and value_base64.");
+    }
     let execution = Execution {
         verb: Verb::Import,
         title: format!("Import of {}", counted(found.keys, "key")),
@@ -91,5 +98,5 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
         strict: true,
         again_at: None,
     };
-    execution.run(&inspector, &plan.select(&selection)?).await
+    execution.run(&inspector, &inspector.select(plan, &selection).await?).await
 }

@@ -55,6 +55,10 @@ fn explained(risk: Risk, count: u64) -> String {
         Risk::RevivesLease => {
             format!("this attaches {keys} to a lease again, which can revive a lock")
         }
+        Risk::DeletesLeased => {
+            format!("this deletes {keys} with a lease, which can take a lock from its holder")
+        }
+        Risk::DiscardsWrite => format!("this discards later changes of {keys}"),
         Risk::DetachesLease => format!("{keys} with a lease will have none, and will not expire"),
     }
 }
@@ -106,7 +110,8 @@ impl PlanText<'_> {
     /// Writes the plan in pieces, because that of an import need not fit in memory.
     pub fn write(&self, title: &str, out: &mut Out) -> Result<(), Failure> {
         let (plan, sum) = (self.plan, self.plan.summary);
-        self.changes(plan.destructive(), "to overwrite or delete", out)?;
+        self.changes(plan.destructive().filter(|it| it.after.is_none()), "to delete", out)?;
+        self.changes(plan.destructive().filter(|it| it.after.is_some()), "to overwrite", out)?;
         self.changes(plan.creates(), "to create", out)?;
         if !plan.conflicts.is_empty() {
             out(
@@ -189,6 +194,9 @@ impl PlanText<'_> {
             (left_out > 0).then(|| format!("it leaves out {}", counted(left_out, "key"))),
             (marked > 0)
                 .then(|| format!("Kubernetes will delete {} again", counted(marked, "object"))),
+            self.plan.at_risk(Risk::Encrypted).next().map(|_| {
+                "encrypted objects were not checked, so see with kubectl that they stay".into()
+            }),
             self.plan.restricted.then(|| {
                 "keys that you may not read were not checked, so name a prefix of your own".into()
             }),

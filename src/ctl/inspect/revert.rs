@@ -41,7 +41,8 @@ pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
     let options = PlanOptions { only_missing, ..args.restore.options() };
     let request = RevertRequest { keys, revision: source.revision, delete_newer, options };
     let planning = async { Ok(inspector.plan(&request, source.saved.as_ref()).await?) };
-    let plan = source.interruptible(planning).await?.select(&selection)?;
+    let plan = source.interruptible(planning).await?;
+    let plan = inspector.select(plan, &selection).await?;
     if format != Format::Json && plan.changes.is_empty() && plan.skipped.is_empty() {
         args.keys.tell_nothing("Nothing differs. The command undo takes back a revision");
     }

@@ -1,4 +1,4 @@
-//! The flags that name an earlier state: a revision or a time of the cluster, or a moment of a backup.
+//! The flags that name an earlier state: a revision or a time, of the cluster or of a backup.
 
 use clap::Args;
 use quorate_backup::read::MomentArgs;

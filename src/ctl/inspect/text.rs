@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use console::Style;
+use icu_normalizer::ComposingNormalizerBorrowed;
 use icu_properties::CodePointSetData;
 use icu_properties::props::DefaultIgnorableCodePoint;
 use quorate_inspect::kubernetes::is_secret;
@@ -27,14 +28,16 @@ const CONTEXT_LETTERS: usize = 40;
 pub const MASKED: &str = "Secret: --show-secrets prints it";
 
 /// Whether a reader can tell `letter` from its absence, and from another spelling.
-fn is_visible(letter: char) -> bool {
+fn is_visible(previous: char, letter: char) -> bool {
     match letter {
         ' '..='~' => true,
-        // A letter with a combining accent looks like the composed one, and U+2800 is blank.
-        '\u{300}'..='\u{36f}' | '\u{2800}' => false,
+        // The blank of Braille.
+        '\u{2800}' => false,
         _ => {
             is_printable(letter)
                 && !CodePointSetData::new::<DefaultIgnorableCodePoint>().contains(letter)
+                && ComposingNormalizerBorrowed::new_nfc()
+                    .is_normalized(&format!("{previous}{letter}"))
         }
     }
 }
@@ -56,10 +59,11 @@ fn escaped_letters(bytes: &[u8], hex: bool) -> String {
         bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a String grows"));
     };
     for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
+        let letters = chunk.valid().chars();
+        for (previous, letter) in std::iter::once(' ').chain(letters.clone()).zip(letters) {
             match letter {
                 '\\' if !hex => text.push_str(r"\\"),
-                _ if !hex && is_visible(letter) => text.push(letter),
+                _ if !hex && is_visible(previous, letter) => text.push(letter),
                 _ => codes(&mut text, letter.encode_utf8(&mut [0; 4]).as_bytes()),
             }
         }
@@ -226,8 +230,19 @@ impl DiffWriter {
         };
         self.line(to, sign, format!("{sign} {key}  ({about})"));
         let is_brief = self.detail == Detail::Brief;
+        // Removed lines must leave room for what replaces them.
+        let shares = is_brief && lines.len() > BRIEF_LINES && lines.iter().any(|it| it.0 == '+');
+        let (mut shown, mut removed) = (0, 0);
         for (number, (sign, line)) in lines.iter().enumerate() {
-            if is_brief && number == BRIEF_LINES {
+            removed = if *sign == '-' { removed + 1 } else { 0 };
+            if shares && removed >= BRIEF_LINES / 2 {
+                if removed == BRIEF_LINES / 2 {
+                    to.push_str("    ...\n");
+                }
+                continue;
+            }
+            shown += 1;
+            if is_brief && shown > BRIEF_LINES {
                 return to.push_str("    ...\n");
             }
             let line = if is_brief { &shortened(line, counterpart(&lines, number)) } else { line };
@@ -245,6 +260,7 @@ mod tests {
         let keys = ["a b", " a ", "a\u{fe0f}", "a\u{3164}", "e\u{301}", "é"];
         let shown = ["a b", r"\x20a\x20", r"a\xef\xb8\x8f", r"a\xe3\x85\xa4", r"e\xcc\x81", "é"];
         assert_eq!(keys.map(|key| escaped(key.as_bytes(), false)), shown);
+        assert_eq!(escaped("\u{304b}\u{3099}".as_bytes(), false), "\u{304b}\\xe3\\x82\\x99");
     }
 
     #[test]

@@ -50,7 +50,8 @@ pub async fn run(mut args: UndoArgs, globals: &Globals) -> Result<(), Failure> {
     };
     let (format, inspector) = open(globals).await?;
     let request = UndoRequest { keys, first, last, options: args.restore.options() };
-    let plan = inspector.plan_undo(&request).await?.select(&selection)?;
+    let plan = inspector.plan_undo(&request).await?;
+    let plan = inspector.select(plan, &selection).await?;
     if format != Format::Json && plan.summary == Summary::default() {
         tell(format_args!("Nothing is left to undo of {}.", request.name()));
     }

@@ -49,9 +49,9 @@ impl Inspector {
         let revision = self.resolve(&scope, revision).await?;
         let mut reader = Reader::new(self, scope.readable.0.clone(), revision, !scope.is_quorate());
         let (prefix, mut keys) = (field("prefix", prefix), 0);
-        let mut text =
-            format!(r#"{{"export":{{"version":{VERSION},{prefix},"revision":"{revision}"}}}}"#)
-                + "\n";
+        let restricted = if scope.restricted { r#","restricted":true"# } else { "" };
+        let header = format!(r#""version":{VERSION},{prefix},"revision":"{revision}"{restricted}"#);
+        let mut text = format!("{{\"export\":{{{header}}}}}\n");
         while let Some(pair) = reader.peek().await? {
             text += &line(pair);
             reader.pop();

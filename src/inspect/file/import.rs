@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io::Read;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use quorate_proto::KeyValue;
 use tokio::sync::mpsc;
@@ -36,6 +37,15 @@ pub struct Imported {
     pub outside: u64,
     /// Whether etcdctl has left out keys because of its `--limit`.
     pub is_limited: bool,
+    /// Whether the user who exported it could read only a part of the prefix.
+    pub is_restricted: bool,
+    /// Whether it is no export, and all keys and values look like base64 that was not decoded.
+    pub looks_encoded: bool,
+}
+
+fn looks_encoded(pair: &KeyValue) -> bool {
+    BASE64_STANDARD.decode(&pair.key).is_ok_and(|key| str::from_utf8(&key).is_ok())
+        && BASE64_STANDARD.decode(&pair.value).is_ok()
 }
 
 /// Checks the items of a file, and gives its keys their new names.
@@ -72,6 +82,8 @@ impl Checker<'_> {
             self.found.outside += 1;
             return Ok(None);
         }
+        let all_did = self.found.keys == 0 || self.found.looks_encoded;
+        self.found.looks_encoded = all_did && self.exported.is_none() && looks_encoded(&pair);
         pair.key = self.renamed(pair.key)?;
         if pair.key.is_empty() {
             return Err("the key to write is empty".into());
@@ -86,7 +98,8 @@ impl Checker<'_> {
     fn item(&mut self, item: Item, line: u64) -> Result<Option<KeyValue>, String> {
         match item {
             Item::Pair(pair) => return self.pair(pair, line),
-            Item::Start(prefix) => {
+            Item::Start { prefix, restricted } => {
+                self.found.is_restricted |= restricted;
                 self.check_ended()?;
                 (self.open, self.exported) = (Some(line), Some(prefix));
             }

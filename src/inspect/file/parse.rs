@@ -19,7 +19,10 @@ use crate::json::{base64, base64_option};
 
 pub enum Item {
     /// An export of this prefix begins.
-    Start(Bytes),
+    Start {
+        prefix: Bytes,
+        restricted: bool,
+    },
     End,
     Pair(KeyValue),
     /// All keys of a reply of etcdctl lack values, as with `--keys-only`.
@@ -57,6 +60,8 @@ impl Lease {
 #[derive(Deserialize)]
 struct Header {
     version: u32,
+    #[serde(default)]
+    restricted: bool,
     prefix: Option<String>,
     #[serde(default, with = "base64_option")]
     prefix_base64: Option<Bytes>,
@@ -139,14 +144,16 @@ impl<'de> Visitor<'de> for Rows<'_, '_, '_> {
 }
 
 fn start<E: Error>(header: Header) -> Result<Item, E> {
-    let Header { version, prefix, prefix_base64 } = header;
+    let Header { version, restricted, prefix, prefix_base64 } = header;
     if version != VERSION {
         return Err(E::custom(format!(
             "the export has version {version}, and this release reads {VERSION}"
         )));
     }
     let prefix = prefix.map(Bytes::from).or(prefix_base64);
-    prefix.map(Item::Start).ok_or_else(|| E::missing_field("prefix"))
+    prefix
+        .map(|prefix| Item::Start { prefix, restricted })
+        .ok_or_else(|| E::missing_field("prefix"))
 }
 
 /// An object at the top level of the file.

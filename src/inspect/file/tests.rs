@@ -99,3 +99,12 @@ fn a_prefix_is_replaced_only_if_it_is_known() {
     assert!(keys(ETCDCTL, None).unwrap_err().contains("names no prefix"));
     assert!(keys(EXPORT, Some("/z")).unwrap_err().contains("no key of the file"));
 }
+
+#[test]
+fn base64_in_the_fields_for_text_is_noticed() {
+    let found = |file: &str| read(file.as_bytes(), &ImportRequest::default(), |_| Ok(())).unwrap();
+    assert!(found(r#"{"key":"L3E=","value":"MQ=="}"#).looks_encoded);
+    for file in [EXPORT, ETCDCTL, r#"{"key":"test","value":"true"}"#] {
+        assert!(!found(file).looks_encoded, "{file}");
+    }
+}
