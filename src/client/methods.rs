@@ -21,6 +21,11 @@ impl<Q, R> Clone for Method<Q, R> {
 impl<Q, R> Copy for Method<Q, R> {}
 
 impl<Q, R> Method<Q, R> {
+    /// A method that is never retried. `path` is `/package.Service/Method`.
+    pub const fn new(path: &'static str) -> Self {
+        Method { path, repeatable: false, messages: PhantomData }
+    }
+
     pub fn path(self) -> &'static str {
         self.path
     }

@@ -149,8 +149,8 @@ fn only_small_reads_from_memory_stay_on_the_transport_thread() {
     actix::System::new().block_on(async {
         let access = member();
         let inline = |query: &Query| reader(&access).attempt(query, ReadMode::MemoryOnly).unwrap();
-        assert!(matches!(inline(&query(newest)), Attempt::TooLong));
-        assert!(matches!(inline(&query(|r| r.keys_only = true)), Attempt::TooLong));
+        assert!(matches!(inline(&query(newest)), Attempt::TooLarge));
+        assert!(matches!(inline(&query(|r| r.keys_only = true)), Attempt::TooLarge));
         assert!(matches!(inline(&query(|r| r.count_only = true)), Attempt::Complete(..)));
         let get = query(|r| (r.key, r.range_end) = ("2999".into(), Bytes::new()));
         reader(&access).read::<pb::RangeResponse>(&query(|_| ())).await.unwrap();
