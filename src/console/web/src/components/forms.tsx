@@ -122,7 +122,7 @@ export function RevisionField(props: {
       <input
         name={props.name}
         defaultValue={String(props.value ?? "")}
-        placeholder={props.placeholder ?? "now, or 10 min ago"}
+        placeholder={props.placeholder ?? "now"}
         data-takes-time={!props.exact}
         pattern={props.exact ? "\\s*[1-9][0-9]{0,14}([, _][0-9]{3}){0,4}\\s*" : undefined}
         title={props.exact ? "A revision: a whole number from 1" : TIME_HINT}

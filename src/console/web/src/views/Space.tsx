@@ -82,7 +82,7 @@ export function SpaceView({ params }: { params: Params }): JSX.Element {
         params={(fields) => ({ ...current, prefix: fields.key("prefix"), rev: fields.revision("rev") })}
       >
         <TextField name="prefix" label="Prefix" value={prefix} placeholder="All keys" />
-        <RevisionField name="rev" label="At revision" value={rev} />
+        <RevisionField name="rev" label="At revision or time" value={rev} />
         <SeparatorField />
         <Submit>Measure</Submit>
         <Segments

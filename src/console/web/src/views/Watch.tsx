@@ -132,7 +132,7 @@ export function WatchView({ params }: { params: Params }): JSX.Element {
     <Page title="Watch" subtitle="Changes as they happen" command={commands.watch(scope, from)}>
       <Toolbar view="watch" params={(fields) => ({ ...scopeOf(fields), from: fields.revision("from") })}>
         <ScopeFields scope={scope} />
-        <RevisionField name="from" label="From revision" value={from} />
+        <RevisionField name="from" label="From revision or time" value={from} />
         <Submit>Watch</Submit>
       </Toolbar>
       <Events key={JSON.stringify([scope, from])} scope={scope} from={from} />

@@ -88,9 +88,9 @@ export function DiffView({ params }: { params: Params }): JSX.Element {
         <ScopeFields scope={scope} />
         <RevisionField
           name="from"
-          label="From revision"
+          label="From revision or time"
           value={parseRevision(params.from)}
-          placeholder="or 10 min ago"
+          placeholder="e.g. 10 min ago"
         />
         <MomentField value={params.at} />
         <RevisionField name="to" label="To" value={to} />

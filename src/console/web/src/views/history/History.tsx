@@ -196,7 +196,7 @@ export function HistoryView({ params }: { params: Params }): JSX.Element {
     <Page title="History" subtitle="Every change since the last compaction" command={commands.history(scope, before)}>
       <Toolbar view="history" params={(fields) => ({ ...scopeOf(fields), before: fields.revision("before") })}>
         <ScopeFields scope={scope} />
-        <RevisionField name="before" label="Up to" value={before} />
+        <RevisionField name="before" label="Up to revision or time" value={before} />
         <Submit>Show</Submit>
         <button type="button" class="button" aria-label="Refresh" title="Refresh" onClick={() => setRound(round + 1)}>
           <RefreshCw />

@@ -49,12 +49,19 @@ export function RevertView({ params }: { params: Params }): JSX.Element {
         })}
       >
         <ScopeFields scope={scope} />
-        <RevisionField name="rev" label="To revision" value={parseRevision(params.rev)} placeholder="or 10 min ago" />
+        <RevisionField
+          name="rev"
+          label="To revision or time"
+          value={parseRevision(params.rev)}
+          placeholder="e.g. 10 min ago"
+        />
         <MomentField value={params.at} />
-        <Checkbox name="delete-newer" label="Delete newer keys" checked={options.deleteNewer} submits />
-        <Checkbox name="only-missing" label="Only missing keys" checked={options.onlyMissing} submits />
-        <Checkbox name="with-leases" label="With leases" checked={options.withLeases} submits />
         <Submit>Plan</Submit>
+        <div class="row">
+          <Checkbox name="delete-newer" label="Delete newer keys" checked={options.deleteNewer} submits />
+          <Checkbox name="only-missing" label="Only missing keys" checked={options.onlyMissing} submits />
+          <Checkbox name="with-leases" label="With leases" checked={options.withLeases} submits />
+        </div>
       </Toolbar>
       {to ? (
         <PlanPane

@@ -76,7 +76,7 @@ export function KeysView({ params }: { params: Params }): JSX.Element {
           placeholder={folder ? "Text in the keys of this folder" : "Text in any key"}
         />
         <Checkbox name="values" label="Values too" checked={values} />
-        <RevisionField name="rev" label="At revision" value={rev} />
+        <RevisionField name="rev" label="At revision or time" value={rev} />
         <SeparatorField />
         <Submit>Show</Submit>
         <button type="button" class="button" aria-label="Refresh" title="Refresh" onClick={refresh}>

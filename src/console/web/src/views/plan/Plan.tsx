@@ -89,7 +89,7 @@ function Question({ planning, shown, scope, title, effect, tone }: Props & { sho
           }
         >
           {effect} A key that changes after revision {count(plan.plannedAt)} is left alone.{" "}
-          {!editing.value && <strong>Press Edit to allow it.</strong>}
+          {!editing.value && <strong>Press Edit to allow writing.</strong>}
         </Notice>
       ) : (
         <Notice
@@ -120,7 +120,7 @@ function Question({ planning, shown, scope, title, effect, tone }: Props & { sho
       {objects > 0 && (
         <Notice
           tone="critical"
-          title={`This deletes ${plural(objects, "Kubernetes object")} behind the API server`}
+          title={`This deletes ${plural(objects, "Kubernetes object")}, bypassing the API server`}
           action={
             <Consent
               label="Delete anyway"

@@ -44,7 +44,7 @@ function Values({ plan, step }: { plan: Plan; step: Step }): JSX.Element {
   });
   return (
     <Await loaded={values}>
-      {(sides) => <Sides name={fromBase64(step.key)} sides={sides} labels={["now", "afterwards"]} />}
+      {(sides) => <Sides name={fromBase64(step.key)} sides={sides} labels={["now", "if written"]} />}
     </Await>
   );
 }
